@@ -18,15 +18,20 @@ const NOTHING: Buffer = Buffer.alloc(0)
 export class CborReader {
   #buffer = NOTHING
   #at = 0
+  /** Writing the value that was read last gives the same bytes; a coder that adds or drops a part says otherwise. */
+  isExact = true
   /** Short texts that were read last, by a hash of their bytes. */
   readonly #texts: string[] = Array.from({ length: TEXTS_MAX }, () => '')
 
   /** Reads all the bytes as `read` does; undefined where they are left to the plain way. */
   decode<T>(bytes: Uint8Array, read: (from: CborReader) => T): T | undefined {
     // Reading a part may decode something else.
-    const [buffer, at] = [this.#buffer, this.#at]
+    const buffer = this.#buffer
+    const at = this.#at
     this.#buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
     this.#at = 0
+    // What a part decodes can only make the whole less exact.
+    if (buffer === NOTHING) this.isExact = true
     try {
       const value = read(this)
       return this.#at === this.#buffer.byteLength ? value : undefined
@@ -108,19 +113,20 @@ export class CborReader {
 
   /** A copy: messages are not kept for their parts. */
   bytes(): Uint8Array<ArrayBuffer> {
-    const [start, end] = this.#span(BYTES)
-    return new Uint8Array(this.#buffer.subarray(start, end))
+    const start = this.#take(BYTES)
+    return new Uint8Array(this.#buffer.subarray(start, this.#at))
   }
 
   /** So many bytes as hex. */
   hex(byteLength: number): string {
-    const [start, end] = this.#span(BYTES)
-    if (end - start !== byteLength) throw ODD
-    return this.#buffer.toString('hex', start, end)
+    const start = this.#take(BYTES)
+    if (this.#at - start !== byteLength) throw ODD
+    return this.#buffer.toString('hex', start, this.#at)
   }
 
   text(): string {
-    const [start, end] = this.#span(TEXT)
+    const start = this.#take(TEXT)
+    const end = this.#at
     return end - start <= SHORT_BYTES_MAX ? this.#shortText(start, end) : this.#anyText(start, end)
   }
 
@@ -167,49 +173,50 @@ export class CborReader {
 
   /** Whether the next value is this key, which is taken then. */
   takeKey({ bytes }: Key): boolean {
-    for (let at = 0; at < bytes.byteLength; at++)
-      if (this.#buffer[this.#at + at] !== bytes[at]) return false
-    this.#at += bytes.byteLength
+    const buffer = this.#buffer
+    const start = this.#at
+    for (let at = 0; at < bytes.length; at++) if (buffer[start + at] !== bytes[at]) return false
+    this.#at += bytes.length
     return true
   }
 
   /** The place of the next key, which must come after the one at `before`; none is at -1. */
   sortedAfter(before: number): number {
     const start = this.#at
-    if (before !== -1) {
-      const [from, to] = this.#spanAt(before)
-      const [next, end] = this.#spanAt(start)
-      // Shorter keys come first, then those with smaller bytes.
-      const order =
-        end - next - (to - from) || this.#buffer.compare(this.#buffer, from, to, next, end)
-      if (order <= 0) throw ODD
-    }
+    if (before === -1) return start
+    const buffer = this.#buffer
+    this.#at = before
+    this.#take(TEXT)
+    const byteLength = this.#at - before
+    this.#at = start
+    // Shorter keys come first, then those with smaller bytes: that is the order of the keys with their heads.
+    let at = 0
+    while (at < byteLength && buffer[start + at] === buffer[before + at]) at++
+    if (at === byteLength || (buffer[start + at] ?? 0) < (buffer[before + at] ?? 0)) throw ODD
     return start
   }
 
-  /** Lets `read` look at the next values, and goes back to where they begin. */
-  ahead<T>(read: () => T): T {
-    const at = this.#at
-    const value = read()
-    this.#at = at
-    return value
+  /** The value of a key of the next map, which is not taken. */
+  fieldAhead(key: Key): unknown {
+    const start = this.#at
+    for (let left = this.map(); left > 0; left--) {
+      const isIt = this.takeKey(key)
+      if (!isIt) this.#take(TEXT)
+      const value = this.value()
+      if (!isIt) continue
+      this.#at = start
+      return value
+    }
+    throw ODD
   }
 
-  #spanAt(at: number): readonly [start: number, end: number] {
-    return this.ahead(() => {
-      this.#at = at
-      return this.#span(TEXT)
-    })
-  }
-
-  /** Where the bytes of the next text or byte string are, which is taken. */
-  #span(major: number): readonly [start: number, end: number] {
+  /** Takes the next text or byte string, and returns where its bytes begin. */
+  #take(major: number): number {
     const byteLength = this.#head(major)
     const start = this.#at
-    const end = start + byteLength
-    if (end > this.#buffer.byteLength) throw ODD
-    this.#at = end
-    return [start, end]
+    if (start + byteLength > this.#buffer.length) throw ODD
+    this.#at += byteLength
+    return start
   }
 
   /** The argument of the next head, which has to be of this type and as short as can be. */
@@ -220,10 +227,8 @@ export class CborReader {
     if (short < 24) return short
     const width = 1 << (short - 24)
     if (short > 27 || this.#at + width > this.#buffer.byteLength) throw ODD
-    const high = width === 8 ? this.#buffer.readUInt32BE(this.#at) : 0
-    const low = this.#buffer.readUIntBE(this.#at + (width === 8 ? 4 : 0), Math.min(width, 4))
-    this.#at += width
-    const value = high * 0x1_0000_0000 + low
+    let value = 0
+    for (let left = width; left > 0; left--) value = value * 256 + (this.#buffer[this.#at++] ?? 0)
     const isShortest = value >= (width === 1 ? 24 : 2 ** (width * 4))
     if (!isShortest || !Number.isSafeInteger(value)) throw ODD
     return value

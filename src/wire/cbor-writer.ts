@@ -13,6 +13,12 @@ const SHAPE_CHARS_MAX = 600
 /** Up to this length a text is written char by char, since most are ASCII. */
 const SHORT_CHARS_MAX = 80
 
+const DIGEST_BYTES = 32
+/** The value of each hex digit by its code; -1 for other letters. */
+const NIBBLES = Int8Array.from({ length: 128 }, (_, code) =>
+  '0123456789abcdef'.indexOf(String.fromCharCode(code)),
+)
+
 const UNSIGNED = 0
 const NEGATIVE = 1
 const BYTES = 2
@@ -61,9 +67,22 @@ export class CborWriter {
     }
   }
 
+  /** The bytes of several values, which share one allocation; undefined where `write` throws ODD. */
+  madeEach<T>(values: readonly T[], write: (value: T) => void): Uint8Array[] | undefined {
+    const start = this.#at
+    const ends: number[] = []
+    const all = this.made(() => {
+      for (const value of values) {
+        write(value)
+        ends.push(this.#at - start)
+      }
+    })
+    return all && ends.map((end, at) => all.subarray(ends[at - 1] ?? 0, end))
+  }
+
   /** Makes room for so many more bytes. */
   #reserve(count: number): void {
-    if (this.#at + count <= this.#buffer.byteLength) return
+    if (this.#at + count <= this.#buffer.length) return
     const larger = Buffer.allocUnsafeSlow(Math.max(2 * this.#buffer.byteLength, this.#at + count))
     this.#buffer.copy(larger, 0, 0, this.#at)
     this.#buffer = larger
@@ -74,9 +93,9 @@ export class CborWriter {
       case 'string':
         return this.text(value)
       case 'number':
-        return this.#number(value)
+        return this.number(value)
       case 'boolean':
-        return this.#byte(value ? 0xf5 : 0xf4)
+        return this.boolean(value)
       case 'object':
         if (value === null) return this.#byte(0xf6)
         if (value instanceof Uint8Array) return this.#bytes(value)
@@ -89,6 +108,10 @@ export class CborWriter {
       case 'undefined':
         throw ODD
     }
+  }
+
+  boolean(value: boolean): void {
+    this.#byte(value ? 0xf5 : 0xf4)
   }
 
   #byte(value: number): void {
@@ -106,17 +129,24 @@ export class CborWriter {
       this.#buffer[this.#at++] = argument
     } else if (argument < 0x1_0000) {
       this.#buffer[this.#at++] = type | 25
-      this.#at = this.#buffer.writeUInt16BE(argument, this.#at)
+      this.#buffer[this.#at++] = argument >>> 8
+      this.#buffer[this.#at++] = argument
     } else if (argument < 0x1_0000_0000) {
       this.#buffer[this.#at++] = type | 26
-      this.#at = this.#buffer.writeUInt32BE(argument, this.#at)
+      this.#word(argument)
     } else {
       this.#buffer[this.#at++] = type | 27
-      this.#at = this.#buffer.writeBigUInt64BE(BigInt(argument), this.#at)
+      this.#word(Math.floor(argument / 0x1_0000_0000))
+      this.#word(argument)
     }
   }
 
-  #number(value: number): void {
+  /** The lowest 32 bits; there is room for them. */
+  #word(value: number): void {
+    for (let shift = 24; shift >= 0; shift -= 8) this.#buffer[this.#at++] = value >>> shift
+  }
+
+  number(value: number): void {
     if (Number.isSafeInteger(value) && !Object.is(value, -0)) {
       if (value >= 0) this.#head(UNSIGNED, value)
       else this.#head(NEGATIVE, -1 - value)
@@ -134,12 +164,20 @@ export class CborWriter {
     this.#raw(value)
   }
 
-  /** Bytes that are given as hex. */
-  hex(digits: string): void {
-    const byteLength = digits.length / 2
-    this.#head(BYTES, byteLength)
-    this.#reserve(byteLength)
-    this.#at += this.#buffer.write(digits, this.#at, 'hex')
+  /** The bytes of a digest. Throws ODD for anything but 64 lower-case hex digits. */
+  digest(digits: unknown): void {
+    if (typeof digits !== 'string' || digits.length !== 2 * DIGEST_BYTES) throw ODD
+    this.#head(BYTES, DIGEST_BYTES)
+    this.#reserve(DIGEST_BYTES)
+    const buffer = this.#buffer
+    const start = this.#at
+    for (let at = 0; at < DIGEST_BYTES; at++) {
+      const high = NIBBLES[digits.charCodeAt(2 * at)] ?? -1
+      const low = NIBBLES[digits.charCodeAt(2 * at + 1)] ?? -1
+      if ((high | low) < 0) throw ODD
+      buffer[start + at] = (high << 4) | low
+    }
+    this.#at += DIGEST_BYTES
   }
 
   #raw(bytes: Uint8Array): void {
@@ -153,13 +191,16 @@ export class CborWriter {
     if (value.length <= SHORT_CHARS_MAX) {
       this.#head(TEXT, value.length)
       this.#reserve(value.length)
-      let index = 0
-      for (; index < value.length; index++) {
+      const buffer = this.#buffer
+      const at = this.#at
+      let all = 0
+      for (let index = 0; index < value.length; index++) {
         const code = value.charCodeAt(index)
-        if (code > 0x7f) break
-        this.#buffer[this.#at++] = code
+        all |= code
+        buffer[at + index] = code
       }
-      if (index === value.length) return
+      this.#at += value.length
+      if (all <= 0x7f) return
       this.#at = start
     }
     const byteLength = Buffer.byteLength(value)
@@ -179,10 +220,12 @@ export class CborWriter {
   }
 
   key({ bytes }: Key): void {
-    this.#reserve(bytes.byteLength)
+    this.#reserve(bytes.length)
+    const buffer = this.#buffer
+    const at = this.#at
     // Keys are so short that `set` takes longer.
-    for (let index = 0; index < bytes.byteLength; index++)
-      this.#buffer[this.#at++] = bytes[index] ?? 0
+    for (let index = 0; index < bytes.length; index++) buffer[at + index] = bytes[index] ?? 0
+    this.#at += bytes.length
   }
 
   #list(values: readonly unknown[]): void {
@@ -200,6 +243,7 @@ export class CborWriter {
   }
 
   sorted(names: readonly string[]): readonly string[] {
+    if (names.length <= 1) return names
     const shape = names.length > SHAPE_KEYS_MAX ? '' : names.join('\0')
     if (shape === '' || shape.length > SHAPE_CHARS_MAX) return names.toSorted(compareKeys)
     let sorted = this.#shapes.get(shape)

@@ -69,16 +69,29 @@ function checkParts(bytes: Uint8Array, what: string): void {
 
 /** Encodes through the schema, so that what leaves has the declared form. */
 export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
-  const { write } = coderOf(schema)
-  return writer.made(() => write(writer, value)) ?? encodeCbor(z.encode(schema, value))
+  const coder = coderOf(schema)
+  return writer.made(() => coder.write(writer, value)) ?? encodeCbor(z.encode(schema, value))
+}
+
+/** Like `encodeObject` for each value, for bytes that are dropped together: they share their memory. */
+export function encodeEach<T>(schema: z.ZodType<T>, values: readonly T[]): Uint8Array[] {
+  const coder = coderOf(schema)
+  return (
+    writer.madeEach(values, (value) => coder.write(writer, value)) ??
+    values.map((value) => encodeObject(schema, value))
+  )
 }
 
 /** Decodes one message or object through its schema. Unknown keys are dropped. Throws MESH0210. */
 export function decodeObject<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T {
+  return readFast(schema, bytes, what) ?? parseWith(schema, decodeCbor(bytes, what), what)
+}
+
+/** Undefined for what is not valid, not canonical, or has something that this version does not know. */
+function readFast<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T | undefined {
   if (bytes.byteLength > 2 * KEYS_MAX) checkParts(bytes, what)
-  // Undefined for what is not valid, not canonical, or has something that this version does not know.
   const value = reader.decode(bytes, coderOf(schema).read)
-  return isRead(schema, value) ? value : parseWith(schema, decodeCbor(bytes, what), what)
+  return isRead(schema, value) ? value : undefined
 }
 
 /** A value that was read by its schema is one of its type. */
@@ -91,7 +104,9 @@ export function decodeCanonical<T>(schema: z.ZodType<T>, bytes: Uint8Array, what
       'MESH0210',
       `${what} has ${bytes.byteLength} bytes, the limit is ${OBJECT_BYTES_MAX}`,
     )
-  const value = decodeObject(schema, bytes, what)
+  const read = readFast(schema, bytes, what)
+  if (read !== undefined && reader.isExact) return read
+  const value = read ?? parseWith(schema, decodeCbor(bytes, what), what)
   if (Buffer.compare(encodeObject(schema, value), bytes) !== 0)
     throw new MeshError('MESH0210', `${what} is not in its canonical encoding`)
   return value

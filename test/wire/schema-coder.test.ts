@@ -4,7 +4,14 @@ import { test } from 'node:test'
 import * as dagCbor from '@ipld/dag-cbor'
 import { z } from 'zod'
 import { CborReader } from '../../src/wire/cbor-reader.ts'
-import { decodeCbor, encodeCbor, encodeObject, parseWith } from '../../src/wire/cbor.ts'
+import {
+  decodeCanonical,
+  decodeCbor,
+  encodeCbor,
+  encodeEach,
+  encodeObject,
+  parseWith,
+} from '../../src/wire/cbor.ts'
 import { Fact } from '../../src/wire/facts.ts'
 import { coderOf } from '../../src/wire/schema-coder.ts'
 import { WorkMessage } from '../../src/wire/work-messages.ts'
@@ -54,6 +61,7 @@ function readsAlike<T>(schema: z.ZodType<T>, values: readonly T[]): void {
     const read = bytes === undefined ? undefined : fast(schema, bytes)
     if (bytes === undefined || read === undefined) continue
     fastCount++
+    if (reader.isExact) assert.equal(hex(encodeObject<unknown>(schema, read)), hex(bytes))
     const value = plain(schema, bytes)
     assert.deepEqual(read, value, `change ${change}`)
     // Fields and keys are in the same order as well.
@@ -116,5 +124,32 @@ test('schema-coder: kinds of schemas that messages have none of', () => {
     assert.equal(hex(bytes), hex(plainBytes(schema, value)))
     const read = fast(schema, bytes)
     if (read !== undefined) assert.deepEqual(read, plain(schema, bytes))
+  }
+})
+
+test('schema-coder: bytes whose value would be written otherwise are not canonical', () => {
+  const cases: readonly (readonly [z.ZodType, unknown, unknown])[] = [
+    [z.object({ a: z.int().default(1) }), { a: 1 }, {}],
+    [z.object({ a: z.union([z.object({}), z.int()]) }), { a: {} }, { a: { unknown: 1 } }],
+    [z.object({ a: z.int() }), { a: 1 }, { a: 1, b: 2 }],
+  ]
+  for (const [schema, whole, other] of cases) {
+    assert.throws(() => decodeCanonical(schema, encodeCbor(other), 'it'), /canonical encoding/)
+    assert.deepEqual(decodeCanonical(schema, encodeCbor(whole), 'it'), whole)
+  }
+})
+
+test('schema-coder: values that are encoded together have the bytes that each has alone', () => {
+  const alone = FACTS.map((fact) => encodeObject(Fact, fact))
+  assert.deepEqual(encodeEach(Fact, FACTS), alone)
+  const wrong = { type: 'epoch', epoch: -1 }
+  assert.throws(() => encodeEach<unknown>(Fact, [...FACTS, wrong]), z.ZodError)
+})
+
+test('schema-coder: a text that matched its pattern lets no other one pass', () => {
+  const Name = z.object({ name: z.string().regex(/^[a-z]+$/) })
+  for (const name of ['abc', 'abc', 'ab!', 'ab!', 'abd']) {
+    const expected = name.endsWith('!') ? undefined : { name }
+    assert.deepEqual(fast(Name, encodeCbor({ name })), expected)
   }
 })

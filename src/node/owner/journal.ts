@@ -15,7 +15,7 @@ import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { isDamage, openLevel, type Database } from '../../store/open-level.ts'
 import { LevelHealer } from '../../store/level-healer.ts'
-import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import { decodeObject, encodeEach, encodeObject } from '../../wire/cbor.ts'
 import { Fact, unknownFactType } from '../../wire/facts.ts'
 import { Evidence } from './journal/evidence.ts'
 import {
@@ -276,7 +276,7 @@ class LevelJournal implements Journal {
 
   async append(facts: readonly Fact[]): Promise<void> {
     if (facts.length === 0) return
-    const values = facts.map((fact) => encodeObject(Fact, fact))
+    const values = encodeEach(Fact, facts)
     await this.#inTurn(() => this.#append(values))
   }
 
@@ -289,15 +289,15 @@ class LevelJournal implements Journal {
 
   async #append(values: readonly Uint8Array[]): Promise<void> {
     const first = this.#tally.last + 1
-    const batch = values.map((value, at) => ({
-      type: 'put' as const,
-      key: keyOf(this.#generation, first + at),
-      value,
-    }))
-    // The last write of a compaction may have failed after it had named the next generation.
-    if (this.#isHalfCompacted)
-      batch.push({ type: 'put', key: META, value: encodeMeta(this.#generation) })
-    await this.#healer.write(() => this.#files.db.batch(batch, { sync: true }))
+    await this.#healer.write(async () => {
+      // A chained batch takes a third of the time of a list of operations.
+      const batch = this.#files.db.batch()
+      for (const [at, value] of values.entries())
+        batch.put(keyOf(this.#generation, first + at), value)
+      // The last write of a compaction may have failed after it had named the next generation.
+      if (this.#isHalfCompacted) batch.put(META, encodeMeta(this.#generation))
+      await batch.write({ sync: true })
+    })
     // The facts are counted only after a successful write: after a failed one, the next write uses the same numbers.
     for (const [at, value] of values.entries()) this.#tally.add(first + at, value)
     await this.#writeMark()

@@ -5,6 +5,8 @@ import { Tally } from './tally.ts'
 export const JOURNAL_FORMAT = 1
 /** It names the format and the generation. */
 export const META = Buffer.from('meta')
+/** The first byte of the key of each fact. */
+const FACT_KEY = 'g'.charCodeAt(0)
 /** A key after those of all generations. */
 export const FACTS_END = Buffer.from('h')
 /** Facts of one batch. */
@@ -14,10 +16,12 @@ export const encodeMeta = (generation: number): Uint8Array =>
   Buffer.from(`${JOURNAL_FORMAT} ${generation}`)
 
 export function keyOf(generation: number, sequence: number): Uint8Array {
-  const key = Buffer.alloc(13)
-  key.write('g', 0)
+  // From the pool of small buffers: Level's native code has any other one moved out of the heap first.
+  const key = Buffer.allocUnsafe(13)
+  key[0] = FACT_KEY
   key.writeUInt32BE(generation, 1)
-  key.writeBigUInt64BE(BigInt(sequence), 5)
+  key.writeUInt32BE(Math.floor(sequence / 2 ** 32), 5)
+  key.writeUInt32BE(sequence >>> 0, 9)
   return key
 }
 export const generationOf = (key: Uint8Array): number => Buffer.from(key).readUInt32BE(1)

@@ -1,0 +1,31 @@
+/**
+ * The JavaScript of one coder while it is put together. Only schemas of this program go into the text, never data:
+ * values that the text needs are handed to it by name.
+ */
+import { ODD } from './cbor-writer.ts'
+
+export class CoderSource {
+  readonly #names = new Map<unknown, string>([[ODD, 'ODD']])
+  readonly #variables: string[] = []
+
+  /** The name by which the text refers to the value. */
+  name(value: unknown): string {
+    const name = this.#names.get(value) ?? `given${this.#names.size}`
+    this.#names.set(value, name)
+    return name
+  }
+
+  /** The name of a new variable, which keeps its value from one call to the next. */
+  variable(): string {
+    const name = `kept${this.#variables.length}`
+    this.#variables.push(`let ${name};`)
+    return name
+  }
+
+  evaluate(expression: string): unknown {
+    const names = [...this.#names.values()].join()
+    const body = `'use strict';const [${names}] = values;${this.#variables.join('')}return ${expression}`
+    // oxlint-disable-next-line typescript/no-implied-eval -- of schemas alone
+    return Reflect.apply(new Function('values', body), undefined, [[...this.#names.keys()]])
+  }
+}
