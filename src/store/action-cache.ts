@@ -8,7 +8,7 @@
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { nextTurn } from '../files/map-limited.ts'
-import { digestBytes, digestFromBytes, type Digest } from '../wire/digest.ts'
+import { digestFromBytes, type Digest } from '../wire/digest.ts'
 import type { Doubt } from '../wire/doubt.ts'
 import {
   claimOf,
@@ -232,13 +232,13 @@ class StoredResults implements ActionCache {
         const bytes = encodeSignedResult(signed)
         batch.put(actionKey(action), bytes)
         this.#opened.add(bytes, { signed, result })
-        batch.put(orderKey(sequence), digestBytes(action))
+        batch.put(orderKey(sequence), fromHex(action))
         putMention(batch, action, { sequence, jobKey, outputs: outputsOf(result) })
         const known = actionsByJob.get(jobKey) ?? readDigests(this.#db.getSync(jobKeyOf(jobKey)))
         actionsByJob.set(jobKey, [...new Set([action, ...known])].slice(0, ACTIONS_PER_JOB_MAX))
       }
       for (const [jobKey, actions] of actionsByJob)
-        batch.put(jobKeyOf(jobKey), Buffer.concat(actions.map(digestBytes)))
+        batch.put(jobKeyOf(jobKey), fromHex(actions.join('')))
     })
     this.#nextSequence = nextSequence
     while (this.#count > this.#countMax) if (!(await this.#removeOldest())) return
@@ -267,7 +267,7 @@ class StoredResults implements ActionCache {
         for (const digest of outputs) batch.del(outputKey(digest, action))
         const rest = readDigests(this.#db.getSync(jobKeyOf(jobKey))).filter((one) => one !== action)
         if (rest.length === 0) batch.del(jobKeyOf(jobKey))
-        else batch.put(jobKeyOf(jobKey), Buffer.concat(rest.map(digestBytes)))
+        else batch.put(jobKeyOf(jobKey), fromHex(rest.join('')))
       })
     }
   }
@@ -277,7 +277,7 @@ class StoredResults implements ActionCache {
     await this.#healer.write(async () => {
       const batch = this.#db.batch()
       change(batch)
-      await batch.put(META_KEY, u64(this.#count + more)).write()
+      await batch.put(META_KEY, fromHex(u64(this.#count + more))).write()
     })
     this.#count += more
   }
@@ -333,9 +333,14 @@ function open(action: Digest, bytes: Uint8Array): CachedResult {
   throw new MeshError('MESH0210', `the result is of action ${result.action}`)
 }
 
-const outputsOf = (result: ActionResult): Digest[] => [
-  ...new Set(Object.values(result.outputs).flatMap((entry) => blobOf(entry)?.digest ?? [])),
-]
+function outputsOf(result: ActionResult): Digest[] {
+  const digests = new Set<Digest>()
+  for (const entry of Object.values(result.outputs)) {
+    const blob = blobOf(entry)
+    if (blob !== undefined) digests.add(blob.digest)
+  }
+  return [...digests]
+}
 
 /** Where a result is mentioned, so that all of it can go without the result being read. */
 interface Mention {
@@ -348,34 +353,27 @@ interface Mention {
  * `a` + action → signed result; `j` + job key → actions; `o` + sequence → action, in order of arrival;
  * `d` + output + action → nothing; `s` + action → sequence, job key, outputs; `m` → number of results.
  */
-const actionKey = (action: Digest): Buffer => keyOf('a', digestBytes(action))
-const jobKeyOf = (jobKey: Digest): Buffer => keyOf('j', digestBytes(jobKey))
-const mentionKey = (action: Digest): Buffer => keyOf('s', digestBytes(action))
+const actionKey = (action: Digest): Buffer => keyOf('a', action)
+const jobKeyOf = (jobKey: Digest): Buffer => keyOf('j', jobKey)
+const mentionKey = (action: Digest): Buffer => keyOf('s', action)
 const orderKey = (sequence: number): Buffer => keyOf('o', u64(sequence))
-const outputKey = (output: Digest, action?: Digest): Buffer =>
-  keyOf('d', digestBytes(output), action === undefined ? NOTHING : digestBytes(action))
+const outputKey = (output: Digest, action?: Digest): Buffer => keyOf('d', output + (action ?? ''))
 const ACTION_RANGE = { gte: Buffer.from('a'), lt: Buffer.from('b') }
 const ORDER_RANGE = { gte: Buffer.from('o'), lt: Buffer.from('p') }
 const META_KEY = Buffer.from('m')
 const LAST_DIGEST = Buffer.alloc(32, 0xff)
 const NOTHING = Buffer.alloc(0)
 
-const keyOf = (kind: string, ...parts: Uint8Array[]): Buffer =>
-  Buffer.concat([Buffer.from(kind), ...parts])
-
-function u64(value: number): Buffer {
-  const bytes = Buffer.alloc(8)
-  bytes.writeBigUInt64BE(BigInt(value))
-  return bytes
-}
+/** Keys and values are put together as hex digits, which digests are: one conversion makes their bytes. */
+const fromHex = (digits: string): Buffer => Buffer.from(digits, 'hex')
+const keyOf = (kind: string, digits: string): Buffer =>
+  fromHex(kind.charCodeAt(0).toString(16) + digits)
+const u64 = (value: number): string => value.toString(16).padStart(16, '0')
 
 const sequenceOf = (key: Uint8Array): number => Number(Buffer.from(key).readBigUInt64BE(1))
 
 function putMention(batch: Batch, action: Digest, { sequence, jobKey, outputs }: Mention): void {
-  batch.put(
-    mentionKey(action),
-    Buffer.concat([u64(sequence), ...[jobKey, ...outputs].map(digestBytes)]),
-  )
+  batch.put(mentionKey(action), fromHex(u64(sequence) + jobKey + outputs.join('')))
   for (const digest of outputs) batch.put(outputKey(digest, action), NOTHING)
 }
 
@@ -386,7 +384,8 @@ function readMention(bytes: Uint8Array | undefined): Mention | undefined {
   return { sequence: Number(Buffer.from(bytes).readBigUInt64BE()), jobKey, outputs }
 }
 
-function readDigests(bytes: Uint8Array = NOTHING): Digest[] {
+function readDigests(bytes: Uint8Array | undefined): Digest[] {
+  if (bytes === undefined) return []
   return Array.from({ length: bytes.byteLength / 32 }, (_, at) =>
     digestFromBytes(bytes.subarray(at * 32, at * 32 + 32)),
   )

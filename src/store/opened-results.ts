@@ -2,7 +2,7 @@
  * Stored results whose signatures were checked lately. A signature holds for its bytes: the same bytes are not checked
  * again, which costs a third of a millisecond, and others are.
  */
-import { forgetOldest } from '../base/oldest.ts'
+import { oldestOf } from '../base/oldest.ts'
 import type { Digest } from '../wire/digest.ts'
 import type { ActionResult, SignedResult } from '../wire/result.ts'
 
@@ -34,7 +34,7 @@ export class OpenedResults {
   add(bytes: Uint8Array, cached: CachedResult): void {
     const { action } = cached.result
     this.#opened.delete(action)
+    for (const oldest of oldestOf(this.#opened, OPENED_MAX)) this.#opened.delete(oldest)
     this.#opened.set(action, { bytes, cached })
-    forgetOldest(this.#opened, OPENED_MAX)
   }
 }

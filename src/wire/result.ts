@@ -8,7 +8,7 @@ import { decodeCanonical, decodeObject, encodeObject } from './cbor.ts'
 import { BlobRefJson, BlobRefWire, DigestBytes, DigestHex, type Digest } from './digest.ts'
 import { AttemptId, NodeName, OutputName, PeerId, System } from './names.ts'
 import { Isolation, userlandSchema } from './environment.ts'
-import { Signature, signBytes, verifyBytes, type Signer } from './signature.ts'
+import { Signature, signBytes, signBytesAside, verifyBytes, type Signer } from './signature.ts'
 import { EntryJson, EntryWire, type Entry } from './tree.ts'
 
 const usage = {
@@ -82,13 +82,20 @@ export function signResult(result: ActionResult, signer: Signer): SignedResult {
   return { body, builder: signBytes(signer, Buffer.concat([BUILDER_CONTEXT, body])) }
 }
 
-/** The owner's word that it granted the attempt. Covers the builder's signature. */
+/** The bytes that the owner signs: they cover the builder's signature. */
+const countersigned = ({ builder, body }: SignedResult): Uint8Array =>
+  Buffer.concat([OWNER_CONTEXT, builder.signature, body])
+
+/** The owner's word that it granted the attempt. */
 export function countersignResult(signed: SignedResult, owner: Signer): SignedResult {
-  return {
-    body: signed.body,
-    builder: signed.builder,
-    owner: signBytes(owner, Buffer.concat([OWNER_CONTEXT, signed.builder.signature, signed.body])),
-  }
+  const { body, builder } = signed
+  return { body, builder, owner: signBytes(owner, countersigned(signed)) }
+}
+
+/** Like `countersignResult`, on another processor. */
+export async function countersignAside(signed: SignedResult, owner: Signer): Promise<SignedResult> {
+  const { body, builder } = signed
+  return { body, builder, owner: await signBytesAside(owner, countersigned(signed)) }
 }
 
 /** The content of a result, without checking its signatures. Throws MESH0210. */
@@ -118,12 +125,7 @@ export function openResult(
     throw new MeshError('MESH0210', `the builder's signature of ${signed.builder.peerId} is wrong`)
   if (signed.owner === undefined) {
     if (options.countersigned) throw new MeshError('MESH0210', 'the result has no countersignature')
-  } else if (
-    !verifyBytes(
-      signed.owner,
-      Buffer.concat([OWNER_CONTEXT, signed.builder.signature, signed.body]),
-    )
-  ) {
+  } else if (!verifyBytes(signed.owner, countersigned(signed))) {
     throw new MeshError('MESH0210', `the owner's signature of ${signed.owner.peerId} is wrong`)
   }
   return result

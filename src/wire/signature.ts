@@ -44,6 +44,16 @@ export function signBytes(signer: Signer, bytes: Uint8Array): Signature {
   return { peerId: signer.peerId, signature: new Uint8Array(sign(null, bytes, signer.privateKey)) }
 }
 
+/** The same signature, made by a thread of Node's pool while this thread does other work. */
+export function signBytesAside(signer: Signer, bytes: Uint8Array): Promise<Signature> {
+  return new Promise((resolve, reject) => {
+    sign(null, bytes, signer.privateKey, (error, signature) => {
+      if (error === null) resolve({ peerId: signer.peerId, signature: new Uint8Array(signature) })
+      else reject(error)
+    })
+  })
+}
+
 export function verifyBytes(signature: Signature, bytes: Uint8Array): boolean {
   return verify(null, bytes, publicKeyOf(signature.peerId), signature.signature)
 }

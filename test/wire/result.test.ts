@@ -6,6 +6,7 @@ import { decodeCbor, encodeCbor } from '../../src/wire/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import {
   ActionResultJson,
+  countersignAside,
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
@@ -32,6 +33,10 @@ function flip(bytes: Uint8Array, at: number): Uint8Array<ArrayBuffer> {
 test('result: with both signatures it is opened', () => {
   assert.deepEqual(openResult(countersigned, both), RESULT)
   assert.deepEqual(openResult(signed, builderOnly), RESULT)
+})
+
+test('result: another thread makes the same countersignature', async () => {
+  assert.deepEqual(await countersignAside(signed, OWNER), countersigned)
 })
 
 test('result: without the countersignature that is asked for it is refused', () => {

@@ -13,6 +13,7 @@ import type { ActionCache } from '../../store/action-cache.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { Fact, RequestWire } from '../../wire/facts.ts'
 import {
+  countersignAside,
   countersignResult,
   openResult,
   type ActionResult,
@@ -43,6 +44,8 @@ const JOURNAL_RETRY_MS = 1_000
 const COMPACT_LENGTH_MIN = 10_000
 /** While the node runs it is compacted when it is this long, and three times as long as what is needed of it. */
 const COMPACT_RUNNING_LENGTH_MIN = 100_000
+/** More results than this in one write are countersigned by other threads: waking those costs as much as a few signatures. */
+const SIGNED_HERE_MAX = 16
 
 /** Where the desired state of a node is sent. */
 export interface NodePort {
@@ -373,11 +376,13 @@ export class Owner {
   /** Stores results under the signature of this owner as well. */
   async #commit(commits: readonly Commit[]): Promise<void> {
     const timely = commits.filter((commit) => !this.#isLate(commit))
-    const stored = timely.map(({ peerId, result, signed }) => ({
-      peerId,
-      result,
-      signed: countersignResult(signed, this.#deps.signer),
-    }))
+    const countersign = timely.length > SIGNED_HERE_MAX ? countersignAside : countersignResult
+    const stored = await Promise.all(
+      timely.map(async ({ result, signed }) => ({
+        result,
+        signed: await countersign(signed, this.#deps.signer),
+      })),
+    )
     if (stored.length > 0) await this.#deps.actions.keep(stored)
     for (const { result, peerId } of commits) this.#deps.onResult(result, peerId)
     for (const { signed } of stored) this.#deps.onCommitted(signed)
