@@ -49,8 +49,9 @@ export function randomFraction(random: Random): number {
 
 /** A repeatable id: the same text gives the same id. For ids that a pure core mints. */
 export function derivedId(prefix: string, text: string, length = 12): string {
-  let id = `${prefix}-`
-  for (const byte of hash('sha256', text, 'buffer').subarray(0, length))
-    id += ALPHABET[byte % 30] ?? ''
-  return id
+  // As text: a buffer of its own costs more than the hash.
+  const bytes = hash('sha256', text, 'binary')
+  const codes: number[] = []
+  for (let at = 0; at < length; at++) codes.push(ALPHABET.charCodeAt(bytes.charCodeAt(at) % 30))
+  return `${prefix}-${String.fromCharCode(...codes)}`
 }

@@ -1,7 +1,7 @@
 /**
  * The desired state of a node, as the next message tells it.
  */
-import { makeAction, type Action } from '../wire/action.ts'
+import { encoded, makeAction, type Action } from '../wire/action.ts'
 import { DEFAULT_LIMITS, VERIFY_MAX } from '../wire/derivation.ts'
 import { toolOf, fingerprintOf, type Environment } from '../wire/environment.ts'
 import { FEATURE_TREE, TOOLS_WANTED_MAX, type Lease, type Limits } from '../wire/work-messages.ts'
@@ -67,9 +67,12 @@ export class DesiredStates {
       // this scheduler. It is not granted again before that is known.
       if (attempt.boot !== node.boot || isOfEarlierLife(attempt)) continue
       attempt.sentSeq = seq
+      const { action, actionBytes } = attempt.unsent ?? encoded(actionOf(attempt))
+      attempt.unsent = undefined
       grants.push({
         attempt,
-        action: actionOf(attempt),
+        action,
+        actionBytes,
         limits: jobLimits,
         name: nameOf(attempt.job),
         urls: urlsOf(attempt.job),
@@ -189,23 +192,24 @@ const hasTools = ({ isolation }: Environment): boolean => isolation !== 'image'
 /** Limits are the largest of the waiters'. */
 export function limitsOf(job: Job): Limits {
   const { timeoutMs, maxSilentMs, maxLogBytes } = DEFAULT_LIMITS
+  if (job.waiters.size === 0) return { timeoutMs, maxSilentMs, maxLogBytes }
   const limits: Limits = { timeoutMs: 0, maxSilentMs: 0, maxLogBytes: 0 }
+  let mostOutput = 0
+  let fatal: readonly string[] | undefined
   for (const { derivation } of job.waiters) {
-    limits.timeoutMs = Math.max(limits.timeoutMs, derivation.run.timeoutMs)
-    limits.maxSilentMs = Math.max(limits.maxSilentMs, derivation.run.maxSilentMs)
-    limits.maxLogBytes = Math.max(limits.maxLogBytes, derivation.run.maxLogBytes)
-    if (derivation.run.keepFailed === true) limits.keepFailed = true
+    const { run } = derivation
+    limits.timeoutMs = Math.max(limits.timeoutMs, run.timeoutMs)
+    limits.maxSilentMs = Math.max(limits.maxSilentMs, run.maxSilentMs)
+    limits.maxLogBytes = Math.max(limits.maxLogBytes, run.maxLogBytes)
+    if (run.keepFailed === true) limits.keepFailed = true
+    // If a waiter sets no limit, the job has none. A line is fatal only if it is so for all waiters.
+    mostOutput = Math.max(mostOutput, run.maxOutputBytes ?? Infinity)
+    const own = run.fatal ?? []
+    fatal = fatal?.filter((text) => own.includes(text)) ?? own
   }
-  // If a waiter sets no limit, the job has none. What one takes for fatal another may live with.
-  const outputs = [...job.waiters].map(
-    ({ derivation }) => derivation.run.maxOutputBytes ?? Infinity,
-  )
-  const mostOutput = Math.max(0, ...outputs)
   if (mostOutput > 0 && mostOutput < Infinity) limits.maxOutputBytes = mostOutput
-  const [first, ...others] = [...job.waiters].map(({ derivation }) => derivation.run.fatal ?? [])
-  const fatal = first?.filter((text) => others.every((texts) => texts.includes(text))) ?? []
-  if (fatal.length > 0) limits.fatal = fatal
-  return job.waiters.size === 0 ? { timeoutMs, maxSilentMs, maxLogBytes } : limits
+  if (fatal !== undefined && fatal.length > 0) limits.fatal = [...fatal]
+  return limits
 }
 
 function nameOf(job: Job): string {

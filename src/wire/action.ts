@@ -87,6 +87,16 @@ export function actionDigest(action: Action): Digest {
   return sha256(encodeAction(action))
 }
 
+/** An action with its bytes, for those who need both. */
+export interface EncodedAction {
+  readonly action: Action
+  readonly actionBytes: Uint8Array<ArrayBuffer>
+}
+export const encoded = (action: Action): EncodedAction => ({
+  action,
+  actionBytes: encodeAction(action),
+})
+
 /** What every sealed build finds in its environment, before its own `env`. */
 const FIXED_ENV = {
   PATH: '/usr/bin:/bin',
@@ -120,16 +130,15 @@ export function makeAction(
   return {
     v: 1,
     argv: [resolved.builder, ...resolved.args, ...(variant?.args ?? [])],
-    env: { ...env, ...resolved.env, ...variant?.env },
+    env: Object.assign(env, resolved.env, variant?.env),
     cwd: WORK_DIRECTORY,
     inputs: placed.toSorted(([a], [b]) => compareNames(a, b)),
     outputs,
     system: resolved.system,
-    ...(image.length === 0
-      ? { fingerprint }
-      : { fingerprint: imageFingerprint(place.system, image), image }),
+    fingerprint: image.length === 0 ? fingerprint : imageFingerprint(place.system, image),
     sealed: resolved.sealed,
     network: resolved.network,
+    ...(image.length === 0 ? {} : { image }),
     ...(resolved.fetch === undefined ? {} : { fetch: resolved.fetch }),
   }
 }

@@ -145,6 +145,12 @@ test('estimates: a bounded number of keys is kept, and the one learnt longest ag
   assert.equal([...estimates.snapshot()].filter(([key]) => key !== 'all').length, ESTIMATE_KEYS_MAX)
   assert.equal(estimates.of(derivation('d0')).sampleCount, 0)
   assert.equal(estimates.of(derivation('d1')).durationMs, 50_001)
+  // The next one to go is learnt anew, and stays.
+  estimates.learn([derivation('d1')], ran(50_001))
+  estimates.learn([derivation('new')], ran(1))
+  assert.equal(estimates.of(derivation('d1')).sampleCount, 2)
+  assert.equal(estimates.of(derivation('d2')).sampleCount, 0)
+  assert.equal(estimates.of(derivation('d3')).sampleCount, 1)
 })
 
 /** A world in which things were built, failed and ran out of memory. */

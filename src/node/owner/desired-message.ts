@@ -1,5 +1,5 @@
 /** What a node is told to do, as the message that says so. Pure; the simulator makes its messages here too. */
-import { encodeAction, type Action } from '../../wire/action.ts'
+import type { Action } from '../../wire/action.ts'
 import type { NodeRef } from '../../wire/facts.ts'
 import { WORK_FRAME_BYTES_MAX } from '../../wire/frame-channel.ts'
 import { traceparentOf } from '../../wire/traceparent.ts'
@@ -52,30 +52,32 @@ export function desiredMessage(
 }
 
 function leaseOf(
-  { attempt, action, limits, name, urls, terms, features, cpusMax = 0 }: Grant,
+  { attempt, action, actionBytes, limits, name, urls, terms, features, cpusMax = 0 }: Grant,
   epoch: number,
   hintsFor: HintsFor,
 ): Lease {
+  const { hints, peers } = hintsFor(action)
   return {
     attempt: attempt.id,
     job: attempt.job.id,
     name,
-    action: encodeAction(action),
+    action: actionBytes,
     jobKey: attempt.job.key,
     userland: attempt.userland,
     isolation: attempt.isolation,
     host: attempt.system,
-    ...(features.length === 0 ? {} : { features: [...features] }),
     epoch,
     cpus: attempt.allotted,
-    ...(cpusMax > attempt.allotted ? { cpusMax } : {}),
     memoryBytes: attempt.memoryBytes,
     diskBytes: attempt.diskBytes,
-    ...memoryLimitOf(attempt),
     limits,
-    ...(attempt.job.credentials.length === 0 ? {} : { credentials: [...attempt.job.credentials] }),
     urls: [...urls],
-    ...hintsFor(action),
+    hints,
+    peers,
+    ...(features.length === 0 ? {} : { features: [...features] }),
+    ...(cpusMax > attempt.allotted ? { cpusMax } : {}),
+    ...memoryLimitOf(attempt),
+    ...(attempt.job.credentials.length === 0 ? {} : { credentials: [...attempt.job.credentials] }),
     ...(terms === undefined ? {} : { terms }),
     ...traceOf(attempt),
   }

@@ -77,7 +77,7 @@ export class Queues {
     const requirement = this.#requirementOf(job, asked, estimate.memoryBytes)
     const barred = barredFrom(job)
     const avoid = this.#parts.builders.avoidedBy(job)
-    const key = [requirement.key, ...namesOf('avoid', avoid), ...namesOf('cut', barred)].join(' ')
+    const key = requirement.key + namesOf('avoid', avoid) + namesOf('cut', barred)
     const rank = rankOf(job, estimate)
     const user = this.userOf(job)
     const standing = this.#turns.of(job, user, this.#ledger.moment.wallMs)
@@ -327,5 +327,5 @@ function stepOf(bytes: number): number {
   return Math.ceil(bytes / quarter) * quarter
 }
 
-const namesOf = (what: string, peerIds: ReadonlySet<string>): string[] =>
-  peerIds.size === 0 ? [] : [`${what} ${[...peerIds].toSorted().join()}`]
+const namesOf = (what: string, peerIds: ReadonlySet<string>): string =>
+  peerIds.size === 0 ? '' : ` ${what} ${[...peerIds].toSorted().join()}`

@@ -74,10 +74,8 @@ export function changeBy(fact: Fact, state: State): Change {
 function changeOf(request: Request | undefined, derivation: string | undefined): Change {
   if (request === undefined) return NOTHING
   const step = derivation === undefined ? undefined : request.steps.get(derivation)
-  const steps =
-    step === undefined
-      ? [...request.steps.values()].filter(({ phase }) => phase !== 'done')
-      : [step]
+  if (step !== undefined) return { request, steps: [step], jobs: step.job ? [step.job] : [] }
+  const steps = [...request.steps.values()].filter(({ phase }) => phase !== 'done')
   return { request, steps, jobs: steps.flatMap(({ job }) => job ?? []) }
 }
 

@@ -18,15 +18,14 @@ export function slotsOfSteps(steps: Iterable<Step>): Slots | undefined {
 }
 
 /** The least and the most that any of the steps asks for. */
-export function cpuRangeOfSteps(steps: Iterable<Step>): CpuRange {
+export function cpuRangeOfSteps(steps: readonly Step[] | ReadonlySet<Step>): CpuRange {
   let min = 1
   let max = 1
-  const all = [...steps]
-  for (const { derivation } of all) {
+  for (const { derivation } of steps) {
     min = Math.max(min, derivation.needs.cpus.min)
     max = Math.max(max, derivation.needs.cpus.max)
   }
-  const slots = slotsOfSteps(all)
+  const slots = slotsOfSteps(steps)
   // The job may start with its own minimum, and gets the wanted number once it runs.
   if (slots !== undefined)
     return { min: Math.min(min, slots.cpus), max: slots.cpus, asked: slots.cpus }

@@ -8,7 +8,8 @@
  * Part of the durable state: built by `State.evolve` from facts alone, and written into a snapshot when
  * the journal drops the facts that it came from. Durations are those of a machine of speed 1.
  */
-import { forgetOldest } from '../../base/oldest.ts'
+import { oldestOf } from '../../base/oldest.ts'
+import { RecentNumbers } from '../../base/recent-numbers.ts'
 import { sha256 } from '../../wire/digest.ts'
 import type { Derivation } from '../../wire/derivation.ts'
 import { OUTCOMES_MAX, type OutcomeKind } from '../../wire/facts.ts'
@@ -87,7 +88,9 @@ interface KeysOfRuns {
 export class Estimates {
   /** The one learnt longest ago comes first. */
   readonly #rings = new Map<string, Ring>()
-  readonly #all: number[] = []
+  /** The first keys of `#rings`: a big map is slow to find its first key after many were deleted. */
+  #oldest = new Set<string>()
+  readonly #all = new RecentNumbers(ALL_OUTCOMES_MAX)
   #fallback: Estimate | undefined
   /** Keys of derivations, which are hashes of long texts. */
   readonly #keys = new WeakMap<Derivation, KeysOfRuns>()
@@ -129,7 +132,7 @@ export class Estimates {
 
   /** Durations of jobs of any kind, which what has none of its own is expected to be like. */
   get durationCount(): number {
-    return this.#all.length
+    return this.#all.inOrder.length
   }
 
   /** Learns the outcome of a run for all its derivations, which may be written differently. */
@@ -149,14 +152,16 @@ export class Estimates {
 
   /** All outcomes, to be restored in this order: the key that was learnt longest ago is first. */
   *snapshot(): Generator<readonly [key: string, outcomes: readonly Outcome[]]> {
-    for (let at = 0; at < this.#all.length; at += OUTCOMES_MAX)
-      yield [ALL_KEY, this.#all.slice(at, at + OUTCOMES_MAX).map(durationAlone)]
+    const all = this.#all.inOrder
+    for (let at = 0; at < all.length; at += OUTCOMES_MAX)
+      yield [ALL_KEY, all.slice(at, at + OUTCOMES_MAX).map(durationAlone)]
     for (const [key, { outcomes }] of this.#rings) yield [key, outcomes]
   }
 
   clear(): void {
     this.#rings.clear()
-    this.#all.length = 0
+    this.#oldest.clear()
+    this.#all.clear()
     this.#fallback = undefined
   }
 
@@ -167,14 +172,11 @@ export class Estimates {
       this.#addToAll(kept.map(({ durationMs }) => durationMs))
       return
     }
-    this.#rings.delete(key)
-    this.#rings.set(key, { outcomes: kept, estimate: undefined })
-    this.#trim()
+    this.#setNewest(key, { outcomes: kept, estimate: undefined })
   }
 
   #addToAll(durationsMs: readonly number[]): void {
-    this.#all.push(...durationsMs)
-    this.#all.splice(0, Math.max(0, this.#all.length - ALL_OUTCOMES_MAX))
+    for (const durationMs of durationsMs) this.#all.add(durationMs)
     this.#fallback = undefined
   }
 
@@ -199,8 +201,7 @@ export class Estimates {
 
   #ofAll(): Estimate {
     if (this.#fallback !== undefined) return this.#fallback
-    // Sorted anew after each run that ends: an array of numbers needs no comparison function.
-    const sorted = Float64Array.from(this.#all).toSorted()
+    const { sorted } = this.#all
     const durationMs = sorted.length === 0 ? DEFAULT_MS : quantile(sorted, 0.5)
     this.#fallback = {
       durationMs,
@@ -220,13 +221,21 @@ export class Estimates {
     ring.outcomes.push(usual === undefined ? outcome : clamped(outcome, usual))
     if (ring.outcomes.length > OUTCOMES_MAX) ring.outcomes.shift()
     ring.estimate = undefined
-    this.#rings.delete(key)
-    this.#rings.set(key, ring)
-    this.#trim()
+    this.#setNewest(key, ring)
   }
 
-  #trim(): void {
-    forgetOldest(this.#rings, ESTIMATE_KEYS_MAX)
+  #setNewest(key: string, ring: Ring): void {
+    this.#forget(key)
+    this.#rings.set(key, ring)
+    if (this.#rings.size <= ESTIMATE_KEYS_MAX) return
+    if (this.#oldest.size === 0) this.#oldest = new Set(oldestOf(this.#rings, ESTIMATE_KEYS_MAX))
+    const [oldest = ''] = this.#oldest
+    this.#forget(oldest)
+  }
+
+  #forget(key: string): void {
+    this.#rings.delete(key)
+    this.#oldest.delete(key)
   }
 }
 
@@ -306,7 +315,7 @@ const sortedBy = (outcomes: readonly Outcome[], of: (outcome: Outcome) => number
   outcomes.map(of).toSorted((a, b) => a - b)
 
 /** The smallest of the sorted values that at least the share `q` of them does not exceed. */
-function quantile(sorted: ArrayLike<number>, q: number): number {
+function quantile(sorted: readonly number[], q: number): number {
   return sorted[Math.min(sorted.length - 1, Math.max(0, Math.ceil(sorted.length * q) - 1))] ?? 0
 }
 

@@ -1,7 +1,7 @@
 /**
  * The input and output of the scheduler: events, effects, and the desired state of a node.
  */
-import type { Action } from '../../wire/action.ts'
+import type { EncodedAction } from '../../wire/action.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Fact, NodeRef, RequestWire } from '../../wire/facts.ts'
 import type { ActionResult, SignedResult } from '../../wire/result.ts'
@@ -154,9 +154,8 @@ export interface Ask {
 }
 
 /** A grant as it goes to its node; the driver adds where the inputs are. */
-export interface Grant {
+export interface Grant extends EncodedAction {
   readonly attempt: Attempt
-  readonly action: Action
   readonly limits: Limits
   readonly name: string
   readonly urls: readonly string[]

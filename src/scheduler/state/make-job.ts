@@ -76,6 +76,7 @@ export function makeAttempt(
     confirmed: false,
     sentSeq: 0,
     waitedIn: undefined,
+    unsent: undefined,
     isAway: false,
     missing: undefined,
   }

@@ -2,6 +2,7 @@
  * Requests with their steps, and jobs with their attempts. They are durable: only `State.evolve` changes them, by facts.
  * What is marked as volatile is made anew after a restart.
  */
+import type { EncodedAction } from '../../wire/action.ts'
 import type { AttemptState, Failure, WaitClass } from '../../wire/api.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { Derivation, ResolvedDerivation } from '../../wire/derivation.ts'
@@ -237,6 +238,8 @@ export interface Attempt {
   sentSeq: number
   /** Volatile: the class that its job waited in; undefined for a grant of an earlier life. */
   waitedIn: Requirement | undefined
+  /** Volatile: its action, from the grant until the lease is sent for the first time. */
+  unsent: EncodedAction | undefined
   /** Volatile: the holder has lost the connection to the machine, and another node may report the attempt. */
   isAway: boolean
   /** Volatile: the outcome of an attempt whose inputs were missing, while the nodes that should have them are asked. */

@@ -251,6 +251,7 @@ export class State implements LearntState {
       return
     }
     attempt.state = fact.state
+    attempt.unsent = undefined
     attempt.error = fact.error
     attempt.cause = fact.cause
     attempt.usage = fact.usage

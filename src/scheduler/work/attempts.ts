@@ -65,10 +65,10 @@ export class Attempts {
       bytes: finished?.bytes ?? NO_BYTES,
       log: logOf(finished?.outcome),
       exitCode: exitCodeOf(finished?.outcome),
+      atWall: this.#ledger.moment.wallMs,
       ...(attempt.runner === undefined ? {} : { runner: attempt.runner }),
       ...this.#parts.learning.ending(attempt, state, finished),
       ...(cause === undefined ? {} : { cause }),
-      atWall: this.#ledger.moment.wallMs,
     })
     this.#parts.poison.ended(attempt, cause)
     this.#parts.quarantine.ended(attempt, cause)

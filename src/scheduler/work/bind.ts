@@ -19,9 +19,9 @@ export function bind(
   for (const { request } of steps) {
     const bound = request.bindings.get(system)
     assert(fitsBinding(userland, bound), `${request.wire.id} is bound to another userland`)
+    const isKnown = (tool: string): boolean => Object.hasOwn(bound?.tools ?? {}, tool)
+    if (bound !== undefined && Object.keys(userland.tools).every(isKnown)) continue
     const merged = mergeUserlands(bound, userland)
-    if (bound !== undefined && Object.keys(merged.tools).length === Object.keys(bound.tools).length)
-      continue
     ledger.fact({ type: 'bound', request: request.wire.id, system, userland: merged })
   }
 }

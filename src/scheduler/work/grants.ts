@@ -1,6 +1,7 @@
 /** Grants: the lease of a job for a node that can start it. */
 import { derivedId } from '../../base/random.ts'
-import { actionDigest, makeAction } from '../../wire/action.ts'
+import { encoded, makeAction } from '../../wire/action.ts'
+import { sha256 } from '../../wire/digest.ts'
 import type { Environment } from '../../wire/environment.ts'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -30,11 +31,8 @@ export class Grants {
   ): void {
     if (environment === undefined) return
     const userland = userlandOfJob(requirement, environment)
-    const action = makeAction(
-      job.resolved,
-      environment,
-      fingerprintFor(requirement.isFetch, environment, requirement.tools),
-    )
+    const fingerprint = fingerprintFor(requirement.isFetch, environment, requirement.tools)
+    const action = encoded(makeAction(job.resolved, environment, fingerprint))
     // The free processors of a subtree are not known here: the node that passes the lease on chooses the number.
     const freeCpus = node.bundle === undefined ? freeForWaiting(node).cpus : requirement.cpusMax
     const cpus = Math.max(requirement.cpusMin, Math.min(requirement.cpusMax, freeCpus))
@@ -50,20 +48,21 @@ export class Grants {
       node: { peerId: node.peerId, name: node.record.name },
       boot: node.boot,
       system: environment.system,
-      ...(environment.machine === undefined ? {} : { machine: environment.machine }),
       isolation: environment.isolation,
       label: environment.label,
-      action: actionDigest(action),
+      action: sha256(action.actionBytes),
       userland,
       cpus,
       memoryBytes: requirement.memoryBytes,
       diskBytes: requirement.diskBytes,
       atWall: this.#ledger.moment.wallMs,
+      ...(environment.machine === undefined ? {} : { machine: environment.machine }),
     })
     const attempt = job.attempts.at(-1)
     if (attempt === undefined) return
     attempt.leaseUntilMs = this.#ledger.moment.nowMs + LEASE_MS + LEASE_SLACK_MS
     attempt.waitedIn = requirement
+    attempt.unsent = action
     this.#occupancy.reserve(node, attempt)
     bind(this.#ledger, job.waiters, environment.system, userland)
     // Steps that wait at other jobs of the same key may be able to share this run.

@@ -1,0 +1,19 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import fc from 'fast-check'
+import { RecentNumbers } from '../../src/base/recent-numbers.ts'
+
+test('recent-numbers: the last ones, in their order and sorted', () => {
+  fc.assert(
+    fc.property(fc.array(fc.nat(9), { maxLength: 30, size: 'max' }), (values) => {
+      const recent = new RecentNumbers(5)
+      for (const value of values) recent.add(value)
+      const last = values.slice(-5)
+      assert.deepEqual(recent.inOrder, last)
+      assert.deepEqual(
+        recent.sorted,
+        last.toSorted((a, b) => a - b),
+      )
+    }),
+  )
+})
