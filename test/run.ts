@@ -8,7 +8,7 @@ import { spawnSync } from 'node:child_process'
 import { globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { availableParallelism, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
-import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
 import { run } from 'node:test'
 import { spec } from 'node:test/reporters'
 import { pathToFileURL } from 'node:url'
@@ -177,5 +177,11 @@ else {
     }),
     run({ files: unitsOf(computing), concurrency: 1, execArgv: EXEC_ARGV }),
   ]
-  Readable.from(eventsOf(runs)).compose(new spec()).pipe(process.stdout)
+  // The test runner would swallow an error that nobody handles, and with it all later failures.
+  await pipeline(eventsOf(runs), new spec(), process.stdout, { end: false }).catch(
+    (error: unknown) => {
+      console.error('the results of the tests cannot be told:', error)
+      process.exitCode = 1
+    },
+  )
 }

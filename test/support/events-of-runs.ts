@@ -1,13 +1,24 @@
 /** Several runs of the test runner at once, told as one. */
 import { PassThrough } from 'node:stream'
-import { finished } from 'node:stream/promises'
-import type { run } from 'node:test'
 import type { TestEvent } from 'node:test/reporters'
 
-type Run = ReturnType<typeof run>
+type Run = AsyncIterable<TestEvent>
 
 /** A line such as `tests 12` at the end of a run. */
 const COUNT = /^(\w+) (\d+(?:\.\d+)?)$/
+
+/** Node's reporter takes each result for that of the last start, so no event of another run may come between the two. */
+async function passOn(run: Run, to: PassThrough): Promise<void> {
+  const started: TestEvent[] = []
+  for await (const event of run) {
+    if (event.type === 'test:start') started.push(event)
+    else {
+      const isResult = event.type === 'test:pass' || event.type === 'test:fail'
+      if (isResult) for (const start of started.splice(0)) to.write(start)
+      to.write(event)
+    }
+  }
+}
 
 /**
  * All events as they come, then the sums of what the runs have counted, and one summary, with which a reporter tells all
@@ -15,8 +26,10 @@ const COUNT = /^(\w+) (\d+(?:\.\d+)?)$/
  */
 export async function* eventsOf(runs: readonly Run[]): AsyncGenerator<TestEvent> {
   const events = new PassThrough({ objectMode: true })
-  for (const each of runs) each.pipe(events, { end: false })
-  void Promise.all(runs.map((each) => finished(each))).then(() => events.end())
+  Promise.all(runs.map((run) => passOn(run, events))).then(
+    () => events.end(),
+    (error: unknown) => events.destroy(new Error('a run of tests broke off', { cause: error })),
+  )
   const counts = new Map<string, { readonly event: TestEvent; readonly value: number }>()
   let summary: TestEvent | undefined
   for await (const event of events as AsyncIterable<TestEvent>) {
