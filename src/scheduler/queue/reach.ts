@@ -112,7 +112,7 @@ export class Reach {
     for (const step of job.waiters) {
       const { derivation, request } = step
       for (const taken of [derivation, ...derivation.variants]) {
-        const input = namedInputs(taken).get(name)
+        const input = inputNamed(taken, name)
         if (input?.kind === 'entry') holders.add(request.wire.entry.peerId)
         const producer = input?.kind === 'output' ? request.steps.get(input.derivation) : undefined
         if (producer === undefined) continue
@@ -277,14 +277,22 @@ function inputsOf({ resolved }: Job, place: Place | undefined): Input[] {
   return found
 }
 
-/** A layer is shown as `image 1`: with a blank, which no name of an input has. */
-function namedInputs<I>({
-  inputs,
-  image = [],
-}: {
+interface Taken<I> {
   readonly inputs: Readonly<Record<string, I>>
   readonly image?: readonly I[] | undefined
-}): Map<string, I> {
-  const layers = image.map((layer, at): [string, I] => [`image ${at + 1}`, layer])
-  return new Map([...Object.entries(inputs), ...layers])
+}
+
+/** A layer is shown as `image 1`: with a blank, which no name of an input has. */
+const layerName = (at: number): string => `image ${at + 1}`
+
+function namedInputs<I>({ inputs, image = [] }: Taken<I>): [string, I][] {
+  return [
+    ...Object.entries(inputs),
+    ...image.map((layer, at): [string, I] => [layerName(at), layer]),
+  ]
+}
+
+/** Without listing the others: this is asked for each input of a job, which may have thousands. */
+function inputNamed<I>({ inputs, image }: Taken<I>, name: string): I | undefined {
+  return Object.hasOwn(inputs, name) ? inputs[name] : image?.find((_, at) => layerName(at) === name)
 }
