@@ -6,7 +6,7 @@
  * store. Trees are not reused by the next process, since a crash may have left them incomplete. A tree is also made
  * anew after a day, when its blobs have to be hashed again, and after the store has found damage.
  */
-import { constants, renameSync } from 'node:fs'
+import { constants, mkdirSync, renameSync } from 'node:fs'
 import { chmod, copyFile, mkdir, rename, rmdir, symlink, utimes } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -31,6 +31,8 @@ const PATHS_PER_TURN = 256
 /** Directories that one job makes, and bytes of their listings. */
 const DIRECTORIES_PER_JOB = 32
 const LISTING_BYTES_PER_JOB = 128 * 1024
+/** Listings of about a hundred names: linking them on this thread costs less than the messages to another one. */
+const LINKED_HERE_BYTES_MAX = 8 * 1024
 /** Of one tree: while one asks for paths, each thread has another. */
 const JOBS_AT_ONCE = 4
 /** Like the store's files: a build must not see when its inputs came. */
@@ -198,7 +200,7 @@ class Trees implements MaterialisedTrees {
 
   /** The directory and all that is in it, level by level. After a failure the caller removes what there is. */
   async #lay(ref: BlobRef, path: string, how: 'link' | 'copy'): Promise<LaidTree> {
-    await mkdir(path, { mode: 0o700 })
+    mkdirSync(path, { mode: 0o700 })
     const tree: LaidTree = { entryCount: 0, bytes: 0 }
     let level: LaidOut['below'] = [{ path, ref }]
     for (let depth = 0; level.length > 0; depth++) {
@@ -224,7 +226,10 @@ class Trees implements MaterialisedTrees {
       directories.push({ path, tree })
     }
     const timeSeconds = FILE_TIME_SECONDS
-    const job = this.#workers.start('lay-directories', { directories, how, timeSeconds })
+    const listingBytes = batch.reduce((sum, { ref }) => sum + ref.size, 0)
+    const isFew = how === 'link' && listingBytes <= LINKED_HERE_BYTES_MAX
+    const workers = isFew ? inlineFileWorkers() : this.#workers
+    const job = workers.start('lay-directories', { directories, how, timeSeconds })
     try {
       let step = await job.next()
       while (step.kind === 'part') step = await job.next(await this.#pathsOf(step.part.files))

@@ -20,7 +20,13 @@ import type { BlobFiles, Gone } from './fs/blob-files.ts'
 import { LINKS_MAX } from './fs/copy-file.ts'
 import { FileReader } from './fs/file-reader.ts'
 import { openToRead, readSmall } from './fs/file-reads.ts'
-import { FILE_TIME_SECONDS, finishFile, writeSmall, writeStream } from './fs/file-writer.ts'
+import {
+  FILE_TIME_SECONDS,
+  UNTHREADED_BYTES_MAX,
+  finishFile,
+  writeSmall,
+  writeStream,
+} from './fs/file-writer.ts'
 import { Intake } from './fs/intake.ts'
 import {
   openStoreParts,
@@ -312,7 +318,7 @@ class FileStore implements FsBlobStore {
     const temporary = this.#parts.layout.newTemporary()
     try {
       const ref =
-        source instanceof Uint8Array && source.byteLength <= SMALL_BYTES
+        source instanceof Uint8Array && source.byteLength <= UNTHREADED_BYTES_MAX
           ? writeSmall(temporary, source, expected)
           : await writeStream(temporary, source, expected, this.#parts.workers)
       const committing = this.#commit(temporary, ref)

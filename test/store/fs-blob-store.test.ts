@@ -60,9 +60,9 @@ test('fs-blob-store: only outputs that are large, or many, are worth a thread', 
     return path
   }
   await store.putTree(output('empty', 0, 0))
-  await store.putTree(output('small', 10, 6_000))
+  await store.putTree(output('small', 10, 52_000))
   assert.deepEqual(workers.started, [])
-  await store.putTree(output('large', 10, 7_000))
+  await store.putTree(output('large', 10, 53_000))
   await store.putTree(output('many', 20, 1))
   assert.deepEqual(workers.started, ['take-tree', 'take-tree'])
 })

@@ -14,6 +14,11 @@ import { checkDigest, SizeGuard } from '../check-digest.ts'
 /** One time for all files: a build must not see when its inputs were fetched. */
 export const FILE_TIME_SECONDS = 1
 export const BLOB_MODE = 0o444
+/**
+ * A blob of up to this size is hashed and written on the main thread, in about a millisecond. Most outputs of compilers
+ * are that small, and a thread that has to be started for one costs a hundred times as much.
+ */
+export const UNTHREADED_BYTES_MAX = PIECE_BYTES
 /** Pieces that a worker has to write; the next one waits. */
 const PIECES_AHEAD = 3
 
@@ -89,7 +94,7 @@ class Writing {
   }
 
   async finish(): Promise<BlobRef> {
-    if (this.#job === undefined && this.#filled <= SMALL_FILE_BYTES) {
+    if (this.#job === undefined && this.#filled <= UNTHREADED_BYTES_MAX) {
       const bytes = this.#buffer?.subarray(0, this.#filled) ?? new Uint8Array()
       return writeSmall(this.#path, bytes, this.#expected)
     }

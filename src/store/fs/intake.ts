@@ -2,7 +2,7 @@
  * Files that are on this machine already, on their way into the store: workers hash them and make them what
  * a blob is, here they get their names.
  */
-import { existsSync, lstatSync, opendirSync, rmSync } from 'node:fs'
+import { existsSync, lstatSync, opendirSync, rmSync, unlinkSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDiskFull } from '../../base/errors.ts'
@@ -13,10 +13,9 @@ import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/workers
 import type { TakenFile, TakeOptions } from '../../files/workers/write-jobs.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/digest.ts'
 import type { Entry } from '../../wire/tree.ts'
-import { BLOB_MODE, FILE_TIME_SECONDS } from './file-writer.ts'
+import { BLOB_MODE, FILE_TIME_SECONDS, UNTHREADED_BYTES_MAX } from './file-writer.ts'
 
-/** So many bytes in so few files are taken in here: to tell a thread of them costs more, and to start one much more. */
-const SMALL_BYTES = 64 * 1024
+/** So few files are taken in here, if they are small together. */
 const FEW_FILES = 16
 /** Other work gets its turn after this many renames: about 2 ms. */
 const COMMITS_PER_TURN = 64
@@ -47,7 +46,7 @@ function isSmall(path: string): boolean {
         for (let next = directory.readSync(); next !== null; next = directory.readSync())
           if (open.push(join(each, next.name)) > FEW_FILES) return false
       } else bytes += stat.size
-      if (bytes > SMALL_BYTES) return false
+      if (bytes > UNTHREADED_BYTES_MAX) return false
     }
     return true
   } catch {
@@ -74,7 +73,7 @@ export class Intake {
     const sizeBytes = stat?.size ?? 0
     // The log of most builds.
     if (move && sizeBytes === 0 && stat?.isFile() === true && (await has(EMPTY))) {
-      rmSync(path, { force: true })
+      unlinkSync(path)
       return EMPTY
     }
     using reservation = await reserve(sizeBytes)
