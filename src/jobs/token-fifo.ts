@@ -11,13 +11,14 @@ import { hasCode } from '../base/errors.ts'
 export const TOKENS_MAX = 65_536
 /** make and ninja write back what they have read; any byte will do for a new one. */
 const TOKEN = '+'.charCodeAt(0)
+/** For all FIFOs: each read and write is over when it returns. */
+const bytes = Buffer.alloc(TOKENS_MAX)
 
 export class TokenFifo {
   readonly path: string
   /** Reading from it waits: for the thread that takes tokens, and nobody else. */
   readonly waitingFd: number
   readonly #fd: number
-  readonly #bytes = Buffer.alloc(TOKENS_MAX)
 
   constructor(path: string) {
     this.path = path
@@ -26,14 +27,14 @@ export class TokenFifo {
   }
 
   put(count: number): void {
-    if (count > 0) writeSync(this.#fd, this.#bytes.fill(TOKEN, 0, count), 0, count)
+    if (count > 0) writeSync(this.#fd, bytes.fill(TOKEN, 0, count), 0, count)
   }
 
   /** Takes up to `count` free tokens; how many there were. Never waits. */
   take(count: number): number {
     if (count <= 0) return 0
     try {
-      return readSync(this.#fd, this.#bytes, 0, Math.min(count, TOKENS_MAX), null)
+      return readSync(this.#fd, bytes, 0, Math.min(count, TOKENS_MAX), null)
     } catch (error) {
       if (hasCode(error, 'EAGAIN')) return 0
       throw error

@@ -41,6 +41,8 @@ export class SpawnedBuild {
   readonly #over = Promise.withResolvers<SpawnedEnd>()
   readonly #closed = Promise.withResolvers<void>()
   #report = ''
+  #sizeBytesMax: number
+  #isClosed = false
   isStarted = false
   /** Of the log. */
   sizeBytes = 0
@@ -53,7 +55,8 @@ export class SpawnedBuild {
     this.#name = name
     this.#log = log
     this.#order = order
-    order('log', name, log?.path ?? '-', `${log?.sizeBytesMax ?? 0}`)
+    this.#sizeBytesMax = log?.sizeBytesMax ?? 0
+    order('log', name, log?.path ?? '-', `${this.#sizeBytesMax}`)
   }
 
   /** The first process has ended, and its sandbox has said all. */
@@ -75,11 +78,13 @@ export class SpawnedBuild {
     this.#order('note', this.#name, line)
   }
   limitLog(sizeBytesMax: number): void {
+    if (sizeBytesMax === this.#sizeBytesMax) return
+    this.#sizeBytesMax = sizeBytesMax
     this.#order('limit', this.#name, `${sizeBytesMax}`)
   }
   /** Nothing more is read of its output. */
   close(): void {
-    this.#order('close', this.#name)
+    if (!this.#isClosed) this.#order('close', this.#name)
   }
 
   /** Takes an answer of the spawner; false after the last one. */
@@ -90,8 +95,9 @@ export class SpawnedBuild {
       case 'closed':
         if (number > this.sizeBytes) this.#log?.onGrowth(number, rest[0] === '1')
         this.sizeBytes = number
-        if (kind === 'closed') this.#closed.resolve()
-        return kind !== 'closed'
+        this.#isClosed = kind === 'closed'
+        if (this.#isClosed) this.#closed.resolve()
+        return !this.#isClosed
       case 'full':
         this.#log?.onFull()
         return true
@@ -200,12 +206,12 @@ export class Spawner implements AsyncDisposable {
     await this.#ended
   }
 
-  /** All orders of one turn of the event loop are one write. */
+  /** Orders that only promises lie between, as the log and the start of a build, are one write: each wakes the spawner. */
   #send(words: readonly string[]): void {
     const text = Buffer.from(`${words.join('\0')}\0`)
     // Both processes are on one machine, whatever the order of its bytes is.
     const head = Buffer.from(new Uint32Array([text.byteLength]).buffer)
-    if (this.#orders.length === 0) queueMicrotask(() => this.#flush())
+    if (this.#orders.length === 0) process.nextTick(() => this.#flush())
     this.#orders.push(head, text)
   }
 
