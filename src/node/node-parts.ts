@@ -98,7 +98,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
     ask: askObjects((path, body) => self.port.ask(path, body)),
     obtainBlob: (ref, signal) => blobs.blobs.obtainBlob(ref.digest, ref, signal),
     announce: ({ digest, size }) => blobs.blobs.index.announcer.add(digest, size, 'root'),
-    obtain: (entry, signal) => blobs.blobs.obtain(entry, { peers: [], signal }),
+    obtain: (entry, signal) => blobs.blobs.obtain([entry], { peers: [], signal }),
     fetchNar: (info) => fetchNar(base.store, info, base.signal),
   })
   const programs = new ProgramFiles({ data: config.data, version: packageVersion() })
@@ -111,7 +111,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
         clock: ground.clock,
         log: ground.log.child({ component: 'boot' }),
         store: base.store,
-        obtain: (entry, signal) => blobs.blobs.obtain(entry, { peers: [], signal }),
+        obtain: (entry, signal) => blobs.blobs.obtain([entry], { peers: [], signal }),
         program: async (machine) => (await programs.find(machine)).path,
       },
       { directory: config.data, serve: config.boot },

@@ -7,7 +7,7 @@
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
-import { MeshError, messageOf } from '../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
 import { mapLimited } from '../files/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
@@ -29,11 +29,13 @@ import type { SwarmFetched, Swarms } from './swarm/swarms.ts'
 
 /** Blobs, or batches of small ones, that are fetched at a time. */
 const FETCHES_AT_ONCE = 8
+/** Blobs of a batch that are stored at a time, so that they share a write of the index. */
+const STORED_AT_ONCE = 32
 /** The others are used meanwhile; then it is as if nobody had been located. */
 const LOCATE_MS = 2_000
 /** A mirror that gives no chunk list in this time is asked for the whole blob. */
 const MIRROR_LIST_MS = 2_000
-/** Blobs of one tree. */
+/** Blobs of the trees that are fetched together. */
 const TREE_BLOBS_MAX = 500_000
 /** Directories that are remembered, each of up to some 250 names: most jobs of a graph have the same ones. */
 const KNOWN_TREES_MAX = 200
@@ -80,9 +82,8 @@ export interface Fetcher {
   fetch(ref: BlobRef, options: FetchOptions): Promise<FetchedBytes>
   /** All of them; what was fetched stays when one fails. */
   fetchAll(refs: readonly BlobRef[], options: FetchOptions): Promise<FetchedBytes>
-  /** The blob of the entry and, for a directory, everything under it. */
-  fetchTree(entry: Entry, options: FetchOptions): Promise<FetchedBytes>
-  /** Received since the start, wrong and repeated bytes included: for metrics. */
+  /** The blobs of the entries and everything under those that are directories, with one question for each level. */
+  fetchTrees(entries: readonly Entry[], options: FetchOptions): Promise<FetchedBytes>
   /** Bytes by where they came from, and blobs that came with wrong bytes. */
   readonly totals: { readonly peer: number; readonly mirror: number; readonly wrong: number }
 }
@@ -432,40 +433,50 @@ class StoreFetcher implements Fetcher {
   ): Promise<void> {
     const { rest, done, trail, signal, meter } = state
     const iterator = items[Symbol.asyncIterator]()
-    let taken: Digest | undefined
+    const storing = new Map<Digest, Promise<void>>()
+    let failure: { readonly digest: Digest; readonly error: unknown } | undefined
+    const store = async (ref: BlobRef, bytes: Uint8Array): Promise<void> => {
+      try {
+        await this.#store.put(bytes, ref)
+        rest.delete(ref.digest)
+        done.set(ref.digest, allFrom(source.kind, ref))
+      } catch (error) {
+        failure ??= { digest: ref.digest, error }
+      }
+      storing.delete(ref.digest)
+    }
+    let end: SourceError | 'all' | 'some' = 'all'
     try {
-      while (rest.size > 0) {
+      while (rest.size > storing.size && failure === undefined) {
         const next = await iterator.next().catch((error: unknown) => asSourceError(error))
         signal.throwIfAborted()
-        if (next instanceof SourceError) {
-          trail.note(source, next.message)
-          this.#health.noteBroken(source, next, this.#deps.clock.nowMs())
-          return
-        }
-        if (next.done === true) {
-          trail.note(source, LACKS_IT)
-          return
+        if (next instanceof SourceError || next.done === true) {
+          end = next instanceof SourceError ? next : 'some'
+          break
         }
         const { ref, bytes } = next.value
         this.totals[source.kind] += bytes.byteLength
         meter?.came(bytes.byteLength)
-        if (!rest.has(ref.digest)) continue
-        taken = ref.digest
-        await this.#store.put(bytes, ref)
-        rest.delete(ref.digest)
-        done.set(ref.digest, allFrom(source.kind, ref))
+        if (rest.has(ref.digest) && !storing.has(ref.digest))
+          storing.set(ref.digest, store(ref, bytes))
+        if (storing.size >= STORED_AT_ONCE) await Promise.all(storing.values())
       }
-      this.#health.noteHit(source)
-    } catch (error) {
-      if (!(error instanceof MeshError) || error.code !== 'MESH0502' || taken === undefined)
-        throw error
-      this.#noteWrong(trail, source, taken, error)
     } finally {
+      await Promise.all(storing.values())
       await iterator.return?.()
+    }
+    if (failure !== undefined) {
+      if (!hasCode(failure.error, 'MESH0502')) throw failure.error
+      this.#noteWrong(trail, source, failure.digest, failure.error)
+    } else if (end === 'all') this.#health.noteHit(source)
+    else if (end === 'some') trail.note(source, LACKS_IT)
+    else {
+      trail.note(source, end.message)
+      this.#health.noteBroken(source, end, this.#deps.clock.nowMs())
     }
   }
 
-  async fetchTree(entry: Entry, options: FetchOptions): Promise<FetchedBytes> {
+  async fetchTrees(entries: readonly Entry[], options: FetchOptions): Promise<FetchedBytes> {
     const sum = { local: 0, peer: 0, mirror: 0 }
     const seen = new Set<Digest>()
     let trees: BlobRef[] = []
@@ -478,17 +489,18 @@ class StoreFetcher implements Fetcher {
         throw new MeshError('MESH0211', `a tree has more than ${TREE_BLOBS_MAX} blobs`)
       ;(one.kind === 'dir' ? trees : files).push(ref)
     }
-    want(entry)
+    entries.forEach(want)
+    // A node that has the root of a tree has the rest, so only the root is looked up.
+    const [only, ...others] = entries
+    const root = only === undefined || others.length > 0 ? undefined : blobOf(only)
     // Level by level: the files of one go together with the directories of the next.
     for (let depth = 0; trees.length + files.length > 0; depth++) {
       if (depth > TREE_DEPTH_MAX)
         throw new MeshError('MESH0210', `a tree is deeper than ${TREE_DEPTH_MAX} directories`)
       const level = trees
-      // Whoever has the root has the rest: only that is asked for.
-      const root = depth === 0 ? undefined : blobOf(entry)
       const fetched = await this.fetchAll([...trees, ...files], {
         ...options,
-        ...(root === undefined ? {} : { within: root }),
+        ...(root === undefined || depth === 0 ? {} : { within: root }),
       })
       sum.local += fetched.local
       sum.peer += fetched.peer

@@ -67,9 +67,9 @@ function expecting(obtain: Obtain) {
 
 test('expected-inputs: each is brought and laid out once, and one that cannot be had stops no other', async () => {
   const asked: Entry[] = []
-  const { expected, laid } = expecting(async (entry) => {
-    asked.push(entry)
-    if (isDeepStrictEqual(entry, fileEntry('gone')))
+  const { expected, laid } = expecting(async (entries) => {
+    asked.push(...entries)
+    if (isDeepStrictEqual(entries, [fileEntry('gone')]))
       throw new MeshError('MESH0501', 'nobody has it')
     return { peer: 1, mirror: 0, local: 0 }
   })
@@ -84,8 +84,8 @@ test('expected-inputs: each is brought and laid out once, and one that cannot be
 
 test('expected-inputs: a lease that waits no more is left out, and the end of the node ends it', async () => {
   const asked: Entry[] = []
-  const { expected } = expecting(async (entry, { signal }) => {
-    asked.push(entry)
+  const { expected } = expecting(async (entries, { signal }) => {
+    asked.push(...entries)
     await once(signal, 'abort')
     throw signal.reason
   })

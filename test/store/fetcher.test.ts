@@ -170,7 +170,7 @@ test('fetcher: an empty file needs no source, alone and in a tree', async () => 
   for (const fetchEmpty of [
     (fetcher: Fetcher) => fetcher.fetch(empty, { signal: never }),
     (fetcher: Fetcher) =>
-      fetcher.fetchTree({ kind: 'file', ...empty, executable: false }, { signal: never }),
+      fetcher.fetchTrees([{ kind: 'file', ...empty, executable: false }], { signal: never }),
   ]) {
     const { store, fetcher } = setUp()
     assert.deepEqual(await fetchEmpty(fetcher), NONE)
@@ -506,14 +506,36 @@ test('fetcher: a tree of three thousand files takes few messages, and a second t
   const entry = await ingestInto(origin, directory.path)
   const { source, frames } = remote(origin)
   const { store, fetcher } = setUp()
-  const sum = await fetcher.fetchTree(entry, { hints: [source], signal: never })
+  const sum = await fetcher.fetchTrees([entry], { hints: [source], signal: never })
   assert.deepEqual(store.stats(), origin.stats())
   assert.deepEqual(sum, { local: 0, peer: origin.stats().bytes, mirror: 0 })
   assert(frames() < 13, `${frames()} frames`)
   const before = frames()
   await store.delete(sha256('7 7'))
-  assert.equal((await fetcher.fetchTree(entry, { hints: [source], signal: never })).peer, 3)
+  assert.equal((await fetcher.fetchTrees([entry], { hints: [source], signal: never })).peer, 3)
   assert(frames() - before <= 3)
+})
+
+test('fetcher: many trees take as many batches as the deepest has levels', async () => {
+  const origin = openMemoryBlobStore()
+  const directoryOf = async (name: string, entry: TreeEntry['entry']) =>
+    ({ kind: 'dir', ...(await origin.put(encodeTree([{ name, entry }]))) }) as const
+  const entries = []
+  for (let at = 0; at < 100; at++) {
+    const source = await origin.put(text(`unit ${at}`))
+    const src = await directoryOf('unit.c', { kind: 'file', ...source, executable: false })
+    entries.push(await directoryOf('src', src))
+  }
+  const peer = new FakeSource('peer', () => undefined, {
+    async *many(wanted) {
+      for (const ref of wanted)
+        yield { ref, bytes: (await origin.read(ref.digest, ref.size)) ?? assert.fail() }
+    },
+  })
+  const { store, fetcher } = setUp()
+  await fetcher.fetchTrees(entries, { hints: [peer], signal: never })
+  assert.deepEqual(store.stats(), origin.stats())
+  assert.deepEqual([peer.batches, peer.asked.length], [3, 0])
 })
 
 test('fetcher: a peer that is killed in the middle of a tree is replaced', async () => {
@@ -526,7 +548,10 @@ test('fetcher: a peer that is killed in the middle of a tree is replaced', async
   const first = remote(origin)
   const second = remote(origin)
   const { store, fetcher } = setUp()
-  const fetching = fetcher.fetchTree(entry, { hints: [first.source, second.source], signal: never })
+  const fetching = fetcher.fetchTrees([entry], {
+    hints: [first.source, second.source],
+    signal: never,
+  })
   while (store.stats().count < 300) await new Promise(setImmediate)
   first.kill()
   await fetching
@@ -537,11 +562,11 @@ test('fetcher: a tree that is none is refused', async () => {
   const { store, fetcher } = setUp()
   const bytes = text('no tree')
   await store.put(bytes)
-  await assert.rejects(fetcher.fetchTree({ kind: 'dir', ...refOf(bytes) }, { signal: never }), {
+  await assert.rejects(fetcher.fetchTrees([{ kind: 'dir', ...refOf(bytes) }], { signal: never }), {
     code: 'MESH0210',
   })
   await assert.rejects(
-    fetcher.fetchTree({ kind: 'dir', digest: sha256('x'), size: 2 ** 40 }, { signal: never }),
+    fetcher.fetchTrees([{ kind: 'dir', digest: sha256('x'), size: 2 ** 40 }], { signal: never }),
     (error: Error) => 'code' in error && (error.code === 'MESH0210' || error.code === 'MESH0501'),
   )
   // Deeper than any tree may be.
@@ -550,7 +575,7 @@ test('fetcher: a tree that is none is refused', async () => {
     const ref = await store.put(encodeTree(child))
     child = [{ name: 'd', entry: { kind: 'dir', ...ref } }]
   }
-  await assert.rejects(fetcher.fetchTree(child[0]?.entry ?? assert.fail(), { signal: never }), {
+  await assert.rejects(fetcher.fetchTrees([child[0]?.entry ?? assert.fail()], { signal: never }), {
     code: 'MESH0210',
   })
 })

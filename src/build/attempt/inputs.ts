@@ -1,6 +1,8 @@
 /** What an action takes: brought into the store, and laid out on this host for as long as its build needs it. */
-import { MeshError } from '../../base/errors.ts'
+import { basename } from 'node:path'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../files/map-limited.ts'
+import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
 import type { Action } from '../../wire/action.ts'
 import type { Digest } from '../../wire/digest.ts'
@@ -14,12 +16,12 @@ import { imageRoot } from '../image-root.ts'
 import type { MaterialisedTrees } from '../materialised.ts'
 import type { Runnable } from '../probe/systems.ts'
 
-/** Inputs that are fetched at once per attempt. */
-const INPUTS_AT_ONCE = 8
+/** Sets of holders that one attempt fetches from at a time. */
+const HOLDERS_AT_ONCE = 8
 
-/** Brings an input into the store, from wherever it can be had. Throws MESH0501. */
+/** Brings inputs into the store, from wherever they can be had. Throws MESH0501. */
 export type Obtain = (
-  entry: Entry,
+  entries: readonly Entry[],
   options: {
     readonly peers: readonly PeerRecord[]
     readonly signal: AbortSignal
@@ -44,6 +46,31 @@ function entriesByName({ inputs, image = [] }: Action): [string, Entry][] {
 export const entriesOfAction = (action: Action): Entry[] =>
   entriesByName(action).map(([, entry]) => entry)
 
+interface Holders {
+  readonly peers: readonly PeerRecord[]
+  readonly inputs: readonly {
+    readonly path: string
+    readonly entry: Entry
+    readonly digest: Digest
+  }[]
+}
+
+/** The inputs that have bytes, in groups that the same peers have. A directory without a known holder stands alone. */
+function byHolders(action: Action, { hints, peers }: Pick<Lease, 'hints' | 'peers'>): Holders[] {
+  const placesOf = new Map(hints)
+  const inputs = entriesByName(action).flatMap(([path, entry]) => {
+    const digest = blobOf(entry)?.digest
+    return digest === undefined ? [] : [{ path, entry, digest, places: placesOf.get(digest) ?? [] }]
+  })
+  const groups = Map.groupBy(inputs, ({ entry, digest, places }) =>
+    places.length === 0 && entry.kind === 'dir' ? digest : places.join(),
+  )
+  return [...groups.values()].map((some) => ({
+    peers: (some[0]?.places ?? []).flatMap((at) => peers[at] ?? []),
+    inputs: some,
+  }))
+}
+
 /** Throws MissingInputs with all that cannot be had; `name` is that of the job, for people. */
 export async function obtainInputs(
   obtain: Obtain,
@@ -56,24 +83,23 @@ export async function obtainInputs(
     readonly meter?: FetchMeter
   },
 ): Promise<void> {
-  const { name, hints: { hints: known, peers: all } = { hints: [], peers: [] } } = options
-  const { signal, meter } = options
-  const hints = new Map(known)
+  const { name, hints = { hints: [], peers: [] }, signal, meter } = options
   const missing: Digest[] = []
   let message = ''
-  await mapLimited(entriesByName(action), INPUTS_AT_ONCE, async ([path, entry]) => {
-    const blob = blobOf(entry)
-    if (blob === undefined) return
-    const peers = (hints.get(blob.digest) ?? []).flatMap((at) => all[at] ?? [])
-    try {
-      const moved = await obtain(entry, { peers, signal, meter })
-      options.onMoved?.(moved)
-    } catch (error) {
-      if (!(error instanceof MeshError) || error.code !== 'MESH0501') throw error
-      missing.push(blob.digest)
-      message ||= `input ${path.slice(path.lastIndexOf('/') + 1)} of ${name}: ${error.message}`
-    }
-  })
+  await mapLimited(byHolders(action, hints), HOLDERS_AT_ONCE, ({ inputs, peers }) =>
+    togetherOrAlone(inputs, async (some) => {
+      try {
+        const entries = some.map(({ entry }) => entry)
+        const moved = await obtain(entries, { peers, signal, meter })
+        options.onMoved?.(moved)
+      } catch (error) {
+        const [only, ...others] = some
+        if (only === undefined || others.length > 0 || !hasCode(error, 'MESH0501')) throw error
+        missing.push(only.digest)
+        message ||= `input ${basename(only.path)} of ${name}: ${messageOf(error)}`
+      }
+    }),
+  )
   if (missing.length > 0) throw new MissingInputs(missing, message)
 }
 

@@ -27,6 +27,7 @@ import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/diges
 import type { FrameChannel } from '../../wire/frame-channel.ts'
 import { blobOf, decodeTree, type Entry } from '../../wire/tree.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work-messages.ts'
 import { BlobIndexClient, type BlobIndex } from './blob-index-client.ts'
@@ -137,11 +138,11 @@ export class Blobs implements AsyncDisposable {
   }
 
   /**
-   * Brings everything of the entry into the store: from the peers, whoever else has it, mirrors, or by way
-   * of a store node that both sides reach. Throws MESH0501.
+   * Brings everything of the entries into the store: from the peers, whoever else has it, mirrors, or by way of a store
+   * node that both sides reach. Several entries travel together, and should all be at the peers. Throws MESH0501.
    */
   async obtain(
-    entry: Entry,
+    entries: readonly Entry[],
     options: {
       readonly peers: readonly PeerRecord[]
       readonly signal: AbortSignal
@@ -149,12 +150,12 @@ export class Blobs implements AsyncDisposable {
     },
   ): Promise<FetchedBytes> {
     const { signal, peers, meter } = options
-    using relay = this.#openRelay([entry], signal)
-    return await this.#obtain(entry, { hints: this.sourcesOf(peers), relay, signal, meter })
+    using relay = this.#openRelay(entries, signal)
+    return await this.#obtain(entries, { hints: this.sourcesOf(peers), relay, signal, meter })
   }
 
   async #obtain(
-    entry: Entry,
+    entries: readonly Entry[],
     options: {
       readonly hints: readonly BlobSource[]
       readonly relay: StoreRelay
@@ -163,16 +164,15 @@ export class Blobs implements AsyncDisposable {
     },
   ): Promise<FetchedBytes> {
     const { hints, relay, signal, meter } = options
-    if (blobOf(entry) === undefined) return { local: 0, peer: 0, mirror: 0 }
     try {
-      return await this.#fetchTree(entry, { hints, relay, signal, meter })
+      return await this.#fetchTrees(entries, { hints, relay, signal, meter })
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0501') throw error
       signal.throwIfAborted()
       const isTried = relay.isUsed
       const stores = await relay.use(hints)
       if (isTried || stores.length === 0) throw error
-      return await this.#fetchTree(entry, { hints: stores, signal, meter })
+      return await this.#fetchTrees(entries, { hints: stores, signal, meter })
     }
   }
 
@@ -185,17 +185,17 @@ export class Blobs implements AsyncDisposable {
         sourcesOf: (peers) => this.sourcesOf(peers),
         peerIdOf: (source) => this.#peers.ownerOf(source)?.peerId,
       },
-      { entries, signal },
+      // A question to the index names at most so many; the fetcher asks for the others one by one.
+      { entries: entries.slice(0, LOCATE_ITEMS_MAX), signal },
     )
   }
 
-  async #fetchTree(
-    entry: Entry,
-    options: Parameters<Fetcher['fetchTree']>[1],
+  async #fetchTrees(
+    entries: readonly Entry[],
+    options: Parameters<Fetcher['fetchTrees']>[1],
   ): Promise<FetchedBytes> {
-    const fetched = await this.fetcher.fetchTree(entry, options)
-    const root = blobOf(entry)
-    if (root !== undefined) this.#announceRoot(root)
+    const fetched = await this.fetcher.fetchTrees(entries, options)
+    for (const root of entries.map(blobOf)) if (root !== undefined) this.#announceRoot(root)
     return fetched
   }
 
@@ -210,8 +210,7 @@ export class Blobs implements AsyncDisposable {
       entry.kind === 'file' ? [{ digest: entry.digest, size: entry.size }] : [],
     )
     let rest = entries
-    // A question to the index names at most so many; the fetcher asks for the others one by one.
-    using relay = this.#openRelay(entries.slice(0, LOCATE_ITEMS_MAX), signal)
+    using relay = this.#openRelay(entries, signal)
     try {
       await this.fetcher.fetchAll(refs, { relay, signal })
       for (const ref of refs) this.#announceRoot(ref)
@@ -224,12 +223,12 @@ export class Blobs implements AsyncDisposable {
       // Where the way through a store node fails for all together, one that is lost may be the reason.
       if (!relay.isUsed || relay.found.length > 0)
         try {
-          return await this.#obtain(entry, { hints: [], relay, signal })
+          return await this.#obtain([entry], { hints: [], relay, signal })
         } catch (error) {
           signal.throwIfAborted()
           if (!hasCode(error, 'MESH0501') || entries.length === 1) throw error
         }
-      return await this.obtain(entry, { peers: [], signal })
+      return await this.obtain([entry], { peers: [], signal })
     })
   }
 
@@ -301,7 +300,7 @@ export class Blobs implements AsyncDisposable {
     // Nobody is known to have what is in a tree; those who have the tree have that too.
     const { sources: hints } = await this.#holdersOf(within, signal)
     using relay = this.#openRelay([entry], signal)
-    await this.#obtain(entry, { hints, relay, signal })
+    await this.#obtain([entry], { hints, relay, signal })
     return ref
   }
 
@@ -421,10 +420,12 @@ export class Blobs implements AsyncDisposable {
     signal: AbortSignal,
   ): Promise<number> {
     const hints = this.sourcesOf(from)
+    const sized = await mapLimited(entries, ENTRIES_AT_ONCE, (entry) =>
+      this.#withSize(entry, hints, signal),
+    )
     let bytes = 0
-    await mapLimited(entries, ENTRIES_AT_ONCE, async (asked) => {
-      const entry = await this.#withSize(asked, hints, signal)
-      const moved = await this.#fetchTree(entry, { hints, signal })
+    await togetherOrAlone(sized, async (some) => {
+      const moved = await this.#fetchTrees(some, { hints, signal })
       bytes += moved.peer + moved.mirror
     })
     return bytes

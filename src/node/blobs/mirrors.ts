@@ -73,7 +73,7 @@ export function openMirrorRole(
       health: blobs.health,
       stages: (digest, signal) => [() => located(digest, signal), async () => blobs.mirrors],
       obtain: (ref, signal) =>
-        blobs.obtain({ kind: 'file', ...ref, executable: false }, { peers: [], signal }),
+        blobs.obtain([{ kind: 'file', ...ref, executable: false }], { peers: [], signal }),
     },
     options,
   )

@@ -57,7 +57,7 @@ export class BuiltObjects {
     const record = recordOf(node)
     const options = { peers: record === undefined ? [] : [record], signal }
     try {
-      for (const { closure } of objects) await blobs.obtain({ kind: 'dir', ...closure }, options)
+      for (const { closure } of objects) await blobs.obtain([{ kind: 'dir', ...closure }], options)
     } catch (error) {
       log.warn({ err: error, node }, 'uploaded objects are at their first node alone')
     }

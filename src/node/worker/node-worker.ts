@@ -121,7 +121,7 @@ export class NodeWorker implements AsyncDisposable {
   constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Parts) {
     const { clock, log, store, blobs, workers, executor, signer, credentials } = deps
     const directory = join(config.data, 'build')
-    const obtain: ShellDeps['obtain'] = (entry, options) => blobs.obtain(entry, options)
+    const obtain: ShellDeps['obtain'] = (entries, options) => blobs.obtain(entries, options)
     const hold: ShellDeps['hold'] = (entries) =>
       store.leases.use(entries.filter((entry) => entry.kind !== 'symlink'))
     this.#log = log
