@@ -12,7 +12,7 @@ const GATHER_MS = 100
 const REQUEST_MS = 200
 
 /** How often it is looked at again why jobs wait or are paused, and of how many of each. */
-const REASONS_MS = 2_000
+const REASONS_MS = 1_000
 const REASONS_MAX = 50
 
 /** The outputs come with `end`. */
@@ -47,7 +47,10 @@ class Told {
   /** Fingerprints of what was told of each: a watcher of many jobs would otherwise hold them all once more. */
   readonly #jobs = new Map<Step, number>()
   #notices = 0
+  #reasonsMs = Number.NEGATIVE_INFINITY
   #requestMs = Number.NEGATIVE_INFINITY
+  /** The counts were left out of the last news. */
+  #areCountsOwed = false
   /** Of the request as it was told last, without the time that it takes. */
   #requestFingerprint: number | undefined
 
@@ -68,13 +71,18 @@ class Told {
     const moment = this.#owner.moment()
     const at = new Date(moment.wallMs).toISOString()
     const events: Event[] = []
-    if (hasEnded || this.dueInMs(moment.nowMs) <= 0) {
+    this.#areCountsOwed = !hasEnded && moment.nowMs < this.#requestMs + REQUEST_MS
+    if (!this.#areCountsOwed) {
       this.#requestMs = moment.nowMs
       const view = counts(requestView(this.#owner.scheduler, request, this.#ownerName, moment))
       const fingerprint = fingerprintOf({ ...view, wallMs: 0 })
       if (hasEnded || fingerprint !== this.#requestFingerprint)
         events.push({ type: 'request', at, request: view })
       this.#requestFingerprint = fingerprint
+    }
+    if (this.#reasonsMs + REASONS_MS <= moment.nowMs) {
+      this.#reasonsMs = moment.nowMs
+      this.mark(restlessOf(request))
     }
     for (const step of this.#changed) {
       const job = jobView(this.#owner.scheduler, step, moment)
@@ -97,8 +105,9 @@ class Told {
     return events
   }
 
-  dueInMs(nowMs: number): number {
-    return this.#requestMs + REQUEST_MS - nowMs
+  /** When there may be news although nothing has changed. */
+  get dueMs(): number {
+    return this.#areCountsOwed ? this.#requestMs + REQUEST_MS : this.#reasonsMs + REASONS_MS
   }
 }
 
@@ -147,11 +156,7 @@ export async function* eventsOf(
       if (!isChanged && !signal.aborted) {
         const { promise, resolve } = Promise.withResolvers<void>()
         wake = resolve
-        const dueInMs = told.dueInMs(clock.nowMs())
-        const timer = clock.setTimer(dueInMs > 0 ? dueInMs : REASONS_MS, () => {
-          told.mark(restlessOf(request))
-          resolve()
-        })
+        const timer = clock.setTimer(told.dueMs - clock.nowMs(), resolve)
         await promise
         timer.cancel()
         wake = undefined
