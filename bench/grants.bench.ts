@@ -2,7 +2,8 @@
  * Durable grants per second: a real owner with its journal on a real disk, and nodes that end whatever
  * they are granted at once. What the nodes do themselves does not count: it is subtracted from the time.
  *
- * Every grant is on the disk before its node hears of it; writes are grouped. The peer of the facts is the
+ * Every grant is on the disk before its node hears of it; writes are grouped. The peer of the grants is the
+ * released version, measured first. The peer of the facts is the
  * same disk without us: batches of 100 puts of the same size, each synced.
  */
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -18,6 +19,7 @@ import { encodeObject } from '../src/wire/cbor.ts'
 import { Fact } from '../src/wire/facts.ts'
 import { derivation, requestWire } from '../test/scheduler/samples.ts'
 import { newSigner, PullingNode, type Pulling } from './farm/pulling-nodes.ts'
+import { releasedFigures } from './released-bench.ts'
 import { compared, figure, median, timed, type Figure, type Subject } from './subject.ts'
 
 /** Processors of each node: what it takes in one message. */
@@ -223,7 +225,9 @@ const MODES = [
 
 export const subject: Subject = {
   name: 'grants',
-  async run({ log, scale, signal }) {
+  async run(context) {
+    const { log, scale, signal } = context
+    const released = await releasedFigures('grants', context)
     const root = await mkdtemp(join(tmpdir(), 'mesh-bench-'))
     const figures: Record<string, Figure> = {}
     try {
@@ -240,7 +244,10 @@ export const subject: Subject = {
           log(
             `${name}: ${perSecond.toFixed()} grants/s; us per grant: scheduler${perGrant(outcome.schedulerMs)}, facts encoded${perGrant(outcome.encodeMs)}, frames${perGrant(outcome.framesMs)}, verifying${perGrant(outcome.verifyMs)}, storing results${perGrant(outcome.commitMs)}, writes (beside the rest)${perGrant(outcome.writeMs)}; ${(outcome.facts / outcome.writes).toFixed()} facts a write`,
           )
-          figures[`${name}, durable grants`] = figure(perSecond, '/s', 'target 20000')
+          const grants = `${name}, durable grants`
+          const before = released[grants]?.value
+          figures[grants] =
+            before === undefined ? figure(perSecond, '/s') : compared(perSecond, '/s', before)
           figures[`${name}, scheduler`] = figure(
             (100 * outcome.schedulerMs) / ownMs,
             '% of the time',

@@ -1,121 +1,19 @@
-/**
- * What a job that does nothing costs on its way through a root and two workers: processor time by process, and median
- * time by step, beside the released version. Both meshes run all the time and get the same graph in turns.
- */
+/** What a job that does nothing costs, by process and by step, beside the released version. */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { z } from 'zod'
-import { lastJson, openCluster, type Cluster } from '../scripts/cluster.ts'
-import { startSmallMesh, submit, type SmallMesh } from '../scripts/small-mesh.ts'
-import { JobView } from '../src/wire/api.ts'
-import { releasedPrograms } from '../test/compat/released.ts'
-import { PROGRAMS } from '../test/support/programs.ts'
 import { independentGraph } from './independent-graph.ts'
-import { cpuSecondsBelow, ownCpuSeconds } from './processes.ts'
-import { compared, median, timed, type Figure, type Subject } from './subject.ts'
+import { jobCosts } from './job-costs.ts'
+import type { Subject } from './subject.ts'
 
 const JOBS = 150
-const ROUNDS = 3
-const COMMAND = ': > "$out"'
 
-const PROCESSES = ['root', 'workers', 'executors', 'builds', 'entry', 'client'] as const
-const OF_MESH = ['root', 'workers', 'executors'] as const
-const STEPS = ['fetch', 'build', 'upload'] as const
-
-/** Seconds so far. */
-type Spent = Readonly<Record<(typeof PROCESSES)[number], number>>
-
-class Side {
-  readonly #cluster: Cluster
-  readonly #mesh: SmallMesh
-  readonly cpuMs = new Map<string, number[]>()
-  readonly stepMs = new Map<string, number[]>()
-  readonly wallMs: number[] = []
-
-  constructor(cluster: Cluster, mesh: SmallMesh) {
-    this.#cluster = cluster
-    this.#mesh = mesh
-  }
-
-  async round(round: number): Promise<void> {
-    const { dev } = this.#mesh
-    const file = join(this.#cluster.directory, 'graph.json')
-    await writeFile(file, independentGraph(JOBS, COMMAND, `round ${round}`))
-    const before = this.#spent()
-    let request = ''
-    const wallMs = await timed(async () => ({ request } = await submit(this.#cluster, dev, file)))
-    const after = this.#spent()
-    // The first round compiles the code of the daemons.
-    if (round === 0) return
-    this.wallMs.push(wallMs)
-    for (const name of PROCESSES)
-      add(this.cpuMs, name, ((after[name] - before[name]) * 1000) / JOBS)
-    const jobs = z
-      .array(JobView)
-      .parse(lastJson(await this.#cluster.mesh(dev, ['jobs', request, '--json'])))
-    for (const { phases } of jobs.flatMap(({ attempts }) => attempts))
-      for (const step of STEPS) add(this.stepMs, step, phases[step] ?? 0)
-  }
-
-  #spent(): Spent {
-    const { root, dev, workers } = this.#mesh
-    const below = workers.map(({ pid }) => cpuSecondsBelow(pid))
-    return {
-      root: ownCpuSeconds(root.pid),
-      workers: sum(workers.map(({ pid }) => ownCpuSeconds(pid))),
-      executors: sum(below.map(({ living }) => living)),
-      builds: sum(below.map(({ ended }) => ended)),
-      entry: ownCpuSeconds(dev.pid),
-      client: cpuSecondsBelow(process.pid).ended,
-    }
-  }
-}
-
-const sum = (values: readonly number[]): number => values.reduce((total, each) => total + each, 0)
-
-function add(values: Map<string, number[]>, name: string, value: number): void {
-  const known = values.get(name) ?? []
-  known.push(value)
-  values.set(name, known)
+async function write(directory: string, round: number): Promise<string> {
+  const file = join(directory, 'graph.json')
+  await writeFile(file, independentGraph(JOBS, ': > "$out"', `round ${round}`))
+  return file
 }
 
 export const subject: Subject = {
   name: 'path',
-  async run({ signal, log }) {
-    await using ours = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
-    await using theirs = await openCluster('mesh-bench', {
-      signal,
-      programs: await releasedPrograms(),
-    })
-    const now = new Side(ours, await startSmallMesh(ours))
-    const released = new Side(theirs, await startSmallMesh(theirs))
-    for (let round = 0; round <= ROUNDS; round += 1) {
-      for (const side of [now, released]) await side.round(round)
-      if (round > 0) log(`round ${round} of ${ROUNDS}, ${JOBS} jobs each`)
-    }
-    const both = (unit: string, of: (side: Side) => number): Figure =>
-      compared(of(now), unit, of(released))
-    return {
-      'jobs per second': both('/s', ({ wallMs }) => (JOBS * 1000) / median(wallMs)),
-      'processor time of a job, all': both('ms', ({ cpuMs }) =>
-        sum([...cpuMs.values()].map(median)),
-      ),
-      // Without the builds themselves, and what the caller pays.
-      'processor time of a job, mesh': both('ms', ({ cpuMs }) =>
-        sum(OF_MESH.map((name) => median(cpuMs.get(name) ?? []))),
-      ),
-      ...Object.fromEntries(
-        PROCESSES.map((name) => [
-          `processor time of a job, ${name}`,
-          both('ms', ({ cpuMs }) => median(cpuMs.get(name) ?? [])),
-        ]),
-      ),
-      ...Object.fromEntries(
-        STEPS.map((step) => [
-          `wall time of a job, ${step}`,
-          both('ms', ({ stepMs }) => median(stepMs.get(step) ?? [])),
-        ]),
-      ),
-    }
-  },
+  run: (context) => jobCosts({ jobCount: JOBS, write }, context),
 }

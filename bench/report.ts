@@ -82,8 +82,8 @@ export function writeResults(
 }
 
 /** What `writeResults` wrote, for measurements that are done in parts; none when there is no such file. */
-export function readFigures(file: string): Figures {
-  const path = join(RESULTS, `${file}.json`)
+export function readFigures(file: string, directory = RESULTS): Figures {
+  const path = join(directory, `${file}.json`)
   if (!existsSync(path)) return {}
   return Results.parse(JSON.parse(readFileSync(path, 'utf8'))).figures
 }

@@ -13,8 +13,9 @@ import { brotliCompressSync, constants } from 'node:zlib'
 import { z } from 'zod'
 import { bundle } from './bundle.ts'
 import { lastJson, openCluster, run, type Cluster, type Daemon, type Finished } from './cluster.ts'
+import { RELEASED_COMMIT } from './released-commit.ts'
 
-const COMMIT = process.argv[2] ?? '48a8baf5fc881e41478f0d575035486a9ccfdd10'
+const COMMIT = process.argv[2] ?? RELEASED_COMMIT
 const ROOT = join(import.meta.dirname, '..')
 const FIXTURES = join(ROOT, 'test/fixtures/released')
 /** A certificate that ended would shut the worker of the data directories out. The longest life there is. */
