@@ -37,6 +37,7 @@ export function checkState(sim: Simulation, scheduler: Scheduler): void {
   for (const jobs of scheduler.state.openJobs.values())
     for (const job of jobs) checkJob(sim, scheduler, job)
   checkTrust(sim, scheduler.state)
+  checkLeases(sim, scheduler.state)
   for (const node of scheduler.nodes.values()) {
     let cpus = 0
     let memoryBytes = 0
@@ -55,6 +56,23 @@ export function checkState(sim: Simulation, scheduler: Scheduler): void {
       `${record.name} has ${allocated.cpus} of ${machine.cpus} cpus and ${allocated.memoryBytes} of ${machine.memoryBytes} bytes allocated`,
     )
   }
+}
+
+/** The table of leases has each live attempt under its holder, and nothing else. */
+function checkLeases(sim: Simulation, { openJobs, leases }: Scheduler['state']): void {
+  let extra = 0
+  for (const held of leases.values()) extra += held.size
+  for (const jobs of openJobs.values())
+    for (const job of jobs)
+      for (const attempt of job.attempts) {
+        if (!isLive(attempt)) continue
+        extra -= 1
+        sim.check(
+          leases.get(attempt.node.peerId)?.has(attempt) === true,
+          `${attempt.id} is not listed`,
+        )
+      }
+  sim.check(extra === 0, `${extra} attempts are listed as leases, and have none`)
 }
 
 /** Nothing that somebody still waits for rests on the word of a node that is revoked. What was fetched does not. */

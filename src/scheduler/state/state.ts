@@ -44,6 +44,7 @@ export class State implements LearntState {
   readonly steps: ReadonlyMap<string, Step> = this.#tables.steps
   readonly jobs: ReadonlyMap<string, Job> = this.#tables.jobs
   readonly attempts: ReadonlyMap<string, Attempt> = this.#tables.attempts
+  readonly leases: ReadonlyMap<string, ReadonlySet<Attempt>> = this.#tables.leases
   readonly openJobs: ReadonlyMap<string, ReadonlySet<Job>> = this.#tables.openJobs
   readonly finished: ReadonlySet<Request> = this.#tables.finished
   /** Builds that were compared. */
@@ -230,12 +231,14 @@ export class State implements LearntState {
     job.attempts.push(attempt)
     job.phase = 'leased'
     this.#tables.attempts.set(attempt.id, attempt)
+    this.#tables.lease(attempt)
   }
 
   #changeAttempt(fact: Extract<Fact, { type: 'adopted' | 'ended' }>): void {
     const attempt = this.attempts.get(fact.attempt)
     if (attempt === undefined) return
     attempt.factSeq = this.factSeq
+    this.#tables.unlease(attempt)
     if (fact.type === 'adopted') {
       attempt.state = 'building'
       attempt.error = null
@@ -247,6 +250,7 @@ export class State implements LearntState {
         attempt.runner = undefined
       }
       attempt.boot = fact.boot ?? attempt.boot
+      this.#tables.lease(attempt)
       if (attempt.job.phase !== 'closed') attempt.job.phase = 'leased'
       return
     }

@@ -18,6 +18,8 @@ export class Tables {
   readonly steps = new Map<string, Step>()
   readonly jobs = new Map<string, Job>()
   readonly attempts = new Map<string, Attempt>()
+  /** Live attempts by the peer id of the node that holds their leases. */
+  readonly leases = new Map<string, Set<Attempt>>()
   /** Jobs that are not closed, by key. Several only where requests are bound to different userlands, or use secrets. */
   readonly openJobs = new Map<string, Set<Job>>()
   /** Requests that are not active; the one that ended first comes first. */
@@ -32,6 +34,19 @@ export class Tables {
     const open = this.openJobs.get(job.key)
     if (open === undefined) this.openJobs.set(job.key, new Set([job]))
     else open.add(job)
+  }
+
+  /** To be called when the attempt has become live, or has got another holder. */
+  lease(attempt: Attempt): void {
+    const { peerId } = attempt.node
+    this.leases.set(peerId, (this.leases.get(peerId) ?? new Set<Attempt>()).add(attempt))
+  }
+
+  /** To be called before the attempt ends, or gets another holder. */
+  unlease(attempt: Attempt): void {
+    const held = this.leases.get(attempt.node.peerId)
+    held?.delete(attempt)
+    if (held?.size === 0) this.leases.delete(attempt.node.peerId)
   }
 
   /** The request is not active any more. */
@@ -121,7 +136,10 @@ export class Tables {
   #forget(job: Job): void {
     this.forgottenCount += job.attempts.length
     this.jobs.delete(job.id)
-    for (const attempt of job.attempts) this.attempts.delete(attempt.id)
+    for (const attempt of job.attempts) {
+      this.attempts.delete(attempt.id)
+      this.unlease(attempt)
+    }
   }
 
   evict(id: string): void {

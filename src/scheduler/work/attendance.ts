@@ -152,9 +152,8 @@ export class Attendance {
 
   /** What the journal says that the node runs takes room there until its lease ends. */
   #reserveLive(node: NodeEntry): void {
-    for (const attempt of this.#ledger.state.attempts.values())
-      if (attempt.node.peerId === node.peerId && isLive(attempt))
-        this.#parts.occupancy.reserve(node, attempt)
+    for (const attempt of this.#ledger.state.leases.get(node.peerId) ?? [])
+      this.#parts.occupancy.reserve(node, attempt)
   }
 
   /** A child tells of the nodes below it. */
