@@ -9,7 +9,7 @@ import { createRequire, getCompileCacheDir } from 'node:module'
 import { join } from 'node:path'
 import { Script } from 'node:vm'
 import { crc32 } from 'node:zlib'
-import { limitThreadMemory } from '../src/node/process/thread-memory.ts'
+import { resetHeapFlags } from '../src/node/process/heap-flags.ts'
 
 /** A daemon is ready by then. */
 const KEEP_AFTER_MS = 5_000
@@ -17,7 +17,7 @@ const SUM_BYTES = 4
 
 const filename = join(import.meta.dirname, 'main.cjs')
 // V8 takes compiled code only where its flags are those of the process that made it.
-limitThreadMemory()
+resetHeapFlags()
 compile().runInThisContext()(createRequire(filename), filename)
 
 /** The text and the code are garbage when it returns: each takes 4 MiB. */

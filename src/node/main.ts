@@ -6,9 +6,9 @@ import { textOf } from '../base/text.ts'
 import { collectBytes } from '../files/collect-bytes.ts'
 import { systemConfigIo, takeEnvironment } from './config/config-io.ts'
 import { giveMemoryBack } from './process/give-back.ts'
+import { keepHeapSmall } from './process/heap-flags.ts'
 import { createLogger } from './process/logging.ts'
 import { hasTerminal } from './process/reload.ts'
-import { limitThreadMemory } from './process/thread-memory.ts'
 import { runNode } from './program/run-node.ts'
 import { openTerminal } from './program/setup/terminal.ts'
 
@@ -19,8 +19,8 @@ process.stdout.on('error', (error) => {
 // Perhaps a file on a full disk. There is nowhere to say so.
 process.stderr.on('error', () => undefined)
 
-limitThreadMemory()
 const clock = systemClock()
+process.on('worker', keepHeapSmall(clock))
 giveMemoryBack(clock)
 const env = takeEnvironment()
 const hadTerminal = process.stderr.isTTY && hasTerminal()

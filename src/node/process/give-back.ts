@@ -54,6 +54,8 @@ export function ownMemory(): Memory {
       setFlagsFromString('--expose-gc')
       // Only a collection of this kind gives free pages back.
       runInNewContext("gc({ type: 'major', execution: 'sync', flavor: 'last-resort' })")
+      // Threads start more slowly with it: see heap-flags.ts.
+      setFlagsFromString('--no-expose-gc')
     },
   }
 }
