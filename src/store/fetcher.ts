@@ -18,6 +18,7 @@ import { LIST_MS, SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from './b
 import type { BlobStore } from './blob-store.ts'
 import { ByteWindow } from './byte-window.ts'
 import { asSourceError, LACKS_IT, Trail } from './fetch/trail.ts'
+import { BatchPuts } from './fetch/batch-puts.ts'
 import { batches } from './fetch/batches.ts'
 import { firstAnswer, firstToBegin } from './fetch/hedge.ts'
 import { BrokenOff, bytesFromAny } from './fetch/side-by-side.ts'
@@ -29,8 +30,6 @@ import type { SwarmFetched, Swarms } from './swarm/swarms.ts'
 
 /** Blobs, or batches of small ones, that are fetched at a time. */
 const FETCHES_AT_ONCE = 8
-/** Blobs of a batch that are stored at a time, so that they share a write of the index. */
-const STORED_AT_ONCE = 32
 /** The others are used meanwhile; then it is as if nobody had been located. */
 const LOCATE_MS = 2_000
 /** A mirror that gives no chunk list in this time is asked for the whole blob. */
@@ -433,21 +432,13 @@ class StoreFetcher implements Fetcher {
   ): Promise<void> {
     const { rest, done, trail, signal, meter } = state
     const iterator = items[Symbol.asyncIterator]()
-    const storing = new Map<Digest, Promise<void>>()
-    let failure: { readonly digest: Digest; readonly error: unknown } | undefined
-    const store = async (ref: BlobRef, bytes: Uint8Array): Promise<void> => {
-      try {
-        await this.#store.put(bytes, ref)
-        rest.delete(ref.digest)
-        done.set(ref.digest, allFrom(source.kind, ref))
-      } catch (error) {
-        failure ??= { digest: ref.digest, error }
-      }
-      storing.delete(ref.digest)
-    }
+    const puts = new BatchPuts(this.#store, (ref) => {
+      rest.delete(ref.digest)
+      done.set(ref.digest, allFrom(source.kind, ref))
+    })
     let end: SourceError | 'all' | 'some' = 'all'
     try {
-      while (rest.size > storing.size && failure === undefined) {
+      while (rest.size > puts.count && puts.failure === undefined) {
         const next = await iterator.next().catch((error: unknown) => asSourceError(error))
         signal.throwIfAborted()
         if (next instanceof SourceError || next.done === true) {
@@ -457,14 +448,13 @@ class StoreFetcher implements Fetcher {
         const { ref, bytes } = next.value
         this.totals[source.kind] += bytes.byteLength
         meter?.came(bytes.byteLength)
-        if (rest.has(ref.digest) && !storing.has(ref.digest))
-          storing.set(ref.digest, store(ref, bytes))
-        if (storing.size >= STORED_AT_ONCE) await Promise.all(storing.values())
+        if (rest.has(ref.digest)) await puts.add(ref, bytes)
       }
     } finally {
-      await Promise.all(storing.values())
+      await puts.settle()
       await iterator.return?.()
     }
+    const { failure } = puts
     if (failure !== undefined) {
       if (!hasCode(failure.error, 'MESH0502')) throw failure.error
       this.#noteWrong(trail, source, failure.digest, failure.error)
