@@ -116,7 +116,8 @@ class Export {
   readonly #deps: Deps
   readonly #directory: string
   readonly #temporary: string
-  readonly #seen = new Set<Digest>()
+  /** By kind and digest: a file may have the bytes of a listing. */
+  readonly #seen = new Set<string>()
   readonly #blobs = { written: 0, present: 0, bytes: 0 }
   readonly #results = { written: 0, absent: 0 }
   #chunkLists = 0
@@ -163,11 +164,12 @@ class Export {
 
   #unseen(entries: readonly Entry[]): Entry[] {
     return entries.filter((entry) => {
-      const blob = blobOf(entry)
-      if (blob === undefined || this.#seen.has(blob.digest)) return false
+      if (entry.kind === 'symlink') return false
+      const key = `${entry.kind} ${entry.digest}`
+      if (this.#seen.has(key)) return false
       if (this.#seen.size >= BLOBS_MAX)
         throw new MeshError('MESH0211', `an export has at most ${BLOBS_MAX} different blobs`)
-      this.#seen.add(blob.digest)
+      this.#seen.add(key)
       return true
     })
   }

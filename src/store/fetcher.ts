@@ -468,16 +468,16 @@ class StoreFetcher implements Fetcher {
 
   async fetchTrees(entries: readonly Entry[], options: FetchOptions): Promise<FetchedBytes> {
     const sum = { local: 0, peer: 0, mirror: 0 }
-    const seen = new Set<Digest>()
+    // A file may have the bytes of a listing.
+    const seen = { dir: new Set<Digest>(), file: new Set<Digest>() }
     let trees: BlobRef[] = []
     let files: BlobRef[] = []
     const want = (one: Entry): void => {
-      const ref = blobOf(one)
-      if (ref === undefined || seen.has(ref.digest)) return
-      seen.add(ref.digest)
-      if (seen.size > TREE_BLOBS_MAX)
+      if (one.kind === 'symlink' || seen[one.kind].has(one.digest)) return
+      seen[one.kind].add(one.digest)
+      if (seen.dir.size + seen.file.size > TREE_BLOBS_MAX)
         throw new MeshError('MESH0211', `a tree has more than ${TREE_BLOBS_MAX} blobs`)
-      ;(one.kind === 'dir' ? trees : files).push(ref)
+      ;(one.kind === 'dir' ? trees : files).push({ digest: one.digest, size: one.size })
     }
     entries.forEach(want)
     // A node that has the root of a tree has the rest, so only the root is looked up.

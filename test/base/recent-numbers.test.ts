@@ -1,3 +1,4 @@
+/** The last few numbers, kept sorted. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'

@@ -538,6 +538,21 @@ test('fetcher: many trees take as many batches as the deepest has levels', async
   assert.deepEqual([peer.batches, peer.asked.length], [3, 0])
 })
 
+test('fetcher: a directory is fetched whole although a file before it has the bytes of its listing', async () => {
+  const origin = openMemoryBlobStore()
+  const inside = { kind: 'file', ...(await origin.put(text('inside'))), executable: false } as const
+  const listing = await origin.put(encodeTree([{ name: 'a', entry: inside }]))
+  const { store, fetcher } = setUp()
+  await fetcher.fetchTrees(
+    [
+      { kind: 'file', ...listing, executable: false },
+      { kind: 'dir', ...listing },
+    ],
+    { hints: [remote(origin).source], signal: never },
+  )
+  assert.deepEqual(store.stats(), origin.stats())
+})
+
 test('fetcher: a peer that is killed in the middle of a tree is replaced', async () => {
   using directory = temporaryDirectory()
   for (let file = 0; file < 1000; file++)

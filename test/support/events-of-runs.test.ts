@@ -1,3 +1,4 @@
+/** Events of several runs of tests reach one reporter in an order that it can follow. */
 import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { text } from 'node:stream/consumers'

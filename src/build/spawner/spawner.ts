@@ -206,7 +206,7 @@ export class Spawner implements AsyncDisposable {
     await this.#ended
   }
 
-  /** Orders that only promises lie between, as the log and the start of a build, are one write: each wakes the spawner. */
+  /** Each write wakes the spawner, so orders are gathered until pending promises have run: a build starts with one write. */
   #send(words: readonly string[]): void {
     const text = Buffer.from(`${words.join('\0')}\0`)
     // Both processes are on one machine, whatever the order of its bytes is.

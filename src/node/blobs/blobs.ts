@@ -25,8 +25,8 @@ import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import { Swarms } from '../../store/swarm/swarms.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
 import type { FrameChannel } from '../../wire/frame-channel.ts'
-import { blobOf, decodeTree, type Entry } from '../../wire/tree.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { blobOf, type Entry } from '../../wire/tree.ts'
+import { blobsBelow } from '../../store/blobs-below.ts'
 import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work-messages.ts'
@@ -445,24 +445,11 @@ export class Blobs implements AsyncDisposable {
 
   /** Offers trees of this node to a store node, which takes what it lacks. */
   async push(entries: readonly Entry[], to: PeerRecord, signal: AbortSignal): Promise<number> {
-    const refs = new Map<Digest, BlobRef>()
-    for (const entry of entries) await this.#collect(entry, refs)
+    const refs = await blobsBelow(this.#deps.store, entries)
     const link = await this.#peers.linkTo(to, signal)
     const before = this.served.bytes
-    await link.offer([...refs.values()], { signal })
+    await link.offer(refs, { signal })
     return this.served.bytes - before
-  }
-
-  async #collect(entry: Entry, refs: Map<Digest, BlobRef>): Promise<void> {
-    const blob = blobOf(entry)
-    if (blob === undefined || refs.has(blob.digest)) return
-    const size = (await this.#deps.store.sizeOf(blob.digest)) ?? blob.size
-    refs.set(blob.digest, { digest: blob.digest, size })
-    if (entry.kind !== 'dir') return
-    const bytes = await this.#deps.store.read(entry.digest, OBJECT_BYTES_MAX)
-    if (bytes === undefined)
-      throw new MeshError('MESH0501', `tree ${cidOf(entry.digest, 'object')} is not here`)
-    for (const { entry: child } of decodeTree(bytes)) await this.#collect(child, refs)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

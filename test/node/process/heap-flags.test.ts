@@ -1,3 +1,4 @@
+/** Flags for a small heap, and starts that use the compiled modules of Node. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'

@@ -1,0 +1,26 @@
+/** Lists what a store has to hand over for some entries. */
+import { MeshError } from '../base/errors.ts'
+import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
+import { cidOf, type BlobRef, type Digest } from '../wire/digest.ts'
+import { decodeTree, type Entry } from '../wire/tree.ts'
+import type { BlobStore } from './blob-store.ts'
+
+/** Each blob once, a directory before its contents. Throws MESH0501 for a listing that the store lacks. */
+export async function blobsBelow(store: BlobStore, entries: readonly Entry[]): Promise<BlobRef[]> {
+  const sizes = new Map<Digest, number>()
+  // A file may have the bytes of a listing.
+  const walked = new Set<Digest>()
+  const take = async (entry: Entry): Promise<void> => {
+    if (entry.kind === 'symlink') return
+    const { digest } = entry
+    if (!sizes.has(digest)) sizes.set(digest, (await store.sizeOf(digest)) ?? entry.size)
+    if (entry.kind !== 'dir' || walked.has(digest)) return
+    walked.add(digest)
+    const bytes = await store.read(digest, OBJECT_BYTES_MAX)
+    if (bytes === undefined)
+      throw new MeshError('MESH0501', `tree ${cidOf(digest, 'object')} is not here`)
+    for (const child of decodeTree(bytes)) await take(child.entry)
+  }
+  for (const entry of entries) await take(entry)
+  return [...sizes].map(([digest, size]) => ({ digest, size }))
+}

@@ -1,0 +1,20 @@
+/** What a store hands over for some entries. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { blobsBelow } from '../../src/store/blobs-below.ts'
+import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { encodeTree } from '../../src/wire/tree.ts'
+
+test('blobs-below: each blob once, also where a file has the bytes of a listing', async () => {
+  const store = openMemoryBlobStore()
+  const inside = await store.put(Buffer.from('inside'))
+  const file = { kind: 'file', ...inside, executable: false } as const
+  const listing = await store.put(encodeTree(['a', 'b'].map((name) => ({ name, entry: file }))))
+  const directory = { kind: 'dir', ...listing } as const
+  assert.deepEqual(await blobsBelow(store, [{ ...file, ...listing }, directory, directory]), [
+    listing,
+    inside,
+  ])
+  await store.delete(listing.digest)
+  await assert.rejects(blobsBelow(store, [directory]), { code: 'MESH0501' })
+})
