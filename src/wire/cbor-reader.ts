@@ -30,7 +30,7 @@ export class CborReader {
     const at = this.#at
     this.#buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
     this.#at = 0
-    // What a part decodes can only make the whole less exact.
+    // A nested call must not clear the mark of the outer one.
     if (buffer === NOTHING) this.isExact = true
     try {
       const value = read(this)

@@ -1,4 +1,4 @@
-/** What a schema asks for beyond its kind, such as bounds and patterns, as JavaScript for schema-coder.ts. */
+/** The checks of a schema beyond its kind, such as bounds and patterns, as JavaScript for schema-coder.ts. */
 import { z } from 'zod'
 import type { CoderSource } from './coder-source.ts'
 
@@ -39,5 +39,5 @@ function conditionOf(source: CoderSource, check: z.core.$ZodCheck | Schema): str
   return undefined
 }
 
-/** What a check was made of. */
+/** The definition of a check. */
 const defOf = <D>({ _zod: internals }: { readonly _zod: { readonly def: D } }): D => internals.def

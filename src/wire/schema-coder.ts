@@ -191,7 +191,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
     write: [mustHaveFields(source), 'let count = 0', ...taken, 'to.map(count)', ...written].join(
       ';',
     ),
-    // What is left has keys that this version does not know.
+    // Keys that are left over are unknown to this version.
     read: [
       'let left = from.map()',
       ...read,
