@@ -15,7 +15,7 @@ import type { ProgramSearch } from './work/program-search.ts'
 import type { WaitingClasses } from './tree/waiting-classes.ts'
 import { cpuRangeOf } from './state/cpu-range.ts'
 import type { Desired, Grant } from './state/events.ts'
-import { isLive, priorityOf, type Attempt, type Job } from './state/model.ts'
+import { isLive, isOfEarlierLife, priorityOf, type Attempt, type Job } from './state/model.ts'
 import type { NodeEntry } from './state/node-entry.ts'
 import { classOf } from './match/requirement-wire.ts'
 import { FETCH_FINGERPRINT } from './match/userlands.ts'
@@ -178,13 +178,6 @@ function actionOf(attempt: Attempt): Action {
         FETCH_FINGERPRINT)
   return makeAction(job.resolved, { system, machine }, fingerprint)
 }
-
-/**
- * The attempt was granted before this node was restarted: it may have been started since, and have ended under another
- * parent.
- */
-const isOfEarlierLife = ({ waitedIn, confirmed }: Attempt): boolean =>
-  waitedIn === undefined && !confirmed
 
 /** Builds in an image do not see the programs of the host. */
 const hasTools = ({ isolation }: Environment): boolean => isolation !== 'image'

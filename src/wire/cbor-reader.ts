@@ -200,12 +200,13 @@ export class CborReader {
   fieldAhead(key: Key): unknown {
     const start = this.#at
     for (let left = this.map(); left > 0; left--) {
-      const isIt = this.takeKey(key)
-      if (!isIt) this.#take(TEXT)
-      const value = this.value()
-      if (!isIt) continue
-      this.#at = start
-      return value
+      if (this.takeKey(key)) {
+        const value = this.value()
+        this.#at = start
+        return value
+      }
+      this.#take(TEXT)
+      this.value()
     }
     throw ODD
   }

@@ -246,6 +246,13 @@ export interface Attempt {
   missing: FinishedAttempt | undefined
 }
 
+/**
+ * The attempt was granted before this node was restarted: it may have been started since, and have ended under another
+ * parent.
+ */
+export const isOfEarlierLife = ({ waitedIn, confirmed }: Attempt): boolean =>
+  waitedIn === undefined && !confirmed
+
 /** The cut of a job whose inputs every node can get, as far as is known. */
 export const NOWHERE: ReadonlySet<string> = new Set()
 /** No node refuses the job. */

@@ -15,7 +15,7 @@ import type { Learning } from './learning.ts'
 import { fitsWaiters, type Outcomes } from './outcomes.ts'
 import type { Attempts } from './attempts.ts'
 import type { Event, Seen } from '../state/events.ts'
-import { isLive, runnerOf, type Attempt } from '../state/model.ts'
+import { isLive, isOfEarlierLife, runnerOf, type Attempt } from '../state/model.ts'
 import type { BundleOffer, BundleOfferItem, NodeEntry } from '../state/node-entry.ts'
 import { bind } from './bind.ts'
 import { causeOfLoss } from './poison.ts'
@@ -356,13 +356,6 @@ export class Attendance {
     this.#parts.occupancy.reserve(node, attempt)
   }
 }
-
-/**
- * The attempt was granted before this node was restarted: it may have been started since, and have ended under another
- * parent.
- */
-const isOfEarlierLife = ({ waitedIn, confirmed }: Attempt): boolean =>
-  waitedIn === undefined && !confirmed
 
 function offerOf(
   { environments }: SyncMessage,

@@ -3,7 +3,7 @@
  * objects of two userlands never meet.
  */
 import assert from 'node:assert/strict'
-import type { Userland } from '../../wire/environment.ts'
+import { toolOf, type Userland } from '../../wire/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Step } from '../state/model.ts'
 import { fitsBinding, mergeUserlands } from '../match/userlands.ts'
@@ -19,8 +19,8 @@ export function bind(
   for (const { request } of steps) {
     const bound = request.bindings.get(system)
     assert(fitsBinding(userland, bound), `${request.wire.id} is bound to another userland`)
-    const isKnown = (tool: string): boolean => Object.hasOwn(bound?.tools ?? {}, tool)
-    if (bound !== undefined && Object.keys(userland.tools).every(isKnown)) continue
+    const tools = Object.keys(userland.tools)
+    if (bound !== undefined && tools.every((tool) => toolOf(bound, tool) !== undefined)) continue
     const merged = mergeUserlands(bound, userland)
     ledger.fact({ type: 'bound', request: request.wire.id, system, userland: merged })
   }
