@@ -1,7 +1,7 @@
 /** Places of the dashboard: every one has an address, and links between them load nothing. */
 import { useEffect, useState } from 'preact/hooks'
 import { isPlace } from '../views/places.ts'
-import { later, now } from './time.ts'
+import { keepTop, returnToTop, watchTop } from './reading-place.ts'
 
 export interface Place {
   readonly page: string
@@ -29,7 +29,7 @@ const listeners = new Set<() => void>()
 export function go(to: string): void {
   keepTop()
   history.pushState({ topPx: 0 }, '', to)
-  scrollTo(0, 0)
+  returnToTop()
   for (const listener of listeners) listener()
   // As after any link: who has only keys begins at the top, and screen readers tell of the new page.
   document.querySelector('main')?.focus({ preventScroll: true })
@@ -40,34 +40,6 @@ export function useTitle(name: string | undefined): void {
   useEffect(() => {
     if (name !== undefined) document.title = `${name} · mesh`
   }, [name])
-}
-
-/** Long enough for the answers that a page is made of. */
-const RETURN_MS = 3_000
-const KEEP_MS = 150
-/** What a reader does by which a page stays where it is. */
-const MOVES = ['wheel', 'touchstart', 'pointerdown', 'keydown'] as const
-
-/** How far down a page was read, in its entry of the history. */
-const keepTop = (): void => history.replaceState({ topPx: scrollY }, '')
-
-/** Browsers do this themselves for pages that are whole at once. */
-function returnToTop(): void {
-  const state: unknown = history.state
-  if (typeof state !== 'object' || state === null || !('topPx' in state)) return
-  const topPx = Number(state.topPx)
-  const [untilMs, href] = [now() + RETURN_MS, location.href]
-  let isMoved = false
-  const onMove = (): void => {
-    isMoved = true
-  }
-  for (const move of MOVES) addEventListener(move, onMove, { once: true, passive: true })
-  const look = (): void => {
-    if (isMoved || location.href !== href) return
-    scrollTo(0, topPx)
-    if (scrollY < topPx - 1 && now() < untilMs) requestAnimationFrame(look)
-  }
-  requestAnimationFrame(look)
 }
 
 /** Replaces what is asked for of this place, which is no step back. `hash` is the part of the page, such as `#L7`. */
@@ -90,11 +62,6 @@ export function usePlace(): Place {
       onChange()
       returnToTop()
     }
-    let keeping: Disposable | undefined
-    const onScroll = (): void => {
-      keeping?.[Symbol.dispose]()
-      keeping = later(KEEP_MS, keepTop)
-    }
     const onClick = (event: MouseEvent): void => {
       const link = event.target instanceof Element ? event.target.closest('a') : null
       const isPlain = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey
@@ -107,15 +74,13 @@ export function usePlace(): Place {
       go(path + link.hash)
     }
     listeners.add(onChange)
-    history.scrollRestoration = 'manual'
-    returnToTop()
+    const watch = watchTop()
     addEventListener('popstate', onReturn)
-    addEventListener('scroll', onScroll, { passive: true })
     document.addEventListener('click', onClick)
     return () => {
       listeners.delete(onChange)
       removeEventListener('popstate', onReturn)
-      removeEventListener('scroll', onScroll)
+      watch[Symbol.dispose]()
       document.removeEventListener('click', onClick)
     }
   }, [])

@@ -109,6 +109,28 @@ test('visits: a browser at a mesh', { skip: missing, timeout: 120_000 }, async (
     await untilTrue(`document.title === 'site · mesh'`)
     await page.reload()
     await untilTrue(`scrollY === ${top}`)
+
+    // A node that answers late, and a reader who reloads before it has.
+    await page.clock.install()
+    await page.route('**/api/live?*', () => undefined)
+    for (let reloads = 0; reloads < 2; reloads += 1) {
+      await page.reload()
+      await page.getByRole('button', { name: 'Log out' }).waitFor()
+      await page.clock.fastForward(10_000)
+      assert((await topOf()) < top)
+    }
+    await page.unrouteAll()
+    await page.clock.fastForward(20_000)
+    await untilTrue(`scrollY === ${top}`)
+
+    // The page stays where its reader has moved it, however it grows.
+    await page.mouse.wheel(0, -50)
+    await untilTrue(`history.state.topPx === ${top - 50}`)
+    await page.evaluate(`new Promise((done) => {
+      new ResizeObserver(done).observe(document.body)
+      document.querySelector('main').style.paddingBottom = '500px'
+    }).then(() => undefined)`)
+    assert.equal(await topOf(), top - 50)
     await page.setViewportSize({ width: 1280, height: 900 })
   })
 
