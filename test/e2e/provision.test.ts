@@ -4,6 +4,8 @@ import { spawn, spawnSync } from 'node:child_process'
 import { copyFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
+import { stripVTControlCharacters } from 'node:util'
 import { starFor } from '../support/netns.ts'
 import { openMesh, until } from './meshes.ts'
 
@@ -38,9 +40,34 @@ function missing(): string | false {
   return existsSync('/dev/net/tun') ? false : 'needs /dev/net/tun'
 }
 
+/** The longest step of the machine, in which it unpacks and starts mesh, is half a minute of an emulated processor. */
+const SILENT_S_MAX = 300
+
+const textOf = (path: string): string => (existsSync(path) ? readFileSync(path, 'latin1') : '')
+
+const lastLines = (path: string): string =>
+  `${path}:\n${stripVTControlCharacters(textOf(path)).split('\n').slice(-20).join('\n')}`
+
+/**
+ * Waits for a step as long as the machine goes on: its speed is that of the share of a processor that other tests leave
+ * it. Fails with the last lines of its console and of the root's log.
+ */
+async function whileAlive<T>(step: Promise<T>, console_: string, log: string): Promise<T> {
+  let [heard, silentS] = ['', 0]
+  const ended = step.then(() => true)
+  while (!(await Promise.race([ended, delay(1_000, false)]))) {
+    const said = textOf(console_)
+    silentS = said === heard ? silentS + 1 : 0
+    heard = said
+    if (silentS > SILENT_S_MAX)
+      assert.fail(`the machine is silent\n${lastLines(console_)}\n${lastLines(log)}`)
+  }
+  return step
+}
+
 test(
   'provision: a bare machine becomes a worker',
-  { skip: missing(), timeout: 400_000 },
+  { skip: missing(), timeout: 1_200_000 },
   async (t) => {
     const star = starFor(t, 0)
     if (star === undefined) return
@@ -90,8 +117,9 @@ test(
 
     const desk = mesh.desk(root)
     const run = async (...line: readonly string[]): Promise<string> => {
-      const { code, stdout, stderr } = await desk.mesh(...line)
-      assert.equal(code, 0, stderr)
+      const log = `${root.directory}.log`
+      const { code, stdout, stderr } = await whileAlive(desk.mesh(...line), console_, log)
+      assert.equal(code, 0, `${stderr}\n${lastLines(console_)}`)
       return stdout
     }
     await run('image', 'put', 'bare', IMAGE ?? '')
@@ -100,9 +128,7 @@ test(
       await run('machine', 'provision', 'm1', '--image', 'bare'),
       'm1: provision: it has its system, and joins\n',
     )
-    const ended = await desk.mesh('run', '--', 'sh', '-c', 'echo built on $MESH_NODE')
-    const said = readFileSync(console_, 'utf8').split('\n').slice(-20).join('\n')
-    assert.deepEqual([ended.code, ended.stdout], [0, 'built on m1\n'], `${ended.stderr}\n${said}`)
+    assert.equal(await run('run', '--', 'sh', '-c', 'echo built on $MESH_NODE'), 'built on m1\n')
     assert.match(
       await run('machine', 'show', 'm1'),
       /^ {2}system {7}the image bare, over the network$/m,
@@ -113,10 +139,7 @@ test(
       `m1: boot: ${shell} (the firmware)\nm1: off\nm1: on\n`,
     )
     // What it says first: five seconds later it takes commands.
-    await until(
-      shell,
-      async () => readFileSync(console_, 'latin1').includes('UEFI Interactive Shell') || undefined,
-    )
+    await until(shell, async () => textOf(console_).includes('UEFI Interactive Shell') || undefined)
     assert.match(await run('power', 'off', 'm1'), /^m1: off\n$/)
     assert(!existsSync(pidFile))
   },
