@@ -8,9 +8,8 @@ import { readDiskUse, type DiskUse } from './disk-use.ts'
 import type { BuildEnd } from './executor-protocol.ts'
 import type { BuildGroup } from './groups/build-group.ts'
 
-/** From the end of one look to the next. */
 const LOOK_MS = 1000
-/** Looking takes at most this part of the time, however many files there are. */
+/** Reading the directories takes at most this part of the time, however many files there are. */
 const LOOK_SHARE = 0.1
 
 interface WatchedLimits {
@@ -22,15 +21,16 @@ interface WatchedLimits {
 export class BuildWatch {
   readonly #clock: Clock
   readonly #directory: string
-  readonly #group: BuildGroup
+  readonly #group: Pick<BuildGroup, 'refused'>
   readonly #limits: () => WatchedLimits
   readonly #onEnd: (end: BuildEnd) => void
   #timer: Timer | undefined
+  #diskDueMs = 0
   #isOver = false
 
   /** `limits` is asked at each look; `onEnd` is called with the limit that was reached. */
   constructor(
-    deps: { readonly clock: Clock; readonly group: BuildGroup },
+    deps: { readonly clock: Clock; readonly group: Pick<BuildGroup, 'refused'> },
     directory: string,
     limits: () => WatchedLimits,
     onEnd: (end: BuildEnd) => void,
@@ -43,40 +43,53 @@ export class BuildWatch {
   }
 
   start(): void {
-    this.#arm(LOOK_MS)
+    this.#timer = this.#clock.setTimer(LOOK_MS, () => this.#look())
   }
 
   /** The last look, once no process of the build is alive: what it took, and the limit that it reached unseen. */
   async finish(): Promise<{ readonly use: DiskUse; readonly end: BuildEnd | undefined }> {
+    this.#stop()
+    const use = await readDiskUse(this.#directory)
+    return { use, end: this.#judgeProcesses() ?? this.#judgeDisk(use) }
+  }
+
+  #stop(): void {
     this.#isOver = true
     this.#timer?.cancel()
-    const use = await readDiskUse(this.#directory)
-    return { use, end: this.#judge(use) }
   }
 
-  #arm(delayMs: number): void {
-    if (!this.#isOver) this.#timer = this.#clock.setTimer(delayMs, () => void this.#look())
+  #end(end: BuildEnd | undefined): void {
+    if (end === undefined || this.#isOver) return
+    this.#stop()
+    this.#onEnd(end)
   }
 
-  async #look(): Promise<void> {
+  /** A fork bomb is found at the next look, however long the directories take. */
+  #look(): void {
+    this.start()
+    this.#end(this.#judgeProcesses())
+    if (!this.#isOver && this.#clock.nowMs() >= this.#diskDueMs) void this.#lookAtDisk()
+  }
+
+  async #lookAtDisk(): Promise<void> {
     const beganAtMs = this.#clock.nowMs()
+    this.#diskDueMs = Number.POSITIVE_INFINITY
     try {
-      const use = await readDiskUse(this.#directory, () => this.#isOver)
-      const end = this.#judge(use)
-      if (this.#isOver) return
-      if (end !== undefined) return this.#onEnd(end)
+      this.#end(this.#judgeDisk(await readDiskUse(this.#directory, () => this.#isOver)))
     } catch (error) {
-      if (!this.#isOver)
-        this.#onEnd({ kind: 'infrastructure', message: `looking at its disk: ${messageOf(error)}` })
-      return
+      this.#end({ kind: 'infrastructure', message: `looking at its disk: ${messageOf(error)}` })
     }
-    this.#arm(Math.max(LOOK_MS, (this.#clock.nowMs() - beganAtMs) / LOOK_SHARE))
+    this.#diskDueMs = beganAtMs + (this.#clock.nowMs() - beganAtMs) / LOOK_SHARE
   }
 
   /** A refused process counts also where the build got by without it: it would not everywhere. */
-  #judge({ bytes, outputBytes }: DiskUse): BuildEnd | undefined {
-    const { processesMax, maxOutputBytes, diskBytes } = this.#limits()
-    if (this.#group.refused > 0) return { kind: 'limit', limit: 'processes', value: processesMax }
+  #judgeProcesses(): BuildEnd | undefined {
+    if (this.#group.refused === 0) return undefined
+    return { kind: 'limit', limit: 'processes', value: this.#limits().processesMax }
+  }
+
+  #judgeDisk({ bytes, outputBytes }: DiskUse): BuildEnd | undefined {
+    const { maxOutputBytes, diskBytes } = this.#limits()
     if (maxOutputBytes !== undefined && outputBytes > maxOutputBytes)
       return { kind: 'limit', limit: 'output', value: maxOutputBytes }
     if (diskBytes !== undefined && Math.max(bytes, outputBytes) > diskBytes)

@@ -1,0 +1,51 @@
+/** The looks at a running build: the slow one at its directories does not hold up the quick one at its processes. */
+import assert from 'node:assert/strict'
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
+import { BuildWatch } from '../../src/build/build-watch.ts'
+import type { BuildEnd } from '../../src/build/executor-protocol.ts'
+import { SimClock } from '../sim/sim-clock.ts'
+import { temporaryDirectory } from '../store/support.ts'
+
+function watched(directory: string) {
+  const clock = new SimClock()
+  const group = { refused: 0 }
+  const ends: BuildEnd[] = []
+  mkdirSync(join(directory, 'out'))
+  const limits = () => ({ processesMax: 60, maxOutputBytes: 1000 })
+  new BuildWatch({ clock, group }, directory, limits, (end) => ends.push(end)).start()
+  /** A look at the directories that has begun does not end meanwhile. */
+  const pass = (seconds: number): void => {
+    const untilMs = clock.nowMs() + 1000 * seconds
+    while (clock.step(untilMs));
+  }
+  return { group, ends, pass }
+}
+
+test('build-watch: a refused process is found within a second, however slow the directories are', async () => {
+  using directory = temporaryDirectory()
+  const { group, ends, pass } = watched(directory.path)
+  pass(6)
+  await setImmediate()
+  group.refused = 1
+  pass(1)
+  assert.deepEqual(ends, [{ kind: 'limit', limit: 'processes', value: 60 }])
+  pass(100)
+  assert.equal(ends.length, 1)
+})
+
+test('build-watch: directories that took five seconds are read again after fifty', async () => {
+  using directory = temporaryDirectory()
+  const { ends, pass } = watched(directory.path)
+  pass(6)
+  await setImmediate()
+  writeFileSync(join(directory.path, 'out/large'), Buffer.alloc(1000))
+  pass(44)
+  await setImmediate()
+  assert.deepEqual(ends, [])
+  pass(1)
+  await setImmediate()
+  assert.deepEqual(ends, [{ kind: 'limit', limit: 'output', value: 1000 }])
+})
