@@ -10,7 +10,8 @@ const BOMBS: Readonly<
   forks: {
     code: 'MESH0402',
     says: /tried to have more than \d+ processes and was killed/,
-    derivation: `args = ["-c", 'bomb() { bomb | bomb & }; bomb; sleep 100']`,
+    // Its processes stay, so that the limit is reached with the fewest forks.
+    derivation: `args = ["-c", 'bomb() { bomb | bomb; }; bomb']`,
   },
   memory: {
     code: 'MESH0404',

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import {
   chmodSync,
+  copyFileSync,
   existsSync,
   mkdirSync,
   readdirSync,
@@ -215,6 +216,23 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     const out = outputs['out']
     assert(out?.kind === 'file' && existsSync(join(place, sharded(out.digest))))
   })
+
+  await t.test(
+    'mirror: a file with the bytes of a listing does not hide that directory',
+    async () => {
+      mkdirSync(join(desk.directory, 'twins/inner'), { recursive: true })
+      desk.write('twins/inner/file', 'inside')
+      const listing = await desk.mesh('mirror', 'export', 'first', await put(desk, 'twins/inner'))
+      assert.equal(listing.code, 0, listing.stderr)
+      const inside = sharded(sha256(Buffer.from('inside')))
+      const [bytes = ''] = blobsIn(join(desk.directory, 'first')).filter(
+        (path) => !path.endsWith(inside),
+      )
+      copyFileSync(bytes, join(desk.directory, 'twins/a-file'))
+      await exported(await put(desk, 'twins'))
+      assert.equal(readFileSync(join(place, inside), 'utf8'), 'inside')
+    },
+  )
 
   await t.test('mirror: what cannot be exported is told', async () => {
     for (const [args, exit, code] of [
