@@ -144,7 +144,8 @@ export function defineGraph(
     derivation: Object.fromEntries(derivations),
   })
   const done = define(builder)
-  return done === undefined ? finish() : done.then(finish)
+  // A function without braces returns what `derivation` gave it.
+  return done instanceof Promise ? done.then(finish) : finish()
 }
 
 /** Sources fetched over HTTP. */

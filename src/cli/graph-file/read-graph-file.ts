@@ -78,22 +78,22 @@ async function check(path: string, file: string): Promise<void> {
     )
 }
 
-/** The default export, called when it is a function. It runs with the rights of the user, as any script does. */
+/** The default export, called when it is a function, and awaited. It runs with the rights of the user, as any script does. */
 async function importModule(path: string, file: string): Promise<Located> {
   using _ = hookGenerator()
   try {
     const module: unknown = await import(pathToFileURL(path).href)
-    let value: unknown =
+    const exported: unknown =
       typeof module === 'object' && module !== null && 'default' in module
         ? module.default
         : undefined
-    if (value === undefined)
+    if (exported === undefined)
       throw new MeshError(
         'MESH0203',
         'the module has no default export: export default defineGraph(…)',
         { where: file },
       )
-    if (typeof value === 'function') value = await value()
+    const value: unknown = await (typeof exported === 'function' ? exported() : exported)
     return { name: file, value, positions: new Positions(), lines: [] }
   } catch (error) {
     if (error instanceof MeshError) throw error
