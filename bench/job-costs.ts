@@ -17,6 +17,8 @@ export interface Workload {
   readonly jobCount: number
   /** Writes a graph into the directory, of which no earlier round has built anything, and returns its file. */
   readonly write: (directory: string, round: number) => Promise<string>
+  /** Milliseconds of the same jobs without a mesh. */
+  readonly bare?: (() => Promise<number>) | undefined
 }
 
 const PROCESSES = ['root', 'workers', 'executors', 'builds', 'entry', 'client'] as const
@@ -88,14 +90,27 @@ export async function jobCosts(workload: Workload, { signal, log }: Context): Pr
   })
   const now = new Side(ours, await startSmallMesh(ours))
   const released = new Side(theirs, await startSmallMesh(theirs))
+  const bareMs: number[] = []
   for (let round = 0; round <= ROUNDS; round += 1) {
     for (const side of [now, released]) await side.round(workload, round)
-    if (round > 0) log(`round ${round} of ${ROUNDS}, ${jobCount} jobs each`)
+    if (round === 0) continue
+    if (workload.bare !== undefined) bareMs.push(await workload.bare())
+    log(`round ${round} of ${ROUNDS}, ${jobCount} jobs each`)
   }
+  const perSecond = (ms: readonly number[]): number => (jobCount * 1000) / median(ms)
   const both = (unit: string, of: (side: Side) => number): Figure =>
     compared(of(now), unit, of(released))
   return {
-    'jobs per second': both('/s', ({ wallMs }) => (jobCount * 1000) / median(wallMs)),
+    'jobs per second': both('/s', ({ wallMs }) => perSecond(wallMs)),
+    ...(bareMs.length === 0
+      ? {}
+      : {
+          'jobs per second (peer: the sandbox alone)': compared(
+            perSecond(now.wallMs),
+            '/s',
+            perSecond(bareMs),
+          ),
+        }),
     'processor time of a job, all': both('ms', ({ cpuMs }) => sum([...cpuMs.values()].map(median))),
     // Without the builds themselves, and what the caller pays.
     'processor time of a job, mesh': both('ms', ({ cpuMs }) =>

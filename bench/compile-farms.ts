@@ -1,0 +1,138 @@
+/** What people put before their compiler for `make` to use other machines: each with two servers of one job. */
+import { spawn, spawnSync, type ChildProcess } from 'node:child_process'
+import { chmod, mkdir, mkdtemp, readFile, rm } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { run, until, type Cluster, type Daemon } from '../scripts/cluster.ts'
+import { openStar } from '../test/support/netns.ts'
+import { MESH } from '../test/support/programs.ts'
+import { processesOf } from './processes.ts'
+
+export interface Farm {
+  /** The words before the compiler. */
+  readonly launcher: string
+  /** Of `make -j`. */
+  readonly jobs: number
+  readonly env: Readonly<Record<string, string>>
+  /** The words before `make`. */
+  readonly within: readonly string[]
+}
+
+export const NO_FARM: Farm = { launcher: '', jobs: 2, env: {}, within: [] }
+/** A second job for each server is prepared while the first one runs. */
+const JOBS = 4
+const DISTCC_PORTS = [37_632, 37_633] as const
+
+/** Throws where the build fails. */
+export async function make(
+  { jobs, env, within }: Farm,
+  cwd: string,
+  args: readonly string[],
+  signal: AbortSignal,
+): Promise<void> {
+  const [program = '', ...words] = [...within, 'make', '-s', `-j${jobs}`, ...args]
+  const { code, stderr } = await run(program, words, { cwd, env }, signal)
+  if (code !== 0) throw new Error(`make ended with ${code}: ${stderr}`)
+}
+
+export function meshFarm({ directory }: Cluster, dev: Daemon): Farm & Disposable {
+  return {
+    launcher: `${MESH} cc `,
+    jobs: JOBS,
+    env: { MESH_SOCKET: dev.file.socket, XDG_RUNTIME_DIR: directory, MESH_WARM: '1' },
+    within: [],
+    [Symbol.dispose]() {
+      // Processes that stay ready for the next command of `mesh`.
+      for (const pid of processesOf(`${directory}/mesh/`)) process.kill(pid)
+    },
+  }
+}
+
+/** A directory and the programs that are started for one farm. Its servers have a user of their own. */
+class Servers implements AsyncDisposable {
+  readonly directory: string
+  readonly #started: ChildProcess[] = []
+
+  private constructor(directory: string) {
+    this.directory = directory
+  }
+
+  static async open(): Promise<Servers> {
+    const directory = await mkdtemp(join(tmpdir(), 'mesh-farm-'))
+    await chmod(directory, 0o777)
+    return new Servers(directory)
+  }
+
+  start([program = '', ...args]: readonly string[], env: Record<string, string> = {}): void {
+    const all = { PATH: '/usr/sbin:/usr/bin:/bin', TMPDIR: this.directory, ...env }
+    this.#started.push(spawn(program, args, { stdio: 'ignore', env: all }))
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const server of this.#started) server.kill()
+    await rm(this.directory, { recursive: true, maxRetries: 5 })
+  }
+}
+
+/** Undefined where distcc is not installed. */
+export async function startDistcc(): Promise<(Farm & AsyncDisposable) | undefined> {
+  if (spawnSync('distcc', ['--version']).status !== 0) return undefined
+  await using stack = new AsyncDisposableStack()
+  const servers = stack.use(await Servers.open())
+  for (const port of DISTCC_PORTS)
+    servers.start([
+      ...['distccd', '--no-detach', '--daemon', '--allow', '127.0.0.1', '--listen', '127.0.0.1'],
+      ...['--port', String(port), '-j', '1', '--enable-tcp-insecure'],
+      ...['--log-file', join(servers.directory, `${port}.log`)],
+    ])
+  const hosts = DISTCC_PORTS.map((port) => `127.0.0.1:${port}`)
+  await until('distcc to listen', async () => {
+    const { stdout } = await run('ss', ['-ltnH'])
+    return hosts.every((host) => stdout.includes(`${host} `)) || undefined
+  })
+  const started = stack.move()
+  return {
+    launcher: 'distcc ',
+    jobs: JOBS,
+    env: {
+      DISTCC_HOSTS: hosts.map((host) => `${host}/1`).join(' '),
+      DISTCC_FALLBACK: '0',
+      DISTCC_DIR: servers.directory,
+    },
+    within: [],
+    [Symbol.asyncDispose]: () => started.disposeAsync(),
+  }
+}
+
+/** In network namespaces, since its daemons broadcast. Undefined where icecc is not installed, and for others than root. */
+export async function startIcecc(): Promise<(Farm & AsyncDisposable) | undefined> {
+  if (spawnSync('icecc', ['--version']).status !== 0 || process.getuid?.() !== 0) return undefined
+  await using stack = new AsyncDisposableStack()
+  const star = stack.use(openStar(2))
+  const servers = stack.use(await Servers.open())
+  const at = (name: string): string => join(servers.directory, name)
+  servers.start([...star.atHub, 'icecc-scheduler', '-vvv', '-l', at('scheduler.log')])
+  const daemons = [
+    ['client', star.atHub, star.hubAddress(0), ['-m', '0', '--no-remote']],
+    ['w1', star.at(0), star.hubAddress(0), ['-m', '1']],
+    ['w2', star.at(1), star.hubAddress(1), ['-m', '1']],
+  ] as const
+  for (const [name, within, scheduler, slots] of daemons) {
+    await mkdir(at(name))
+    await run('chown', ['icecc', at(name)])
+    const line = ['iceccd', '-s', scheduler, '-N', name, '-b', at(name), '--nice', '0', ...slots]
+    servers.start([...within, ...line], { ICECC_TEST_SOCKET: at(`${name}.sock`) })
+  }
+  await until('the daemons of icecc to log in', async () => {
+    const said = await readFile(at('scheduler.log'), 'utf8').catch(() => '')
+    return daemons.every(([name]) => said.includes(`login ${name} `)) || undefined
+  })
+  const started = stack.move()
+  return {
+    launcher: 'icecc ',
+    jobs: JOBS,
+    env: { ICECC_TEST_SOCKET: at('client.sock') },
+    within: star.atHub,
+    [Symbol.asyncDispose]: () => started.disposeAsync(),
+  }
+}

@@ -1,0 +1,89 @@
+/**
+ * Redis as one derivation for each object, archive and program. `make -n` tells the commands, and `cc -MM` which files
+ * each unit reads. REDIS is the directory of the sources, MAKE_ARGUMENTS what `make` would be told.
+ */
+import { execFile } from 'node:child_process'
+import { availableParallelism } from 'node:os'
+import { dirname, join, relative } from 'node:path'
+import { promisify } from 'node:util'
+import { defineGraph, files, path } from '@buildmesh/mesh/api'
+import { mapLimited } from '../../src/files/map-limited.ts'
+
+const TOP = process.env['REDIS'] ?? 'redis'
+
+/** Paths are those below the sources. */
+interface Step {
+  readonly directory: string
+  /** Without its output. */
+  readonly command: string
+  readonly output: string
+  readonly isUnit: boolean
+}
+
+async function shell(command: string, directory: string): Promise<string> {
+  const options = { cwd: join(TOP, directory), maxBuffer: 2 ** 28 }
+  return (await promisify(execFile)('/bin/sh', ['-c', command], options)).stdout
+}
+
+function stepOf(line: string, directory: string): Step | undefined {
+  if (!/^(?:cc|ar) /.test(line) || line.includes(' -MM ')) return undefined
+  const isUnit = / -c\b/.test(line)
+  const named = /(?:-o|^ar \S+) (\S+)/.exec(line)?.[1]
+  const output = named ?? /([\w-]+)\.c\s*$/.exec(line)?.[1]?.concat('.o')
+  if (output === undefined) return undefined
+  const command = line.replace(/ -o \S+| -MMD\b/g, '').replace(/^(ar \S+) \S+/, '$1 "$out"')
+  return { directory, command, output: join(directory, output), isUnit }
+}
+
+async function readSteps(): Promise<Step[]> {
+  const directories = ['.']
+  const steps = new Map<string, Step>()
+  // Without that file even `make -n` runs `cc -MM` over all sources.
+  const said = await shell('touch src/Makefile.dep; eval make -n V=1 "$MAKE_ARGUMENTS"', '.')
+  for (const line of said.split('\n')) {
+    const entered = /Entering directory '(.*)'/.exec(line)?.[1]
+    if (entered !== undefined) directories.push(relative(TOP, entered))
+    if (line.includes('Leaving directory')) directories.pop()
+    const step = stepOf(line, directories.at(-1) ?? '.')
+    if (step !== undefined) steps.set(step.output, step)
+  }
+  return [...steps.values()]
+}
+
+async function readBy({ command, directory }: Step): Promise<string[]> {
+  const [, ...read] = (await shell(`${command} -MM`, directory)).split(/[\s\\]+/)
+  return read.filter(Boolean).map((file) => join(directory, file))
+}
+
+const nameOf = (output: string): string => output.replaceAll('/', '_')
+
+export default defineGraph(async (graph) => {
+  const steps = await readSteps()
+  const reads = await mapLimited(steps, availableParallelism(), async (step) =>
+    step.isUnit ? readBy(step) : [],
+  )
+  for (const [at, { directory, command, output, isUnit }] of steps.entries()) {
+    const writing = command.startsWith('ar ') ? command : `${command} -o "$out"`
+    const sources = (reads[at] ?? []).map((file) => [file, path(join(TOP, file))])
+    const parts = [...new Set(command.match(/\S+\.[oa](?=\s|$)/g))].map((part) =>
+      join(directory, part),
+    )
+    const script = isUnit
+      ? [`cd "$tree"/${directory}`, writing]
+      : [
+          `mkdir -p ${[directory, ...new Set(parts.map(dirname))].join(' ')}`,
+          ...parts.map((part, index) => `ln -s "$part${index}" ${part}`),
+          `cd ${directory}`,
+          writing,
+        ]
+    graph.derivation(nameOf(output), {
+      builder: '/bin/sh',
+      args: ['-euc', script.join('\n')],
+      inputs: isUnit
+        ? { tree: files(Object.fromEntries(sources)) }
+        : Object.fromEntries(
+            parts.map((part, index) => [`part${index}`, { output: `${nameOf(part)}.out` }]),
+          ),
+    })
+  }
+})

@@ -1,0 +1,82 @@
+/** The least that sealed jobs can cost: two shells that start the sandbox helper again and again, and nothing else. */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { existsSync } from 'node:fs'
+import { chmod, mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import type { BuildSpec } from '../src/build/executor.ts'
+import { helperProgram } from '../src/build/helper-program.ts'
+import { placesOf, readHostLayout, WRITABLE, type HostLayout } from '../src/build/sandbox-layout.ts'
+import { helperCommand } from '../src/build/sandbox/helper-command.ts'
+import { timed } from './subject.ts'
+
+/** As many as the small mesh has workers. */
+const LANES = 2
+/** The helper reads its order from the file. Its report is lost, which needs a socket. */
+const LOOP = 'read go; for order in "$1"/order-*; do "$0" 3<"$order" || exit; done'
+
+export interface SandboxLoop extends AsyncDisposable {
+  /** Milliseconds for so many runs of a shell command. */
+  run(count: number, command: string): Promise<number>
+}
+
+/** Undefined where the helper cannot be compiled. */
+export async function openSandboxLoop(): Promise<SandboxLoop | undefined> {
+  await using stack = new AsyncDisposableStack()
+  const directory = await mkdtemp(join(tmpdir(), 'mesh-loop-'))
+  stack.defer(() => rm(directory, { recursive: true }))
+  const helper = await helperProgram(directory).catch(() => undefined)
+  if (helper === undefined) return undefined
+  const layout = await readHostLayout(directory)
+  const opened = stack.move()
+  return {
+    async run(count, command) {
+      const lanes = await Promise.all(
+        Array.from({ length: LANES }, async () =>
+          prepare(helper, layout, await mkdtemp(join(directory, 'lane-')), count / LANES, command),
+        ),
+      )
+      return await timed(() => Promise.all(lanes.map((go) => go())))
+    },
+    [Symbol.asyncDispose]: () => opened.disposeAsync(),
+  }
+}
+
+/** Starts a shell that waits until the returned function is called. All its builds have the same directories. */
+async function prepare(
+  helper: string,
+  layout: HostLayout,
+  directory: string,
+  count: number,
+  command: string,
+): Promise<() => Promise<void>> {
+  for (const name of WRITABLE) {
+    await mkdir(join(directory, name))
+    await chmod(join(directory, name), 0o777)
+  }
+  const spec: BuildSpec = {
+    attempt: 'loop',
+    isolation: 'namespace',
+    directory,
+    argv: ['/bin/sh', '-c', command],
+    env: { out: '/build/out/out' },
+    cwd: '/build/work',
+    inputs: [],
+    network: false,
+    limits: { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: 1024 },
+  }
+  const shell = spawn('/bin/sh', ['-c', LOOP, helper, directory], {
+    stdio: ['pipe', 'ignore', 'ignore'],
+  })
+  const inside = { places: placesOf(layout, spec), inherited: undefined }
+  const how = { parentPid: shell.pid ?? 0, isTerminal: false }
+  const { input } = helperCommand(helper, layout, spec, inside, how)
+  for (let at = 0; at < count; at += 1) await writeFile(join(directory, `order-${at}`), input)
+  return async () => {
+    shell.stdin.end('\n')
+    await once(shell, 'exit')
+    if (shell.exitCode !== 0 || !existsSync(join(directory, 'out/out')))
+      throw new Error(`the sandbox helper has built nothing, and ended with ${shell.exitCode}`)
+  }
+}
