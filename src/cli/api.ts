@@ -100,13 +100,13 @@ export function defineGraph(
 
   const convert = (
     of: string,
-    inputs: Readonly<Record<string, Input | undefined>>,
+    inputs: Readonly<Record<string, Input | string | null | undefined>>,
   ): Record<string, FileInput> =>
     Object.fromEntries(
       Object.entries(inputs).map(([name, input]): [string, FileInput] => {
-        if (typeof input !== 'object')
+        if (typeof input !== 'object' || input === null)
           throw new Error(
-            `the input ${JSON.stringify(name)} of the derivation ${JSON.stringify(of)} is ${String(input)}: is there an output of that name?`,
+            `the input ${JSON.stringify(name)} of the derivation ${JSON.stringify(of)} is ${JSON.stringify(input)}: ${adviceFor(input)}`,
           )
         return [name, 'http' in input ? { source: addSource(sources, input) } : input]
       }),
@@ -147,6 +147,11 @@ export function defineGraph(
   // A function without braces returns what `derivation` gave it.
   return done instanceof Promise ? done.then(finish) : finish()
 }
+
+const adviceFor = (input: unknown): string =>
+  typeof input === 'string'
+    ? `a file is path(${JSON.stringify(input)})`
+    : 'is there an output of that name?'
 
 /** Sources fetched over HTTP. */
 export const source = {

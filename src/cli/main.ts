@@ -9,6 +9,8 @@ import { styleOf } from './text/style.ts'
 
 /** Exit code of a program that writes to a closed pipe (128 + SIGPIPE). */
 const EXIT_BROKEN_PIPE = 141
+/** After the end of its command a process waits so long for what is still open, such as a timer of a generator. */
+const LINGER_MS = 1_000
 const COLUMNS_DEFAULT = 80
 const ROWS_DEFAULT = 24
 
@@ -76,3 +78,4 @@ async function endWith(error: unknown): Promise<void> {
 process.on('uncaughtException', (error) => void endWith(error))
 process.exitCode = await runCommandLine(context, argv)
 running.close()
+context.clock.setTimer(LINGER_MS, () => process.exit())

@@ -1,21 +1,22 @@
-/** The forms of a generator's default export that docs/derivations.md names. */
+/** Generators as people write them: the forms of their exports, their imports, their faults, and what they print. */
 import assert from 'node:assert/strict'
-import { writeFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { test } from 'node:test'
 import { readGraphFile } from '../../src/cli/graph-file/read-graph-file.ts'
-import { temporaryDirectory } from '../store/support.ts'
+import { Workplace } from './mesh-process.ts'
 
+const IMPORT = `import { defineGraph } from '@buildmesh/mesh/api'`
 const ADD = `graph.derivation('a', { builder: '/bin/true' })`
 const GRAPH = { mesh: 1, sources: {}, derivation: { a: { builder: '/bin/true' } } }
 
-async function read(exported: string): Promise<unknown> {
-  using directory = temporaryDirectory()
-  const text = `import { defineGraph } from '@buildmesh/mesh/api'\nexport default ${exported}\n`
-  writeFileSync(join(directory.path, 'graph.ts'), text)
-  const { located } = await readGraphFile({ cwd: directory.path, stdin: process.stdin }, 'graph.ts')
-  return located.value
+/** The first of the files is the generator. */
+async function read(files: Record<string, string>): Promise<unknown> {
+  using place = new Workplace()
+  for (const [name, text] of Object.entries(files)) place.write(name, text)
+  const [first = ''] = Object.keys(files)
+  return (await readGraphFile({ cwd: place.directory, stdin: process.stdin }, first)).located.value
 }
+
+const exporting = (value: string) => ({ 'graph.ts': `${IMPORT}\nexport default ${value}\n` })
 
 for (const [form, exported] of Object.entries({
   'a function with braces': `defineGraph((graph) => { ${ADD} })`,
@@ -25,10 +26,55 @@ for (const [form, exported] of Object.entries({
   'a function that gives an object': `() => (${JSON.stringify(GRAPH)})`,
   'an async function that gives an object': `async () => (${JSON.stringify(GRAPH)})`,
 }))
-  test(`generators: ${form}`, async () => assert.deepEqual(await read(exported), GRAPH))
+  test(`generators: ${form}`, async () => assert.deepEqual(await read(exporting(exported)), GRAPH))
 
-test('generators: the error of an async function is told with its file', () =>
-  assert.rejects(read(`defineGraph(async () => { await null; throw new Error('no list') })`), {
-    code: 'MESH0203',
-    message: /^running graph\.ts: Error: no list/,
-  }))
+test('generators: CommonJS, by each of its extensions', async () => {
+  const text = `module.exports = require('@buildmesh/mesh/api').defineGraph((graph) => ${ADD})`
+  for (const name of ['graph.js', 'graph.cjs', 'graph.cts'])
+    assert.deepEqual(await read({ [name]: text }), GRAPH, name)
+})
+
+test('generators: TypeScript is imported by each of its usual names', async () => {
+  const text = `const graph: object = ${JSON.stringify(GRAPH)}\nexport default graph`
+  for (const [specifier, file] of [
+    ['./lib.ts', 'lib.ts'],
+    ['./lib', 'lib.ts'],
+    ['./lib.js', 'lib.ts'],
+    ['./lib.mjs', 'lib.mts'],
+    ['./lib', 'lib/index.ts'],
+  ] as const) {
+    const files = { 'graph.ts': `export { default } from '${specifier}'`, [file]: text }
+    assert.deepEqual(await read(files), GRAPH, specifier)
+  }
+  await assert.rejects(read({ 'graph.ts': `export { default } from './lib'` }), {
+    message: /Cannot find module '[^']*\/lib' imported from \S*graph\.ts$/,
+  })
+})
+
+test('generators: an error is told with the places in the generator, and no others', async () => {
+  const adding = (input: string): string =>
+    `defineGraph((graph) => graph.derivation('a', { builder: 'x', inputs: { b: ${input} } }))`
+  for (const [exported, said] of [
+    [`defineGraph(async () => { await null; throw new Error('no list') })`, 'no list'],
+    [adding(`'b.c'`), 'the input "b" of the derivation "a" is "b.c": a file is path("b.c")'],
+    [
+      adding('null'),
+      'the input "b" of the derivation "a" is null: is there an output of that name?',
+    ],
+  ] as const)
+    await assert.rejects(read(exporting(exported)), ({ message }: Error) => {
+      const [first, ...frames] = message.split('\n')
+      assert.equal(first, `running graph.ts: Error: ${said}`)
+      assert(frames.length > 0 && frames.every((frame) => frame.includes('/graph.ts:2:')), message)
+      return true
+    })
+})
+
+test('generators: one that prints and leaves a timer spoils neither the JSON nor the end', async () => {
+  using place = new Workplace()
+  const noisy = `(console.log('hello'), setInterval(() => {}, 1000), ${JSON.stringify(GRAPH)})`
+  place.write('graph.ts', exporting(noisy)['graph.ts'])
+  const { code, stdout, stderr } = await place.start('graph', 'graph.ts', '--json').ended
+  assert.deepEqual([code, stderr], [0, 'hello\n'])
+  assert.doesNotThrow(() => JSON.parse(stdout))
+})

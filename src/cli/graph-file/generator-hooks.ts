@@ -1,5 +1,6 @@
 /** Hooks that resolve and load the modules of a generator while it runs. */
-import { readFileSync } from 'node:fs'
+import { Console } from 'node:console'
+import { existsSync, readFileSync } from 'node:fs'
 import { registerHooks } from 'node:module'
 import { fileURLToPath } from 'node:url'
 import { textOf } from '../../base/text.ts'
@@ -10,14 +11,22 @@ const MODULE_SYNTAX =
   /^(?:import\s*(?:[{*'"]|type\s|[\w$]+\s*(?:,|from\b))|export\s*(?:[{*]|(?:default|const|let|function|async|class|type|interface)\b))/m
 const COMMONJS_SYNTAX = /^\s*(?:module\.)?exports\b/m
 
-/** Installs the hooks until the result is disposed of. */
+/** Installs the hooks until the result is disposed of. The console writes to stderr meanwhile: stdout is for results. */
 export function hookGenerator(): Disposable {
   // A generator imports the API of the mesh that runs it, even if no mesh package is installed beside the generator.
   const api = new URL(import.meta.url.endsWith('.ts') ? '../api.ts' : '../api.js', import.meta.url)
     .href
   const hooks = registerHooks({
-    resolve: (specifier, context, next) =>
-      specifier === API_MODULE ? { url: api, shortCircuit: true } : next(specifier, context),
+    resolve(specifier, context, next) {
+      if (specifier === API_MODULE) return { url: api, shortCircuit: true }
+      try {
+        return next(specifier, context)
+      } catch (error) {
+        const meant = typeScriptOf(specifier, context.parentURL)
+        if (meant === undefined) throw error
+        return next(meant, context)
+      }
+    },
     load(url, context, next) {
       const path = ownModule(url)
       if (path === undefined) return next(url, context)
@@ -26,7 +35,24 @@ export function hookGenerator(): Disposable {
       return source instanceof Uint8Array ? { ...loaded, source: textOf(source, path) } : loaded
     },
   })
-  return { [Symbol.dispose]: () => hooks.deregister() }
+  const own = globalThis.console
+  globalThis.console = new Console(process.stderr)
+  return {
+    [Symbol.dispose]() {
+      hooks.deregister()
+      globalThis.console = own
+    },
+  }
+}
+
+/** Projects in TypeScript import `./lib.ts` as `./lib` or `./lib.js`, which Node does not find. */
+function typeScriptOf(specifier: string, parent = ''): string | undefined {
+  if (!specifier.startsWith('.') || !parent.startsWith('file:')) return undefined
+  return [
+    specifier.replace(/\.([cm]?)js$/, '.$1ts'),
+    `${specifier}.ts`,
+    `${specifier}/index.ts`,
+  ].find((meant) => meant.endsWith('ts') && existsSync(new URL(meant, parent)))
 }
 
 /** The path of a module that does not belong to an installed package. */

@@ -10,7 +10,7 @@ import { hookGenerator } from './generator-hooks.ts'
 import { errorAt, Positions, type Located } from './located.ts'
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024
-const MODULE_EXTENSIONS = ['.ts', '.mts', '.js', '.mjs']
+const MODULE_EXTENSIONS = ['.ts', '.mts', '.cts', '.js', '.mjs', '.cjs']
 
 export interface GraphFile {
   readonly located: Located
@@ -100,10 +100,22 @@ async function importModule(path: string, file: string): Promise<Located> {
     if (error instanceof SyntaxError) throw await syntaxError(error, path, file)
     throw new MeshError(
       'MESH0203',
-      `running ${file}: ${error instanceof Error ? (error.stack ?? error.message) : String(error)}`,
+      `running ${file}: ${error instanceof Error ? withOwnFrames(error) : String(error)}`,
       { where: file, cause: error },
     )
   }
+}
+
+/** The stack of an error without the frames of Node and of mesh, which say nothing about the generator. */
+function withOwnFrames({ stack, message }: Error): string {
+  const ours = new URL('../..', import.meta.url).href
+  const isOther = (line: string): boolean =>
+    /^ +at /.test(line) &&
+    (line.includes(ours) || /[( ](?:node:|<anonymous>\)|index \d+\))/.test(line))
+  return (stack ?? message)
+    .split('\n')
+    .filter((line) => !isOther(line))
+    .join('\n')
 }
 
 /** The place of an error in TypeScript is in its stack alone, as `URL:LINE`, source lines, and carets below the last. */
