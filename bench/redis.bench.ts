@@ -10,10 +10,14 @@ import { openCluster, run } from '../scripts/cluster.ts'
 import { startSmallMesh, submit } from '../scripts/small-mesh.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { make, meshFarm, NO_FARM, startDistcc, startIcecc } from './compile-farms.ts'
-import { compared, median, timed, type Subject } from './subject.ts'
+import { compared, timed, type Subject } from './subject.ts'
 
-const ROUNDS = { quick: 1, long: 3 }
+const ROUNDS = { quick: 1, long: 4 }
 const GRAPH = join(import.meta.dirname, 'redis/graph.ts')
+
+/** The speed of shared cores drifts from round to round, and medians would come from different rounds. */
+const mean = (values: readonly number[]): number =>
+  values.reduce((sum, value) => sum + value, 0) / values.length
 
 export const subject: Subject = {
   name: 'redis',
@@ -68,7 +72,7 @@ export const subject: Subject = {
     return Object.fromEntries(
       Object.entries(others).map(([name, own]) => [
         `${name} (peer: make -j2)`,
-        compared(median(own), 's', median(local)),
+        compared(mean(own), 's', mean(local)),
       ]),
     )
   },

@@ -13,7 +13,7 @@ export function withFigures(page: string): string {
   return page
     .split('\n')
     .map((line) => {
-      const [, subject, name] = /^\| .*\| `([\w-]+): (.+?)` +\|$/.exec(line) ?? []
+      const [, subject, name] = /^\| .*\| `([\w.-]+): (.+?)` +\|$/.exec(line) ?? []
       if (subject === undefined || name === undefined) return line
       const figure = readFigures(subject)[name]
       if (figure === undefined) throw new Error(`bench/results has no figure ${subject}: ${name}`)
