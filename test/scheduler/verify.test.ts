@@ -145,6 +145,18 @@ test('verify: with --no-wait too few nodes are a failure at once, with the reaso
   assert.match(failure.message, /verify = 2: 2 different nodes are to build it; .* only n1 can/)
 })
 
+test('verify: with --no-wait they are a failure also where the one node has a stored result', () => {
+  const world = new World()
+  const one = world.node('n1')
+  world.submit('first', [derivation('a')])
+  one.take()
+  one.build()
+  world.submit('r', [twice('a')], { noWait: true })
+  const failure = failureOf(world, 'r', 'a')
+  assert.equal(failure.code, 'MESH0301')
+  assert.match(failure.message, /to build it, n1 has; .* only n1 can/)
+})
+
 test('verify: a node of another machine is preferred, also when it is busy; of one machine they will do', () => {
   const world = new World()
   const one = world.node('n1', { loopback: 'm1' })

@@ -129,10 +129,13 @@ export class Unbinding {
    * soon as one of them is there.
    */
   isStartingOver(step: Step): boolean {
+    const { builders } = this.#parts
     const requirement = requirementOf([step])
     return (
       requirement.bindings.size > 0 &&
-      this.#parts.builders.mayEverRun(withoutBindings(requirement)) &&
+      // A job may also wait for a second node to compare with.
+      !builders.mayEverRun(requirement) &&
+      builders.mayEverRun(withoutBindings(requirement)) &&
       this.#mayStartOver(step.request)
     )
   }
