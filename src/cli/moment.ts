@@ -1,6 +1,7 @@
 /** Reads and prints points in time in the time zone of this machine. Used by every --since and --until. */
 import { MeshError } from '../base/errors.ts'
 import { parseDuration } from '../base/units.ts'
+import { clockText, parseClock } from '../base/week-hours.ts'
 import type { Arguments } from './command.ts'
 
 /** Whether the point in time is in the past or in the future. */
@@ -41,7 +42,7 @@ export function readMoment(text: string, nowWallMs: number, side: Side): Read {
   const date = DATE.exec(words)
   const [head = '', year, month, day, dayFirst, monthSecond, yearLast] = date ?? []
   const rest = words.slice(head.length)
-  const time = rest === '' && date !== null ? undefined : TIME.exec(rest)
+  const time = rest === '' && date !== null ? undefined : TIME.exec(withoutHalfDay(rest))
   if (time === null) return { problem: EXPECTED[side] }
   const [, hours = '0', minutes = '0', seconds = '0', fraction = '0', zone] = time ?? []
   if (Number(hours) > 23 || Number(minutes) > 59 || Number(seconds) > 59)
@@ -70,6 +71,12 @@ export function readMoment(text: string, nowWallMs: number, side: Side): Read {
       ? new Date(y, m - 1, d, ...clock).getTime()
       : Date.UTC(y, m - 1, d, ...clock) - offsetMs(zone)
   return onSide(atWallMs, nowWallMs, side)
+}
+
+/** `6pm` as `18:00`; any other text as it is. */
+function withoutHalfDay(text: string): string {
+  const minute = /[ap]m$/i.test(text) ? parseClock(text) : undefined
+  return minute === undefined ? text : clockText(minute)
 }
 
 function onSide(atWallMs: number, nowWallMs: number, side: Side): Read {
