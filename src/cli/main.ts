@@ -75,7 +75,14 @@ const context = makeContext(argv)
 async function endWith(error: unknown): Promise<void> {
   process.exit(await tellError(context, argv, error))
 }
+function linger(): void {
+  context.clock.setTimer(LINGER_MS, () => {
+    // A slow reader of a pipe still gets all that was written.
+    if (process.stdout.writableLength + process.stderr.writableLength > 0) linger()
+    else process.exit()
+  })
+}
 process.on('uncaughtException', (error) => void endWith(error))
 process.exitCode = await runCommandLine(context, argv)
 running.close()
-context.clock.setTimer(LINGER_MS, () => process.exit())
+linger()

@@ -1,7 +1,10 @@
 /** Generators as people write them: the forms of their exports, their imports, their faults, and what they print. */
 import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
+import { cleanEnv } from '../../scripts/cluster.ts'
 import { readGraphFile } from '../../src/cli/graph-file/read-graph-file.ts'
+import { MESH } from '../support/programs.ts'
 import { Workplace } from './mesh-process.ts'
 
 const IMPORT = `import { defineGraph } from '@buildmesh/mesh/api'`
@@ -77,4 +80,13 @@ test('generators: one that prints and leaves a timer spoils neither the JSON nor
   const { code, stdout, stderr } = await place.start('graph', 'graph.ts', '--json').ended
   assert.deepEqual([code, stderr], [0, 'hello\n'])
   assert.doesNotThrow(() => JSON.parse(stdout))
+})
+
+test('generators: the end of the process takes nothing from a reader that is slow', () => {
+  // The pipe is full before mesh writes to it.
+  const line = '(head -c 65536 /dev/zero; "$0" version) | (sleep 3; tail -c +65537)'
+  assert.match(
+    execFileSync('sh', ['-c', line, MESH], { encoding: 'utf8', env: cleanEnv({ MESH_WARM: '0' }) }),
+    /^mesh \d/,
+  )
 })
