@@ -10,8 +10,7 @@ const BOMBS: Readonly<
   forks: {
     code: 'MESH0402',
     says: /tried to have more than \d+ processes and was killed/,
-    // Its processes stay, so that the limit is reached with the fewest forks.
-    derivation: `args = ["-c", 'bomb() { bomb | bomb; }; bomb']`,
+    derivation: `args = ["-c", 'bomb() { bomb | bomb & }; bomb; sleep 100']`,
   },
   memory: {
     code: 'MESH0404',
