@@ -20,6 +20,7 @@ import {
 import {
   breathe,
   figure,
+  mean,
   type Context,
   type Figure,
   type Figures,
@@ -102,9 +103,6 @@ function runSeed(
       )
   }
 }
-
-const mean = (values: readonly number[]): number =>
-  values.reduce((sum, value) => sum + value, 0) / values.length
 
 function figureOf(policy: string, values: readonly number[]): Figure {
   const like = ANCHORS.find(({ name }) => name === policy)?.like

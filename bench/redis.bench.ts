@@ -10,14 +10,10 @@ import { openCluster, run } from '../scripts/cluster.ts'
 import { startSmallMesh, submit } from '../scripts/small-mesh.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { make, meshFarm, NO_FARM, startDistcc, startIcecc } from './compile-farms.ts'
-import { compared, timed, type Subject } from './subject.ts'
+import { compared, mean, timed, type Subject } from './subject.ts'
 
 const ROUNDS = { quick: 1, long: 4 }
 const GRAPH = join(import.meta.dirname, 'redis/graph.ts')
-
-/** The speed of shared cores drifts from round to round, and medians would come from different rounds. */
-const mean = (values: readonly number[]): number =>
-  values.reduce((sum, value) => sum + value, 0) / values.length
 
 export const subject: Subject = {
   name: 'redis',
@@ -68,6 +64,7 @@ export const subject: Subject = {
         if (farm !== undefined)
           await measure(name, () => make(farm, directory, argumentsOf(farm.launcher), signal))
     }
+    // The speed of shared cores drifts from round to round, and medians would come from different rounds.
     const { 'make -j2': local = [], ...others } = seconds
     return Object.fromEntries(
       Object.entries(others).map(([name, own]) => [

@@ -223,7 +223,7 @@ function readNodeFile(directory: string): NodeFile | undefined {
   }
 }
 
-function lastLines(path: string): string {
+export function lastLines(path: string): string {
   const lines = readFileSync(path, 'utf8').trimEnd().split('\n')
   return lines.slice(-LOG_LINES_SHOWN).join('\n') || '(nothing was logged)'
 }

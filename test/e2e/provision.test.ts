@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { stripVTControlCharacters } from 'node:util'
+import { lastLines } from '../../scripts/cluster.ts'
 import { starFor } from '../support/netns.ts'
 import { openMesh, until } from './meshes.ts'
 
@@ -45,8 +46,8 @@ const SILENT_S_MAX = 300
 
 const textOf = (path: string): string => (existsSync(path) ? readFileSync(path, 'latin1') : '')
 
-const lastLines = (path: string): string =>
-  `${path}:\n${stripVTControlCharacters(textOf(path)).split('\n').slice(-20).join('\n')}`
+const endOf = (path: string): string =>
+  `${path}:\n${existsSync(path) ? stripVTControlCharacters(lastLines(path)) : ''}`
 
 /**
  * Waits for a step as long as the machine goes on: its speed is that of the share of a processor that other tests leave
@@ -60,7 +61,7 @@ async function whileAlive<T>(step: Promise<T>, console_: string, log: string): P
     silentS = said === heard ? silentS + 1 : 0
     heard = said
     if (silentS > SILENT_S_MAX)
-      assert.fail(`the machine is silent\n${lastLines(console_)}\n${lastLines(log)}`)
+      assert.fail(`the machine is silent\n${endOf(console_)}\n${endOf(log)}`)
   }
   return step
 }
@@ -119,7 +120,7 @@ test(
     const run = async (...line: readonly string[]): Promise<string> => {
       const log = `${root.directory}.log`
       const { code, stdout, stderr } = await whileAlive(desk.mesh(...line), console_, log)
-      assert.equal(code, 0, `${stderr}\n${lastLines(console_)}`)
+      assert.equal(code, 0, `${stderr}\n${endOf(console_)}`)
       return stdout
     }
     await run('image', 'put', 'bare', IMAGE ?? '')
