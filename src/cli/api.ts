@@ -4,6 +4,7 @@
  * What is made here has the form of a derivation file in JSON (docs/derivations.md) and is checked as
  * one when it is submitted. Paths are relative to the file that `mesh submit` is given.
  */
+import { MeshError } from '../base/errors.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
 
 export type GraphDescription = GraphDescriptionInput
@@ -97,6 +98,7 @@ export function defineGraph(
 ): GraphDescription | Promise<GraphDescription> {
   const derivations = new Map<string, Derivations[string]>()
   const sources = new Map<string, Sources[string]>()
+  let isFinished = false
 
   const convert = (
     of: string,
@@ -114,6 +116,7 @@ export function defineGraph(
 
   const builder: GraphBuilder = {
     derivation(name, { inputs, outputs, when, ...rest }) {
+      if (isFinished) throw tooLate(name)
       if (derivations.has(name))
         throw new Error(`the derivation ${JSON.stringify(name)} is defined twice`)
       derivations.set(name, {
@@ -137,16 +140,27 @@ export function defineGraph(
       }
     },
   }
-  const finish = (): GraphDescription => ({
-    mesh: 1,
-    ...options,
-    sources: Object.fromEntries(sources),
-    derivation: Object.fromEntries(derivations),
-  })
+  const finish = (): GraphDescription => {
+    isFinished = true
+    return {
+      mesh: 1,
+      ...options,
+      sources: Object.fromEntries(sources),
+      derivation: Object.fromEntries(derivations),
+    }
+  }
   const done = define(builder)
   // A function without braces returns what `derivation` gave it.
   return done instanceof Promise ? done.then(finish) : finish()
 }
+
+/** Nobody awaits what throws it, so that it ends the command by itself. */
+const tooLate = (name: string): MeshError =>
+  new MeshError(
+    'MESH0203',
+    `the derivation ${JSON.stringify(name)} is added after the function of defineGraph has ended`,
+    { hints: ['await all that adds derivations: forEach does not wait for an async function'] },
+  )
 
 const adviceFor = (input: unknown): string =>
   typeof input === 'string'

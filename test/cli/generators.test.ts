@@ -82,6 +82,16 @@ test('generators: one that prints and leaves a timer spoils neither the JSON nor
   assert.doesNotThrow(() => JSON.parse(stdout))
 })
 
+test('generators: a derivation that is added too late is an error, not a smaller graph', async () => {
+  using place = new Workplace()
+  const late = `async (name) => { await import('node:os'); graph.derivation(name, { builder: 'x' }) }`
+  const exported = `defineGraph((graph) => { ${ADD}; ['late'].forEach(${late}) })`
+  place.write('graph.ts', exporting(exported)['graph.ts'])
+  const { code, stderr } = await place.start('graph', 'graph.ts').ended
+  assert.match(stderr, /MESH0203.*"late" is added after the function of defineGraph has ended/)
+  assert.equal(code, 2)
+})
+
 test('generators: the end of the process takes nothing from a reader that is slow', () => {
   // The pipe is full before mesh writes to it.
   const line = '(head -c 65536 /dev/zero; "$0" version) | (sleep 3; tail -c +65537)'
