@@ -4,7 +4,7 @@ import { dirname } from 'node:path'
 import { test } from 'node:test'
 import { compilationOf, placesOf } from '../../src/cli/compile/compilation.ts'
 import { isMadeBy, nameInImage } from '../../src/cli/compile/compiler-name.ts'
-import { tellsAll } from '../../src/cli/compile/warnings.ts'
+import { isStrict, tellsAll } from '../../src/cli/compile/warnings.ts'
 import { Workplace } from './mesh-process.ts'
 
 const divide = (line: string, cwd = '/src') => compilationOf(line.split(' '), cwd)
@@ -96,12 +96,33 @@ test('compilation: warnings are all told when each reason is there as often', ()
   assert.equal(tellsAll(coloured, unused + unused), false)
   assert.equal(tellsAll(unused, nameless), false)
   assert.equal(tellsAll('', 'a.c:1:2: note: parameter passing changed in GCC 7.1\n'), false)
+  const falls =
+    'a.c:1:2: warning: may fall through [-Wimplicit-fallthrough=]\na.c:2:1: note: here\n'
+  assert.equal(tellsAll('', falls), true)
+  assert.equal(tellsAll('', falls + unused), false)
+})
+
+test('compilation: a source is read here too where a warning would fail it', () => {
+  for (const [options, expected] of [
+    ['-Wall', false],
+    ['-Werror', true],
+    ['-Werror -Wno-error', false],
+    ['-Werror=int-conversion', true],
+    ['-Werror=format-security', false],
+    ['-pedantic-errors', true],
+  ] as const) {
+    const compilation = divide(`gcc -c a.c ${options}`)
+    assert.equal(compilation && isStrict(compilation), expected, options)
+  }
 })
 
 test('compilation: whatever else a compiler does it does here', () => {
   for (const line of [
     'gcc a.o b.o -o program',
     'gcc a.c -o program',
+    'gcc -c a.c -Wa,--MD,a.d',
+    'gcc -c a.c -Wa,--noexecstack,-al=a.lst',
+    'gcc -c a.c -Xassembler -al=a.lst',
     'gcc -c a.c b.c',
     'gcc -E a.c',
     'gcc -M -c a.c',

@@ -41,6 +41,16 @@ ${LONG}`,
   'late.c': `#include <stdio.h>
 void late(char *to) { char b[2]; sprintf(b, "%d", 1234); puts(b); }
 ${LONG}`,
+  'lost.c': `#include <stddef.h>\nint lost(void) { return NULL; }\n${LONG}`,
+  'quoted.c': `#define QUOTED(x) #x
+const char *quoted(int a) {
+  switch (a) {
+    case 1: a++; /* fall through */
+    case 2: return QUOTED(a /* no part */ b);
+  }
+  return 0;
+}
+${LONG}`,
   'silent.c': `int silent;\n${LONG}`,
 }
 /** Commands, and what is there before each. */
@@ -49,6 +59,9 @@ const ALIKE: readonly (readonly [command: string, before?: string])[] = [
   ['$CC -Wall -fdiagnostics-color=always -c odd.c'],
   ['$CC -Wall -O2 -c late.c'],
   ['$CC -Wall -Werror -c odd.c'],
+  ['$CC -Werror -c lost.c'],
+  ['$CC -Wextra -Werror -c quoted.c'],
+  ['$CC -c silent.c -o ./silent.c'],
   ['$CC -MMD -MP -c odd.c -o a.b.o'],
   ['$CC -c silent.c -o link.o', 'ln -s object link.o'],
   ['$CC -c silent.c -o none/silent.o'],
@@ -83,7 +96,10 @@ function shell(desk: Desk, command: string, env: Readonly<Record<string, string>
 
 /** What a command says, and what is in its directory then. */
 async function leftBy(desk: Desk, compiler: string, [command, before = '']: (typeof ALIKE)[0]) {
-  await shell(desk, `rm -rf odd; mkdir odd; cp odd.c late.c silent.c odd; cd odd; ${before}`)
+  await shell(
+    desk,
+    `rm -rf odd; mkdir odd; cp ${Object.keys(ODD).join(' ')} odd; cd odd; ${before}`,
+  )
   const { code, stderr } = await shell(desk, `cd odd; ${command}`, { CC: compiler })
   const files = await shell(desk, 'cd odd; ls -l --time-style=+; cksum *')
   return { command, code, stderr, files: files.stdout }

@@ -15,12 +15,13 @@ import { PRIORITY_DEFAULT, RequestView, type WaitClass } from '../../wire/api.ts
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
 import { sha256 } from '../../wire/digest.ts'
 import { DerivationName } from '../../wire/names.ts'
+import type { Entry } from '../../wire/tree.ts'
 import { openClient, type Client } from '../client.ts'
 import type { Arguments } from '../command.ts'
 import { compilationOf, placesOf, type Compilation } from '../compile/compilation.ts'
 import { compilerOf, isMadeBy, isOwnScript, nameInImage } from '../compile/compiler-name.ts'
 import { runCompiler } from '../compile/run-compiler.ts'
-import { needsComments, warningsOf } from '../compile/warnings.ts'
+import { isStrict, warningsOf } from '../compile/warnings.ts'
 import { withoutModules } from '../compile/without-modules.ts'
 import type { Context } from '../context.ts'
 import { imageOf } from '../image/name-image.ts'
@@ -88,9 +89,8 @@ async function compile(
   args: Arguments,
   compilation: Compilation,
 ): Promise<number> {
-  if (!isReplaceable(resolve(context.cwd, compilation.object))) throw new CompiledHere()
-  const comments = needsComments(compilation, context.cwd) ? ['-C'] : []
-  const preprocessed = await runCompiler(context, [...compilation.preprocess, ...comments])
+  if (!isReplaceable(compilation, context.cwd)) throw new CompiledHere()
+  const preprocessed = await runCompiler(context, compilation.preprocess)
   // The compiler tells what is wrong with the source.
   if (preprocessed === undefined) throw new CompiledHere()
   const { output: source, messages: warnings } = preprocessed
@@ -119,6 +119,8 @@ async function compile(
         ...['-c', isPlaced ? SCRIPT : FIND + SCRIPT, 'mesh-cc'],
         isInImage ? nameInImage(program, context) : program,
         ...options,
+        // The compiler here decides: the mesh also warns of what macros and comments excuse.
+        ...(isStrict(compilation) ? ['-Wno-error'] : []),
         ...placesOf(compilation, { compiler, cwd: context.cwd }),
       ]),
       // By this ending clang knows that the name of the source is in its first line.
@@ -162,11 +164,15 @@ async function compile(
   })
   if (interrupts.count > 0) return EXIT_INTERRUPTED
   if (ended?.state !== 'done') throw failureOf(ended)
-  const made = ended.outputs[derivation.name] ?? {}
-  const reported = await bring(context, client, { compilation, compiler, made })
+  const { out, messages } = ended.outputs[derivation.name] ?? {}
+  const reported = await textOf(client, messages)
   const shown =
-    reported === '' ? warnings : await warningsOf(context, { compilation, compiler, reported })
+    reported === '' && !isStrict(compilation)
+      ? warnings
+      : await warningsOf(context, { compilation, compiler, reported })
   if (shown === undefined) throw new CompiledHere()
+  // Only now: make would take the object of a compile that has failed for up to date.
+  await bring(context, client, { compilation, compiler, out })
   if (shown.byteLength > 0) await context.stderr.write(shown)
   return 0
 }
@@ -207,9 +213,17 @@ function failureOf(ended: RequestView | undefined): CompiledHere {
   return OF_ALL.test(code) ? new AllCompiledHere(reason) : new CompiledHere(reason)
 }
 
-/** The compiler writes through a link, and into a file whose directory is closed. It says what is wrong with a directory. */
-function isReplaceable(object: string): boolean {
-  if (lstatSync(object, { throwIfNoEntry: false })?.isFile() === false) return false
+/**
+ * The compiler writes through a link, and into a file whose directory is closed. It says what is wrong with a directory,
+ * and with an object that is the source.
+ */
+function isReplaceable(compilation: Compilation, cwd: string): boolean {
+  const object = resolve(cwd, compilation.object)
+  const there = lstatSync(object, { throwIfNoEntry: false })
+  if (there !== undefined) {
+    const source = statSync(resolve(cwd, compilation.source), { throwIfNoEntry: false })
+    if (!there.isFile() || (there.ino === source?.ino && there.dev === source.dev)) return false
+  }
   try {
     accessSync(dirname(object), constants.W_OK)
     return true
@@ -218,20 +232,26 @@ function isReplaceable(object: string): boolean {
   }
 }
 
-/** Puts the object to its place, and gives what the compiler said there. */
+/** What the compiler has said there. */
+async function textOf(client: Client, messages: Entry | undefined): Promise<string> {
+  if (messages?.kind !== 'file' || messages.size === 0) return ''
+  return Buffer.from(await collectBytes(client.blob(messages), WARNINGS_BYTES_MAX)).toString()
+}
+
+/** Puts the object to its place. */
 async function bring(
   context: Context,
   client: Client,
   {
     compilation,
     compiler,
-    made: { out, messages },
+    out,
   }: {
     readonly compilation: Compilation
     readonly compiler: string
-    readonly made: RequestView['outputs'][string]
+    readonly out: Entry | undefined
   },
-): Promise<string> {
+): Promise<void> {
   if (out?.kind !== 'file') throw new CompiledHere('the mesh gave no object')
   const object = resolve(context.cwd, compilation.object)
   const beside = join(dirname(object), `.${randomId(context.random, 'mesh')}`)
@@ -241,12 +261,7 @@ async function bring(
       throw new AllCompiledHere(
         `the mesh has another compiler than this machine (${compiler}); ${TAKES_COMPILER}`,
       )
-    const isSilent = messages?.kind !== 'file' || messages.size === 0
-    const said = isSilent
-      ? new Uint8Array()
-      : await collectBytes(client.blob(messages), WARNINGS_BYTES_MAX)
     await rename(beside, object)
-    return Buffer.from(said).toString()
   } finally {
     await rm(beside, { force: true })
   }

@@ -56,7 +56,9 @@ const WITH_VALUE = new Set(['--param', '-Xassembler', '-target'])
  * for the sources behind it, and with two dashes most options have a second name, as `--output` for `-o`.
  */
 const STAYS =
-  /^(?:-|@.*|--(?!param\b|sysroot\b|(?:std|target|gcc-toolchain)=|pedantic).*|-[ESx].*|-[HPQ]|-CC?|-MM?|-MJ.*|-B.*|-emit-.*|-m(?:arch|tune|cpu)=native|-fsyntax-only|-fdebug-macro|-fno-working-directory|-frecord-gcc-switches|-[fg]record-command-line|-save-temps.*|-ftest-coverage|-f(?:no-)?profile-.*|-fauto-profile.*|-fbranch-probabilities|-gsplit-dwarf|-fplugin.*|-specs.*|-wrapper|-fmodule.*|-include-pch|-fdump-.*|-d.*|-aux-info|-Wa,-a.*|-ftime-trace.*|-fstack-usage|-fcallgraph-info.*|-fopt-info.*|-fsave-optimization-record.*|-f[a-z-]+list=.*|-Xclang|-###|-v)$/s
+  /^(?:-|@.*|--(?!param\b|sysroot\b|(?:std|target|gcc-toolchain)=|pedantic).*|-[ESx].*|-[HPQ]|-CC?|-MM?|-MJ.*|-B.*|-emit-.*|-m(?:arch|tune|cpu)=native|-fsyntax-only|-fdebug-macro|-fno-working-directory|-frecord-gcc-switches|-[fg]record-command-line|-save-temps.*|-ftest-coverage|-f(?:no-)?profile-.*|-fauto-profile.*|-fbranch-probabilities|-gsplit-dwarf|-fplugin.*|-specs.*|-wrapper|-fmodule.*|-include-pch|-fdump-.*|-d.*|-aux-info|-ftime-trace.*|-fstack-usage|-fcallgraph-info.*|-fopt-info.*|-fsave-optimization-record.*|-f[a-z-]+list=.*|-Xclang|-###|-v)$/s
+/** Options of the assembler for a listing, for dependencies, and in a file. */
+const ASSEMBLER_STAYS = /^-Wa,(?:.*,)?(?:-a|--?MD|@)/s
 /** Dependencies that are no file: the preprocessor would print them into the source. */
 const PRINTED = /^(?:-MF)?(?:-|\/dev\/.*)$/
 /** Sources by which build systems find out what the compiler can do: small, and expected to fail. */
@@ -84,6 +86,8 @@ export function compilationOf(words: readonly string[], cwd: string): Compilatio
       language = word === '-x' ? (rest[(at += 1)] ?? '') : word.slice(2)
       ofPreprocessor.push('-x', language)
     } else if (STAYS.test(word)) return undefined
+    else if (ASSEMBLER_STAYS.test(word === '-Xassembler' ? `-Wa,${rest[at + 1]}` : word))
+      return undefined
     else if (SWITCH_OF_DEPENDENCIES.test(word)) ofDependencies.push(word)
     else if (SWITCH_OF_PREPROCESSOR.test(word)) ofPreprocessor.push(word)
     else if (OF_DEPENDENCIES.some((option) => word.startsWith(option))) {

@@ -2,8 +2,6 @@
  * Warnings of a source that is compiled elsewhere. The mesh has neither the lines that they quote nor the macros, and so
  * not the columns either: it knows only that there are some, and the compiler of this machine has to tell them.
  */
-import { readFileSync } from 'node:fs'
-import { resolve } from 'node:path'
 import { stripVTControlCharacters } from 'node:util'
 import type { Context } from '../context.ts'
 import type { Compilation } from './compilation.ts'
@@ -17,6 +15,12 @@ const CHECKS = [['-fsyntax-only'], ['-flto', '-fno-fat-lto-objects', '-S', '-o',
 /** All other warnings of clang come while it reads the source. */
 const LATE_OF_CLANG = /\[-W(?:attribute-warning|frame-larger-than|inline-asm|pass-failed)/
 
+/** The errors that distributions ask for in all packages are left out: the mesh finds them. */
+const STRICT_OPTION =
+  /^-(?:-?pedantic-errors|Werror=(?!(?:format-security|implicit-function-declaration|implicit-int|return-type)$).*)$/
+/** A comment keeps gcc from this warning, and the mesh has no comments. It comes with a note, and after the first check. */
+const FALLS_THROUGH = '[-Wimplicit-fallthrough=]'
+
 /** Undefined where only a whole compile tells all that the mesh has reported. */
 export async function warningsOf(
   context: Context,
@@ -27,7 +31,8 @@ export async function warningsOf(
   }: { readonly compilation: Compilation; readonly compiler: string; readonly reported: string },
 ): Promise<Buffer | undefined> {
   const isClang = compiler.includes('clang')
-  for (const check of isClang ? CHECKS.slice(0, 1) : CHECKS) {
+  const first = reported.includes(FALLS_THROUGH) ? 1 : 0
+  for (const check of isClang ? CHECKS.slice(0, 1) : CHECKS.slice(first)) {
     const checked = await runCompiler(context, [...reading, ...check])
     if (checked === undefined) continue
     // Without the macros clang warns of parentheses that they have for a reason.
@@ -39,10 +44,13 @@ export async function warningsOf(
   return undefined
 }
 
-/** Whether `shown` has each warning of `reported`. */
+/** Whether `shown` has each warning of `reported` that does not depend on a comment. */
 export function tellsAll(shown: string, reported: string): boolean {
   const counts = countsOf(shown)
-  return [...countsOf(reported)].every(([reason, count]) => (counts.get(reason) ?? 0) >= count)
+  const wanted = countsOf(reported)
+  wanted.set('note: ', (wanted.get('note: ') ?? 0) - (wanted.get(FALLS_THROUGH) ?? 0))
+  wanted.delete(FALLS_THROUGH)
+  return [...wanted].every(([reason, count]) => (counts.get(reason) ?? 0) >= count)
 }
 
 /**
@@ -58,13 +66,13 @@ function countsOf(text: string): Map<string, number> {
   return counts
 }
 
-/** Whether a comment of the source, such as `fall through`, keeps gcc from a warning: then it must not be removed. */
-export function needsComments({ compile, source }: Compilation, cwd: string): boolean {
-  if (!compile.some((word) => /^-W(?:extra|implicit-fallthrough.*)?$/.test(word))) return false
-  try {
-    return /falls?[\s-]*thr/i.test(readFileSync(resolve(cwd, source), 'latin1'))
-  } catch {
-    // The preprocessor says what is wrong with it.
-    return false
-  }
+/**
+ * Whether a warning would fail the compile. The source is then read here in any case, since some warnings are lost with
+ * its macros and its indentation.
+ */
+export function isStrict({ compile }: Compilation): boolean {
+  return (
+    compile.findLast((word) => /^-W(?:no-)?error$/.test(word)) === '-Werror' ||
+    compile.some((word) => STRICT_OPTION.test(word))
+  )
 }
