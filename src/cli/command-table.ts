@@ -153,7 +153,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         short: 'o',
         value: 'PATH',
         repeatable: true,
-        text: 'what to bring back, at its relative path',
+        text: 'what to bring back; to change it, name it by -i too',
       },
       { name: 'cpus', value: 'N', text: 'processors (default: 1)' },
       { name: 'memory', value: 'SIZE', text: 'memory, such as "8 GiB"' },

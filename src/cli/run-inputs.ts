@@ -2,7 +2,7 @@
  * The files that a command of `mesh run` is sent without being told: those that it names, and what C sources among them
  * include. And, after a failure, what it was probably not sent.
  */
-import { lstatSync, readdirSync, readFileSync } from 'node:fs'
+import { readdirSync, readFileSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'
 import { quote } from '../base/quote.ts'
 import { segmentsOf } from './compose-tree.ts'
@@ -55,7 +55,7 @@ const includedFiles = (cwd: string, file: string, directories: readonly string[]
 /** Also those that are not below `cwd`. Conditions around an `#include` are not looked at: a file too many does no harm. */
 function includedPaths(cwd: string, file: string, directories: readonly string[]): string[] {
   const path = join(cwd, file)
-  if (lstatSync(path).size > SOURCE_BYTES_MAX) return []
+  if (statSync(path).size > SOURCE_BYTES_MAX) return []
   return [...readFileSync(path, 'latin1').matchAll(INCLUDE)].flatMap(([, quotation, name = '']) => {
     const places = quotation === '"' ? [dirname(file), ...directories] : directories
     const candidates = places.map((place) => normalize(join(place, name)))
@@ -74,8 +74,16 @@ function fileAbove(cwd: string, words: readonly string[]): string | undefined {
   )
 }
 
-const isFile = (cwd: string, path: string): boolean =>
-  lstatSync(join(cwd, path), { throwIfNoEntry: false })?.isFile() === true
+/** What a link leads to. Most words of a command are no paths, and fail in many ways: `s/a/b/` beside a file `s`. */
+function statOf(cwd: string, path: string): Stats | undefined {
+  try {
+    return statSync(join(cwd, path), { throwIfNoEntry: false })
+  } catch {
+    return undefined
+  }
+}
+
+const isFile = (cwd: string, path: string): boolean => statOf(cwd, path)?.isFile() === true
 
 /** A hint for a failed command: the job was probably not given the files of this directory that it needs. */
 export function missingInput(
@@ -86,17 +94,18 @@ export function missingInput(
   const isSent = (path: string): boolean => inputs.some((input) => isBelow(path, input))
   const directory = words.find((word) => {
     const path = segmentsOf(word)?.join('/')
-    return (
-      path !== undefined &&
-      !isSent(path) &&
-      lstatSync(join(cwd, path), { throwIfNoEntry: false })?.isDirectory()
-    )
+    return path !== undefined && !isSent(path) && statOf(cwd, path)?.isDirectory()
   })
   if (directory !== undefined)
     return `the directory ${directory} was not sent: mesh run -i ${quote(directory)} -- ${program} …`
   if (inputs.length === 0 && BUILD_TOOL.test(program))
     return `no file of this directory was sent: mesh run -i . -- ${program} …`
   if (!MISSING.test(stderr)) return undefined
+  const output = namedFiles(cwd, [program, ...words]).find(
+    (file) => !isSent(file) && stderr.includes(file),
+  )
+  if (output !== undefined)
+    return `${output} is an output, and so was not sent: mesh run -i ${quote(output)} -o ${quote(output)} -- ${program} …`
   const above = fileAbove(cwd, [program, ...words])
   if (above !== undefined)
     return `${above} was not sent: only files below the working directory are. Run the command from ${/^(?:\.\.\/)+/.exec(above)?.[0]}`

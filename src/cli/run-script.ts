@@ -1,36 +1,52 @@
 /** The shell script by which `mesh run` runs a command on the machine that builds. */
 
+/** The script needs these variables itself: a user's value comes under this name, and only the command gets it. */
+export const carriedName = (variable: string): string =>
+  variable === 'out' || variable === 'inputs' ? `mesh_own_${variable}` : variable
+
 /**
- * $1 is the number of outputs, then come their paths, then the command. Inputs are read-only, from 1970: copies are made
- * writable. All get the same time, so that `make` takes no generated file for an old one, and it is one that a zip archive
- * can have. The shell gives 126, 127 and 128+N; `exec` keeps its builtins out of the way, and what it says itself about a
- * killed command stays out of the command's stderr.
+ * $1 is the number of outputs, then come their paths, outer ones first, then the command. Inputs are read-only, from 1970:
+ * copies are made writable. All get the same time, so that `make` takes no generated file for an old one, and it is one that
+ * a zip archive can have. `$out` is there already when a kept directory is run again, whose files then stay as they are.
+ *
+ * The shell gives 126, 127 and 128+N; `exec` keeps its builtins out of the way, and what it says itself about a killed
+ * command stays out of the command's stderr. Until the command has ended, all variables of the script begin with `mesh_`:
+ * a shell would pass a new value of a user's variable on.
  *
  * A command without outputs may have written files all the same, which most compilers do. They stay where they are, and
- * one line names them: `$since` has the time of the inputs, so whatever is newer was written.
+ * one line names them: `$mesh_since` has the time of the inputs, so whatever is newer was written.
  */
-export const RUN_SCRIPT = `if [ -n "\${inputs-}" ]; then
-  cp -RPp "$inputs/." . 2>/dev/null || { isNew=1; chmod -R u+w . && cp -RP "$inputs/." .; } || exit 125
+export const RUN_SCRIPT = `mesh_path=$PATH mesh_since=$out.since mesh_is_new= mesh_made=
+PATH=$PATH:/usr/bin:/bin
+if [ -n "\${inputs-}" ] && [ ! -d "$out" ]; then
+  cp -RPp "$inputs/." . 2>/dev/null || { mesh_is_new=1; chmod -R u+w . && cp -RP "$inputs/." .; } || exit 125
   chmod -R u+w . || exit 125
-  since=$out.since; : > "$since"
-  find . "$since" ! -type l -exec touch -t 198001020000 {} + 2>/dev/null || isNew=1
+  : > "$mesh_since"
+  find . "$mesh_since" ! -type l -exec touch -t 198001020000 {} + 2>/dev/null || mesh_is_new=1
 fi
-mkdir "$out" || exit 125
-count=$1; shift
-made=
-while [ "$count" -gt 0 ]; do
-  quoted=$(printf '%s.' "$1" | sed "s/'/'\\\\\\\\''/g"); made="$made '\${quoted%.}'"
-  case $1 in */*) mkdir -p "\${1%/*}" "$out/\${1%/*}" || exit 125 ;; esac
-  shift; count=$((count - 1))
+mkdir -p "$out" || exit 125
+mesh_count=$1; shift
+while [ "$mesh_count" -gt 0 ]; do
+  mesh_quoted=$(printf '%s.' "$1" | sed "s/'/'\\\\\\\\''/g"); mesh_made="$mesh_made '\${mesh_quoted%.}'"
+  case $1 in */*) mkdir -p "./\${1%/*}" || exit 125 ;; esac
+  shift; mesh_count=$((mesh_count - 1))
 done
-( (exec "$@" 2>&3 3>&-); exit $? ) 3>&2 2>/dev/null || exit
-eval "set -- $made"
+( (
+  [ -z "\${mesh_own_out+is}" ] || export out="$mesh_own_out"
+  [ -z "\${mesh_own_inputs+is}" ] || export inputs="$mesh_own_inputs"
+  unset mesh_own_out mesh_own_inputs
+  PATH=$mesh_path
+  exec "$@" 2>&3 3>&-
+); exit $? ) 3>&2 2>/dev/null || exit
+eval "set -- $mesh_made"
 for path do
+  if [ -e "$out/$path" ] || [ -L "$out/$path" ]; then continue; fi
   if [ ! -e "$path" ] && [ ! -L "$path" ]; then printf 'mesh: the command did not make %s\\n' "$path" >&2; exit 125; fi
-  mv "$path" "$out/$path" || exit 125
+  case $path in */*) mkdir -p "$out/\${path%/*}" || exit 125 ;; esac
+  mv "./$path" "$out/$path" || exit 125
 done
-[ "$#\${isNew-}" = 0 ] || exit 0
-find . -type f \${inputs:+-newer "$since"} 2>/dev/null | sort | {
+[ "$#$mesh_is_new" = 0 ] || exit 0
+find . -type f \${inputs:+-newer "$mesh_since"} 2>/dev/null | sort | {
   count=0 last= names= options=
   while IFS= read -r path; do
     path=\${path#./}; top=\${path%%/*}

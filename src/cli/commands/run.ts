@@ -29,7 +29,7 @@ import { errorLines, reportOf } from '../report-error.ts'
 import { checkWritable } from '../output-place.ts'
 import { commandFiles, isBelow, missingInput } from '../run-inputs.ts'
 import { bringBack } from '../run-outputs.ts'
-import { RUN_SCRIPT } from '../run-script.ts'
+import { carriedName, RUN_SCRIPT } from '../run-script.ts'
 import { isSameReason } from '../same-reason.ts'
 import {
   cancelOnInterrupt,
@@ -65,12 +65,20 @@ export async function run(context: Context, args: Arguments): Promise<number> {
 }
 
 async function runOn(client: Client, context: Context, args: Arguments): Promise<number> {
-  const outputs = args.all('out').map((path) => relativePath('-o', path))
+  const outputs = args
+    .all('out')
+    .map((path) => relativePath('-o', path))
+    .toSorted()
+  if (outputs.includes(''))
+    throw new MeshError('MESH0002', '-o .: the working directory cannot be an output', {
+      hints: ['name the files and directories that the command writes'],
+    })
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
   const inputs = [
     ...args.all('input').map((path) => relativePath('-i', path)),
-    ...commandFiles(context.cwd, args.operands),
+    // An output of an earlier run is no input by itself.
+    ...commandFiles(context.cwd, args.operands).filter((path) => !outputs.includes(path)),
   ]
   const names = args.all('image')
   const images = await Promise.all(names.map((name) => imageOf(client, name)))
@@ -84,7 +92,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   }
   const accepted = await untilSteady(async () => {
     const upload = new Upload()
-    const described = describe(args, outputs, await packInputs(context, upload, inputs, outputs))
+    const described = describe(args, outputs, await packInputs(context, upload, inputs))
     const derivation = inImages(described, images, args.text('system') === undefined)
     for (const text of upload.leftOut) say(text)
     return await submitGraph(
@@ -185,12 +193,10 @@ async function packInputs(
   context: Context,
   upload: Upload,
   paths: readonly string[],
-  outputs: readonly string[],
 ): Promise<Entry | undefined> {
+  // What lies in another input is in already.
   const wanted = [...new Set(paths)].filter(
-    (path, _, all) =>
-      // An output of an earlier run is no input, and what lies in another input is in already.
-      !outputs.includes(path) && !all.some((other) => other !== path && isBelow(path, other)),
+    (path, _, all) => !all.some((other) => other !== path && isBelow(path, other)),
   )
   if (wanted.includes('')) return ingestPath(upload, context.cwd, '.')
   const entries = new Map<string, Entry>()
@@ -208,7 +214,7 @@ function describe(
     const [name = '', ...rest] = pair.split('=')
     if (rest.length === 0 || !VariableName.safeParse(name).success)
       throw new MeshError('MESH0002', `--env ${pair}: expected KEY=VALUE`)
-    env[name] = rest.join('=')
+    env[carriedName(name)] = rest.join('=')
   }
   const cpus =
     args.parsed(
@@ -355,7 +361,10 @@ async function finish(
     if (job !== undefined) await output.complete(job)
     const [entry] = Object.values(request.outputs).flatMap((made) => Object.values(made))
     if (entry !== undefined && outputs.length > 0)
-      await bringBack({ read: client.blob, random: context.random }, entry, context.cwd)
+      await bringBack({ read: client.blob, random: context.random }, entry, {
+        cwd: context.cwd,
+        outputs,
+      })
     return EXIT.ok
   }
   const [failure] = request.failures

@@ -1,0 +1,76 @@
+/** `mesh run` leaves the working directory as the command would have left it, and gives it the variables of its user. */
+import assert from 'node:assert/strict'
+import { existsSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { FakeDaemon } from './fake-daemon.ts'
+import { Workplace } from './mesh-process.ts'
+
+const read = (place: Workplace, path: string): string =>
+  readFileSync(join(place.directory, path), 'utf8')
+
+test('run: an output is an input too where -i says so, and a command that misses it is told that', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('log', 'old\n')
+  await place.mesh('run', '-i', 'log', '-o', 'log', '--', 'sh', '-c', 'echo new >> log')
+  assert.equal(read(place, 'log'), 'old\nnew\n')
+  const { stderr } = await place.mesh('run', '-o', 'log', '--', 'sed', '-i', '1d', 'log')
+  assert.match(stderr, /log is an output, and so was not sent: mesh run -i 'log' -o 'log' -- sed/)
+  assert.equal(read(place, 'log'), 'old\nnew\n')
+})
+
+test('run: outputs may lie in each other, come twice, begin with a dash, and lead through a link', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('real/old', '')
+  symlinkSync('real', join(place.directory, 'link'))
+  const outputs = ['e/x', 'e', 'q', 'q', './-x', 'link/o'].flatMap((path) => ['-o', path])
+  const command = ['touch', 'e/x', 'e/y', 'q', './-x', 'link/o']
+  const { code, stderr } = await place.mesh('run', ...outputs, '--', ...command)
+  assert.deepEqual([code, stderr], [0, ''])
+  const namesIn = (path: string) => readdirSync(join(place.directory, path)).toSorted()
+  assert.deepEqual(
+    [namesIn('e'), namesIn('real')],
+    [
+      ['x', 'y'],
+      ['o', 'old'],
+    ],
+  )
+  assert(['q', '-x'].every((path) => existsSync(join(place.directory, path))))
+  const all = await place.mesh('run', '-o', '.', '--', 'true')
+  assert.match(all.stderr, /MESH0002.*the working directory cannot be an output/)
+})
+
+test('run: a link that is not on the way to an output is not written through', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('dist/old', '')
+  place.write('other/file', 'mine')
+  symlinkSync('../other', join(place.directory, 'dist/link'))
+  const script = 'mkdir -p dist/link; echo theirs > dist/link/file'
+  const { stderr } = await place.mesh('run', '-o', 'dist', '--', 'sh', '-c', script)
+  assert.match(stderr, /MESH0209/)
+  assert.equal(read(place, 'other/file'), 'mine')
+})
+
+test('run: a named link is sent as its file, and a word that only looks like a path is a word', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('s', 'a\n')
+  symlinkSync('s', join(place.directory, 'link'))
+  const { stdout, stderr } = await place.mesh('run', '--', 'sed', 's/a/b/', 'link')
+  assert.deepEqual([stdout, stderr], ['b\n', ''])
+})
+
+test('run: the command gets each variable as it was given, whatever its name', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('in', '')
+  const names = ['count', 'made', 'since', 'path', 'out', 'inputs', 'PATH']
+  const { stdout, stderr } = await place.mesh(
+    ...['run', '-i', 'in', '-o', 'in', ...names.flatMap((name) => ['--env', `${name}=/${name}`])],
+    ...['--', '/usr/bin/printenv', ...names],
+  )
+  assert.deepEqual([stdout, stderr], [names.map((name) => `/${name}\n`).join(''), ''])
+})
