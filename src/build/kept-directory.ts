@@ -133,6 +133,9 @@ function rerunScript(
   ]
   for (const [path, entry] of action.inputs) {
     const at = placed(path)
+    // An input that was mounted has left its empty mount point.
+    if (entry.kind === 'dir') lines.push(`rmdir ${at} 2>/dev/null`)
+    if (entry.kind === 'file' && entry.size > 0) lines.push(`[ -s ${at} ] || rm -f ${at}`)
     lines.push(
       entry.kind === 'symlink'
         ? `[ -e ${at} ] || [ -L ${at} ] || { mkdir -p "$(dirname ${at})" && ln -s ${placed(entry.target)} ${at}; } || exit 1`

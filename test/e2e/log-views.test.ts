@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { z } from 'zod'
 import { bearerPath } from '../../src/node/doors/web/access.ts'
+import { PROGRAMS } from '../support/programs.ts'
 import {
   freePort,
   openMesh,
@@ -282,6 +283,39 @@ test(
     assert.equal(submitted(without).failures[0]?.['kept'], undefined)
     const told = await leaf.mesh('submit', 'keep.mesh.toml', '--keep-failed', '--progress', 'plain')
     assert.match(told.stderr, /what it left is kept: mesh get bafy\w+ -o DIR/)
+  },
+)
+
+test(
+  'log-views: a kept directory runs again with each kind of input, and with what its user has changed',
+  { timeout: 90_000 },
+  async () => {
+    leaf.write('again.sh', 'cat Makefile src/a; echo "$from"; ls src; exit 3\n')
+    leaf.write('Makefile', 'placed\n')
+    leaf.write('src/a', 'copied\n')
+    const inputs = [
+      '"again.sh" = { path = "again.sh" }',
+      'Makefile = { path = "Makefile", placed = true }',
+      'src = { path = "src", writable = true }',
+    ].map((input) => `inputs.${input}\n`)
+    const derivation = 'builder = "/bin/sh"\nargs = ["again.sh"]\nsealed = false\nenv.from = "me"\n'
+    leaf.write('again.toml', graph(`[derivation.again]\n${derivation}${inputs.join('')}`))
+    const run = ['run', '--unsealed', '-i', 'src', '-i', 'Makefile', '--env', 'from=me']
+    for (const line of [
+      ['submit', '--keep-failed', 'again.toml'],
+      [...run, '--keep-failed', '--', 'sh', 'again.sh'],
+    ]) {
+      const [, cid = ''] = /mesh get (\w+) -o DIR/.exec((await leaf.mesh(...line)).stderr) ?? []
+      await until('the kept directory to be found', async () =>
+        (await leaf.mesh('get', cid, '-o', cid)).code === 0 ? true : undefined,
+      )
+      leaf.write(`${cid}/work/src/a`, 'changed\n')
+      const again = spawnSync(join(leaf.directory, cid, 'mesh-rerun.sh'), {
+        encoding: 'utf8',
+        env: { ...leaf.env, PATH: `${PROGRAMS}:${process.env['PATH']}` },
+      })
+      assert.deepEqual([again.status, again.stdout], [3, 'placed\nchanged\nme\na\n'], again.stderr)
+    }
   },
 )
 

@@ -18,13 +18,19 @@ export interface PlacedInput {
 /** Begins the variables of inputs whose names cannot be variables; the builder does not see these. */
 export const HIDDEN = 'mesh_input_'
 
-/** `$1` to `$3` are kind, name and variable of an input; after `--` comes the builder with its arguments. */
-const SCRIPT = `while [ "$1" != -- ]; do
-  eval "from=\\\${$3-}"
-  if [ -n "$from" ]; then
-    if [ "$1" = link ]; then ln -s "$from" "./$2"
+/**
+ * `$1` to `$3` are kind, name and variable of an input; after `--` comes the builder with its arguments. When a kept
+ * directory is run again, its copies stay as they are, and its links are made anew.
+ */
+const SCRIPT = `mesh_path=$PATH; PATH=$PATH:/usr/bin:/bin
+while [ "$1" != -- ]; do
+  eval "mesh_from=\\\${$3-}"
+  if [ -n "$mesh_from" ]; then
+    [ ! -L "./$2" ] || rm "./$2"
+    if [ -e "./$2" ]; then :
+    elif [ "$1" = link ]; then ln -s "$mesh_from" "./$2"
     else
-      cp -RPp "$from" "./$2" 2>/dev/null || { chmod -R u+w "./$2"; rm -rf "./$2"; cp -RP "$from" "./$2"; }
+      cp -RPp "$mesh_from" "./$2" 2>/dev/null || { chmod -R u+w "./$2"; rm -rf "./$2"; cp -RP "$mesh_from" "./$2"; }
       [ -L "./$2" ] || chmod -R u+w "./$2"
     fi || { echo "mesh: the input $2 could not be placed" >&2; exit 125; }
     case $3 in ${HIDDEN}*) unset "$3" ;; *) eval "export $3=\\"\\$PWD/\\$2\\"" ;; esac
@@ -32,7 +38,7 @@ const SCRIPT = `while [ "$1" != -- ]; do
   shift 3
 done
 shift
-unset from
+PATH=$mesh_path
 exec "$@"`
 
 /** The builder and its arguments, with the inputs placed first. */

@@ -1,0 +1,42 @@
+/** The script that runs a kept directory again, where a sandbox has left the mount points of its inputs. */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { prepareKept } from '../../src/build/kept-directory.ts'
+import type { Action } from '../../src/wire/action.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { temporaryDirectory } from '../store/support.ts'
+
+const digest = sha256('input')
+const ACTION: Action = {
+  v: 1,
+  argv: ['/bin/cat', 'a.d', 'a.txt'],
+  env: {},
+  cwd: '/build/work',
+  inputs: [
+    ['/build/work/a.d', { kind: 'dir', digest, size: 5 }],
+    ['/build/work/a.txt', { kind: 'file', digest, size: 5, executable: false }],
+  ],
+  outputs: [['out', '/build/out/out']],
+  system: 'x86_64-linux',
+  fingerprint: digest,
+  sealed: true,
+  network: false,
+}
+
+test('kept-directory: an empty mount point is not taken for its input, and a changed input stays', async () => {
+  using place = temporaryDirectory()
+  mkdirSync(join(place.path, 'work/a.d'), { recursive: true })
+  writeFileSync(join(place.path, 'work/a.txt'), '')
+  // Stands for `mesh get CID -o PATH`.
+  writeFileSync(join(place.path, 'mesh'), '#!/bin/sh\necho got > "$4"\n', { mode: 0o755 })
+  const attempt = { id: 'a-1', job: 'j-1', name: 'a' }
+  const { path } = await prepareKept(place.path, attempt, ACTION, { sizeBytesMax: 1024 })
+  const env = { PATH: `${place.path}:${process.env['PATH']}` }
+  const rerun = (): string => execFileSync(join(path, 'mesh-rerun.sh'), { env, encoding: 'utf8' })
+  assert.equal(rerun(), 'got\ngot\n')
+  writeFileSync(join(path, 'work/a.txt'), 'changed\n')
+  assert.equal(rerun(), 'got\nchanged\n')
+})
