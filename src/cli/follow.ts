@@ -140,7 +140,11 @@ export async function conclude(
     (isWritten ? outputPlaces(ended.outputs) : []).map((place) => placed(place, read)),
   )
   if (out !== undefined && places.length > 0)
-    await writePlaces({ read, random: context.random }, resolve(context.cwd, out), places)
+    await writePlaces(
+      { clock: context.clock, read, random: context.random },
+      resolve(context.cwd, out),
+      places,
+    )
   const differences = await differencesOf(client, ended.failures)
   progress.finish(ended)
   const { style } = context.stderr

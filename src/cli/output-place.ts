@@ -6,7 +6,9 @@ import { constants, lstatSync, statSync } from 'node:fs'
 import { access, readFile, realpath, rename, rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { z } from 'zod'
+import type { Clock } from '../base/clock.ts'
 import { hasCode, MeshError } from '../base/errors.ts'
+import { lockDirectory } from '../files/directory-lock.ts'
 import { makeDirectories } from '../files/make-directories.ts'
 import { randomId, type Random } from '../base/random.ts'
 import { hashingSink, ingest } from '../files/ingest.ts'
@@ -16,6 +18,8 @@ import { EntryJson, sameEntry, type Entry } from '../wire/tree.ts'
 
 export const MARKER_FILE = '.mesh-outputs.json'
 const MARKER_BYTES_MAX = 64 * 1024 * 1024
+/** How long another submit may take to write its outputs into the same directory. */
+const OTHER_WRITER_MS = 10 * 60_000
 /** By name, what a submit wrote there; while one writes, both what was and what comes. */
 const Marker = z.object({
   v: z.literal(1),
@@ -82,23 +86,38 @@ async function whyNotWritable(path: string): Promise<string | undefined> {
 /** Refuses with MESH0209 a directory in which one of `names` is something that no submit wrote. Cheap: before the build. */
 export async function checkPlaces(directory: string, names: readonly string[]): Promise<void> {
   await checkWritable(directory)
+  // In this order: another submit writes the marker before its outputs.
+  const taken = names.filter((name) => exists(join(directory, name)))
   const written = await readMarker(directory)
-  for (const name of names) {
-    const path = join(directory, name)
-    if (exists(path) && !written.has(name)) throw refused(path, 'was not written by mesh submit')
-  }
+  const foreign = taken.find((name) => !written.has(name))
+  if (foreign !== undefined)
+    throw refused(join(directory, foreign), 'was not written by mesh submit')
 }
 
 /**
  * Lays the outputs out beside their places, then swaps them in; what is there with the same content stays
- * untouched. Killed at any moment, the next submit may still replace what is there.
+ * untouched. Killed at any moment, the next submit may still replace what is there. Submits take turns.
  */
 export async function writePlaces(
-  { read, random }: { readonly read: ReadBlob; readonly random: Random },
+  {
+    clock,
+    read,
+    random,
+  }: { readonly clock: Clock; readonly read: ReadBlob; readonly random: Random },
   directory: string,
   places: readonly OutputPlace[],
 ): Promise<void> {
   await makeDirectories(directory)
+  using lock = await lockDirectory(clock, directory, OTHER_WRITER_MS)
+  if (lock === undefined)
+    throw new MeshError(
+      'MESH0209',
+      `${directory}: another mesh submit has been writing there for ${OTHER_WRITER_MS / 60_000} min`,
+      {
+        where: directory,
+        hints: ['let that one go on or end it, or choose another place with -o'],
+      },
+    )
   const temporary = (): string => join(directory, `.${randomId(random, 'mesh')}`)
   const written = await readMarker(directory)
   const swaps: {

@@ -14,6 +14,7 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { systemClock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import {
   checkPlaces,
@@ -36,7 +37,7 @@ function file(text: string): Entry {
 }
 const write = (directory: string, texts: Readonly<Record<string, string>>): Promise<void> =>
   writePlaces(
-    { read, random },
+    { clock: systemClock(), read, random },
     directory,
     Object.entries(texts).map(([name, text]) => ({ name, entry: file(text) })),
   )
@@ -59,6 +60,18 @@ test('output-place: outputs are added and replaced, and leave nothing else behin
   assert.deepEqual(readdirSync(out).toSorted(), [MARKER_FILE, 'x', 'y'])
   assert.equal(readFileSync(join(out, 'y'), 'utf8'), '3')
   await checkPlaces(out, ['x', 'y', 'z'])
+})
+
+test('output-place: submits at the same time lose nothing of each other', async () => {
+  using directory = new Directory()
+  const names = ['a', 'b', 'c', 'd']
+  await Promise.all(names.map((name) => write(directory.path, { [name]: name, all: name })))
+  await checkPlaces(directory.path, names)
+  await write(directory.path, { all: 'next' })
+  assert.deepEqual(
+    readdirSync(directory.path).toSorted(),
+    [MARKER_FILE, ...names, 'all'].toSorted(),
+  )
 })
 
 test('output-place: killed between the marker and the swap, either content may be replaced', async () => {
@@ -122,7 +135,7 @@ test('output-place: a failure in the middle leaves what was there', async () => 
   await write(out, { x: '1' })
   const absent: Entry = { kind: 'file', digest: sha256('absent'), size: 6, executable: false }
   await assert.rejects(
-    writePlaces({ read, random }, out, [
+    writePlaces({ clock: systemClock(), read, random }, out, [
       { name: 'x', entry: file('2') },
       { name: 'y', entry: absent },
     ]),
