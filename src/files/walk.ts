@@ -6,7 +6,7 @@
  * wait at all. Never follows a link. Throws MESH0205 and MESH0207 naming the path.
  */
 import { lstatSync, readdirSync, readlinkSync, type BigIntStats } from 'node:fs'
-import { basename, join, matchesGlob } from 'node:path'
+import { join } from 'node:path'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
 import { sha256, type BlobRef } from '../wire/digest.ts'
 import {
@@ -17,6 +17,7 @@ import {
   type Entry,
   type TreeEntry,
 } from '../wire/tree.ts'
+import { matchesAny } from './path-globs.ts'
 import { kindOf, refused, unreadable } from './refusal.ts'
 
 /** Other work gets its turn after this many entries. */
@@ -41,7 +42,7 @@ export interface Found {
 }
 
 export interface WalkOptions {
-  /** Globs against the path under the root; those without `/` against the name at any depth. */
+  /** Globs, as path-globs.ts reads them. */
   readonly exclude?: readonly string[] | undefined
   /** True for what is not taken, although no glob excludes it. Asked before anything of it is read. */
   readonly leaveOut?: ((found: Found) => boolean) | undefined
@@ -66,7 +67,10 @@ interface Directory {
 function* walkDirectory({ path, relative, depth }: Directory, options: WalkOptions): Walk {
   const { exclude = [], leaveOut } = options
   if (depth >= TREE_DEPTH_MAX) throw refused(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
-  const names = list(path).filter((name) => !isExcluded(`${relative}${name}`, exclude))
+  const names = list(path).filter(
+    (name) =>
+      !matchesAny(exclude, `${relative}${name}`, () => lstat(join(path, name)).isDirectory()),
+  )
   if (names.length > TREE_ENTRIES_MAX)
     throw refused(path, `has ${names.length} entries, the limit is ${TREE_ENTRIES_MAX}`)
   const entries: TreeEntry[] = []
@@ -109,12 +113,6 @@ function fileEntry(ref: BlobRef | undefined, stat: BigIntStats): Entry {
   if (ref === undefined) throw new Error('a step of a walk was not answered')
   const { digest, size } = ref
   return { kind: 'file', digest, size, executable: (stat.mode & 0o111n) !== 0n }
-}
-
-function isExcluded(relative: string, exclude: readonly string[]): boolean {
-  return exclude.some((glob) =>
-    matchesGlob(glob.includes('/') ? relative : basename(relative), glob),
-  )
 }
 
 function list(path: string): string[] {

@@ -464,6 +464,19 @@ test(
   },
 )
 
+test('submit: --dry-run counts the sources of a derivation that waits for another', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  place.write('src/a.c', 'int a;')
+  const inputs = 'inputs.a = { output = "a" }\ninputs.src = { path = "src" }'
+  place.write(
+    'a.toml',
+    `mesh = 1\n[derivation.a]\nbuilder = "sh"\n[derivation.b]\nbuilder = "sh"\n${inputs}`,
+  )
+  const { stdout } = await place.mesh('submit', '--dry-run', '--json', 'a.toml', ...here(daemon))
+  assert.equal(JSON.parse(stdout).derivations[1].inputBytes, 6)
+})
+
 test('submit: --dry-run, --progress json and --priority', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
@@ -473,7 +486,7 @@ test('submit: --dry-run, --progress json and --priority', async () => {
     '',
     'STATE    DERIVATION  INPUTS  TIMEOUT  NODES',
     'build    hello        1 KiB    1h00m  ci-a',
-    'unknown  test         1 KiB    1h00m  ci-a',
+    'unknown  test           0 B    1h00m  ci-a',
     '',
     'critical path: hello -> test',
     '',

@@ -793,7 +793,7 @@ function dryRunOf({ graph }: Submission): DryRun {
       name: derivation.name,
       state: dependenciesOf(derivation).length > 0 ? 'unknown' : 'build',
       nodes: [NODE],
-      inputBytes: 1024,
+      inputBytes: dependenciesOf(derivation).length > 0 ? 0 : 1024,
       run: derivation.run,
     })),
     criticalPath: graph.derivations.map(({ name }) => name),

@@ -202,7 +202,10 @@ async function dryRun(
   return EXIT.ok
 }
 
-/** The owner knows only the size of the listing of a directory that it was not sent. */
+/**
+ * The owner knows only the size of the listing of a directory that it was not sent, and counts nothing for a derivation
+ * that needs what is not built yet.
+ */
 async function withTreeSizes(
   { derivations }: DryRun,
   upload: Upload,
@@ -213,9 +216,11 @@ async function withTreeSizes(
   return await Promise.all(
     derivations.map(async (derivation) => {
       let { inputBytes } = derivation
-      for (const input of Object.values(inputsOf.get(derivation.name) ?? {}))
-        if (input.kind === 'entry' && input.entry.kind === 'dir')
-          inputBytes += (await sizes.of(input.entry)) - input.entry.size
+      for (const input of Object.values(inputsOf.get(derivation.name) ?? {})) {
+        if (input.kind !== 'entry' || input.entry.kind === 'symlink') continue
+        const countedBytes = derivation.state === 'unknown' ? 0 : input.entry.size
+        inputBytes += (await sizes.of(input.entry)) - countedBytes
+      }
       return { ...derivation, inputBytes }
     }),
   )

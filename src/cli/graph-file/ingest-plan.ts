@@ -1,8 +1,9 @@
 /** The last step before a graph is submitted: local files become entries, and their blobs an upload. */
-import { readdirSync, realpathSync } from 'node:fs'
-import { basename, join, matchesGlob, relative, resolve } from 'node:path'
+import { readdirSync, realpathSync, statSync } from 'node:fs'
+import { join, relative, resolve } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
+import { matchesAny } from '../../files/path-globs.ts'
 import { ChangedFile } from '../../files/refusal.ts'
 import { hostsOf, type Graph, type InputRef } from '../../wire/derivation.ts'
 import { TREE_ENTRIES_MAX, type Entry } from '../../wire/tree.ts'
@@ -202,6 +203,11 @@ export async function ingestPath(
   }
   const { sink, leaveOut } = upload
   if (include === undefined) return ingest(sink, real, { exclude, leaveOut })
+  if (!statSync(real).isDirectory())
+    throw new MeshError(
+      'MESH0203',
+      `${path} is no directory, so that include has nothing to choose`,
+    )
   const parts = new Map<string, Entry>()
   for (const file of filesBelow(real, { include, exclude, leaveOut }))
     parts.set(file, await ingest(sink, join(real, file)))
@@ -227,22 +233,21 @@ function filesBelow(
   },
 ): string[] {
   const found: string[] = []
-  const visit = (directory: string): void => {
+  const ofDirectories = include.filter((glob) => glob.endsWith('/'))
+  const visit = (directory: string, isTakenWhole: boolean): void => {
     for (const entry of readdirSync(directory, { withFileTypes: true })) {
       const place = join(directory, entry.name)
       const path = relative(root, place)
-      const isWanted = entry.isDirectory() || matches(path, include)
-      if (!isWanted || matches(path, exclude) || leaveOut({ path: place, stat: entry })) continue
-      if (entry.isDirectory()) visit(place)
+      const matches = (globs: readonly string[]): boolean =>
+        matchesAny(globs, path, () => entry.isDirectory())
+      const isWanted = entry.isDirectory() || isTakenWhole || matches(include)
+      if (!isWanted || matches(exclude) || leaveOut({ path: place, stat: entry })) continue
+      if (entry.isDirectory()) visit(place, isTakenWhole || matches(ofDirectories))
       else found.push(path)
       if (found.length > TREE_ENTRIES_MAX)
         throw new MeshError('MESH0211', `more than ${TREE_ENTRIES_MAX} files match`)
     }
   }
-  visit(root)
+  visit(root, false)
   return found
 }
-
-/** The rule of `ingest`: a glob without a slash is for the name at any depth. */
-const matches = (path: string, globs: readonly string[]): boolean =>
-  globs.some((glob) => matchesGlob(glob.includes('/') ? path : basename(path), glob))
