@@ -9,7 +9,8 @@ import { toolOf, type Environment, type Userland } from '../../wire/environment.
 import type { Profiles } from '../nodes/profiles.ts'
 import { fitOf } from '../match/match.ts'
 import type { Request, Step } from '../state/model.ts'
-import { anySeatOf, roomOf, type Profile } from '../nodes/kinds.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import { anySeatOf, roomOf, type Profile, type Seat } from '../nodes/kinds.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { fitsBinding, mayServe } from '../match/userlands.ts'
 import { makeRequirement, requirementOf, toolsOf, withoutBindings } from '../match/requirements.ts'
@@ -128,15 +129,16 @@ export class UserlandChoice {
   #isMet(requirement: Requirement, profile: Profile, environment: Environment): boolean {
     const node = anySeatOf(profile)?.node
     if (node === undefined) return false
-    // A node that stands for a subtree has the environments of many machines, each for itself.
+    // A node that stands for a subtree, or did until it left, has the environments of many machines, each for itself.
+    const alone = (one: NodeEntry): NodeEntry => ({ ...one, environments: [environment] })
     const fit =
       node.bundle === undefined
         ? this.#profiles.fitOfProfile(requirement, profile)
-        : fitOf(requirement, { ...node, environments: [environment] })
+        : fitOf(requirement, alone(node))
     if (fit?.isPossible !== true) return false
+    const serves = (seat: Seat): boolean => mayServe(alone(seat.node), requirement)
     for (const { rooms } of profile.kinds.values())
-      if (rooms.some(roomOf(requirement), 1, (seat) => mayServe(seat.node, requirement)).length > 0)
-        return true
+      if (rooms.some(roomOf(requirement), 1, serves).length > 0) return true
     return false
   }
 

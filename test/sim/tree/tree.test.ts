@@ -53,6 +53,8 @@ const REGRESSIONS: readonly (readonly [
 
 /** The same of sweeps, in which the seed gives shape and mood as well; each with six workers. */
 const SWEPT: readonly number[] = [
+  // A subtree that had left made a userland seem to have a program of another of its machines.
+  7_101_936,
   // Room of a run that was taken back was given away before its machine had ended it.
   5_000_624,
   // What is left of a lease was counted from the last event, not from the message that passed it on.
