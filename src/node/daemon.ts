@@ -52,6 +52,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedAuthority> {
   const { signer, members, plane, host, doors, record } = parts
   const membersApi = new MembersApi({
     trust: members.trust,
+    secrets: members.secrets,
     wallMs: () => clock.wallMs(),
     addresses: () => host.listenAddresses(),
     http: () => doors.url,

@@ -506,6 +506,7 @@ class LocalAuthority implements Authority {
       ...this.#journal.problems(),
       ...this.#children.problems(),
       ...(this.#deps.rootCopies?.problems() ?? []),
+      ...this.#deps.members.trust.problems(),
     ]
   }
 

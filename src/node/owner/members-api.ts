@@ -32,6 +32,7 @@ import { bodyOf, byOf, type UserCall } from './user-call.ts'
 import { revokedEvent } from './follow-revocations.ts'
 import type { Principal } from '../trust/principals.ts'
 import type { Registrar } from '../trust/registrar.ts'
+import type { SecretStore } from '../trust/secret-store.ts'
 import { stateOf } from '../trust/token-state.ts'
 import type { Trust } from '../trust/trust.ts'
 
@@ -42,6 +43,7 @@ const MACHINE_TOKEN_MS = 3600_000
 
 export interface MembersApiDeps {
   readonly trust: Trust
+  readonly secrets?: Pick<SecretStore, 'disown'> | undefined
   readonly wallMs: () => number
   /** Where this node is reached: multiaddrs, and its URL; empty where it does not listen. */
   readonly addresses: () => readonly string[]
@@ -153,7 +155,10 @@ export class MembersApi {
 
   /** Revoked and ephemeral members of these names; false where there are none. */
   async forget(names: readonly string[]): Promise<boolean> {
-    const { registrar } = this.#deps.trust
+    const { registrar, book } = this.#deps.trust
+    for (const { holder, name } of registrar?.members ?? [])
+      if (names.includes(name) && book?.revocationOf(holder) !== undefined)
+        await this.#deps.secrets?.disown(name)
     return (await registrar?.forget(({ name }) => names.includes(name))) ?? false
   }
 

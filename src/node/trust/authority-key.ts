@@ -164,6 +164,14 @@ async function readFile(directory: string): Promise<AuthorityFile | undefined> {
 const write = (directory: string, file: AuthorityFile): Promise<void> =>
   writePrivate(directory, FILE, encodeObject(AuthorityFile, file))
 
+/** Of a root whose key has a successor, as after a backup was restored: members take no orders that it signs. */
+export const outdatedKey = (): MeshError =>
+  new MeshError(
+    'MESH0604',
+    'the key of this root was replaced by a newer one, which it does not have, so it cannot revoke members or rotate the key',
+    { hints: ['give it the key that was exported last: mesh-node authority import < FILE'] },
+  )
+
 function noAuthority(directory: string): MeshError {
   return new MeshError('MESH0601', 'this node has no authority: it is not the root of a mesh', {
     where: join(directory, FILE),

@@ -32,7 +32,7 @@ import {
   type TrustFact,
 } from '../../wire/trust/trust-fact.ts'
 import { isOf } from './denied.ts'
-import type { AuthorityKey } from './authority-key.ts'
+import { outdatedKey, type AuthorityKey } from './authority-key.ts'
 import type { Register } from './register.ts'
 import { stateOf, unusable } from './token-state.ts'
 
@@ -74,6 +74,12 @@ export class Registrar {
     this.#deps = deps
     this.#certificateMs = options.certificateMs
     this.#selfName = options.selfName
+  }
+
+  /** Members have told of a successor of the key. */
+  get isOutdated(): boolean {
+    const { book, authority } = this.#deps
+    return book.authority !== authority().signer.peerId
   }
 
   get tokens(): readonly StoredToken[] {
@@ -306,10 +312,11 @@ export class Registrar {
 
   /**
    * Cuts a key off, and ends the tokens by which its owner would come back with another one. Said again it changes
-   * nothing. Throws MESH0211.
+   * nothing. Throws MESH0211, MESH0604.
    */
   async revoke(member: Named, order: RevocationOrder): Promise<Revocation> {
     const { clock, register, proclaim } = this.#deps
+    if (this.isOutdated) throw outdatedKey()
     const revocation = this.#revocationOf(member, order)
     const isNew = revocation !== this.#deps.book.revocationOf(member.holder)
     const proclaimed = isNew ? proclaim([this.#sign(revocation)]) : undefined

@@ -15,6 +15,7 @@ import {
   type SecretOrder,
   type SecretView,
 } from '../../wire/trust/secrets.ts'
+import { isOf } from './denied.ts'
 
 const FILE = 'secrets'
 const Stored = z.array(StoredSecret).max(SECRETS_MAX)
@@ -71,6 +72,21 @@ export class SecretStore {
     return viewOf(secret)
   }
 
+  /** Rights go by names: those of a member that is gone must not pass to the next one of its name. */
+  async disown(member: string): Promise<void> {
+    const isOfIt = (user: string): boolean => isOf(user, { user: member })
+    const concerned = [...this.#secrets.values()].filter(({ by, users }) =>
+      [by, ...users].some(isOfIt),
+    )
+    for (const secret of concerned)
+      this.#secrets.set(secret.name, {
+        ...secret,
+        users: secret.users.filter((user) => !isOfIt(user)),
+        by: isOfIt(secret.by) ? `former ${secret.by}` : secret.by,
+      })
+    if (concerned.length > 0) await this.#write()
+  }
+
   /** The request as it may run: on nodes alone that may have its secrets. Throws MESH0601, MESH0603. */
   admit(request: RequestWire): RequestWire {
     if (!usesSecrets(request)) return request
@@ -106,8 +122,7 @@ export class SecretStore {
 
   #usable(name: string, user: string): StoredSecret {
     const secret = this.#find(name)
-    const isFor = (one: string): boolean =>
-      one === '*' || one === user || user.startsWith(`${one}/`)
+    const isFor = (one: string): boolean => one === '*' || isOf(user, { user: one })
     if ([secret.by, ...secret.users].some(isFor)) return secret
     throw new MeshError('MESH0603', `${user} may not use the secret ${name}`, {
       hints: [`an operator allows it: mesh secret set ${name} --tag ${secret.tag} --user ${user}`],

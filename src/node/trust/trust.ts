@@ -15,7 +15,7 @@ import { openCertificate, type Certificate } from '../../wire/trust/certificate.
 import { TRUST_FACTS_MAX, TrustFactBytes, type TrustFact } from '../../wire/trust/trust-fact.ts'
 import { PrivateFile, readPrivateObject } from '../../files/private-file.ts'
 import { isForOthers } from '../links/own-hosts.ts'
-import { makeAuthority, readAuthority, type AuthorityKey } from './authority-key.ts'
+import { makeAuthority, outdatedKey, readAuthority, type AuthorityKey } from './authority-key.ts'
 import { readMembership, writeMembership, type Membership } from './membership-file.ts'
 import { openRegister } from './register.ts'
 import { Registrar } from './registrar.ts'
@@ -68,6 +68,27 @@ export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise
   return trust
 }
 
+/** Throws MESH0604 where the node in that private directory has heard of a successor of its key. */
+export async function checkNewest(identity: string): Promise<void> {
+  const key = await readAuthority(identity)
+  if (key === undefined) return
+  const book = new TrustBook(key.mesh)
+  await takeKept(book, identity, true)
+  book.take(key.successions)
+  if (book.authority !== key.signer.peerId) throw outdatedKey()
+}
+
+async function takeKept(book: TrustBook, identity: string, isRoot: boolean): Promise<void> {
+  const facts = await readPrivateObject(StoredFacts, join(identity, FACTS_FILE), {
+    holds: 'revocations',
+    without: isRoot
+      ? 'members that are connected tell them again; look at `mesh members` afterwards'
+      : 'the parents tell them again',
+  })
+  // One by one, and before any new succession: what a replaced authority said would not count after that.
+  for (const fact of facts ?? []) book.take([fact])
+}
+
 const peerIdIn = (multiaddr: string): string => /\/p2p\/([^/]+)$/.exec(multiaddr)?.[1] ?? ''
 
 export class Trust implements AsyncDisposable {
@@ -117,19 +138,7 @@ export class Trust implements AsyncDisposable {
   async start(): Promise<void> {
     const book = this.#book
     if (book === undefined) return
-    const facts = await readPrivateObject(
-      StoredFacts,
-      join(this.#options.identity, FACTS_FILE),
-      this.#authority === undefined
-        ? { holds: 'revocations', without: 'the parents tell them again' }
-        : {
-            holds: 'revocations',
-            without:
-              'members that are connected tell them again; look at `mesh members` afterwards',
-          },
-    )
-    // One by one, and before any new succession: what a replaced authority said would not count after that.
-    for (const fact of facts ?? []) book.take([fact])
+    await takeKept(book, this.#options.identity, this.#authority !== undefined)
     if (this.#membership !== undefined) {
       book.take(this.#membership.successions)
       this.#use(this.#membership.certificate)
@@ -182,6 +191,12 @@ export class Trust implements AsyncDisposable {
   /** As the mesh knows this node. */
   get name(): string {
     return this.certificate?.name ?? this.#options.name
+  }
+
+  problems(): string[] {
+    if (this.#registrar?.isOutdated !== true) return []
+    const { message, hints } = outdatedKey()
+    return [[message, ...hints].join('; ')]
   }
 
   /** Calls back with what is new of what the authority says. */

@@ -65,6 +65,16 @@ test('secrets: who made one may name it, and those whom it was allowed to', asyn
   })
 })
 
+test('secrets: the next member of a name has none of the rights of the one before', async () => {
+  using place = temporaryDirectory()
+  const store = await openStore(place.path, { users: ['ben', 'ci/local', 'annie'] })
+  for (const member of ['ann', 'ci']) await store.disown(member)
+  const again = await SecretStore.open({ clock: new StepClock() }, { directory: place.path })
+  for (const user of ['ann', 'ci/local'])
+    assert.throws(() => again.admit(requestOf(user)), { code: 'MESH0603' })
+  for (const user of ['ben', 'annie']) again.admit(requestOf(user))
+})
+
 test('secrets: what names one runs only on nodes with its tag', async () => {
   using place = temporaryDirectory()
   const store = await openStore(place.path)

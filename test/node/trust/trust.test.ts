@@ -11,6 +11,7 @@ import {
   readAuthority,
   rotateAuthority,
 } from '../../../src/node/trust/authority-key.ts'
+import { checkNewest } from '../../../src/node/trust/trust.ts'
 import { openCertificate, type Certificate } from '../../../src/wire/trust/certificate.ts'
 import { shortId } from '../../../src/wire/trust/short-id.ts'
 import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
@@ -245,6 +246,32 @@ test('authority: who has the key that was replaced gets nowhere at the root with
   await member.trust.take(book.facts)
   await member.trust.beat((shown) => registrarOf(root.trust).renew(shown, member.signer.peerId))
   assert.equal(member.trust.certificate?.issuer, book.authority)
+})
+
+test('authority: a root from before the last rotation says so, and revokes only with the new key', async (t) => {
+  const clock = new StepClock()
+  const root = await opened(t, rootOf({ clock }))
+  const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
+  const identity = identityDirectory(root.directory)
+  const backup = await readFile(join(identity, 'authority'))
+  const when = { wallMs: clock.wallMs(), overlapMs: HOUR_MS }
+  const { successions } = await rotateAuthority({ random }, identity, when)
+  const newer = await exportAuthority(identity)
+  await writeFile(join(identity, 'authority'), backup)
+  // As a member tells it.
+  await root.trust.take(successions)
+  const desk = registrarOf(root.trust)
+  const revoke = () => desk.revoke(desk.find('w1'), { reason: '', sinceWallMs: 0, by: 'ann' })
+  assert.match(root.trust.problems().join(), /replaced by a newer one.*authority import/)
+  await assert.rejects(revoke(), { code: 'MESH0604' })
+  await assert.rejects(checkNewest(identity), { code: 'MESH0604' })
+
+  await importAuthority(identity, newer, refuse)
+  await root.trust.reload()
+  await checkNewest(identity)
+  await revoke()
+  assert.deepEqual(root.trust.problems(), [])
+  assert.notEqual(root.trust.book?.revocationOf(member.signer.peerId), undefined)
 })
 
 test('authority: what was exported is the same mesh on another machine', async (t) => {
