@@ -16,6 +16,7 @@ import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/digest.t
 import { blobOf, decodeTree, TREE_DEPTH_MAX, type Entry, type Tree } from '../wire/tree.ts'
 import { LIST_MS, SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
+import type { Reservation } from './retention/space.ts'
 import { ByteWindow } from './byte-window.ts'
 import { asSourceError, LACKS_IT, Trail } from './fetch/trail.ts'
 import { BatchPuts } from './fetch/batch-puts.ts'
@@ -95,6 +96,8 @@ export type Locate = (
 
 interface FetcherDeps {
   readonly store: BlobStore
+  /** Makes room for a blob that comes in parts, as the store does by itself for others. Throws MESH0503. */
+  readonly reserve?: ((sizeBytes: number) => Promise<Reservation>) | undefined
   readonly clock: Clock
   readonly log: Logger
   readonly random: Random
@@ -230,6 +233,7 @@ class StoreFetcher implements Fetcher {
     if (swarms === undefined || !isChunked(ref.size)) return undefined
     const found = await this.#findList(ref, options, located)
     if (found === undefined) return undefined
+    using room = await this.#deps.reserve?.(ref.size)
     let mirrorBytes = 0
     let receivedBytes = 0
     const fetch = (): Promise<SwarmFetched> =>
@@ -245,6 +249,8 @@ class StoreFetcher implements Fetcher {
         ],
         signal: options.signal,
         onBytes: ({ kind }, byteCount) => {
+          // What has come counts as a partial blob.
+          room?.grow(-Math.min(byteCount, Math.max(0, ref.size - receivedBytes)))
           receivedBytes += byteCount
           this.totals[kind] += byteCount
           options.meter?.came(byteCount)

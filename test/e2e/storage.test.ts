@@ -9,7 +9,12 @@ import { openMesh } from './meshes.ts'
 test('storage: what is pinned is told, stays, and may go again', async (t) => {
   await using mesh = await openMesh(t)
   const store = await mesh.start({ name: 's1', role: 'root,store', args: ['--quota', '1 GiB'] })
-  const other = await mesh.start({ name: 's2', role: 'store', parents: [store] })
+  const other = await mesh.start({
+    name: 's2',
+    role: 'store',
+    parents: [store],
+    args: ['--quota', '8 MiB'],
+  })
   const [desk, far] = [mesh.desk(store), mesh.desk(other)]
   await desk.untilReady('s2')
   desk.write('tree/deep/file', 'kept\n')
@@ -45,7 +50,12 @@ test('storage: what is pinned is told, stays, and may go again', async (t) => {
   assert.equal(again.code, 5)
   assert.match(again.stderr, new RegExp(`^error\\[MESH0601\\]: .* has no pin of ${cid}\n`))
   const nobody = await far.mesh('pin', `bafkrei${'a'.repeat(52)}`)
-  assert.notEqual(nobody.code, 0)
+  assert.equal(nobody.code, 5)
+  // Blobs that come in parts count as well.
+  for (const name of ['a', 'b']) desk.write(`big/${name}`, name.repeat(5 * 2 ** 20))
+  const tooBig = await far.mesh('pin', (await desk.mesh('put', 'big')).stdout.trim())
+  assert.equal(tooBig.code, 73, tooBig.stderr)
+  assert((await storage(far)).space.usedBytes <= 8 * 2 ** 20)
   assert.equal((await far.mesh('gc', '--free', 'much')).code, 2)
 })
 

@@ -23,6 +23,7 @@ import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
 import type { PartialBlobs } from '../../store/partial/partial-blobs.ts'
 import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import { Swarms } from '../../store/swarm/swarms.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
 import type { FrameChannel } from '../../wire/frame-channel.ts'
 import { blobOf, type Entry } from '../../wire/tree.ts'
@@ -56,6 +57,7 @@ export interface BlobsDeps extends Omit<PeerSourcesDeps, 'wrap'> {
 }
 
 export interface BlobParts {
+  readonly reserve?: FsBlobStore['reserve']
   readonly partials: PartialBlobs
   readonly chunks: Pick<ChunkIndex, 'listOf' | 'encodedListOf'>
 }
@@ -95,6 +97,7 @@ export class Blobs implements AsyncDisposable {
     this.fetcher = openFetcher(
       {
         swarms: this.#swarms,
+        reserve: deps.parts?.reserve,
         health: this.health,
         store: deps.store,
         clock: deps.clock,

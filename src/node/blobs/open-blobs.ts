@@ -60,7 +60,7 @@ export async function openBlobs(
         host,
         index,
         peers,
-        parts: { partials, chunks },
+        parts: { partials, chunks, reserve: (sizeBytes) => store.reserve(sizeBytes) },
       },
       { selfId: host.peerId, isStore: config.roles.includes('store'), mirrors: config.mirrors },
     ),

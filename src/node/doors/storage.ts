@@ -106,7 +106,7 @@ async function pin(
   const ref = await deps.obtain(digest, { size: undefined, isTree: kind === 'dir' }, signal)
   if (ref === undefined)
     throw new MeshError(
-      'MESH0501',
+      'MESH0601',
       `nobody has ${cidOf(digest, kind === 'dir' ? 'object' : 'raw')}`,
     )
   const made: Pin = { ...ref, kind, label, atWall: new Date(clock.wallMs()).toISOString() }
