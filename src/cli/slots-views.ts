@@ -59,14 +59,15 @@ export function nodeSlotsLines(
   if (order === undefined) return [`${name}: what its nodes give by themselves again`]
   const until = order.until === null ? '' : ` ${untilText(order.until, options)}`
   const { nodes } = order
+  const fate =
+    order.cpus === 0
+      ? 'that is paused until the node has processors again'
+      : 'that goes on, and nothing new begins before it is less'
   return [
     `${name}: ${plural(order.cpus, 'processor')} for builds${until}`,
     ...nodes
       .filter(({ busy }) => busy > order.cpus)
-      .map(
-        (node) =>
-          `  ${printableLine(node.name)} runs ${node.busy} now: that goes on, and nothing new begins before it is less`,
-      ),
+      .map((node) => `  ${printableLine(node.name)} runs ${node.busy} now: ${fate}`),
     ...(nodes.length === 0
       ? ['No node that is seen from here matches; it holds for those that come.']
       : []),

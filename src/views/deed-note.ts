@@ -21,10 +21,12 @@ export function deedNote(note: string): string {
 
 function named(name: string, value: unknown): string {
   const words = name
-    .replace(/(?:Ms|Bytes)$/, '')
+    .replace(/(?:WallMs|Ms|Bytes)$/, '')
     .replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)
   if (Array.isArray(value)) return value.length === 0 ? '' : `${words} ${value.join(' ')}`
   if (typeof value === 'number') {
+    if (name.endsWith('WallMs'))
+      return `${words} ${value === 0 ? 'ever' : new Date(value).toJSON()}`
     if (name.endsWith('Ms')) return `${words} ${formatLimit(value)}`
     return `${words} ${name.endsWith('Bytes') ? formatSize(value) : value}`
   }

@@ -61,6 +61,8 @@ test('slots: one node that runs more than it is to give is named, and how to end
     '  desk-7 runs 5 now: that goes on, and nothing new begins before it is less',
     "End it: mesh slots 'desk-*' auto",
   ])
+  const none = { ...view, nodes: view.nodes.map((order) => ({ ...order, cpus: 0 })) }
+  assert.match(nodeSlotsLines('desk-*', none, options)[1] ?? '', /runs 5 now: that is paused/)
   assert.deepEqual(nodeSlotsLines('desk-7', { nodes: [], jobs: [] }, options), [
     'desk-7: what its nodes give by themselves again',
   ])

@@ -74,7 +74,7 @@ needs = { features = ["vcs-2", "big"] }`,
     tell('echo vcs=2')
     configure('cpus = 1\nfeatures = ["big", "-native"]')
     const reload = await promisify(execFile)(MESH_NODE, ['reload', '--data', w1.directory])
-    assert.match(reload.stdout, /^w1 \(pid \d+\) reads its configuration/)
+    assert.match(reload.stdout, /^w1 \(pid \d+\) has read its configuration/)
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
     assert.deepEqual(submitted(ended).jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
@@ -84,6 +84,12 @@ needs = { features = ["vcs-2", "big"] }`,
     assert(features.includes('vcs-2') && features.includes('big'))
     assert(!features.includes('vcs-1') && !features.includes('native'))
     assert.equal((await desk.job('needy')).attempts[0]?.node, 'w1')
+
+    configure('policy = "disable"')
+    await assert.rejects(promisify(execFile)(MESH_NODE, ['reload', '--data', w1.directory]), {
+      code: 2,
+      stderr: /w1 \(pid \d+\) has changed nothing: .*worker\.policy/,
+    })
 
     await w1.stop()
     await assert.rejects(

@@ -6,6 +6,7 @@ import { deedNote } from '../../src/views/deed-note.ts'
 test('deed-note: the body of an order is told in words, other notes as they are', () => {
   const token = { roles: ['worker', 'store'], tags: [], ttlMs: 86_400_000, uses: 1 }
   assert.equal(deedNote(JSON.stringify(token)), 'roles worker store, ttl 24h, uses 1')
+  assert.equal(deedNote('{"sinceWallMs":86400000}'), 'since 1970-01-02T00:00:00.000Z')
   const image = {
     ...{ digest: 'ab'.repeat(32), system: 'x86_64-linux', label: '', sizeBytes: 2_097_152 },
     ...{ fileCount: 10, from: { name: 'vm' }, publish: true },

@@ -113,7 +113,11 @@ async function targetOf(client: Client, text: string): Promise<Target> {
   const isNode = (await client.json(z.array(NodeView), '/api/nodes')).some(
     ({ name }) => name === text,
   )
-  const jobs = await orNothing(resolveJobs(client, text))
+  // Nodes are given orders while the root is away too.
+  const jobs = await orNothing(
+    resolveJobs(client, text),
+    ...(isNode ? (['MESH0120'] as const) : []),
+  )
   if (!isNode && jobs !== undefined && isRequest(text, jobs))
     return { kind: 'job', id: jobIdOf(text, jobs) }
   const job = jobs?.find(({ state }) => state === 'running' || state === 'waiting')

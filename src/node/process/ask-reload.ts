@@ -1,12 +1,19 @@
 /** `mesh-node reload`: sends SIGHUP to the daemon that has a data directory, and to no other process. */
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { NODE_FILE, NodeFile } from '../../wire/node-file.ts'
+import { keepAlive } from './keep-alive.ts'
 import { findHolder } from './node-directory.ts'
+import { readReloadOutcome } from './reload-outcome.ts'
 
-/** What was done, for people. Throws MESH0101 where no daemon runs, MESH0102 where it is another user's. */
-export async function askReload(data: string): Promise<string> {
+/** How long the outcome is waited for, and how often it is looked for. */
+const OUTCOME_MS = 30_000
+const LOOK_MS = 20
+
+/** What was done, for people. Throws MESH0101 where no daemon runs, MESH0102 where it is another user's, MESH0104 where it refuses its configuration. */
+export async function askReload(clock: Clock, data: string): Promise<string> {
   const holder = await findHolder(data)
   const file = await readNodeFile(data)
   // Both: the lock names a process and not only its number, the file is there once the daemon is ready.
@@ -14,6 +21,7 @@ export async function askReload(data: string): Promise<string> {
     throw new MeshError('MESH0101', `no daemon runs with the data directory ${data}`, {
       hints: ['name another one: --data DIR'],
     })
+  const before = readReloadOutcome(data, holder)
   try {
     process.kill(holder, 'SIGHUP')
   } catch (error) {
@@ -22,7 +30,22 @@ export async function askReload(data: string): Promise<string> {
       cause: error,
     })
   }
-  return `${file.name} (pid ${holder}) reads its configuration and looks at its machine again; its log says what changed\n`
+  const who = `${file.name} (pid ${holder})`
+  const untilMs = clock.nowMs() + (before === undefined ? 0 : OUTCOME_MS)
+  using _ = keepAlive()
+  while (clock.nowMs() < untilMs) {
+    await sleep(clock, LOOK_MS)
+    const outcome = readReloadOutcome(data, holder)
+    if (outcome === undefined || outcome.count === before?.count) continue
+    const { problems, later } = outcome
+    if (problems.length > 0)
+      throw new MeshError('MESH0104', `${who} has changed nothing: ${problems.join('\n')}`, {
+        hints: ['correct it, then: mesh-node reload'],
+      })
+    const waiting = later.length === 0 ? '' : `; these wait for its next start: ${later.join(', ')}`
+    return `${who} has read its configuration and looked at its machine again${waiting}\n`
+  }
+  return `${who} reads its configuration and looks at its machine again; its log says what changed\n`
 }
 
 async function readNodeFile(data: string): Promise<NodeFile | undefined> {

@@ -6,9 +6,10 @@
  */
 import { closeSync, openSync } from 'node:fs'
 import type { Logger } from 'pino'
-import { hasCode } from '../../base/errors.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Config } from '../config/config.ts'
 import type { Resolution } from '../config/resolve-config.ts'
+import type { ReloadOutcome } from './reload-outcome.ts'
 
 /** Settings that a running node takes up, by section. */
 const LIVE: Readonly<Record<string, readonly string[]>> = {
@@ -16,24 +17,37 @@ const LIVE: Readonly<Record<string, readonly string[]>> = {
   trust: ['builders', 'agree', 'open-logs'],
 }
 
+type Ending = Pick<ReloadOutcome, 'problems' | 'later'>
+
+interface ReloadDeps {
+  readonly log: Logger
+  readonly read: () => Resolution
+  /** Told when the daemon is ready, and after each reload. */
+  readonly tell: (outcome: Omit<ReloadOutcome, 'pid'>) => void
+}
+
 export class Reloads {
   readonly #log: Logger
   readonly #read: () => Resolution
+  readonly #tell: ReloadDeps['tell']
+  #count = 0
   #before: Resolution
   #apply: ((config: Config) => Promise<void>) | undefined
   #isAsked = false
   #isBusy = false
 
   /** `before` is what the daemon was started with. */
-  constructor({ log, read }: { log: Logger; read: () => Resolution }, before: Resolution) {
+  constructor({ log, read, tell }: ReloadDeps, before: Resolution) {
     this.#log = log
     this.#read = read
+    this.#tell = tell
     this.#before = before
   }
 
   /** The daemon is ready; what was asked for before is done now. */
   start(apply: (config: Config) => Promise<void>): void {
     this.#apply = apply
+    this.#ended({ problems: [], later: [] })
     void this.#run()
   }
 
@@ -50,20 +64,32 @@ export class Reloads {
     while (this.#isAsked) {
       this.#isAsked = false
       try {
-        await this.#reload(apply)
+        this.#ended(await this.#reload(apply))
       } catch (error) {
         this.#log.error({ err: error }, 'the configuration could not be read again')
+        this.#ended({ problems: [messageOf(error)], later: [] })
       }
     }
     this.#isBusy = false
   }
 
-  async #reload(apply: (config: Config) => Promise<void>): Promise<void> {
+  #ended(ending: Ending): void {
+    try {
+      this.#tell({ count: this.#count++, ...ending })
+    } catch (error) {
+      this.#log.debug({ err: error }, 'the outcome of a reload was not written')
+    }
+  }
+
+  async #reload(apply: (config: Config) => Promise<void>): Promise<Ending> {
     const next = this.#read()
     if (next.config === undefined) {
       for (const problem of next.problems)
         this.#log.error({ err: problem }, 'the configuration is wrong: nothing was changed')
-      return
+      const problems = next.problems.map(({ where, message }) =>
+        where === undefined ? message : `${where}: ${message}`,
+      )
+      return { problems, later: [] }
     }
     const later = changedKeys(this.#before, next)
     if (later.length > 0)
@@ -71,6 +97,7 @@ export class Reloads {
     await apply(next.config)
     // The others are told again until then.
     this.#log.info({ file: next.file }, 'the configuration was read again')
+    return { problems: [], later }
   }
 }
 

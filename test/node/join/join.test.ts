@@ -47,6 +47,7 @@ test('join: the token may come from a pipe, and what it gave is told and kept', 
   // What the configuration leaves open comes from there.
   const shown = await arm.check('--name', 'other')
   assert.match(shown, /^roles = \["worker"\] +# the mesh that it has joined$/m)
+  assert.match(shown, /^name = "arm-1" +# the mesh that it has joined$/m)
   assert.match(shown, /^parents = \["\/ip4\/127\..*# the mesh that it has joined$/m)
 })
 

@@ -1,5 +1,6 @@
 /** `mesh-node authority …`: the key that signs for the mesh, on its way to a safe place and back, and its successor. */
 import { tmpdir } from 'node:os'
+import type { Clock } from '../../../base/clock.ts'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { formatDuration } from '../../../base/units.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
@@ -9,6 +10,7 @@ import { identityDirectory, openIdentity } from '../../process/identity.ts'
 import { exportAuthority, importAuthority, rotateAuthority } from '../../trust/authority-key.ts'
 import { readMembership } from '../../trust/membership-file.ts'
 import { checkAlone } from '../../trust/own-mesh.ts'
+import { checkNewest } from '../../trust/trust.ts'
 import type { Configured, ConfiguredCommand } from './node-command.ts'
 
 const EXPORT_BYTES_MAX = 256 * 1024
@@ -49,7 +51,7 @@ export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
 /** A root that serves nobody yet leaves its own mesh for that of the key. */
 async function takeKey(
   { config: { data } }: Configured,
-  { random, readInput, err }: Parameters<ConfiguredCommand['run']>[1],
+  { clock, random, readInput, err }: Parameters<ConfiguredCommand['run']>[1],
 ): Promise<number> {
   const directory = identityDirectory(data)
   const membership = await readMembership(directory)
@@ -69,7 +71,8 @@ async function takeKey(
     ])
   }
   const { mesh } = await importAuthority(directory, await readInput(EXPORT_BYTES_MAX), leave)
-  err(`this node signs for the mesh ${shortId(mesh)}\n${await told(data)}`)
+  err(`this node signs for the mesh ${shortId(mesh)}\n`)
+  err(await told(clock, data))
   return EXIT.ok
 }
 
@@ -80,18 +83,20 @@ async function rotate(
 ): Promise<number> {
   const wallMs = clock.wallMs()
   const directory = identityDirectory(config.data)
+  await checkNewest(directory)
   const { mesh } = await rotateAuthority({ random }, directory, { wallMs, overlapMs })
   err(
     [
       `another key signs for the mesh ${shortId(mesh)}: export it, what was exported before is of no use`,
       `members get new certificates by themselves; who is away for ${formatDuration(overlapMs)} joins again`,
-      await told(config.data),
+      '',
     ].join('\n'),
   )
+  err(await told(clock, config.data))
   return EXIT.ok
 }
 
 /** A node that runs takes it up at once, any other at its next start. */
-async function told(data: string): Promise<string> {
-  return (await findHolder(data)) === undefined ? '' : askReload(data)
+async function told(clock: Clock, data: string): Promise<string> {
+  return (await findHolder(data)) === undefined ? '' : askReload(clock, data)
 }

@@ -41,8 +41,8 @@ export const COMMANDS: readonly NodeCommand[] = [
     name: 'reload',
     help: 'let the running node read the configuration again (SIGHUP)',
     reads: 'the configuration',
-    async run({ config }, { out }) {
-      out(await askReload(config.data))
+    async run({ config }, { clock, out }) {
+      out(await askReload(clock, config.data))
       return EXIT.ok
     },
   },

@@ -5,6 +5,7 @@ import { EXIT } from '../../../base/errors.ts'
 import type { Config } from '../../config/config.ts'
 import type { Daemon, DaemonDeps, NodeSystem, Signal } from '../node-system.ts'
 import { Reloads } from '../../process/reload.ts'
+import { writeReloadOutcome } from '../../process/reload-outcome.ts'
 import { createServiceManager } from '../../process/sd-notify.ts'
 import { packageVersion } from '../../process/version.ts'
 import { memberConfig } from '../../trust/member-config.ts'
@@ -29,7 +30,22 @@ export async function runDaemon(
   if (config.log.format === 'pretty')
     system.err(`mesh-node ${packageVersion()} starts with the data in ${config.data}\n`)
   const log = await system.createLogger(config.log)
-  const reloads = new Reloads({ log, read }, resolution)
+  const isNamed = resolution.settings.some(
+    ({ section, key, source }) => section === 'node' && key === 'name' && source !== 'default',
+  )
+  if (isNamed && config.name !== written.name)
+    log.warn(
+      { set: written.name, certified: config.name },
+      'a member keeps the name that it joined with; for another one: mesh-node join --new-key --name NAME',
+    )
+  const reloads = new Reloads(
+    {
+      log,
+      read,
+      tell: (outcome) => writeReloadOutcome(config.data, { pid: system.pid, ...outcome }),
+    },
+    resolution,
+  )
   system.onReload?.(() => reloads.ask())
   system.onCrash((error) => {
     log.fatal({ err: error }, 'an error was not handled')

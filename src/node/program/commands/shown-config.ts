@@ -13,7 +13,9 @@ export function shownConfig({ settings, file }: Resolution, config: Config): str
   for (const setting of settings) {
     if (setting.section !== section) lines.push('', `[${setting.section}]`)
     section = setting.section
-    const isOpen = setting.section === 'node' && setting.source === 'default'
+    // The name of a member is that of its certificate, whatever is set.
+    const isOpen =
+      setting.section === 'node' && (setting.source === 'default' || setting.key === 'name')
     const isJoined = isOpen && OF_MEMBERSHIP.has(setting.key)
     const toml = isJoined ? tomlOf(Reflect.get(config, setting.key)) : setting.toml
     const source = toml === setting.toml ? setting.source : 'the mesh that it has joined'

@@ -6,6 +6,7 @@ import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { textOf } from '../../../base/text.ts'
 import type { Config } from '../../config/config.ts'
 import { identityDirectory } from '../../process/identity.ts'
+import { keepAlive } from '../../process/keep-alive.ts'
 import { readMembership } from '../../trust/membership-file.ts'
 import type { NodeSystem } from '../node-system.ts'
 import { joinedText, joinNode } from './join-node.ts'
@@ -19,32 +20,26 @@ const AGAIN = { firstMs: 1_000, maxMs: 10_000 }
 export async function joinAtStart(config: Config, system: NodeSystem): Promise<void> {
   const { joinTokenFile } = config
   if (joinTokenFile === undefined || (await hasJoined(identityDirectory(config.data)))) return
-  // Timers do not keep a process alive.
-  const { port1: waiting } = new MessageChannel()
-  waiting.ref()
-  try {
-    let told = ''
-    for (let attempt = 1; ; attempt++) {
-      try {
-        // Read each time: another token may have been put there.
-        const text = await readToken(joinTokenFile)
-        const joined = await joinNode(text, config, system, { hasNewKey: false, isForced: false })
-        if (config.log.format === 'pretty') system.err(joinedText(joined, config, { runs: true }))
-        return
-      } catch (error) {
-        if (!isWorthWaiting(error, system)) throw error
-        const message = messageOf(error)
-        if (message !== told)
-          (await system.createLogger(config.log)).warn(
-            { err: error },
-            'the root does not answer; this node joins when it does',
-          )
-        told = message
-        await sleep(system.clock, backoffMs(system.random, attempt, AGAIN))
-      }
+  using _ = keepAlive()
+  let told = ''
+  for (let attempt = 1; ; attempt++) {
+    try {
+      // Read each time: another token may have been put there.
+      const text = await readToken(joinTokenFile)
+      const joined = await joinNode(text, config, system, { hasNewKey: false, isForced: false })
+      if (config.log.format === 'pretty') system.err(joinedText(joined, config, { runs: true }))
+      return
+    } catch (error) {
+      if (!isWorthWaiting(error, system)) throw error
+      const message = messageOf(error)
+      if (message !== told)
+        (await system.createLogger(config.log)).warn(
+          { err: error },
+          'the root does not answer; this node joins when it does',
+        )
+      told = message
+      await sleep(system.clock, backoffMs(system.random, attempt, AGAIN))
     }
-  } finally {
-    waiting.close()
   }
 }
 
