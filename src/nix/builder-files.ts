@@ -1,5 +1,5 @@
 /**
- * What a builder of Nix or Guix finds: its variables, and files in the directory where it begins.
+ * What a builder of Nix or Guix finds: its arguments and variables, and files in the directory where it begins.
  *
  * Outputs may depend on any of it, so it is what the daemons of Nix and Guix give, to the letter.
  */
@@ -10,6 +10,7 @@ import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import { nixHash } from './narinfo.ts'
 import { encodeNix32 } from './nix32.ts'
+import { entriesOf, isObject, JsonNumber, parseJson, printJson } from './structured-json.ts'
 import { nameOf, parseStorePath, type StoreDirectory } from './store-path.ts'
 
 /** Where attributes are that are structured, in its directory. */
@@ -18,6 +19,7 @@ const ATTRIBUTES = { json: '.attrs.json', shell: '.attrs.sh' } as const
 export interface BuilderFiles {
   /** The directory in which it begins, and the only one besides /tmp that it can write. */
   readonly directory: string
+  readonly argv: readonly string[]
   readonly env: Readonly<Record<string, string>>
   /** By their names there. */
   readonly files: ReadonlyMap<string, string>
@@ -37,7 +39,11 @@ export function filesOfBuilder(
   { inputs, store, cores, proxies = {} }: Surroundings,
 ): BuilderFiles {
   const directory = directoryOf(derivation, store)
-  const attributes = new Map(derivation.env.map(([name, value]) => [name, decoded(name, value)]))
+  const filled = (what: string, value: string): string =>
+    withOutputs(derivation, decoded(what, value))
+  const attributes = new Map(
+    derivation.env.map(([name, value]) => [name, filled(`the variable ${name}`, value)]),
+  )
   const json = attributes.get('__json')
   const files = new Map<string, string>()
   const env: Record<string, string> = {
@@ -75,6 +81,10 @@ export function filesOfBuilder(
   const isNix = store === '/nix/store'
   return {
     directory,
+    argv: [
+      decoded('the builder', derivation.builder),
+      ...derivation.args.map((word) => filled('an argument', word)),
+    ],
     env: { ...env, ...(isNix ? { NIX_LOG_FD: '2', TERM: 'xterm-256color' } : {}) },
     files,
   }
@@ -99,11 +109,20 @@ const words = (value = ''): string[] => value.split(/\s+/).filter(Boolean)
 const objectOf = (path: string): string => path.split('/').slice(0, 4).join('/')
 
 /** Programs get bytes, and the mesh passes text on. */
-function decoded(name: string, value: string): string {
+function decoded(what: string, value: string): string {
   const bytes = Buffer.from(value, 'latin1')
   const text = bytes.toString('utf8')
   if (Buffer.from(text).equals(bytes)) return text
-  throw new MeshError('MESH0203', `the variable ${name} of the derivation is not UTF-8`)
+  throw new MeshError('MESH0203', `${what} of the derivation is not UTF-8`)
+}
+
+/** `builtins.placeholder` stands for the path of an output, which is not known while the derivation is written. */
+function withOutputs({ outputs }: StoreDerivation, text: string): string {
+  return text.replaceAll(/\/[0-9a-z]{52}/g, (found) => {
+    const isIt = (name: string): boolean =>
+      found === `/${encodeNix32(hash('sha256', `nix-output:${name}`, 'buffer'))}`
+    return outputs.find(({ name }) => isIt(name))?.path ?? found
+  })
 }
 
 /** For each object its path, nobody as its maker, and its references: a line each. */
@@ -118,7 +137,7 @@ function structuredAttributes(
   { outputs }: StoreDerivation,
   inputs: Closure,
 ): { readonly json: string; readonly shell: string } {
-  const value: unknown = JSON.parse(text)
+  const value = parseJson(text)
   if (!isObject(value)) throw new MeshError('MESH0203', 'the structured attributes are no object')
   const paths = Object.fromEntries(outputs.map(({ name, path }) => [name, path]))
   const graphs = isObject(value['exportReferencesGraph']) ? value['exportReferencesGraph'] : {}
@@ -129,14 +148,9 @@ function structuredAttributes(
     ]),
   )
   const all: Record<string, unknown> = { ...value, ...added, outputs: paths }
-  const keys = Object.keys(all).toSorted((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)))
-  const sorted = Object.fromEntries(keys.map((key) => [key, all[key]]))
-  const lines = keys.flatMap((key) => shellLine(key, sorted[key]) ?? [])
-  return { json: JSON.stringify(sorted), shell: lines.map((line) => `${line}\n`).join('') }
+  const lines = entriesOf(all).flatMap(([key, item]) => shellLine(key, item) ?? [])
+  return { json: printJson(all), shell: lines.map((line) => `${line}\n`).join('') }
 }
-
-const isObject = (value: unknown): value is Record<string, unknown> =>
-  typeof value === 'object' && value !== null && !Array.isArray(value)
 
 function graphJson(inputs: Closure, roots: readonly string[]): unknown[] {
   const closure = closureOf(inputs, roots.map(objectOf))
@@ -165,7 +179,7 @@ function shellLine(name: string, value: unknown): string | undefined {
     return `declare -a ${name}=(${items.map((item) => `${item} `).join('')})`
   }
   if (!isObject(value)) return undefined
-  const entries = Object.entries(value).map(([key, item]) => [shellWord(key), shellWord(item)])
+  const entries = entriesOf(value).map(([key, item]) => [shellWord(key), shellWord(item)])
   if (entries.some(([, item]) => item === undefined)) return undefined
   return `declare -A ${name}=(${entries.map(([key, item]) => `[${key}]=${item} `).join('')})`
 }
@@ -174,5 +188,7 @@ function shellWord(value: unknown): string | undefined {
   if (typeof value === 'string') return `'${value.replaceAll("'", String.raw`'\''`)}'`
   if (typeof value === 'boolean') return value ? '1' : ''
   if (value === null) return "''"
-  return typeof value === 'number' && Number.isSafeInteger(value) ? `${value}` : undefined
+  if (!(value instanceof JsonNumber) || !Number.isInteger(Number(value.text))) return undefined
+  // Nix gives bash the lowest 32 bits.
+  return `${BigInt.asIntN(32, BigInt(/^-?\d+$/.test(value.text) ? value.text : Number(value.text)))}`
 }

@@ -1,11 +1,15 @@
-/** What outputs may refer to. Pure; each check gives what is wrong in words, or nothing. */
-import { wordsOf } from './attributes.ts'
+/** What outputs may refer to, and how large they may be. Pure; each check gives what is wrong in words, or nothing. */
+import { isStructured, wordsOf } from './attributes.ts'
 import { closureOf, type Closure } from './closure.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 
 /** `known` has all outputs and whatever they refer to. */
 export function findProblem(derivation: StoreDerivation, known: Closure): string | undefined {
-  return findCircle(derivation, known) ?? findForbidden(derivation, known)
+  return (
+    findCircle(derivation, known) ??
+    findForbidden(derivation, known) ??
+    findTooLarge(derivation, known)
+  )
 }
 
 /** Objects are removed when nothing refers to them: two that refer to each other would stay for ever. */
@@ -33,22 +37,37 @@ const RULES = [
   { name: 'disallowedRequisites', isWhole: true, isAllowed: false },
 ] as const
 
-/** What the derivation itself says of its outputs: paths, or names of its outputs. */
+/**
+ * What the derivation itself says of its outputs: paths, or names of its outputs. Structured attributes say it of each
+ * output, which then counts among its own requisites.
+ */
 function findForbidden(derivation: StoreDerivation, known: Closure): string | undefined {
   const { outputs } = derivation
-  for (const { name, isWhole, isAllowed } of RULES) {
-    const value = wordsOf(derivation, name)
-    if (value === undefined) continue
-    const listed = new Set(
-      value.map((word) => outputs.find((output) => output.name === word)?.path ?? word),
-    )
-    for (const { path } of outputs) {
+  const isOfEach = isStructured(derivation)
+  for (const { name, isWhole, isAllowed } of RULES)
+    for (const { name: output, path } of outputs) {
+      const value = wordsOf(derivation, ...(isOfEach ? ['outputChecks', output] : []), name)
+      if (value === undefined) continue
+      const listed = new Set(
+        value.map((word) => outputs.find((one) => one.name === word)?.path ?? word),
+      )
       const named = isWhole
-        ? [...closureOf(known, [path]).keys()].filter((other) => other !== path)
+        ? [...closureOf(known, [path]).keys()].filter((other) => isOfEach || other !== path)
         : (known.get(path)?.references ?? [])
       const bad = named.find((other) => listed.has(other) !== isAllowed)
       if (bad !== undefined) return `${path} refers to ${bad}, which its ${name} forbids`
     }
-  }
+  return undefined
+}
+
+function findTooLarge(derivation: StoreDerivation, known: Closure): string | undefined {
+  for (const { name: output, path } of derivation.outputs)
+    for (const name of ['maxSize', 'maxClosureSize']) {
+      const [most] = wordsOf(derivation, 'outputChecks', output, name) ?? []
+      if (most === undefined) continue
+      const counted = name === 'maxSize' ? [path] : [...closureOf(known, [path]).keys()]
+      const bytes = counted.reduce((sum, one) => sum + (known.get(one)?.nar.sizeBytes ?? 0), 0)
+      if (bytes > Number(most)) return `${path} comes to ${bytes} bytes, its ${name} is ${most}`
+    }
   return undefined
 }

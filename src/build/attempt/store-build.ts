@@ -79,9 +79,14 @@ export function storeCommand(
   cores: number,
   proxies?: Readonly<Record<string, string>>,
 ): Pick<BuildSpec, 'argv' | 'env' | 'cwd' | 'store'> {
-  const { env, directory, files } = filesOfBuilder(derivation, { inputs, store, cores, proxies })
+  const { argv, env, directory, files } = filesOfBuilder(derivation, {
+    inputs,
+    store,
+    cores,
+    proxies,
+  })
   return {
-    argv: [derivation.builder, ...derivation.args],
+    argv,
     env,
     cwd: directory,
     store: { directory: store, files: Object.fromEntries(files) },

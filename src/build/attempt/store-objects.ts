@@ -2,6 +2,7 @@
 import { createHash } from 'node:crypto'
 import { readdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
+import { isSet } from '../../nix/attributes.ts'
 import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
 import { fixedOutput } from '../../nix/derivation-hash.ts'
 import { variableOf } from '../../nix/mesh-derivation.ts'
@@ -44,12 +45,20 @@ export async function storeObjects(
     const { entry } = taken
     const scanner = new ReferenceScanner(wanted)
     const nar = await sumOf(entry, pour, (piece) => scanner.update(piece))
-    const references = [...scanner.found].flatMap((hash) => paths.get(hash) ?? []).toSorted()
+    const found = isSet(derivation, 'unsafeDiscardReferences', name) ? [] : [...scanner.found]
+    const references = found.flatMap((hash) => paths.get(hash) ?? []).toSorted()
     known.set(path, { path, entry, nar, references })
   }
   const fixed = fixedOutput(derivation)
   const object = known.get(fixed?.path ?? '')
   if (fixed !== undefined && object !== undefined) {
+    // The hash of its bytes would not say so.
+    if (
+      !fixed.algorithm.startsWith('r:') &&
+      object.entry.kind === 'file' &&
+      object.entry.executable
+    )
+      return failed('MESH0407', `${fixed.path} is executable, which takes a recursive hash`, 1)
     const found = await contentHash(object, fixed.algorithm, pour)
     if (found !== fixed.hash)
       return failed(

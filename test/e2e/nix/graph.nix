@@ -14,10 +14,14 @@ in rec {
     if ${bb} mkdir /homeless-shelter; then echo it has a home >> $out/etc; fi'';
   files = mk "files" { big = "BIG"; passAsFile = [ "big" ]; exportReferencesGraph = [ "graph" lib.dev ]; }
     "${bb} cat $bigPath graph > $out; ${bb} env | ${bb} sort >> $out";
-  attrs = mk "attrs" { __structuredAttrs = true; list = [ "a" "b c" ]; num = 3; flag = true; nested = { x = [ lib.dev ]; }; q = "it's"; }
+  attrs = mk "attrs" { __structuredAttrs = true; list = [ "a" "b c" ]; num = 3; flag = true; nested = { x = [ lib.dev ]; }; q = "it's";
+    sorted = { "10" = "a"; "9" = "b"; }; big = 9007199254740993; real = 1.5; whole = 2.0; prefix = builtins.placeholder "out"; }
     ''out=$(${bb} sed -n 's/.*"outputs":{"out":"\([^"]*\)".*/\1/p' .attrs.json); ${bb} cat .attrs.json .attrs.sh > $out'';
   script = mk "script" { } ''
     printf '#!/bin/sh\necho $((1 + 2)) $0' > s; ${bb} chmod +x s; ./s > $out'';
   shell = derivation { name = "shell"; system = builtins.currentSystem; builder = "/bin/sh"; args = [ "-c" "echo made by $0 > $out" ]; };
+  places = mk "places" { outputs = [ "out" "dev" ]; prefix = builtins.placeholder "out"; text = "${builtins.placeholder "out"}/bin"; passAsFile = [ "text" ]; }
+    "echo > $dev; (echo $prefix ${builtins.placeholder "dev"} ${builtins.placeholder "none"}; ${bb} cat $textPath) > $out";
+  letters = mk "letters" { word = "Größe"; } "echo $word für © > $out";
   hidden = mk "hidden" { } "echo ${lib} | ${bb} gzip -n > $out";
 }

@@ -1,4 +1,11 @@
-with import ./prelude.nix; {
+with import ./prelude.nix; let
+  checked = name: checks: mk name { __structuredAttrs = true; outputChecks.out = checks; }
+    ''out=$(${bb} sed -n 's/.*"outputs":{"out":"\([^"]*\)".*/\1/p' .attrs.json); echo ${bb} > $out'';
+in {
+  refers = checked "refers" { allowedReferences = [ ]; };
+  large = checked "large" { maxClosureSize = 1000; };
+  program = mk "program" { outputHashMode = "flat"; outputHashAlgo = "sha1"; outputHash = "22596363b3de40b06f981fb85d82312e8c0ed511"; }
+    "echo hello world > $out; ${bb} chmod +x $out";
   exits = mk "exits" { } "echo this goes wrong; exit 3";
   nothing = mk "nothing" { } "true";
   circle = mk "circle" { outputs = [ "out" "dev" ]; } "echo $dev > $out; echo $out > $dev";

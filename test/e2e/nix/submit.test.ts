@@ -62,7 +62,7 @@ test('nix: builds that Nix refuses fail for the same reasons', { timeout: 120_00
   const files = [...derivations.values()].map((path) => nix.root + path)
   const ended = await desk.mesh('submit', ...files, '-k', '--json', '--progress', 'quiet')
   const { failures } = submitted(ended)
-  assert.match((await desk.request())?.name ?? '', /^\w+ and 6 more$/)
+  assert.match((await desk.request())?.name ?? '', /^\w+ and 9 more$/)
   const expected: Record<string, [string, RegExp]> = {
     exits: ['MESH0401', /exit 3/],
     nothing: ['MESH0403', /did not create \$out/],
@@ -71,6 +71,9 @@ test('nix: builds that Nix refuses fail for the same reasons', { timeout: 120_00
       'MESH0407',
       /has the hash sha256-[\w+/]{43}=, declared is sha256-qUiQTy8PR5uPgZdpSzAYSw0u0cHNKh7A\+4XSmaGSpEc=/,
     ],
+    refers: ['MESH0408', /allowedReferences forbids/],
+    large: ['MESH0408', /its maxClosureSize is 1000/],
+    program: ['MESH0407', /is executable/],
     fifo: ['MESH0408', /pipe/],
     builder: ['MESH0406', /no\/such/],
     forbidden: ['MESH0408', /allowedReferences forbids/],
