@@ -110,11 +110,11 @@ function whyNot(path: Buffer, depth: number): Stats | string {
   }
 }
 
-/** A word of the build as it is where the tree was laid out; only what begins with /build changes. */
-function placed(text: string): string {
-  if (text === '/build') return '"$here"'
-  return text.startsWith('/build/') ? `"$here"${quote(text.slice('/build'.length))}` : quote(text)
-}
+/** Where a path of the build begins: alone, in a list or a script, or behind an option such as `-I`. */
+const BUILD_PATH = /(?<=^|[^\w./-]|-[A-Z])\/build(?=\/(?:in|out|work|home|tmp)\b)|^\/build$/
+
+/** A word of the build as it is where the tree was laid out. */
+const placed = (text: string): string => text.split(BUILD_PATH).map(quote).join('"$here"')
 
 /**
  * Runs the command again, without walls, in the directory that the script lies in. The inputs are brought
@@ -127,7 +127,8 @@ function rerunScript(
   const lines = [
     '#!/bin/sh',
     `# ${name} (${job}), attempt ${id}: the command as it was run, in this directory instead of /build.`,
-    '# There are no walls around it here: it sees this machine. The directories are as the attempt left them.',
+    '# There are no walls around it here: it sees this machine. The directories are as the attempt left them,',
+    '# but each output of the run before is put aside as NAME.last.',
     'set -u',
     'here=$(cd "$(dirname "$0")" && pwd) || exit 1',
   ]
@@ -143,12 +144,16 @@ function rerunScript(
     )
     if (entry.kind === 'file' && entry.executable) lines.push(`chmod +x ${at}`)
   }
+  for (const [, path] of action.outputs) {
+    const [at, aside] = [placed(path), placed(`${path}.last`)]
+    lines.push(`[ ! -e ${at} ] || { rm -rf ${aside} && mv ${at} ${aside}; } || exit 1`)
+  }
   lines.push(`cd ${placed(action.cwd)} || exit 1`)
   const variables = Object.entries(action.env).map(
     ([variable, value]) => `  ${quote(variable)}=${placed(value)} \\`,
   )
   lines.push(
-    'exec env -i MESH_JOBS="${MESH_JOBS-1}" \\',
+    'exec env -i MESH_RERUN=1 MESH_JOBS="${MESH_JOBS-1}" \\',
     ...variables,
     `  ${action.argv.map(placed).join(' ')}`,
   )

@@ -101,8 +101,11 @@ export function missingInput(
   if (inputs.length === 0 && BUILD_TOOL.test(program))
     return `no file of this directory was sent: mesh run -i . -- ${program} …`
   if (!MISSING.test(stderr)) return undefined
+  const missed = stderr
+    .split('\n')
+    .flatMap((line) => (MISSING.test(line) ? line.split(/[\s:'"‘’]+/) : []))
   const output = namedFiles(cwd, [program, ...words]).find(
-    (file) => !isSent(file) && stderr.includes(file),
+    (file) => !isSent(file) && missed.includes(file),
   )
   if (output !== undefined)
     return `${output} is an output, and so was not sent: mesh run -i ${quote(output)} -o ${quote(output)} -- ${program} …`

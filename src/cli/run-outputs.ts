@@ -1,62 +1,91 @@
 /** Puts what a command of `mesh run` has made to where it would be if the command had run here. */
-import { lstatSync, readdirSync, statSync } from 'node:fs'
+import { chmodSync, lstatSync, realpathSync, statSync } from 'node:fs'
 import { cp, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { hasCode, MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
+import { collectBytes } from '../files/collect-bytes.ts'
 import { layOut, type ReadBlob } from '../files/lay-out.ts'
-import { makeDirectories } from '../files/make-directories.ts'
-import type { Entry } from '../wire/tree.ts'
+import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
+import { decodeTree, sameEntry, type Entry } from '../wire/tree.ts'
 import { isBelow } from './run-inputs.ts'
+
+const IF_THERE = { throwIfNoEntry: false } as const
 
 interface Deps {
   readonly read: ReadBlob
   readonly random: Random
 }
 
-interface Places {
-  readonly cwd: string
-  /** Relative to it. */
-  readonly outputs: readonly string[]
+/** What is at one path. */
+interface Place {
+  /** As the command has left it, and where that is laid out. */
+  readonly made: Entry
+  readonly from: string
+  /** As the command was given it. */
+  readonly sent: Entry | undefined
+  readonly to: string
 }
 
-/** Lays the outputs out in a directory beside, then moves each file to its place. Throws MESH0209. */
-export async function bringBack(deps: Deps, entry: Entry, { cwd, outputs }: Places): Promise<void> {
-  const beside = join(cwd, temporaryName(deps))
+/**
+ * Lays the outputs out in a directory beside, then moves each file to its place. `outputs` are relative to `cwd`. Throws
+ * MESH0209.
+ */
+export async function bringBack(
+  deps: Deps,
+  { made, sent }: Pick<Place, 'made' | 'sent'>,
+  { cwd, outputs }: { readonly cwd: string; readonly outputs: readonly string[] },
+): Promise<void> {
+  const from = join(cwd, temporaryName(deps))
   const named = outputs.map((path) => join(cwd, path))
   try {
-    await layOut(deps.read, entry, beside)
-    await merge(deps, named, beside, cwd)
+    await layOut(deps.read, made, from)
+    await merge(deps, named, { made, from, sent, to: cwd })
   } finally {
-    await rm(beside, { recursive: true, force: true })
+    await rm(from, { recursive: true, force: true })
   }
 }
 
 const temporaryName = ({ random }: Deps): string => `.${randomId(random, 'mesh')}`
 
-/** As the command would have written them: files are replaced, directories filled. Only links that the user has named, on the way to an output, are followed. */
-async function merge(
-  deps: Deps,
-  named: readonly string[],
-  from: string,
-  to: string,
-): Promise<void> {
-  for (const entry of readdirSync(from, { withFileTypes: true })) {
-    const target = join(to, entry.name)
-    const isFollowed = entry.isDirectory() && named.some((path) => isBelow(path, target))
-    const there = (isFollowed ? statSync : lstatSync)(target, { throwIfNoEntry: false })
-    if (entry.isDirectory() && there?.isDirectory()) {
-      await merge(deps, named, join(from, entry.name), target)
-      continue
-    }
-    if (there?.isDirectory() || (entry.isDirectory() && there !== undefined))
-      throw new MeshError(
-        'MESH0209',
-        `${target} is ${there.isDirectory() ? 'a directory' : 'no directory'}, the output is not; it is left alone`,
-      )
-    await makeDirectories(dirname(target))
-    await move(deps, join(from, entry.name), target)
+/**
+ * As the command would have written them: files are replaced, directories filled, and nothing is removed. What it has not
+ * changed in a directory is left alone, since its user may have. Only links on the way to a named output are followed.
+ */
+async function merge(deps: Deps, named: readonly string[], place: Place): Promise<void> {
+  const { made, from, sent, to } = place
+  const isNamed = named.some((path) => isBelow(path, to))
+  if (!isNamed && sent !== undefined && sameEntry(sent, made)) return
+  const there = (isNamed && made.kind !== 'symlink' ? statSync : lstatSync)(to, IF_THERE)
+  if (there === undefined) return await move(deps, from, to)
+  if (there.isDirectory() !== (made.kind === 'dir'))
+    throw new MeshError(
+      'MESH0209',
+      `${to} is ${there.isDirectory() ? 'a directory' : 'no directory'}, the output is not; it is left alone`,
+    )
+  if (made.kind === 'file' && there.isFile()) {
+    chmodSync(from, modeOf(there.mode, made.executable))
+    return await move(deps, from, realpathSync(to))
   }
+  if (made.kind !== 'dir') return await move(deps, from, to)
+  const before = await listingOf(deps, sent)
+  for (const [name, entry] of await listingOf(deps, made))
+    await merge(deps, named, {
+      made: entry,
+      from: join(from, name),
+      sent: before.get(name),
+      to: join(to, name),
+    })
+}
+
+/** Who may read and write a file stays; who may read a program may run it. */
+const modeOf = (mode: number, isProgram: boolean): number =>
+  (mode & 0o666) | (isProgram ? (mode & 0o444) >> 2 : 0)
+
+async function listingOf({ read }: Deps, entry: Entry | undefined): Promise<Map<string, Entry>> {
+  if (entry?.kind !== 'dir') return new Map()
+  const listing = decodeTree(await collectBytes(read(entry), OBJECT_BYTES_MAX))
+  return new Map(listing.map((child) => [child.name, child.entry]))
 }
 
 /** Also into a directory that is a mount, where a file that is half copied never has the name of the output. */

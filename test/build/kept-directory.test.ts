@@ -12,7 +12,7 @@ import { temporaryDirectory } from '../store/support.ts'
 const digest = sha256('input')
 const ACTION: Action = {
   v: 1,
-  argv: ['/bin/cat', 'a.d', 'a.txt'],
+  argv: ['/bin/sh', '-c', 'mkdir /build/out/out && cat a.d /build/work/a.txt'],
   env: {},
   cwd: '/build/work',
   inputs: [
@@ -29,6 +29,7 @@ const ACTION: Action = {
 test('kept-directory: an empty mount point is not taken for its input, and a changed input stays', async () => {
   using place = temporaryDirectory()
   mkdirSync(join(place.path, 'work/a.d'), { recursive: true })
+  mkdirSync(join(place.path, 'out/out'), { recursive: true })
   writeFileSync(join(place.path, 'work/a.txt'), '')
   // Stands for `mesh get CID -o PATH`.
   writeFileSync(join(place.path, 'mesh'), '#!/bin/sh\necho got > "$4"\n', { mode: 0o755 })

@@ -1,7 +1,8 @@
 /** `mesh run` leaves the working directory as the command would have left it, and gives it the variables of its user. */
 import assert from 'node:assert/strict'
-import { existsSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
-import { join } from 'node:path'
+import { once } from 'node:events'
+import { existsSync, lstatSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
+import { basename, join } from 'node:path'
 import { test } from 'node:test'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
@@ -18,6 +19,46 @@ test('run: an output is an input too where -i says so, and a command that misses
   const { stderr } = await place.mesh('run', '-o', 'log', '--', 'sed', '-i', '1d', 'log')
   assert.match(stderr, /log is an output, and so was not sent: mesh run -i 'log' -o 'log' -- sed/)
   assert.equal(read(place, 'log'), 'old\nnew\n')
+  const other = await place.mesh('run', '-o', 'log', '--', 'cp', 'log_book', 'log')
+  assert.doesNotMatch(other.stderr, /is an output/)
+})
+
+test('run: what the command has not changed stays as its user has it, and a changed file keeps its rights', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('src/notes', 'old')
+  place.write('src/key', 'old', 0o600)
+  const script = 'echo begun; until [ -e "$0" ]; do sleep 0.05; done; printf new > src/key'
+  const command = ['sh', '-c', script, join(place.directory, 'go')]
+  const { child, ended } = place.start('run', '-i', 'src', '-o', 'src', '--', ...command)
+  assert(child.stdout !== null)
+  await once(child.stdout, 'data')
+  place.write('src/notes', 'edited')
+  place.write('go', '')
+  assert.equal((await ended).code, 0)
+  assert.deepEqual([read(place, 'src/notes'), read(place, 'src/key')], ['edited', 'new'])
+  assert.equal(lstatSync(join(place.directory, 'src/key')).mode & 0o777, 0o600)
+})
+
+test('run: an output that is a link here is written through, wherever that leads', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  using outside = new Workplace()
+  place.write('real/file', 'old\n')
+  for (const [target, name] of [
+    ['real/file', 'file'],
+    ['real', 'near'],
+    [`../${basename(outside.directory)}`, 'far'],
+  ] as const)
+    symlinkSync(target, join(place.directory, name))
+  const through = (...words: readonly string[]) => place.mesh('run', '-i', '.', '-o', ...words)
+  await through('file', '--', 'sh', '-c', 'echo new >> file')
+  await through('near', '--', 'sh', '-c', 'echo near > near/x')
+  await through('far/x', '--', 'sh', '-c', 'echo far > far/x')
+  assert.deepEqual(
+    [read(place, 'real/file'), read(place, 'real/x'), read(outside, 'x')],
+    ['old\nnew\n', 'near\n', 'far\n'],
+  )
 })
 
 test('run: outputs may lie in each other, come twice, begin with a dash, and lead through a link', async () => {

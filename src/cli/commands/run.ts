@@ -90,9 +90,11 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const notice = (text: string): void => {
     if (context.stderr.isTty) say(text)
   }
+  let sent: Entry | undefined
   const accepted = await untilSteady(async () => {
     const upload = new Upload()
-    const described = describe(args, outputs, await packInputs(context, upload, inputs))
+    sent = await packInputs(context, upload, inputs)
+    const described = describe(args, outputs, sent)
     const derivation = inImages(described, images, args.text('system') === undefined)
     for (const text of upload.leftOut) say(text)
     return await submitGraph(
@@ -162,7 +164,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   })
   if (ended === undefined)
     throw new MeshError('MESH0001', 'the request was not followed to its end')
-  const code = await finish({ client, context, output }, { request: ended, job }, outputs)
+  const code = await finish({ client, context, output }, { request: ended, job }, { outputs, sent })
   const hint =
     code === 0
       ? undefined
@@ -355,16 +357,20 @@ async function finish(
     output,
   }: { readonly client: Client; readonly context: Context; readonly output: CommandOutput },
   { request, job }: { readonly request: RequestView; readonly job: JobView | undefined },
-  outputs: readonly string[],
+  { outputs, sent }: { readonly outputs: readonly string[]; readonly sent: Entry | undefined },
 ): Promise<number> {
   if (request.state === 'done') {
     if (job !== undefined) await output.complete(job)
     const [entry] = Object.values(request.outputs).flatMap((made) => Object.values(made))
     if (entry !== undefined && outputs.length > 0)
-      await bringBack({ read: client.blob, random: context.random }, entry, {
-        cwd: context.cwd,
-        outputs,
-      })
+      await bringBack(
+        { read: client.blob, random: context.random },
+        { made: entry, sent },
+        {
+          cwd: context.cwd,
+          outputs,
+        },
+      )
     return EXIT.ok
   }
   const [failure] = request.failures

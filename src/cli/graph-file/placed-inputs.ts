@@ -26,8 +26,8 @@ const SCRIPT = `mesh_path=$PATH; PATH=$PATH:/usr/bin:/bin
 while [ "$1" != -- ]; do
   eval "mesh_from=\\\${$3-}"
   if [ -n "$mesh_from" ]; then
-    [ ! -L "./$2" ] || rm "./$2"
-    if [ -e "./$2" ]; then :
+    [ -z "\${MESH_RERUN-}" ] || [ ! -L "./$2" ] || rm "./$2"
+    if [ -n "\${MESH_RERUN-}" ] && [ -e "./$2" ]; then :
     elif [ "$1" = link ]; then ln -s "$mesh_from" "./$2"
     else
       cp -RPp "$mesh_from" "./$2" 2>/dev/null || { chmod -R u+w "./$2"; rm -rf "./$2"; cp -RP "$mesh_from" "./$2"; }
