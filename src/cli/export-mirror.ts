@@ -251,10 +251,10 @@ class Export {
     this.#chunkLists++
   }
 
-  /** Of the attempts of a job that gave one. Both signatures are checked: a result is a claim. */
+  /** Of the attempts of a job that gave one, and the stored one that it took. Both signatures are checked: a result is a claim. */
   async #writeResults(job: JobView): Promise<void> {
-    for (const { action, state } of job.attempts) {
-      if (state !== 'done') continue
+    const built = job.attempts.flatMap(({ action, state }) => (state === 'done' ? [action] : []))
+    for (const action of new Set(built.concat(job.action ?? []))) {
       const bytes = await this.#find(`/ac/${action}`, RESULT_BYTES_MAX)
       if (bytes === undefined) {
         this.#results.absent++

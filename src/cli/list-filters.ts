@@ -61,8 +61,8 @@ function limitOf(args: Arguments): number | undefined {
 function statesOf(args: Arguments, states: readonly string[]): string[] | undefined {
   const text = args.text('state')
   const found = text?.split(',').flatMap((word) => {
-    const group = GROUPS[word]?.filter((state) => states.includes(state))
-    if (group !== undefined) return group
+    if (Object.hasOwn(GROUPS, word))
+      return GROUPS[word]?.filter((state) => states.includes(state)) ?? []
     if (states.includes(word)) return [word]
     throw new MeshError(
       'MESH0002',

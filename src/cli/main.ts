@@ -19,7 +19,7 @@ function makeContext(argv: readonly string[]): Context {
     clock: systemClock(),
     random: systemRandom(),
     env: process.env,
-    cwd: process.cwd(),
+    cwd: workingDirectory(),
     stdout: makeOutput(process.stdout, argv),
     stderr: makeOutput(process.stderr, argv),
     // Touching it costs time; few commands do.
@@ -45,6 +45,15 @@ function makeContext(argv: readonly string[]): Context {
       return code
     },
     leave: (code) => process.exit(code),
+  }
+}
+
+/** One that was removed still has its name: commands that need no file work, and others say which one they miss. */
+function workingDirectory(): string {
+  try {
+    return process.cwd()
+  } catch {
+    return process.env['PWD'] ?? '/nonexistent'
   }
 }
 
@@ -82,6 +91,8 @@ function linger(): void {
     else process.exit()
   })
 }
+// Node takes back what `nohup` has said, so bin/mesh tells it.
+if (process.env['MESH_NOHUP'] === '1') process.on('SIGHUP', () => undefined)
 process.on('uncaughtException', (error) => void endWith(error))
 process.exitCode = await runCommandLine(context, argv)
 running.close()

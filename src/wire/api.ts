@@ -191,6 +191,8 @@ export const JobView = z.object({
   key: DigestHex.nullable(),
   state: JobState,
   cached: z.boolean(),
+  /** Of the stored result that a cached job has taken. */
+  action: DigestHex.optional(),
   why: z.object({ class: WaitClass, text: z.string(), brief: z.string().optional() }).optional(),
   attempts: z.array(AttemptView),
   /** How often a lost output made it run again. */

@@ -121,6 +121,13 @@ test('image-archive: layers of docker save and of an OCI layout are one over the
   using _ = saved.spool
   assert.deepEqual(saved.entry, expected)
   assert.equal(saved.upload.find(sha256('list')), undefined)
+  const twice = JSON.stringify([
+    { ...list[0], Layers: [...layers.map(([path]) => path), '3/layer.tar'] },
+  ])
+  const link = header('3/layer.tar', { type: '2', target: '../2/layer.tar' })
+  const linked = await take(Buffer.concat([link, packed(...layers, ['manifest.json', twice])]))
+  linked.spool[Symbol.dispose]()
+  assert.deepEqual(linked.entry, expected)
 
   const layout = join(directory, 'layout')
   mkdirSync(join(layout, 'blobs/sha256'), { recursive: true })

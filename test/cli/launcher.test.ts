@@ -46,3 +46,19 @@ test('launcher: without any Node one sentence says what to install', () => {
   assert.equal(refused.status, 69)
   assert.match(refused.stderr, /^mesh: needs Node\.js 24 or newer, .*nodejs\.org\n$/)
 })
+
+test('launcher: under nohup a hangup ends neither mesh nor its command', () => {
+  using place = new Workplace({ MESH_SOCKET: '/nonexistent', MESH_WARM: '0' })
+  const command = [MESH, 'jobserver', '--', 'sh', '-c', 'kill -HUP $PPID $$; sleep 0.2; echo alive']
+  const run = (starter: string) => spawnSync(starter, command, { env: place.env, encoding: 'utf8' })
+  const kept = run('nohup')
+  assert.deepEqual([kept.status, kept.stdout], [0, 'alive\n'], kept.stderr)
+  assert.equal(run('env').status, 129)
+})
+
+test('launcher: a command works in a directory that was removed', () => {
+  using place = new Workplace({ MESH_WARM: '0' })
+  const script = 'mkdir gone; cd gone; rmdir ../gone; exec "$0" version'
+  const options = { cwd: place.directory, env: place.env, encoding: 'utf8' } as const
+  assert.match(spawnSync('sh', ['-c', script, MESH], options).stdout, /^mesh \d/)
+})

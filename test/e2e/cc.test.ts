@@ -61,6 +61,7 @@ const ALIKE: readonly (readonly [command: string, before?: string])[] = [
   ['$CC -Wall -Werror -c odd.c'],
   ['$CC -Werror -c lost.c'],
   ['$CC -Wextra -Werror -c quoted.c'],
+  ['$CC -Werror=implicit-fallthrough -c quoted.c'],
   ['$CC -c silent.c -o ./silent.c'],
   ['$CC -MMD -MP -c odd.c -o a.b.o'],
   ['$CC -c silent.c -o link.o', 'ln -s object link.o'],

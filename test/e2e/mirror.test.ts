@@ -209,6 +209,8 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     assert.equal(ended.code, 0, ended.stderr)
     const { results } = await exported(Submitted.parse(lastJson(ended)).request)
     assert.deepEqual(results, { written: 1, absent: 0 })
+    const cached = Submitted.parse(lastJson(await desk.mesh('submit', 'graph.mesh.toml', '--json')))
+    assert.deepEqual((await exported(cached.request)).results, results)
     const [name = ''] = readdirSync(join(place, 'ac'))
     const signed = decodeSignedResult(readFileSync(join(place, 'ac', name)))
     const { action, outputs } = openResult(signed, { countersigned: true })

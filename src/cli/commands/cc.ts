@@ -21,7 +21,7 @@ import type { Arguments } from '../command.ts'
 import { compilationOf, placesOf, type Compilation } from '../compile/compilation.ts'
 import { compilerOf, isMadeBy, isOwnScript, nameInImage } from '../compile/compiler-name.ts'
 import { runCompiler } from '../compile/run-compiler.ts'
-import { isStrict, warningsOf } from '../compile/warnings.ts'
+import { isStrict, warningsOf, withoutErrors } from '../compile/warnings.ts'
 import { withoutModules } from '../compile/without-modules.ts'
 import type { Context } from '../context.ts'
 import { imageOf } from '../image/name-image.ts'
@@ -118,9 +118,7 @@ async function compile(
       ...derivationOf(compilation.object, [
         ...['-c', isPlaced ? SCRIPT : FIND + SCRIPT, 'mesh-cc'],
         isInImage ? nameInImage(program, context) : program,
-        ...options,
-        // The compiler here decides: the mesh also warns of what macros and comments excuse.
-        ...(isStrict(compilation) ? ['-Wno-error'] : []),
+        ...(isStrict(compilation) ? withoutErrors(options) : options),
         ...placesOf(compilation, { compiler, cwd: context.cwd }),
       ]),
       // By this ending clang knows that the name of the source is in its first line.

@@ -76,3 +76,7 @@ export function isStrict({ compile }: Compilation): boolean {
     compile.some((word) => STRICT_OPTION.test(word))
   )
 }
+
+/** For the mesh, which also warns of what macros and comments excuse: the compiler here decides. */
+export const withoutErrors = (options: readonly string[]): string[] =>
+  options.filter((word) => word !== '-Werror').map((word) => word.replace(/^-Werror=/, '-W'))

@@ -126,7 +126,10 @@ class FilesReader {
   }
 
   open(root: Folder, path: string): AsyncIterable<Uint8Array> | undefined {
-    const entry = find(root, segmentsOf(path))
+    let entry = find(root, segmentsOf(path))
+    // `docker save` writes a layer that comes twice as a link to the first one.
+    if (!(entry instanceof Map) && entry?.kind === 'symlink')
+      entry = find(root, segmentsOf(join(path, '..', entry.target)))
     return entry instanceof Map || entry?.kind !== 'file'
       ? undefined
       : this.#blobs.get(entry.digest)?.open()

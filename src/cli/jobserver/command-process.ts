@@ -60,7 +60,8 @@ export async function runCommand(
   )
   // `env` would take a command with = in its name for a variable.
   const named = command.includes('=') ? ['/bin/sh', '-c', 'exec "$0" "$@"', ...words] : words
-  const args = ['-c', LIMITED, 'sh', ...variables, ...named]
+  const script = env['MESH_NOHUP'] === '1' ? `trap '' HUP; ${LIMITED}` : LIMITED
+  const args = ['-c', script, 'sh', ...variables, ...named]
   const child = spawn('/bin/sh', args, { stdio, env: {}, cwd })
   for (const fd of stdio) if (typeof fd === 'number') closeSync(fd)
   return await new Promise((resolve) => {

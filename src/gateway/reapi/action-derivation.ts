@@ -88,7 +88,10 @@ export async function derivationOf(
   const environment = command
     .get(COMMAND.environment)
     .map((variable) => `${variable.get(PAIR.name)}=${variable.get(PAIR.value)}`)
-  const words = [...environment, ...command.get(COMMAND.arguments)].map(read)
+  const argv = command.get(COMMAND.arguments)
+  // `env` would take a program with = in its path for a variable.
+  const starter = argv[0]?.includes('=') === true ? ['/bin/sh', '-c', 'exec "$0" "$@"'] : []
+  const words = [...environment, ...starter, ...argv].map(read)
   const isLong = words.length + kept.length > WORDS_MAX
   const platform = action.get(ACTION.platform) ?? command.get(COMMAND.platform)
   const imageName = imageIn(platform)

@@ -133,6 +133,7 @@ export function jobView(scheduler: Readable, step: Step, moment: Moment): JobVie
     key: step.key ?? null,
     state: jobState(step),
     cached: step.cached,
+    ...(step.cached && step.action !== undefined ? { action: step.action } : {}),
     ...(why === undefined ? {} : { why }),
     attempts: attemptsOf(step).map((attempt, at) =>
       Object.assign(attemptView(attempt), { n: at + 1 }),

@@ -25,7 +25,9 @@ import type { Picked } from './picked.ts'
 const FILES_AT_ONCE = 16
 
 export async function capture(context: Context, args: Arguments): Promise<number> {
-  const tools = args.operands
+  const tools = args.operands.map((tool) =>
+    tool.includes('/') ? resolve(context.cwd, tool) : tool,
+  )
   const [name, out] = [args.text('name'), args.text('out')]
   if (out !== undefined) await checkWritable(dirname(resolve(context.cwd, out)))
   const packages = args.all('package')
