@@ -45,6 +45,10 @@ test('policies: a job waits for a machine that is its owner’s now, and starts 
     const reason = why(world, name)
     assert.notEqual(reason?.class, 'unsatisfiable', `${name}: ${reason?.text}`)
   }
+  assert.match(
+    why(world, 'a')?.text ?? '',
+    /^no matching node gives .*\(desk: ann is at the machine\)/,
+  )
   give(node, 4)
   assert.deepEqual(node.names.length, 1)
 })

@@ -389,6 +389,37 @@ test('scheduler: of outputs a shared run has the largest limit, and none where o
   )
 })
 
+test('scheduler: the disk limit of one waiter fails no other that has a larger one, or none', () => {
+  const world = new World()
+  const node = world.node('n1')
+  for (const diskBytes of [1000, 0, 5000]) {
+    const plain = derivation('a')
+    world.submit(`r${diskBytes}`, [{ ...plain, needs: { ...plain.needs, diskBytes } }])
+    node.take()
+  }
+  node.finish({ ...failed, code: 'MESH0402', exceeded: { name: 'disk', value: 1000 } })
+  assert.deepEqual(
+    ['r1000', 'r0', 'r5000'].map((request) => world.step(request, 'a').phase),
+    ['failed', 'open', 'open'],
+  )
+})
+
+test('scheduler: wrong bytes fail no waiter that knows another place of the source', () => {
+  const world = new World()
+  const node = world.node('n1')
+  const source = derivation('s', { urls: ['http://wrong/s'] })
+  const { sha256 } = source.fetch ?? assert.fail()
+  world.submit('first', [source])
+  node.take()
+  world.submit('other', [{ ...source, fetch: { sha256, urls: ['http://right/s'] } }])
+  const states = () => ['first', 'other'].map((request) => world.request(request).state)
+  node.finish({ ...failed, code: 'MESH0407' })
+  assert.deepEqual(states(), ['failed', 'active'])
+  node.take()
+  node.finish({ ...failed, code: 'MESH0407' })
+  assert.deepEqual(states(), ['failed', 'failed'])
+})
+
 test('scheduler: a limit fails only the waiters whose own limit was reached; the others go on', () => {
   const world = new World()
   const node = world.node('n1')

@@ -135,6 +135,11 @@ function briefOf({
 
 /** Of a subtree only the node that speaks for it is known here. */
 function busyTextOf(present: readonly NodeEntry[]): string {
+  const closed = present.flatMap(({ record, policy, bundle }) =>
+    policy?.cpus === 0 && bundle === undefined ? [`${record.name}: ${policy.reason}`] : [],
+  )
+  if (closed.length > 0 && closed.length === present.length)
+    return `no matching node gives processors to builds now (${listSome(closed)})`
   const subtrees = present.filter(({ bundle }) => bundle !== undefined)
   const nodeCount = present.length - subtrees.length
   const nodes =

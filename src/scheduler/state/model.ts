@@ -240,6 +240,8 @@ export interface Attempt {
   waitedIn: Requirement | undefined
   /** Volatile: its action, from the grant until the lease is sent for the first time. */
   unsent: EncodedAction | undefined
+  /** Volatile: of a fetch, where those who waited for it at the grant have its source. */
+  urls: readonly string[] | undefined
   /** Volatile: the holder has lost the connection to the machine, and another node may report the attempt. */
   isAway: boolean
   /** Volatile: the outcome of an attempt whose inputs were missing, while the nodes that should have them are asked. */

@@ -63,6 +63,8 @@ export class Grants {
     attempt.leaseUntilMs = this.#ledger.moment.nowMs + LEASE_MS + LEASE_SLACK_MS
     attempt.waitedIn = requirement
     attempt.unsent = action
+    if (requirement.isFetch)
+      attempt.urls = [...job.waiters].flatMap(({ derivation }) => derivation.fetch?.urls ?? [])
     this.#occupancy.reserve(node, attempt)
     bind(this.#ledger, job.waiters, environment.system, userland)
     // Steps that wait at other jobs of the same key may be able to share this run.

@@ -251,6 +251,8 @@ export class Outcomes {
       // A step whose own limit was not reached waits for another run.
       if (limit !== undefined && ownLimit(step, limit.name) > limit.value) continue
       if (exceeded?.name === 'output' && ownOutputMax(step) > exceeded.value) continue
+      if (exceeded?.name === 'disk' && ownDiskMax(step, attempt) > exceeded.value) continue
+      if (code === 'MESH0407' && hasOtherUrl(step, attempt)) continue
       if (code === 'MESH0404' && step.derivation.needs.memoryBytes > attempt.memoryBytes) continue
       this.#parts.requests.fail(step, {
         job: step.id,
@@ -285,6 +287,14 @@ function ownLimit(step: Step, name: 'timeout' | 'silent' | 'log'): number {
 }
 
 const ownOutputMax = ({ derivation }: Step): number => derivation.run.maxOutputBytes ?? Infinity
+
+/** A step without `needs.disk` has no limit, unless the attempt had none either: then it was that of its machine. */
+const ownDiskMax = ({ derivation }: Step, attempt: Attempt): number =>
+  attempt.diskBytes === 0 ? 0 : derivation.needs.diskBytes || Infinity
+
+/** The step has joined a fetch that was under way, and knows of a place that it did not try. */
+const hasOtherUrl = ({ derivation }: Step, { urls }: Attempt): boolean =>
+  urls !== undefined && derivation.fetch?.urls.some((url) => !urls.includes(url)) === true
 
 function keptOf({ kept }: Extract<AttemptOutcome, { kind: 'failed' }>): { kept?: string } {
   return kept === undefined || kept.kind === 'symlink' ? {} : { kept: cidOf(kept.digest, 'object') }
