@@ -6,7 +6,7 @@ import { request } from 'undici'
 import type { Clock } from '../base/clock.ts'
 import { messageOf } from '../base/errors.ts'
 import { decoded } from '../store/http-body.ts'
-import { openOutward } from '../store/outward.ts'
+import { openOutward, withoutPassword } from '../store/outward.ts'
 import { within, withStallLimit } from '../store/stall-limit.ts'
 import { Hasher, type Digest } from '../wire/digest.ts'
 
@@ -55,10 +55,12 @@ export async function fetchSource(
   const tries = urls.map((url) => ({ url, silenceMs: SILENCE_MS }))
   for (let next = tries.shift(); next !== undefined; next = tries.shift()) {
     const { url } = next
+    // Whoever submits reads the log, and a mirror's password is the operator's.
+    const shown = URL.canParse(url) ? withoutPassword(url) : url
     // The last URL has all the time: no other one could be asked meanwhile.
     const silenceMs = tries.length === 0 ? SOURCE_SILENCE_MS_MAX : next.silenceMs
     options.signal.throwIfAborted()
-    say(`fetching ${url}`)
+    say(`fetching ${shown}`)
     let outcome: { readonly got: Digest } | { readonly error: string }
     try {
       outcome = await fetchOne(url, { ...options, clock, silenceMs })
@@ -72,8 +74,8 @@ export async function fetchSource(
       return { kind: 'fetched' }
     const line =
       'got' in outcome
-        ? `${url}: sha256 is ${outcome.got}, declared is ${options.sha256}`
-        : `${url}: ${outcome.error}`
+        ? `${shown}: sha256 is ${outcome.got}, declared is ${options.sha256}`
+        : `${shown}: ${outcome.error}`
     if ('got' in outcome) wrong ??= line
     say(line)
     results.push(line)

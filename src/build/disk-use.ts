@@ -27,7 +27,8 @@ export interface DiskUse {
 /** Of the attempt in `directory`; what comes and goes meanwhile is counted or not. `isOver` ends it early. */
 export async function readDiskUse(directory: string, isOver = () => false): Promise<DiskUse> {
   let bytes = 0
-  let outputBytes = 0
+  // The directory that the outputs are in is none of them.
+  let outputBytes = -ENTRY_BYTES
   let count = 0
   const linked = new Set<number>()
   const pending = [...WRITABLE, CHANGES].map((name) => ({
@@ -54,7 +55,7 @@ export async function readDiskUse(directory: string, isOver = () => false): Prom
       if (isOver()) break
     }
   }
-  return { bytes, outputBytes }
+  return { bytes, outputBytes: Math.max(0, outputBytes) }
 }
 
 /** What is gone by now, or closed to us by its mode, is not counted. */

@@ -15,6 +15,7 @@ import type { Action } from '../wire/action.ts'
 import { cidOf } from '../wire/digest.ts'
 import { TREE_DEPTH_MAX } from '../wire/tree.ts'
 import { takeOwnership } from './attempt-directory.ts'
+import { aroundBuildRoot } from './moved-paths.ts'
 import { WRITABLE } from './sandbox-layout.ts'
 
 /** Where the tree is made, in the directory of the attempt. */
@@ -110,11 +111,8 @@ function whyNot(path: Buffer, depth: number): Stats | string {
   }
 }
 
-/** Where a path of the build begins: alone, in a list or a script, or behind an option such as `-I`. */
-const BUILD_PATH = /(?<=^|[^\w./-]|-[A-Z])\/build(?=\/(?:in|out|work|home|tmp)\b)|^\/build$/
-
 /** A word of the build as it is where the tree was laid out. */
-const placed = (text: string): string => text.split(BUILD_PATH).map(quote).join('"$here"')
+const placed = (text: string): string => aroundBuildRoot(text).map(quote).join('"$here"')
 
 /**
  * Runs the command again, without walls, in the directory that the script lies in. The inputs are brought

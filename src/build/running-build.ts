@@ -194,6 +194,7 @@ export class RunningBuild {
     if (ended.error !== undefined) this.#killedBy ??= startFailure(this.#spec, ended.error)
     await this.#clear()
     await output.drain()
+    await this.#fatalLines.end()
     const ownerRuns = this.#spec.store !== undefined
     await takeOwnership(join(this.#spec.directory, 'out'), { ownerRuns })
     const measured = await this.#meter?.end()

@@ -161,6 +161,14 @@ check('a line that tells that all is lost ends it at once', async (builds) => {
   assert.equal(message, `printed a line that run.fatal names, and was killed: ${line}`)
 })
 
+check('such a line counts also as the last words of a build that ends well', async (builds) => {
+  const limits = { ...LIMITS, fatal: ['Kernel panic'] }
+  const { outcome } = await builds.run('head -c 500000 /dev/zero; echo; echo Kernel panic', {
+    limits,
+  })
+  assert.deepEqual(outcome.end, { kind: 'limit', limit: 'fatal', line: 'Kernel panic' })
+})
+
 test('bounds: a limit is named with its value', () => {
   const limits = { timeoutMs: 1500, maxSilentMs: 2000, maxLogBytes: 4096 }
   const texts = (['timeout', 'silent', 'log', 'output', 'disk', 'processes'] as const).map(

@@ -108,3 +108,23 @@ test('builtin-fetch: a silent server waits until the others were asked, and has 
     assert.deepEqual(said, lines)
   }
 })
+
+test('builtin-fetch: the password of a mirror is in no line and no message', async (context) => {
+  const url = await serve(context, (_, response) => void response.writeHead(404).end())
+  using place = temporaryDirectory()
+  const lines: string[] = []
+  const end = await fetchSource(
+    { clock: systemClock() },
+    {
+      urls: ['mirror:///a'],
+      mirrors: [url.replace('//', '//ops:hunter2@')],
+      sha256: sha256(text),
+      path: join(place.path, 'source'),
+      signal: never,
+    },
+    (line) => lines.push(line),
+  )
+  const shown = `${url.replace('//', '//ops:***@')}/a`
+  assert.deepEqual(lines, [`fetching ${shown}`, `${shown}: HTTP status 404`])
+  assert.deepEqual(end, { kind: 'unreachable', message: lines[1] })
+})

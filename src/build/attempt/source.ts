@@ -1,5 +1,5 @@
 /** An attempt that builds nothing: it fetches a declared source, and tells its log where from. */
-import { open } from 'node:fs/promises'
+import { appendFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -44,17 +44,16 @@ export async function obtainSource(
 /** Fetches a source. The log of the attempt tells what each address has answered. */
 export async function fetchLogged(
   clock: Clock,
-  { logPath }: Attempt,
+  attempt: Attempt,
   options: Parameters<typeof fetchSource>[1],
 ): Promise<FetchEnd> {
   const startedMs = clock.nowMs()
-  const lines: string[] = []
-  const end = await fetchSource({ clock }, options, (line) => lines.push(`${line}\n`))
-  const atMs = Math.round(clock.nowMs() - startedMs)
-  await using spool = await open(logPath, 'a')
-  for (const line of lines)
-    await spool.write(encodeLogRecord({ stream: 'mesh', atMs, bytes: Buffer.from(line) }))
-  return end
+  return await fetchSource({ clock }, options, (line) => {
+    const atMs = Math.round(clock.nowMs() - startedMs)
+    const record = encodeLogRecord({ stream: 'mesh', atMs, bytes: Buffer.from(`${line}\n`) })
+    appendFileSync(attempt.logPath, record)
+    attempt.logGrew(statSync(attempt.logPath).size)
+  })
 }
 
 export function outcomeOf({

@@ -16,7 +16,7 @@ export class FatalLines {
   /** The last line of each stream, as far as it is printed. */
   readonly #begun = new Map<LogStream, string>()
   #position = 0
-  #isReading = false
+  #reading: Promise<void> | undefined
   #isGrown = false
   #isFound = false
 
@@ -30,31 +30,34 @@ export class FatalLines {
   /** There is more to read. */
   grown(): void {
     this.#isGrown = true
-    if (this.#isReading || this.#isFound || this.#texts().length === 0) return
-    this.#isReading = true
-    void this.#read()
+    if (this.#reading !== undefined || this.#isFound || this.#texts().length === 0) return
+    this.#reading = this.#read()
       // A log that cannot be read is reported when it is closed.
       .catch(() => undefined)
       .finally(() => {
-        this.#isReading = false
+        this.#reading = undefined
         if (this.#isGrown && !this.#isFound) this.grown()
       })
   }
 
+  /** Resolves when all of the log was looked at: the last words of a build count too. */
+  async end(): Promise<void> {
+    this.grown()
+    while (this.#reading !== undefined) await this.#reading
+  }
+
   async #read(): Promise<void> {
+    this.#isGrown = false
     await using file = await open(this.#path, 'r')
     const buffer = Buffer.allocUnsafe(READ_BYTES)
-    while (this.#isGrown) {
-      this.#isGrown = false
-      for (;;) {
-        const { bytesRead } = await file.read(buffer, 0, READ_BYTES, this.#position)
-        if (bytesRead === 0) break
-        this.#position += bytesRead
-        for (const { stream, bytes } of this.#decoder.push(
-          Buffer.from(buffer.subarray(0, bytesRead)),
-        ))
-          if (stream !== 'mesh' && this.#look(stream, bytes)) return
-      }
+    for (;;) {
+      const { bytesRead } = await file.read(buffer, 0, READ_BYTES, this.#position)
+      if (bytesRead === 0) return
+      this.#position += bytesRead
+      for (const { stream, bytes } of this.#decoder.push(
+        Buffer.from(buffer.subarray(0, bytesRead)),
+      ))
+        if (stream !== 'mesh' && this.#look(stream, bytes)) return
     }
   }
 

@@ -1,0 +1,23 @@
+/** Which parts of a word are paths of a build. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { aroundBuildRoot } from '../../src/build/moved-paths.ts'
+
+test('moved-paths: paths of the build are found in lists, scripts and options, and no others', () => {
+  for (const [word, moved] of [
+    ['/build', '@'],
+    ['/build/other', '@/other'],
+    ['/usr/bin:/build/in/tool/bin', '/usr/bin:@/in/tool/bin'],
+    ['cat "/build/in/a" >/build/out/out', 'cat "@/in/a" >@/out/out'],
+    ['-I/build/in/headers', '-I@/in/headers'],
+    [
+      '/builder src/build/out ./build/in $top/build/tmp',
+      '/builder src/build/out ./build/in $top/build/tmp',
+    ],
+    [
+      '${top}/build/tmp "$top"/build/in $(pwd)/build/out ~/build/in',
+      '${top}/build/tmp "$top"/build/in $(pwd)/build/out ~/build/in',
+    ],
+  ] as const)
+    assert.equal(aroundBuildRoot(word).join('@'), moved)
+})
