@@ -1,4 +1,5 @@
 /** How `mesh logs` shows records: as they were printed, with times, or as JSON. */
+import { StringDecoder } from 'node:string_decoder'
 import type { AttemptView, JobView } from '../wire/api.ts'
 import type { LogStream } from '../wire/log-record.ts'
 import { printJson, type Context } from './context.ts'
@@ -26,7 +27,7 @@ export interface PrinterOptions {
 }
 
 export function logPrinter(
-  context: Context,
+  context: Pick<Context, 'stdout'>,
   subject: LogSubject,
   { isJson, hasTimes, isRaw }: PrinterOptions,
 ): LogPrinter {
@@ -44,11 +45,13 @@ export function buildStartMs(attempt: AttemptView | undefined): number | undefin
 
 /** Every line says whose it is: of two nodes of one name, or two jobs, none is taken for the other. */
 class JsonPrinter implements LogPrinter {
-  readonly #context: Context
+  readonly #context: Pick<Context, 'stdout'>
   readonly #head: Readonly<Record<string, unknown>>
   readonly #startMs: number | undefined
+  /** A character may begin in one record and end in the next one of its stream. */
+  readonly #decoders = new Map<LogStream, StringDecoder>()
 
-  constructor(context: Context, { job, attempt }: LogSubject) {
+  constructor(context: Pick<Context, 'stdout'>, { job, attempt }: LogSubject) {
     this.#context = context
     this.#startMs = buildStartMs(attempt)
     this.#head = {
@@ -67,13 +70,15 @@ class JsonPrinter implements LogPrinter {
   }
 
   async print({ atMs, stream, bytes, endBytes }: ReadRecord): Promise<void> {
+    const decoder = this.#decoders.get(stream) ?? new StringDecoder()
+    this.#decoders.set(stream, decoder)
     await printJson(this.#context.stdout, {
       ...this.#head,
       at: this.#startMs === undefined ? null : new Date(this.#startMs + atMs).toISOString(),
       atMs,
       stream,
       offset: endBytes,
-      text: Buffer.from(bytes).toString('utf8'),
+      text: decoder.write(bytes),
     })
   }
 
@@ -83,7 +88,7 @@ class JsonPrinter implements LogPrinter {
 }
 
 class TextPrinter implements LogPrinter {
-  readonly #context: Context
+  readonly #context: Pick<Context, 'stdout'>
   readonly #policy: EscapePolicy | undefined
   readonly #startMs: number | undefined | 'none'
   readonly #filters = new Map<LogStream, Pick<EscapeFilter, 'push'>>()
@@ -92,7 +97,7 @@ class TextPrinter implements LogPrinter {
 
   /** Without a policy nothing is filtered; 'none': no times. */
   constructor(
-    context: Context,
+    context: Pick<Context, 'stdout'>,
     policy: EscapePolicy | undefined,
     startMs: number | undefined | 'none',
   ) {

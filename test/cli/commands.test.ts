@@ -288,6 +288,20 @@ when = [{ host = "riscv64-linux", env = { CC = '${value}' } }]
   )
 })
 
+test('submit: placing an input asks nothing new of nodes, and is the same in all variants', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  place.write('Makefile', '')
+  const head = 'mesh = 1\n[derivation.a]\nbuilder = "own"\nenv.PATH = "/build/in/tool"\n'
+  const input = (how: string): string => `inputs.Makefile = { path = "Makefile", ${how} = true }\n`
+  place.write('a.toml', head + input('placed'))
+  await place.mesh('submit', 'a.toml', ...here(daemon))
+  assert.deepEqual(daemon.submission?.graph.derivations[0]?.tools, [])
+  const variant = `[[derivation.a.when]]\nhost = "x86_64-linux"\n${input('writable')}`
+  place.write('a.toml', head + input('placed') + variant)
+  assert.match((await place.mesh('graph', 'a.toml')).stderr, /writable in all places .* or in none/)
+})
+
 test('submit: a makefile that make will not find is pointed out', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()

@@ -40,6 +40,7 @@ test('ordinary words: of a derivation', async () => {
       'needs.memory = 4294967296',
     ],
     ['env.A = "1"', 'env.A = 1'],
+    ['env = { A = "3.10", B = "0o755" }', 'env = { A = 3.10, B = 0o755 }'],
     ['run.timeout = "90m"', 'run.timeout = "1h30"', 'run.timeout = "90 min"'],
   ] as const)
     for (const other of others)

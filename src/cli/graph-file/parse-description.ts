@@ -14,7 +14,7 @@ const VALUE_LENGTH_MAX = 60
 /** Throws MESH0202 and MESH0203. */
 export function parseDescription(located: Located): GraphDescription {
   refusePrototypeKeys(located)
-  const parsed = GraphDescription.safeParse(withSingleValues(located.value))
+  const parsed = GraphDescription.safeParse(withSingleValues(located))
   if (parsed.success) return parsed.data
   const problems = parsed.error.issues.map((issue) => problemOf(located, issue))
   // A mistyped key first, for it is missing elsewhere; then the order of the file.

@@ -43,7 +43,7 @@ exec "$@"`
 
 /** The builder and its arguments, with the inputs placed first. */
 export function placedFirst(
-  { builder, args, tools }: Pick<Derivation, 'builder' | 'args' | 'tools'>,
+  { builder, args, tools, env }: Pick<Derivation, 'builder' | 'args' | 'tools' | 'env'>,
   inputs: readonly PlacedInput[],
 ): Pick<Derivation, 'builder' | 'args' | 'tools'> {
   if (inputs.length === 0) return { builder, args, tools }
@@ -53,12 +53,11 @@ export function placedFirst(
   // Its contents decide which results are interchangeable, as those of any builder do.
   const [, program] =
     /^(?:(?:\/usr)?\/bin\/)?([A-Za-z0-9_+][A-Za-z0-9_+.-]{0,63})$/.exec(builder) ?? []
+  // With a PATH of the derivation a name may be that of an input's program, which no node has.
+  const isOfHost = program !== undefined && (builder.includes('/') || env['PATH'] === undefined)
   return {
     builder: '/bin/sh',
     args: ['-c', SCRIPT, 'mesh-inputs', ...words, '--', builder, ...args],
-    tools:
-      program === undefined || program === 'sh'
-        ? tools
-        : [...new Set([...tools, program])].toSorted(),
+    tools: !isOfHost || program === 'sh' ? tools : [...new Set([...tools, program])].toSorted(),
   }
 }

@@ -184,6 +184,7 @@ class DerivationPlan {
             [...path, 'inputs', name],
             `an input and an output are both named ${JSON.stringify(name)}, and would be the same variable`,
           )
+    const env = { ...defaults.env, ...own.env }
     return {
       name: this.#name,
       ...placedFirst(
@@ -191,10 +192,11 @@ class DerivationPlan {
           builder: own.builder,
           args: own.args ?? [],
           tools: [...new Set(needs.tools)].toSorted(),
+          env,
         },
         placed,
       ),
-      env: { ...defaults.env, ...own.env },
+      env,
       inputs,
       outputs,
       system,
@@ -305,6 +307,11 @@ class DerivationPlan {
         if (!isPlaced || (!writable && !isVariable && InputName.safeParse(name).success))
           return [name, planned]
         const known = placed.find((one) => one.name === name && one.isWritable === writable)
+        if (known === undefined && isVariable && placed.some((one) => one.name === name))
+          throw this.#bad(
+            [...path, name],
+            `the input ${JSON.stringify(name)} has to be writable in all places of the derivation, or in none`,
+          )
         const variable = known?.variable ?? (isVariable ? name : `${HIDDEN}${placed.length + 1}`)
         if (known === undefined) placed.push({ name, variable, isWritable: writable })
         return [variable, planned]

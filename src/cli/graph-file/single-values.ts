@@ -3,7 +3,10 @@
  * `env`, and a number as text. The schema then sees the form that docs/derivations.md describes.
  */
 
-type Reading = (value: unknown) => unknown
+import type { Located, Path } from './located.ts'
+
+/** `at` is where the value stands. */
+type Reading = (value: unknown, at: { readonly file: Located; readonly path: Path }) => unknown
 
 const WHOLE = /^\d{1,9}$/
 
@@ -11,10 +14,16 @@ const list: Reading = (value) => (typeof value === 'string' ? [value] : value)
 /** A text of several words stays as it is, and is refused: its author may have meant one argument or several. */
 const oneWord: Reading = (value) =>
   typeof value === 'string' && !/\s/.test(value) ? [value] : value
-const numberAsText: Reading = (value) => (typeof value === 'number' ? String(value) : value)
-const scalarAsText: Reading = (value) =>
-  typeof value === 'boolean' ? String(value) : numberAsText(value)
-const wholeNumber: Reading = (value) =>
+const numberAsText = (value: unknown): unknown =>
+  typeof value === 'number' ? String(value) : value
+/** A variable has a number as it is written: 3.10 is not 3.1 where it is a version. */
+const scalarAsText: Reading = (value, { file, path }) => {
+  if (typeof value !== 'number') return typeof value === 'boolean' ? String(value) : value
+  const { line = 0, column = 0 } = file.positions.find('value', path) ?? {}
+  const [written = ''] = /^[-+\w.]+/.exec(file.lines[line - 1]?.slice(column - 1) ?? '') ?? []
+  return written !== '' && Number(written) === value ? written : String(value)
+}
+const wholeNumber = (value: unknown): unknown =>
   typeof value === 'string' && WHOLE.test(value) ? Number(value) : value
 
 /** A table whose keys are names that the author selects. */
@@ -25,17 +34,19 @@ const table = (readings: Readonly<Record<string, Reading>>): Reading => {
 }
 const tables =
   (reading: Reading): Reading =>
-  (value) =>
-    Array.isArray(value) ? value.map(reading) : value
+  (value, { file, path }) =>
+    Array.isArray(value)
+      ? value.map((one, at) => reading(one, { file, path: [...path, at] }))
+      : value
 
 function mapped(readingOf: (key: string) => Reading | undefined): Reading {
-  return (value) => {
+  return (value, { file, path }) => {
     if (typeof value !== 'object' || value === null) return value
     if (Array.isArray(value) || value instanceof Date) return value
     return Object.fromEntries(
       Object.entries(value).map(([key, one]: [string, unknown]) => {
         const reading = readingOf(key)
-        return [key, reading === undefined ? one : reading(one)]
+        return [key, reading === undefined ? one : reading(one, { file, path: [...path, key] })]
       }),
     )
   }
@@ -48,7 +59,7 @@ const common = {
     features: list,
     tools: list,
     host: list,
-    cpus: (value) => table({ min: wholeNumber, max: wholeNumber })(wholeNumber(value)),
+    cpus: (value, at) => table({ min: wholeNumber, max: wholeNumber })(wholeNumber(value), at),
     memory: numberAsText,
     disk: numberAsText,
   }),
@@ -62,7 +73,7 @@ const common = {
   }),
 }
 
-export const withSingleValues: Reading = table({
+const whole: Reading = table({
   mesh: wholeNumber,
   defaults: table(common),
   sources: named(table({ urls: list })),
@@ -70,3 +81,5 @@ export const withSingleValues: Reading = table({
     table({ ...common, outputs: list, args: oneWord, when: tables(table({ env })) }),
   ),
 })
+
+export const withSingleValues = (file: Located): unknown => whole(file.value, { file, path: [] })

@@ -84,7 +84,8 @@ export async function* viewedLog(
         lines.length = 0
       }
     }
-    const matching = found === undefined ? lines : await found.of(lines)
+    const matching =
+      found === undefined ? lines : await found.of(lines, { isHeld: last !== undefined })
     if (matching === undefined) {
       const goOnBytes = found?.isStuck === true ? position : before
       const note = `the search stopped, ${found?.whyStopped}: go on with --offset ${goOnBytes}`
@@ -95,7 +96,7 @@ export async function* viewedLog(
     else last.add(matching)
   }
   const rest = cutter.rest()
-  const matching = found === undefined ? rest : ((await found.of(rest)) ?? [])
+  const matching = found === undefined ? rest : ((await found.of(rest, { isHeld: true })) ?? [])
   yield* inPieces(flush(matching))
 }
 
@@ -125,8 +126,11 @@ class Found {
     this.#nowMs = nowMs
   }
 
-  /** Undefined when it is over. */
-  async of(lines: readonly LogLine[]): Promise<readonly LogLine[] | undefined> {
+  /** Undefined when it is over. What is held for the last lines is bounded there, and does not count. */
+  async of(
+    lines: readonly LogLine[],
+    { isHeld }: { readonly isHeld: boolean },
+  ): Promise<readonly LogLine[] | undefined> {
     if (this.whyStopped !== '') return undefined
     if (lines.length === 0) return []
     const startedMs = this.#nowMs()
@@ -138,8 +142,10 @@ class Found {
       return undefined
     }
     const matching = lines.filter((_, at) => hits[at] === true)
-    this.#lines += matching.length
-    for (const { bytes } of matching) this.#bytes += bytes.byteLength
+    for (const { bytes } of isHeld ? [] : matching) {
+      this.#lines += 1
+      this.#bytes += bytes.byteLength
+    }
     if (this.#lines > FOUND_LINES_MAX || this.#bytes > FOUND_BYTES_MAX)
       this.whyStopped = `after ${plural(this.#lines, 'line')} with ${this.#bytes} bytes`
     else if (this.#searchedMs > SEARCH_MS_MAX) this.whyStopped = `after ${SEARCH_MS_MAX / 1000} s`

@@ -178,6 +178,7 @@ test('viewed-log: a search that finds too much says where to go on', async () =>
   const second = await see(log, { grep: 'x' }, { offsetBytes })
   assert(second.records.every((line) => line === 'stdout: x\n'))
   assert(first.records.length - 1 + second.records.length >= 180_000)
+  assert.deepEqual((await see(log, { grep: 'x', tail: 1 })).records, ['stdout: x\n'])
 })
 
 test('viewed-log: more searches than threads wait for their turn, too many are refused', async () => {
