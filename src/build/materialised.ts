@@ -14,12 +14,13 @@ import type { Clock } from '../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 import { mapLimited, nextTurn } from '../files/map-limited.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/workers/file-workers.ts'
-import type { FileEntry, LaidDirectory, LaidOut } from '../files/workers/lay-job.ts'
+import type { FileEntry, LaidDirectory, LaidOut, LaySource } from '../files/workers/lay-job.ts'
 import type { BlobStore } from '../store/blob-store.ts'
 import { diskError } from '../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
 import { cidOf, type BlobRef, type Digest } from '../wire/digest.ts'
 import { TREE_DEPTH_MAX, type Entry } from '../wire/tree.ts'
+import { EqualFiles } from './equal-files.ts'
 
 /** Names in all kept trees together, and bytes that their links hold on the disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -202,12 +203,13 @@ class Trees implements MaterialisedTrees {
   async #lay(ref: BlobRef, path: string, how: 'link' | 'copy'): Promise<LaidTree> {
     mkdirSync(path, { mode: 0o700 })
     const tree: LaidTree = { entryCount: 0, bytes: 0 }
+    const equal = new EqualFiles()
     let level: LaidOut['below'] = [{ path, ref }]
     for (let depth = 0; level.length > 0; depth++) {
       if (depth >= TREE_DEPTH_MAX)
         throw new MeshError('MESH0210', `${path} lies deeper than ${TREE_DEPTH_MAX} directories`)
       const made = await mapLimited(inBatches(level), JOBS_AT_ONCE, (batch) =>
-        this.#layBatch(batch, how),
+        this.#layBatch(batch, how, equal),
       )
       for (const { entryCount, bytes } of made) {
         tree.entryCount += entryCount
@@ -218,7 +220,11 @@ class Trees implements MaterialisedTrees {
     return tree
   }
 
-  async #layBatch(batch: LaidOut['below'], how: 'link' | 'copy'): Promise<LaidOut> {
+  async #layBatch(
+    batch: LaidOut['below'],
+    how: 'link' | 'copy',
+    equal: EqualFiles,
+  ): Promise<LaidOut> {
     const directories: LaidDirectory[] = []
     for (const { path, ref } of batch) {
       const tree = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
@@ -232,7 +238,8 @@ class Trees implements MaterialisedTrees {
     const job = workers.start('lay-directories', { directories, how, timeSeconds })
     try {
       let step = await job.next()
-      while (step.kind === 'part') step = await job.next(await this.#pathsOf(step.part.files))
+      while (step.kind === 'part')
+        step = await job.next(await this.#sourcesOf(step.part.files, equal))
       return step.result
     } catch (error) {
       // One that is gone although it was there twice: somebody evicts as fast as we ask.
@@ -242,13 +249,13 @@ class Trees implements MaterialisedTrees {
     }
   }
 
-  async #pathsOf(files: readonly FileEntry[]): Promise<string[]> {
-    const paths: string[] = []
+  async #sourcesOf(files: readonly FileEntry[], equal: EqualFiles): Promise<LaySource[]> {
+    const sources: LaySource[] = []
     for (const [at, file] of files.entries()) {
       if (at % PATHS_PER_TURN === PATHS_PER_TURN - 1) await nextTurn()
-      paths.push(await this.#pathOf(file))
+      sources.push({ path: await this.#pathOf(file), isCopied: equal.needsCopy(file) })
     }
-    return paths
+    return sources
   }
 
   async #pathOf(file: FileEntry): Promise<string> {

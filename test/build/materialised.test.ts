@@ -188,7 +188,9 @@ test('materialised: copies for unsealed builds share nothing', async () => {
 
 test('materialised: more links than the file system allows', async (t) => {
   await using world = await setUp()
-  const ref = await world.store.put(Buffer.from('popular'))
+  // Smaller files with equal bytes are copies anyway.
+  const popular = Buffer.alloc(2 * 1024 * 1024, 'popular')
+  const ref = await world.store.put(popular)
   const path = (await world.store.pathOf(ref.digest, true)) ?? assert.fail()
   const { linkSync } = fs
   let refusals = 0
@@ -210,7 +212,7 @@ test('materialised: more links than the file system allows', async (t) => {
   const entry: Entry = { kind: 'file', ...ref, executable: true }
   const bytes = encodeTree(['a', 'b', 'c'].map((name) => ({ name, entry })))
   const tree = await trees.acquire({ kind: 'dir', ...(await world.store.put(bytes)) })
-  assert.equal(readFileSync(join(tree.path, 'c'), 'utf8'), 'popular')
+  assert(readFileSync(join(tree.path, 'c')).equals(popular))
   // One copy, and further links to that.
   assert.equal(refusals, 1)
   const copy = statSync(join(tree.path, 'a'))

@@ -10,7 +10,13 @@ import type { Chunk } from '../../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { Entry } from '../../wire/tree.ts'
 import { checkFilesJob, type CheckedFile, type FileToCheck } from './check-job.ts'
-import { layDirectoriesJob, type LaidOut, type LayInput, type LayQuestion } from './lay-job.ts'
+import {
+  layDirectoriesJob,
+  type LaidOut,
+  type LayInput,
+  type LayQuestion,
+  type LaySource,
+} from './lay-job.ts'
 import {
   chunkFileJob,
   hashFileJob,
@@ -49,7 +55,7 @@ interface JobTypes {
   'write-file': JobType<Finish & { readonly path: string }, BlobRef, WrittenPiece, WritePiece>
   'take-file': JobType<TakeOptions & { readonly path: string }, TakenFile>
   'take-tree': JobType<TakeOptions & { readonly path: string }, Entry, readonly TakenFile[]>
-  'lay-directories': JobType<LayInput, LaidOut, LayQuestion, readonly string[]>
+  'lay-directories': JobType<LayInput, LaidOut, LayQuestion, readonly LaySource[]>
   'remove-tree': JobType<string, void>
   'receive-rest': JobType<ReceiveInput, Received>
 }

@@ -11,6 +11,7 @@ import {
   constants,
   copyFileSync,
   linkSync,
+  lutimesSync,
   mkdirSync,
   openSync,
   symlinkSync,
@@ -49,9 +50,15 @@ export interface LayInput {
   readonly timeSeconds: number
 }
 
-/** Where are these? Answered with a path each. Asked again, once, for those that were not there. */
+/** Where are these? Answered with a source each. Asked again, once, for those that were not there. */
 export interface LayQuestion {
   readonly files: readonly FileEntry[]
+}
+
+export interface LaySource {
+  readonly path: string
+  /** It becomes a file of its own also where others are links. */
+  readonly isCopied: boolean
 }
 
 export interface LaidOut {
@@ -70,7 +77,7 @@ interface Placement {
 export type LayJob<T = LaidOut> = Generator<
   LayQuestion | undefined,
   T,
-  readonly string[] | undefined
+  readonly LaySource[] | undefined
 >
 
 /** Throws MESH0210 for what is no tree, ENOENT for a file that is gone. */
@@ -83,8 +90,10 @@ export function* layDirectoriesJob({ directories, how, timeSeconds }: LayInput):
       if (++entryCount % NAMES_PER_TURN === 0) yield undefined
       const to = join(path, name)
       if (entry.kind === 'file') placements.push({ to, entry })
-      else if (entry.kind === 'symlink') symlinkSync(entry.target, to)
-      else {
+      else if (entry.kind === 'symlink') {
+        symlinkSync(entry.target, to)
+        lutimesSync(to, timeSeconds, timeSeconds)
+      } else {
         mkdirSync(to)
         below.push({ path: to, ref: { digest: entry.digest, size: entry.size } })
       }
@@ -118,14 +127,14 @@ class Placer {
   /** Those whose file was not where it was said to be, if `mayMiss`. */
   *#placeWhere(placements: readonly Placement[], mayMiss: boolean): LayJob<Placement[]> {
     const gone: Placement[] = []
-    const paths = yield { files: placements.map(({ entry }) => entry) }
+    const sources = yield { files: placements.map(({ entry }) => entry) }
     for (const [at, placement] of placements.entries()) {
       if (at % NAMES_PER_TURN === NAMES_PER_TURN - 1) yield undefined
-      const from = paths?.[at]
-      if (from === undefined) throw new Error('a question of a job was not answered')
+      const source = sources?.[at]
+      if (source === undefined) throw new Error('a question of a job was not answered')
       try {
-        if (this.#how === 'copy') yield* this.#copy(from, placement)
-        else yield* this.#link(from, placement)
+        if (this.#how === 'copy') yield* this.#copy(source.path, placement)
+        else yield* this.#link(source, placement)
       } catch (error) {
         if (!mayMiss || !hasCode(error, 'ENOENT')) throw error
         gone.push(placement)
@@ -138,10 +147,18 @@ class Placer {
    * A second name for the store's file. Empty files are made anew: a link would save nothing, and every
    * empty file of every tree would be one inode.
    */
-  *#link(from: string, { to, entry }: Placement): Generator<undefined, void> {
+  *#link(
+    { path: from, isCopied }: LaySource,
+    { to, entry }: Placement,
+  ): Generator<undefined, void> {
     const mode = entry.executable ? 0o555 : 0o444
     if (entry.size === 0) {
       writeFileSync(to, '', { flag: 'wx', mode })
+      finish(to, mode, this.#timeSeconds)
+      return
+    }
+    if (isCopied) {
+      yield* this.#copyBytes(from, to, entry.size)
       finish(to, mode, this.#timeSeconds)
       return
     }

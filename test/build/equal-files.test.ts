@@ -1,0 +1,20 @@
+/** Which files of a tree are copies, and not links to the store. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { EqualFiles } from '../../src/build/equal-files.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+
+const MIB = 1024 * 1024
+
+function copiesAmong(count: number, size: number): number {
+  const equal = new EqualFiles()
+  const file = { kind: 'file', digest: sha256('same'), size, executable: false } as const
+  return Array.from({ length: count }).filter(() => equal.needsCopy(file)).length
+}
+
+test('equal-files: all but the first are copies, of small files and up to a bound', () => {
+  assert.equal(copiesAmong(3, 10), 2)
+  assert.equal(copiesAmong(3, MIB + 1), 0)
+  assert.equal(copiesAmong(1_000, MIB), 64)
+  assert.equal(copiesAmong(100_000, 1), 16_384)
+})
