@@ -28,7 +28,7 @@ export function downloadOf(derivation: StoreDerivation, mirrors: string): Downlo
   if (fixed === undefined || !['builtin:fetchurl', 'builtin:download'].includes(builder))
     return undefined
   const variables = new Map(env)
-  const url = variables.get('url') ?? ''
+  const url = Buffer.from(variables.get('url') ?? '', 'latin1').toString()
   const sha256 = fixed.algorithm === 'sha256' ? fixed.hash : undefined
   // Guix writes a string of Scheme, or a list of them.
   const written = [...url.matchAll(/"([^"\\]+)"/g)].map(([, each = '']) => each)

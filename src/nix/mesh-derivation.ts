@@ -43,7 +43,8 @@ const ROOT: InputRef = {
 }
 
 /** An output is a variable. */
-export const variableOf = (output: string): string => output.replaceAll(/[^A-Za-z0-9_]/g, '_')
+export const variableOf = (output: string): string =>
+  output.replaceAll(/[^A-Za-z0-9_]|^(?=\d)/g, '_')
 
 const plainName = (base: string): string =>
   nameOf(base)

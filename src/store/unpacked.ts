@@ -31,12 +31,13 @@ export function unpacked(body: Readable, compression: string): AsyncIterable<Uin
   const child = spawn(program, args, { stdio: ['pipe', 'pipe', 'ignore'] })
   // It ends early when nobody reads any more, and its input is then of no use.
   pipeline(body, child.stdin, () => undefined)
-  return outputOf(program, child)
+  return outputOf(program, child, body)
 }
 
 async function* outputOf(
   program: string,
   child: ReturnType<typeof spawn>,
+  body: Readable,
 ): AsyncGenerator<Uint8Array> {
   const ended = new Promise<string | undefined>((resolve) => {
     child.once('error', (error) => resolve(`${program} cannot be started: ${error.message}`))
@@ -45,6 +46,8 @@ async function* outputOf(
   try {
     for await (const piece of child.stdout ?? Readable.from([])) yield piece
     const problem = await ended
+    // Then the program has only missed the rest.
+    if (problem !== undefined && body.errored instanceof MeshError) throw body.errored
     if (problem !== undefined) throw new MeshError('MESH0504', problem)
   } finally {
     child.kill()

@@ -1,6 +1,6 @@
 /** Builds of Nix and Guix that only download something: the worker does it, as their daemons do. */
 import { createReadStream } from 'node:fs'
-import { chmod, mkdir } from 'node:fs/promises'
+import { chmod, lstat, mkdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { layOut } from '../../files/lay-out.ts'
@@ -50,7 +50,8 @@ export async function downloadObject(
       urls[0]?.endsWith('.xz') === true ? 'xz' : 'none',
     )
     await layOut(readerOf(store), await readNar(archive, sinkInto(store)), place)
-  } else if (isExecutable) await chmod(place, 0o755)
+  }
+  if (isExecutable && (await lstat(place)).isFile()) await chmod(place, 0o755)
   const stored = await storeObjects(store, build, directory)
   if (stored.kind !== 'stored') return stored
   const usage = { wallMs: Math.round(clock.nowMs() - startedMs), cpuMs: 0, maxRssBytes: 0 }

@@ -36,7 +36,15 @@ export function helperWords(
     words.push('credential', `${name}=${Buffer.from(value, 'base64').toString('hex')}`)
   if (spec.store !== undefined) {
     const group = STORE_GROUPS[spec.store.directory]
-    words.push('host', 'localhost', 'group-id', `${group}`, 'program', spec.argv[0] ?? '')
+    words.push(
+      'fixed-addresses',
+      'host',
+      'localhost',
+      'group-id',
+      `${group}`,
+      'program',
+      spec.argv[0] ?? '',
+    )
   }
   words.push(...commandWords(namedArguments(spec), spec.env), 'end')
   return words

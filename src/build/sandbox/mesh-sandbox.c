@@ -12,6 +12,7 @@
  *   changes DIR           with layers: an empty directory for what the build changes in them
  *   terminal              a person sits at it: it stays in their session, and ^C is for what runs in it
  *   linux32               tell the build that the kernel has 32 bits
+ *   fixed-addresses       no random addresses, where the machine lets the build do without
  *   emulator PROGRAM      a static interpreter of the host's, with
  *   binary FORMAT         what it interprets: `offset:magic:mask` as binfmt_misc takes it, and
  *   flags FLAGS           how it is called, as binfmt_misc takes them
@@ -116,7 +117,7 @@ struct spec {
 	pid_t parent;
 	gid_t inner_gid;
 	const char *root, *cwd, *jobserver, *program, *host;
-	int network, linux32, terminal;
+	int network, linux32, fixed_addresses, terminal;
 	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
 	int layer_count;
 	const char *credentials[CREDENTIALS_MAX];
@@ -224,7 +225,8 @@ static int is_mount(const char *key)
 /* Keys without a value. */
 static int is_flag(const char *key)
 {
-	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "terminal") || !strcmp(key, "plain");
+	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") ||
+		!strcmp(key, "terminal") || !strcmp(key, "plain");
 }
 
 static void add_layer(struct spec *spec, const char *path)
@@ -279,6 +281,7 @@ static void parse_spec(struct spec *spec)
 		if (is_flag(key)) {
 			if (!strcmp(key, "network")) spec->network = 1;
 			else if (!strcmp(key, "linux32")) spec->linux32 = 1;
+			else if (!strcmp(key, "fixed-addresses")) spec->fixed_addresses = 1;
 			else if (!strcmp(key, "plain")) spec->plain = 1;
 			else spec->terminal = 1;
 			continue;
@@ -706,6 +709,7 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 		handle_terminal(SIG_DFL);
 	} else check(setsid(), "setsid");
 	if (spec->linux32) check(personality(PER_LINUX32), "set the personality linux32");
+	if (spec->fixed_addresses) personality((spec->linux32 ? PER_LINUX32 : PER_LINUX) | ADDR_NO_RANDOMIZE);
 	check(chdir(spec->cwd), "chdir %s", spec->cwd);
 	if (spec->jobserver != NULL) open_jobserver(spec->jobserver);
 	umask(022);

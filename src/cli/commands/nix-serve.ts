@@ -39,8 +39,8 @@ export async function nixServe(context: Context, args: Arguments): Promise<numbe
   context.stdin.destroy()
   await sending
   if (!isAtEnd)
-    throw new MeshError('MESH0101', 'the mesh daemon has gone away', {
-      hints: ['when it is back (mesh status), run the same command again'],
+    throw new MeshError('MESH0101', 'the mesh daemon has hung up', {
+      hints: ['unless it has said why, see mesh status, and run the same command again'],
     })
   return EXIT.ok
 }

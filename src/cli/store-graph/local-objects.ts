@@ -1,5 +1,5 @@
 /** Objects of the store of this machine as inputs: each with all that it refers to. */
-import { existsSync, readdirSync } from 'node:fs'
+import { lstatSync, readdirSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
@@ -41,7 +41,7 @@ export class LocalObjects {
   }
 
   async #read(root: string, path: string): Promise<StoreObject> {
-    if (!existsSync(root + path))
+    if (lstatSync(root + path, { throwIfNoEntry: false }) === undefined)
       throw new MeshError(
         'MESH0205',
         `${root}${path} does not exist, though a derivation needs it`,

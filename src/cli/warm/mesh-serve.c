@@ -161,7 +161,7 @@ int main(int count, char **arguments)
 		if ((ends[2].revents | ends[3].revents) & (POLLERR | POLLHUP)) return EXIT_UNAVAILABLE;
 		if (ends[1].revents != 0 && !pass_output(daemon)) {
 			if (ends[0].fd < 0) return 0; /* Nix has closed its side */
-			fputs("mesh-serve: the mesh daemon has gone away: when it is back (mesh status), run the same command again\n", stderr);
+			fputs("mesh-serve: the mesh daemon has hung up: unless it has said why, see mesh status, and run the same command again\n", stderr);
 			return EXIT_UNAVAILABLE;
 		}
 		if (ends[0].revents != 0 && !pass_input(daemon)) ends[0].fd = -1;

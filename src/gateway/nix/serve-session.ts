@@ -3,7 +3,7 @@
  *
  * Whatever any node has counts as valid here, so that a client sends only what nobody else has.
  */
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
 import { mapLimited } from '../../files/map-limited.ts'
 import { ByteReader } from '../../nix/byte-reader.ts'
@@ -109,6 +109,8 @@ class Session {
         return this.#queryPathInfos()
       case 3:
         return this.#dumpStorePath()
+      case 7:
+        return this.#queryClosure()
       case 8:
         return this.#buildDerivation()
       case 9:
@@ -139,6 +141,20 @@ class Session {
     await this.#send(...parts, narString(''))
   }
 
+  async #queryClosure(): Promise<void> {
+    await this.#reader.number() // whether with the outputs of derivations: the mesh keeps none
+    const all = new Set(await this.#strings())
+    for (let next = [...all]; next.length > 0;) {
+      const found = await this.#findAll(next)
+      const missing = next.find((path) => !found.has(path))
+      if (missing !== undefined) throw new MeshError('MESH0501', `no node has ${missing}`)
+      const named = new Set([...found.values()].flatMap(({ references }) => references))
+      next = [...named.difference(all)]
+      for (const path of next) all.add(path)
+    }
+    await this.#send(list([...all]))
+  }
+
   async #dumpStorePath(): Promise<void> {
     const path = await this.#string()
     const object = (await this.#findAll([path])).get(path)
@@ -164,9 +180,8 @@ class Session {
     const nar = { sha256: digest, sizeBytes }
     const content = this.#reader.content(sizeBytes)
     const entry = await readKnownNar(content, sinkInto(store), { nar, where: path })
-    await this.#deps.announce(
-      await objects.add({ path, entry, nar, references: references.toSorted() }),
-    )
+    const added = await objects.add({ path, entry, nar, references: references.toSorted() })
+    if (added !== undefined) await this.#deps.announce(added)
     await this.#send(narNumber(1))
   }
 
@@ -205,10 +220,11 @@ class Session {
       const ended = await this.#deps.build(made, this.#client.tell, this.#client.signal)
       const outputs = Object.values(ended.outputs).flatMap((named) => Object.values(named))
       for (const output of outputs)
-        if (output.kind === 'dir') await this.#deps.objects.load(output, this.#client.signal)
+        if (output.kind === 'dir') await this.#deps.objects.built(output, this.#client.signal)
       const [failure] = ended.failures
       status = failure === undefined ? STATUS.built : statusOf(failure.code)
       message = failure === undefined ? '' : `${failure.code}: ${failure.message}`
+      if (failure?.code === 'MESH0501') message += await this.#lostOf(derivation.inputSources)
     } catch (error) {
       this.#client.signal.throwIfAborted()
       status = STATUS.misc
@@ -218,6 +234,21 @@ class Session {
     if (this.#minor >= 3)
       parts.push(narNumber(1), narNumber(0), narNumber(startedS), narNumber(this.#wallS))
     await this.#send(...parts)
+  }
+
+  /** Finds the inputs whose content is gone, which the client sends again the next time; says so if there are some. */
+  async #lostOf(inputs: readonly string[]): Promise<string> {
+    const lost: string[] = []
+    for (const object of (await this.#findAll(inputs)).values())
+      try {
+        await this.#deps.objects.obtain(object, this.#client.signal)
+      } catch (error) {
+        if (!hasCode(error, 'MESH0501')) throw error
+        lost.push(object.path)
+      }
+    return lost.length === 0
+      ? ''
+      : `; the mesh has lost ${lost[0]}: run the same command again, which sends what is lost`
   }
 
   /** The derivation with those that fetch its inputs from binary caches. */

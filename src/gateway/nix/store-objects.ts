@@ -1,5 +1,5 @@
 /** The objects of Nix and Guix stores that the mesh has, wherever it has them. */
-import { MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import { remember } from '../../base/oldest.ts'
 import { mapLimited } from '../../files/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
@@ -55,6 +55,8 @@ interface Question {
 export class StoreObjects {
   readonly #deps: StoreObjectsDeps
   readonly #known = new Map<string, PlacedObject>()
+  /** Objects whose content nobody gave, until they are added or built again. An index may still name them. */
+  readonly #lost = new Map<string, true>()
   readonly #bringing = new Map<string, Promise<StoreObject>>()
   readonly #loading = new Map<string, Promise<Place | undefined>>()
   #question: Question | undefined
@@ -67,8 +69,12 @@ export class StoreObjects {
 
   /** By the hash in its name. Undefined for what no node has. */
   async find(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
+    if (this.#lost.has(hash)) return undefined
     const known = this.#known.get(hash)
-    if (known !== undefined) return known
+    // What was removed here may have been the last copy.
+    if (known !== undefined && (await this.sizeOf(known.place.entry.digest)) !== undefined)
+      return known
+    this.#known.delete(hash)
     const [indexed] = await this.#deps.index.find([hash])
     if (isObject(indexed) && (await this.load(indexed.closure, signal)) !== undefined)
       return this.#known.get(hash)
@@ -182,12 +188,16 @@ export class StoreObjects {
     for (const [path, object] of place.objects)
       remember(this.#known, hashIn(path), { ...object, place }, KNOWN_MAX)
     const { digest, size } = place.entry
-    const paths = [...place.objects.keys()]
+    // Under the name of a derivation the index has its log.
+    const paths = [...place.objects.keys()].filter((path) => !isDerivation(path))
     await this.#deps.index.add(paths.map((path) => ({ path, closure: { digest, size } })))
   }
 
-  /** Adds an object whose content is in the store of this node. It lies alone: what it refers to is elsewhere. */
-  async add(object: StoreObject): Promise<IndexedObject> {
+  /**
+   * Adds an object whose content is in the store of this node. It lies alone: what it refers to is elsewhere.
+   * Returns what other nodes are to hear; nothing for a derivation.
+   */
+  async add(object: StoreObject): Promise<IndexedObject | undefined> {
     const objects = new Map([[object.path, object]])
     const { entry, blobs } = encodeClosure(objects)
     for (const [ref, bytes] of blobs) {
@@ -195,6 +205,8 @@ export class StoreObjects {
       this.#deps.announce(ref)
     }
     await this.#keep({ entry, objects })
+    this.#lost.delete(hashIn(object.path))
+    if (isDerivation(object.path)) return undefined
     return { path: object.path, closure: { digest: entry.digest, size: entry.size } }
   }
 
@@ -238,11 +250,24 @@ export class StoreObjects {
     })
   }
 
-  /** Brings the content of an object here. Throws MESH0501. */
-  async obtain({ entry }: StoreObject, signal: AbortSignal): Promise<void> {
-    if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal)
+  /** Brings the content of an object here. Throws MESH0501; the object then counts as one that the mesh lacks. */
+  async obtain({ path, entry }: StoreObject, signal: AbortSignal): Promise<void> {
+    try {
+      if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal)
+    } catch (error) {
+      if (hasCode(error, 'MESH0501')) remember(this.#lost, hashIn(path), true, KNOWN_MAX)
+      throw error
+    }
+  }
+
+  /** Takes in the outputs of a build. */
+  async built(closure: BlobRef, signal: AbortSignal): Promise<void> {
+    const place = await this.load(closure, signal)
+    for (const path of place?.objects.keys() ?? []) this.#lost.delete(hashIn(path))
   }
 }
 
+const isDerivation = (path: string): boolean => path.endsWith('.drv')
+
 const isObject = (indexed: IndexedObject | undefined): indexed is IndexedObject =>
-  indexed !== undefined && !indexed.path.endsWith('.drv')
+  indexed !== undefined && !isDerivation(indexed.path)

@@ -1,8 +1,9 @@
 /** An unmodified Nix that builds on the mesh, and fetches from any of its nodes. */
 import assert from 'node:assert/strict'
-import { readdirSync, readFileSync } from 'node:fs'
+import { readdirSync, readFileSync, rmSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { test } from 'node:test'
+import { sha256 } from '../../../src/wire/digest.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
 import { openMesh, until } from '../meshes.ts'
 import { openNix, type Nix } from './nix.ts'
@@ -72,6 +73,30 @@ test(
   },
 )
 
+test('nix: what the mesh has lost is sent again, and a closure is copied from it', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
+  if (nix === undefined) return
+  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+  const { socket } = node.file
+  const reading = (name: string): string[] => [
+    '-E',
+    `with import ./prelude.nix; let it = builtins.toFile "it" "soon lost"; in mk "${name}" { } "\${bb} cat \${it}; echo \${it} > $out"`,
+  ]
+  assert.equal((await buildBy(nix, socket, ...reading('first'))).code, 0)
+  const digest = sha256('soon lost')
+  rmSync(join(node.directory, 'store/blob', digest.slice(0, 2), digest))
+  const failed = await buildBy(nix, socket, ...reading('second'))
+  assert.match(failed.stderr, /the mesh has lost \S+-it: run the same command again/)
+  const built = await buildBy(nix, socket, ...reading('second'))
+  assert.equal(built.code, 0, built.stderr)
+
+  const store = `ssh://localhost?remote-program=${MESH_SERVE}`
+  const env = { MESH_SOCKET: socket }
+  const closure = await nix.run('nix-store', ['--store', store, '-qR', built.stdout.trim()], env)
+  assert.match(closure.stdout, /^\S+-it\n\S+-second\n$/, closure.stderr)
+})
+
 test('nix: a build ends with the client that wanted it', { timeout: 60_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
@@ -114,10 +139,7 @@ test('nix: a client is told why its build waits, and that the daemon has gone', 
   const building = buildBy(nix, node.file.socket, 'slow.nix')
   await desk.untilJob('slow', 'building')
   await node.kill()
-  assert.match(
-    (await building).stderr,
-    /^mesh-serve: the mesh daemon has gone away: .*mesh status/m,
-  )
+  assert.match((await building).stderr, /^mesh-serve: the mesh daemon has hung up: .*mesh status/m)
 })
 
 /** Processes with such a command line that use this daemon. */

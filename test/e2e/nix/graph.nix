@@ -23,5 +23,9 @@ in rec {
   places = mk "places" { outputs = [ "out" "dev" ]; prefix = builtins.placeholder "out"; text = "${builtins.placeholder "out"}/bin"; passAsFile = [ "text" ]; }
     "echo > $dev; (echo $prefix ${builtins.placeholder "dev"} ${builtins.placeholder "none"}; ${bb} cat $textPath) > $out";
   letters = mk "letters" { word = "Größe"; } "echo $word für © > $out";
+  twins = mk "twins" { } "${bb} mkdir $out; echo same > $out/a; echo same > $out/b; ${bb} ln -s a $out/l";
+  edited = mk "edited" { outputs = [ "out" "32" ]; } ''
+    ${bb} cp -a ${twins} s; ${bb} chmod -R u+w s; echo more >> s/a; echo > ${builtins.placeholder "32"}
+    (${bb} cat s/b /proc/self/personality; ${bb} stat -c %Y ${twins}/l) > $out'';
   hidden = mk "hidden" { } "echo ${lib} | ${bb} gzip -n > $out";
 }
