@@ -94,7 +94,7 @@ export class Simulation {
     Digest,
     { readonly system: string; readonly userland: Userland | null }
   >()
-  readonly #builds = new Map<string, number>()
+  readonly #builds = new Map<string, readonly string[]>()
   /** Whether anything goes wrong in this run at all. */
   readonly isCompared: boolean
   readonly isEventful: boolean
@@ -217,10 +217,14 @@ export class Simulation {
     // Who uses a secret builds for themselves.
     if (lease.credentials.length > 0) return
     const build = `${lease.jobKey} with ${JSON.stringify(lease.userland)}`
-    const count = (this.#builds.get(build) ?? 0) + 1
-    this.#builds.set(build, count)
+    // A request that starts over cancels its attempts, also one that is about to end: that result is not kept.
+    const counted = [...(this.#builds.get(build) ?? []), lease.attempt].filter(
+      (attempt) => this.owner?.scheduler.state.attempts.get(attempt)?.state !== 'cancelled',
+    )
+    const count = counted.length
+    this.#builds.set(build, counted)
     this.check(
-      this.isEventful || this.isCompared || count === 1,
+      this.isEventful || this.isCompared || count <= 1,
       `${lease.name} (${lease.jobKey}) was built ${count} times, though nothing failed`,
     )
   }
