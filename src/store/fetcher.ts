@@ -16,7 +16,6 @@ import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/digest.t
 import { blobOf, decodeTree, TREE_DEPTH_MAX, type Entry, type Tree } from '../wire/tree.ts'
 import { LIST_MS, SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
-import type { Reservation } from './retention/space.ts'
 import { ByteWindow } from './byte-window.ts'
 import { asSourceError, LACKS_IT, Trail } from './fetch/trail.ts'
 import { BatchPuts } from './fetch/batch-puts.ts'
@@ -97,7 +96,7 @@ export type Locate = (
 interface FetcherDeps {
   readonly store: BlobStore
   /** Makes room for a blob that comes in parts, as the store does by itself for others. Throws MESH0503. */
-  readonly reserve?: ((sizeBytes: number) => Promise<Reservation>) | undefined
+  readonly reserve?: ((ref: BlobRef) => Promise<Disposable>) | undefined
   readonly clock: Clock
   readonly log: Logger
   readonly random: Random
@@ -233,7 +232,7 @@ class StoreFetcher implements Fetcher {
     if (swarms === undefined || !isChunked(ref.size)) return undefined
     const found = await this.#findList(ref, options, located)
     if (found === undefined) return undefined
-    using room = await this.#deps.reserve?.(ref.size)
+    using _ = await this.#deps.reserve?.(ref)
     let mirrorBytes = 0
     let receivedBytes = 0
     const fetch = (): Promise<SwarmFetched> =>
@@ -249,8 +248,6 @@ class StoreFetcher implements Fetcher {
         ],
         signal: options.signal,
         onBytes: ({ kind }, byteCount) => {
-          // What has come counts as a partial blob.
-          room?.grow(-Math.min(byteCount, Math.max(0, ref.size - receivedBytes)))
           receivedBytes += byteCount
           this.totals[kind] += byteCount
           options.meter?.came(byteCount)

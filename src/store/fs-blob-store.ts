@@ -66,6 +66,8 @@ export interface FsBlobStore extends BlobStore {
   readonly leases: Leases
   /** Counts bytes that are about to be stored by other ways than `put`; like it, MESH0503 when they do not fit. */
   reserve(sizeBytes: number): Promise<Reservation>
+  /** The same for a blob that comes in parts, of which some may be here already. */
+  reserveParts(ref: BlobRef): Promise<Disposable>
   space(): Space
   /** Told when the state of `space` changes. */
   onSpace(listener: (space: Space) => void | Promise<void>): Disposable
@@ -387,6 +389,12 @@ class FileStore implements FsBlobStore {
 
   reserve(sizeBytes: number): Promise<Reservation> {
     return this.#parts.keeper.reserve(sizeBytes)
+  }
+  async reserveParts({ digest, size }: BlobRef): Promise<Disposable> {
+    using held = new DisposableStack()
+    held.use(this.#parts.partials.cover(digest))
+    held.use(await this.reserve(size))
+    return held.move()
   }
   space(): Space {
     return this.#parts.meter.space()

@@ -57,7 +57,7 @@ export interface BlobsDeps extends Omit<PeerSourcesDeps, 'wrap'> {
 }
 
 export interface BlobParts {
-  readonly reserve?: FsBlobStore['reserve']
+  readonly reserve?: FsBlobStore['reserveParts']
   readonly partials: PartialBlobs
   readonly chunks: Pick<ChunkIndex, 'listOf' | 'encodedListOf'>
 }

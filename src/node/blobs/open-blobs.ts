@@ -60,7 +60,7 @@ export async function openBlobs(
         host,
         index,
         peers,
-        parts: { partials, chunks, reserve: (sizeBytes) => store.reserve(sizeBytes) },
+        parts: { partials, chunks, reserve: (ref) => store.reserveParts(ref) },
       },
       { selfId: host.peerId, isStore: config.roles.includes('store'), mirrors: config.mirrors },
     ),

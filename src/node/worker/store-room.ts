@@ -35,7 +35,8 @@ export class StoreRoom implements Disposable {
   }
 
   get now(): Room {
-    return this.#now
+    // The figures of a full store change without its state.
+    return this.#now.state === 'full' ? this.#look() : this.#now
   }
 
   /** `listener` is called when `now` may have changed. */
@@ -63,12 +64,13 @@ export class StoreRoom implements Disposable {
 }
 
 function roomOf(space: Space, directory: string, { problem, isStuck }: RoomProblem): Room {
-  const { state, freeBytes, floorBytes, usedBytes, quotaBytes, freeableBytes } = space
+  const { state, freeBytes, floorBytes, usedBytes, reservedBytes, quotaBytes, freeableBytes } =
+    space
   if (state === 'ok') return { state, isStuck: false, note: '' }
   const facts =
     quotaBytes === undefined || freeBytes < floorBytes
       ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until well over ${formatSize(floorBytes)} are`
-      : `the store has ${formatSize(usedBytes)} of the ${formatSize(quotaBytes)} that it may have: no new jobs until it has less`
+      : `the store has ${formatSize(usedBytes + reservedBytes)} of the ${formatSize(quotaBytes)} that it may have: no new jobs until it has less`
   const way = freeableBytes > 0 ? `; ${formatSize(freeableBytes)} could be freed: mesh gc` : ''
   const why = problem === '' ? '' : `; ${problem}`
   return {

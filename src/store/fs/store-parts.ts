@@ -212,7 +212,7 @@ async function openRetention(
   const partials = new PartialFiles({ directory: layout.partials })
   const measure = measureDisk ?? (() => diskSpace(layout.directory))
   const stored = (): number =>
-    index.stats().bytes + executables.stats().bytes + partials.stats().bytes
+    index.stats().bytes + executables.stats().bytes + partials.unreservedBytes
   const meter = new SpaceMeter(
     { measure, stored },
     { quotaBytes, floorBytes, floorShare, disk: await measure() },

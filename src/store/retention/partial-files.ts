@@ -1,37 +1,59 @@
 /** How much the blobs in the making take, as far as the store must know: their files are somebody else's. */
-import { lstat } from 'node:fs/promises'
+import { lstatSync } from 'node:fs'
 import { join } from 'node:path'
-import { hasCode } from '../../base/errors.ts'
+import type { Digest } from '../../wire/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { namesIn } from '../fs/layout.ts'
 
 const BLOCK_BYTES = 512
+const DATA = '.data'
 
 export class PartialFiles {
   readonly #directory: string
-  #stats: StoreStats = { count: 0, bytes: 0 }
+  /** By the names of the files, as of the last measurement. */
+  #bytes = new Map<string, number>()
+  /** Of the files of blobs that are being fetched. */
+  readonly #reserved = new Set<string>()
 
   constructor(options: { readonly directory: string }) {
     this.#directory = options.directory
   }
 
-  /** As of the last measurement. */
   stats(): StoreStats {
-    return this.#stats
+    const count = [...this.#bytes.keys()].filter((name) => name.endsWith(DATA)).length
+    return { count, bytes: this.#bytes.values().reduce((sum, bytes) => sum + bytes, 0) }
+  }
+
+  /** What no reservation covers. */
+  get unreservedBytes(): number {
+    let sum = 0
+    for (const [name, bytes] of this.#bytes) if (!this.#reserved.has(name)) sum += bytes
+    return sum
+  }
+
+  /** Room for the whole blob is reserved until this is disposed of: what there is of it must not count twice. */
+  cover(digest: Digest): Disposable {
+    const name = `${digest}${DATA}`
+    this.#reserved.add(name)
+    return {
+      [Symbol.dispose]: () => {
+        this.#reserved.delete(name)
+        this.#measureOne(name)
+      },
+    }
   }
 
   async measure(): Promise<StoreStats> {
-    let [count, bytes] = [0, 0]
-    for (const name of await namesIn(this.#directory)) {
-      try {
-        // They have holes: what counts is what is on the disk.
-        bytes += (await lstat(join(this.#directory, name))).blocks * BLOCK_BYTES
-        if (name.endsWith('.data')) count++
-      } catch (error) {
-        if (!hasCode(error, 'ENOENT')) throw error
-      }
-    }
-    this.#stats = { count, bytes }
-    return this.#stats
+    const names = await namesIn(this.#directory)
+    this.#bytes = new Map()
+    for (const name of names) this.#measureOne(name)
+    return this.stats()
+  }
+
+  /** They have holes: what counts is what is on the disk. */
+  #measureOne(name: string): void {
+    const stat = lstatSync(join(this.#directory, name), { throwIfNoEntry: false })
+    if (stat === undefined) this.#bytes.delete(name)
+    else this.#bytes.set(name, stat.blocks * BLOCK_BYTES)
   }
 }

@@ -1,0 +1,30 @@
+/** Room for blobs that come in parts: each counts once, and whole, from its first byte on. */
+import assert from 'node:assert/strict'
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { log, StepClock, temporaryDirectory } from './support.ts'
+
+const KIB = 1024
+
+test('reserved-parts: what is here of a blob is no reason to refuse the rest, and counts for others', async () => {
+  using place = temporaryDirectory()
+  await using store = await openFsBlobStore(
+    { clock: new StepClock(), log },
+    { directory: place.path, quotaBytes: 200 * KIB, floorBytes: 0 },
+  )
+  const begun = { digest: sha256('begun'), size: 150 * KIB }
+  const other = { digest: sha256('other'), size: 100 * KIB }
+  {
+    using _ = await store.reserveParts(begun)
+    await assert.rejects(store.reserveParts(other), { code: 'MESH0503' })
+    mkdirSync(join(place.path, 'part'), { recursive: true })
+    writeFileSync(join(place.path, 'part', `${begun.digest}.data`), Buffer.alloc(112 * KIB, 1))
+  }
+  await assert.rejects(store.reserveParts(other), { code: 'MESH0503' })
+  using _ = await store.reserveParts(begun)
+  const { usedBytes, reservedBytes } = store.space()
+  assert.equal(usedBytes + reservedBytes, begun.size)
+})
