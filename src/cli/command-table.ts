@@ -630,7 +630,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     sentence: 'Show which machines should be on, and why; on: switch them accordingly.',
     examples: [
       ['mesh autoscale', 'what it would do'],
-      ['mesh autoscale on', 'does it, with all machines, from now on'],
+      ['mesh autoscale on', 'does it, with all machines that are known now'],
       ['mesh autoscale off ci-a', 'this one is switched by hand'],
       ["mesh autoscale --hours 'mon-fri 8:00-18:00' --awake 2", 'two wait for the first jobs then'],
     ],

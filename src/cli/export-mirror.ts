@@ -5,6 +5,7 @@
  * Each file appears whole, with the right sha256, or not at all, so that a server may serve the directory
  * meanwhile. What is there already is left, so that an export that broke off is simply repeated.
  */
+import { existsSync } from 'node:fs'
 import { chmod, lstat, open, readdir, readFile, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { z } from 'zod'
@@ -61,7 +62,7 @@ export async function exportMirror(
 ): Promise<Exported> {
   const temporary = join(directory, `${TEMPORARY}${randomId(deps.context.random, 'x')}`)
   try {
-    await makeDirectories(temporary, 0o755)
+    await makeReadable(temporary)
   } catch (error) {
     throw explained(error, directory)
   }
@@ -293,7 +294,7 @@ class Export {
       await file.close()
     }
     await chmod(beside, FILE_MODE) // whatever the umask made of it
-    await makeDirectories(dirname(path), 0o755)
+    await makeReadable(dirname(path))
     await rename(beside, path)
   }
 
@@ -317,4 +318,12 @@ async function isThere(path: string, sizeBytes?: number): Promise<boolean> {
     if (hasCode(error, 'ENOENT')) return false
     throw error
   }
+}
+
+/** Makes a directory and those above it, for the user of a web server too, whatever the umask is. */
+async function makeReadable(path: string): Promise<void> {
+  if (existsSync(path)) return
+  await makeReadable(dirname(path))
+  await makeDirectories(path)
+  await chmod(path, 0o755)
 }

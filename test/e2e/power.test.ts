@@ -48,6 +48,7 @@ test('power: a machine ends its work, sleeps, and goes on', { timeout: 180_000 }
     'the drain',
     async () => /its node finishes what it runs/.test(off.output.stderr) || undefined,
   )
+  assert.match((await desk.mesh('power', 'status', 'w1', '--detach')).stdout, /it comes after off/)
   desk.write('later.mesh.toml', graph('later', ':'))
   assert.equal((await desk.mesh('submit', 'later.mesh.toml', '--detach')).code, 0)
   assert(!existsSync(plug))
@@ -88,6 +89,6 @@ test('power: a machine ends its work, sleeps, and goes on', { timeout: 180_000 }
     JSON.parse(listed.stdout).map(
       ({ action, state }: Record<string, string>) => `${action} ${state}`,
     ),
-    ['on done', 'off done'],
+    ['on done', 'status failed', 'off done'],
   )
 })

@@ -85,6 +85,9 @@ needs = { features = ["vcs-2", "big"] }`,
     assert(!features.includes('vcs-1') && !features.includes('native'))
     assert.equal((await desk.job('needy')).attempts[0]?.node, 'w1')
 
+    configure('[[shares.group]]\nname = "ci"\nusers = ["ci-*"]\nweight = 2')
+    const later = await promisify(execFile)(MESH_NODE, ['reload', '--data', w1.directory])
+    assert.match(later.stdout, /these wait for its next start: shares\.group\n$/)
     configure('policy = "disable"')
     await assert.rejects(promisify(execFile)(MESH_NODE, ['reload', '--data', w1.directory]), {
       code: 2,

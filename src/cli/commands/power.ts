@@ -56,6 +56,14 @@ async function untilEnded(
   for (;;) {
     const all = await client.json(z.array(PowerView), '/api/power')
     const ours = all.filter(({ id }) => ids.has(id)).toReversed()
+    // The commands of a machine go with it.
+    const gone = given.find(({ id }) => !ours.some((one) => one.id === id))
+    if (gone !== undefined)
+      throw new MeshError(
+        'MESH0601',
+        `${gone.machine}: ${gone.action} is not known any more: was the machine removed?`,
+        { hints: ['mesh machine ls'] },
+      )
     if (ours.every(({ endedAt }) => endedAt !== null)) return ours
     for (const { id, machine, endedAt, note } of ours) {
       if (endedAt !== null || note === '' || told.get(id) === note) continue

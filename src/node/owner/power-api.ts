@@ -217,8 +217,11 @@ export class PowerApi {
   }
 
   /** Why a command takes long, in its usual course. */
-  #delayOf({ machine, action, state, isForced }: StoredCommand): string {
+  #delayOf({ id, machine, action, state, isForced }: StoredCommand): string {
     const { power, drain, isOn } = this.#book.find(machine)
+    const next = this.#book.nextOf(machine)
+    if (state === 'waiting' && next !== undefined && next.id !== id)
+      return `it comes after ${next.action}, which is ${next.state}`
     const isEmptied = drain !== null && !isForced && isOn !== false
     if (state === 'waiting' && ENDING.has(action) && isEmptied)
       return 'its node finishes what it runs'

@@ -5,6 +5,7 @@
  * A configuration that is wrong changes nothing.
  */
 import { closeSync, openSync } from 'node:fs'
+import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Config } from '../config/config.ts'
@@ -15,6 +16,11 @@ import type { ReloadOutcome } from './reload-outcome.ts'
 const LIVE: Readonly<Record<string, readonly string[]>> = {
   worker: ['cpus', 'memory', 'facts', 'features', 'systems', 'policy'],
   trust: ['builders', 'agree', 'open-logs'],
+}
+
+const TABLES: Readonly<Record<string, (config: Config) => unknown>> = {
+  'shares.group': ({ shares }) => shares.groups,
+  'worker.image': ({ images }) => images,
 }
 
 type Ending = Pick<ReloadOutcome, 'problems' | 'later'>
@@ -103,13 +109,19 @@ export class Reloads {
 
 /** Settings that are not LIVE and differ. */
 function changedKeys(before: Resolution, after: Resolution): string[] {
-  return after.settings
+  const keys = after.settings
     .filter(({ section, key, toml }) => {
       if (LIVE[section]?.includes(key) === true) return false
       const was = before.settings.find((each) => each.section === section && each.key === key)
       return was?.toml !== toml
     })
     .map(({ section, key }) => `${section}.${key}`)
+  // Lists of tables are no settings of one line.
+  const tables = Object.entries(TABLES).filter(
+    ([, of]) =>
+      !isDeepStrictEqual(before.config && of(before.config), after.config && of(after.config)),
+  )
+  return [...keys, ...tables.map(([name]) => name)]
 }
 
 /** Whether this process can still open the terminal that it was started from: SIGHUP also says that it is gone. */
