@@ -27,11 +27,11 @@ export interface PlainBuild {
 
 /** The paths of its directory stand in the place of those below `/build`. `jobEnv` is set where the derivation sets nothing. */
 export function plainBuildOf(spec: BuildSpec, jobEnv: PlainBuild['env'] = {}): PlainBuild {
-  const [builder = '', ...args] = spec.argv.map((word) => plainPath(spec, word))
+  const [builder = '', ...args] = spec.argv
   const env: Record<string, string> = { [DIRECTORY_VARIABLE]: spec.directory, ...jobEnv }
   for (const [name, value] of Object.entries(spec.env)) env[name] = plainPath(spec, value)
   if (env['PATH'] === BUILD_PATH) env['PATH'] = buildPath()
-  return { builder, args, env, cwd: plainPath(spec, spec.cwd) }
+  return { builder: plainPath(spec, builder), args, env, cwd: plainPath(spec, spec.cwd) }
 }
 
 /** The path of its builder. Throws ENOENT or EACCES for one that cannot be started. */

@@ -49,6 +49,7 @@ import { downloadObject } from './attempt/store-download.ts'
 import { fetchObjects } from './attempt/store-fetch.ts'
 import { storeObjects } from './attempt/store-objects.ts'
 import type { BuildEnd, BuildSpec, Executor } from './executor.ts'
+import { withoutSecrets } from './credentials/censor.ts'
 import { CREDENTIALS_DIRECTORY, JOBS_FILE } from './executor-protocol.ts'
 import { diskLimitOf } from './limit-failure.ts'
 import { shareOut, type Share } from './local-share.ts'
@@ -295,6 +296,8 @@ export class Worker {
       if (outcome.kind === 'infrastructure')
         log.warn({ err: error, attempt: attemptId, job: lease.job }, 'attempt failed on this node')
     }
+    if ('message' in outcome && outcome.message !== undefined)
+      outcome = { ...outcome, message: withoutSecrets(outcome.message, attempt.credentials) }
     outcome = await this.#keptLogs.conclude(attempt, outcome)
     attempt.enter(attempt.phase)
     const { phases, bytes, measured } = attempt
@@ -362,6 +365,7 @@ export class Worker {
     const placed = placedAction(action, storeBuild)
     using laid = await layInputs({ trees, systems }, placed, lease.host ?? action.system)
     const credentials = await askCredentials(signal)
+    attempt.credentials = credentials
     signal.throwIfAborted()
     attempt.enter('building')
     const { inputs, image } = laid

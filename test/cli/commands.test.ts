@@ -699,6 +699,13 @@ test('submit: a source directory is taken without the outputs that go into it', 
     }
 })
 
+test('token: a pass takes no option that would seem to restrict it', async () => {
+  using place = new Workplace()
+  const { code, stderr } = await place.mesh('token', 'pass', '--role', 'client')
+  assert.equal(code, 2)
+  assert.match(stderr, /takes no --role: a pass has all your rights/)
+})
+
 test('run: a command with too many words is refused in words', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()

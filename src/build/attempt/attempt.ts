@@ -4,7 +4,7 @@ import type { Clock } from '../../base/clock.ts'
 import type { Phases } from '../../wire/facts.ts'
 import type { Measured } from '../../wire/result.ts'
 import type { Lease, Limits, RunningAttempt } from '../../wire/work-messages.ts'
-import type { Build } from '../executor.ts'
+import type { Build, BuildSpec } from '../executor.ts'
 import type { InputMeter } from './input-meter.ts'
 
 /** A live log: the spool file and how much of it is written. */
@@ -33,6 +33,8 @@ export class Attempt {
   #logBytes = 0
   #isOver = false
   build: Build | undefined
+  /** What its build was given. */
+  credentials: BuildSpec['credentials']
   limits: Limits
   /** Processors that its granter allots. */
   cpus: number

@@ -1,7 +1,8 @@
 /** Takes the secrets out of one stream of a build's output, on its way to the log. */
 import type { Clock, Timer } from '../../base/clock.ts'
+import type { BuildSpec } from '../executor-protocol.ts'
 import { SecretFilter } from './secret-filter.ts'
-import type { SecretPatterns } from './secret-patterns.ts'
+import { SecretPatterns } from './secret-patterns.ts'
 
 /** What may be the beginning of a secret is held back for so long after the last output. */
 const HOLD_MS = 500
@@ -36,4 +37,15 @@ export class Censor {
     this.#timer?.cancel()
     return this.#filter.release()
   }
+}
+
+/** For what is said about a build: a message may quote the name of a file that it has made. It does not grow. */
+export function withoutSecrets(text: string, credentials: BuildSpec['credentials'] = []): string {
+  if (credentials.length === 0) return text
+  const values = credentials.map(({ value }) => Buffer.from(value, 'base64'))
+  const filter = new SecretFilter(new SecretPatterns(values))
+  return Buffer.concat([filter.push(Buffer.from(text)), filter.release()])
+    .toString()
+    .slice(0, text.length)
+    .toWellFormed()
 }

@@ -48,11 +48,22 @@ function add(table: Map<number, Buffer[]>, key: number, trace: Buffer): void {
 function patternsOf(value: Buffer): Buffer[] {
   const text = value.toString('latin1')
   const whole = text.replace(/[\r\n]+$/, '')
-  const encoded = [text, whole].map((each) => Buffer.from(each, 'latin1').toString('base64'))
+  const encoded = [text, whole, `${whole}\n`].map((each) =>
+    Buffer.from(each, 'latin1').toString('base64'),
+  )
   const wrapped = encoded.map((each) => each.replaceAll(FULL_LINE, '$&\n'))
   const lines = [whole, ...wrapped].flatMap((each) => each.split(/\r?\n/))
   const longLines = lines.filter(({ length }) => length >= LINE_BYTES_MIN)
-  return [whole, ...encoded, ...wrapped, ...longLines]
+  const inner = [0, 1, 2]
+    .map((skipped) => innerBase64(whole, skipped))
+    .filter(({ length }) => length >= LINE_BYTES_MIN)
+  return [whole, ...encoded, ...wrapped, ...longLines, ...inner]
     .filter((trace) => trace !== '')
     .map((trace) => Buffer.from(trace, 'latin1'))
+}
+
+/** What is certain to be in the base64 of a longer text, such as `user:secret`: whole groups of three bytes. */
+function innerBase64(text: string, skipped: number): string {
+  const bytes = Buffer.from(text.slice(skipped), 'latin1')
+  return bytes.subarray(0, bytes.byteLength - (bytes.byteLength % 3)).toString('base64')
 }

@@ -30,6 +30,8 @@ const EPHEMERAL_MS_DEFAULT = 3600_000
 const EPHEMERAL_MS_MIN = 60_000
 const EPHEMERAL_MS_MAX = 14 * 24 * 3600_000
 
+const OF_JOIN_TOKENS = ['role', 'tag', 'uses', 'ephemeral', 'forget-after', 'address']
+
 export async function token(context: Context, args: Arguments): Promise<number> {
   const [verb, id] = args.operands
   if (verb === 'create' && id === undefined) return create(context, args)
@@ -103,6 +105,15 @@ async function create(context: Context, args: Arguments): Promise<number> {
 
 /** A bearer token in the name of who asks, for scripts that have no key. */
 async function pass(context: Context, args: Arguments): Promise<number> {
+  const stray = OF_JOIN_TOKENS.find((name) => args.flag(name))
+  if (stray !== undefined)
+    throw new MeshError(
+      'MESH0002',
+      `mesh token pass takes no --${stray}: a pass has all your rights, as often as it is used`,
+      {
+        hints: ['for less: mesh token create --role client, and that token as MESH_TOKEN'],
+      },
+    )
   const ttlMs =
     args.parsed(
       'ttl',

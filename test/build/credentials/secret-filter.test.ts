@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { Censor } from '../../../src/build/credentials/censor.ts'
+import { withoutSecrets } from '../../../src/build/credentials/censor.ts'
 import { SecretFilter } from '../../../src/build/credentials/secret-filter.ts'
 import { SecretPatterns } from '../../../src/build/credentials/secret-patterns.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
@@ -38,6 +39,17 @@ test('secret-filter: a value, its longer lines and its base64 are replaced, thei
   ] as const)
     assert.equal(filtered(traces, [text]), expected, text)
   assert.match(filtered(traces, [wrapped]), /^(?:\*{3}\n)+$/)
+})
+
+test('secret-filter: a value is replaced in the base64 of any text that has it, and in messages', () => {
+  const value = 'Tok3n-ABCDEFGHIJKLMNOPQRSTUVWXYZ012'
+  for (const text of [`${value}\n`, `u:${value}`, `us:${value}`, `usr:${value}!`])
+    assert.match(
+      filtered(tracesOf(value), [bytesOf(text).toString('base64')]),
+      /^.{0,8}\*{3}.{0,4}$/,
+    )
+  const credentials = [{ name: 'a', value: bytesOf(value).toString('base64') }]
+  assert.equal(withoutSecrets(`it created: ${value}`, credentials), 'it created: ***')
 })
 
 test('secret-filter: what cannot be part of a secret is given out at once', () => {
@@ -102,8 +114,18 @@ const restOf = (values: readonly string[], text: string): string => {
   const isSecret = Array.from(text, () => false)
   const wanted = values.flatMap((one) => {
     const whole = one.replace(/[\r\n]+$/, '')
-    const encoded = [one, whole].map((each) => bytesOf(each).toString('base64'))
-    return [whole, ...encoded, ...whole.split(/\r?\n/).filter(({ length }) => length >= 8)]
+    const encoded = [one, whole, `${whole}\n`].map((each) => bytesOf(each).toString('base64'))
+    const inner = [0, 1, 2].map((at) =>
+      bytesOf(whole)
+        .subarray(at)
+        .toString('base64')
+        .replace(/.{2}[^=]?=+$/, ''),
+    )
+    return [
+      whole,
+      ...encoded,
+      ...[...inner, ...whole.split(/\r?\n/)].filter(({ length }) => length >= 8),
+    ]
   })
   for (const trace of wanted.filter((each) => each !== ''))
     for (let at = text.indexOf(trace); at !== -1; at = text.indexOf(trace, at + 1))
