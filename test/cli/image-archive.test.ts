@@ -146,6 +146,8 @@ test('image-archive: layers of docker save and of an OCI layout are one over the
   const progress = new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read')
   const to = { upload: new Upload(), leftOut: new LeftOut(), progress, spool }
   assert.deepEqual(await readLayout(to, layout), expected)
+  writeFileSync(join(layout, 'blobs/sha256', sha256(upper)), '')
+  await assert.rejects(readLayout(to, layout), /the layer \S+ is damaged/)
 
   const both = packed(['manifest.json', JSON.stringify([...list, ...list])])
   await assert.rejects(take(both), /there are 2 images, and one is expected/)

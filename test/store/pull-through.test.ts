@@ -209,7 +209,7 @@ test('pull-through: when upstream lies the reader is cut off, nothing is kept, a
       await serve(context, lie),
     ])
     await assert.rejects(get(`${url}/cas/${BIG_REF.digest}`, range))
-    // It is not asked again while it is banned.
+    // While it is banned, its bytes are judged before any reader gets them.
     const before = liar.state.gets
     const { status } = await get(`${url}/cas/${BIG_REF.digest}`)
     assert(status === 404 || status === 503, `${status}`)
@@ -220,6 +220,13 @@ test('pull-through: when upstream lies the reader is cut off, nothing is kept, a
     assert.match(health.report(source, systemClock().nowMs()).reason ?? '', /wrong bytes/)
     assert.deepEqual(readdirSync(spool), [])
   }
+})
+
+test('pull-through: an origin that has lied is still asked where nobody else has the blob', async (context) => {
+  const only = origin(BIG)
+  const { url, sources, health } = await openMirror(context, [await serve(context, only.listener)])
+  health.note(sources[0] ?? assert.fail(), 'wrong', systemClock().nowMs())
+  assert.equal((await get(`${url}/cas/${BIG_REF.digest}`)).status, 200)
 })
 
 test('pull-through: the honest source gives it after the liar, whoever asks next', async (context) => {

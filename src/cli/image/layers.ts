@@ -6,6 +6,7 @@ import { z } from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../files/collect-bytes.ts'
 import { parseWith } from '../../wire/cbor.ts'
+import { Hasher } from '../../wire/digest.ts'
 import type { Folder } from '../folder.ts'
 
 /** The bytes at a path of the image; undefined where it has none. */
@@ -28,7 +29,20 @@ const Manifest = z.object({ layers: z.array(Described).max(PACKED_LAYERS_MAX) })
 
 /** The layers of the one image that is there, the lowest first. Throws MESH0207 where there is none, or another number. */
 export async function layersOf(open: OpenPart): Promise<(() => AsyncIterable<Uint8Array>)[]> {
-  return (await pathsOf(open)).map((path) => () => partAt(open, path))
+  return (await pathsOf(open)).map((path) => () => checkedPartAt(open, path))
+}
+
+/** A layer that was cut off or changed may still be a good archive. Its reader stops before the end, so it is read twice. */
+async function* checkedPartAt(open: OpenPart, path: string): AsyncIterable<Uint8Array> {
+  const [, named] = /^blobs\/sha256\/([0-9a-f]{64})$/.exec(path) ?? []
+  if (named !== undefined) {
+    const hasher = new Hasher()
+    for await (const bytes of partAt(open, path)) hasher.update(bytes)
+    const found = hasher.digest()
+    if (found !== named)
+      throw new MeshError('MESH0207', `the layer ${path} is damaged: its sha256 is ${found}`)
+  }
+  yield* partAt(open, path)
 }
 
 async function pathsOf(open: OpenPart): Promise<readonly string[]> {

@@ -1,6 +1,7 @@
 /**
  * Keeps the named images of an owner on store nodes: two of them for each image, chosen by rendezvous
- * hashing so that they stay the same, each of which pins the tree and fetches it from whoever has it.
+ * hashing so that they stay the same, each of which pins the tree and fetches it from whoever has it. One that
+ * fails, as for want of room, gives way to the next; one that has the image keeps it until its successors have it.
  *
  * Level-triggered: each round compares what should be with what is known to be, and a node is always told
  * the whole set. So a restart of the owner, of a store node, or a lost answer need no case of their own.
@@ -53,6 +54,8 @@ export class ImageKeeper {
   /** By digest: peer ids of those that have it whole and pinned. */
   readonly #kept = new Map<Digest, Set<string>>()
   readonly #problems = new Map<Digest, string>()
+  /** By digest: peer ids of those that could not take it. */
+  readonly #unable = new Map<Digest, Set<string>>()
   /** By peer id: what it was told last, and took. */
   readonly #told = new Map<string, string>()
   #roundCount = 0
@@ -117,20 +120,36 @@ export class ImageKeeper {
     this.#forget(images, stores)
     const assigned = new Map<string, NamedImage[]>(stores.map(({ peerId }) => [peerId, []]))
     for (const image of images)
-      for (const { peerId } of keepersOf(image.digest, stores)) assigned.get(peerId)?.push(image)
+      for (const peerId of this.#assign(image.digest, stores)) assigned.get(peerId)?.push(image)
     await mapLimited(stores, COPIES_AT_ONCE, (store) =>
       this.#supply(store, assigned.get(store.peerId) ?? [], signal),
     )
   }
 
+  /** Peer ids of those that are to pin the image now. */
+  #assign(digest: Digest, stores: readonly PeerRecord[]): ReadonlySet<string> {
+    const unable = this.#unable.get(digest) ?? new Set()
+    const ranked = rankedFor(digest, stores)
+    const inOrder = [
+      ...ranked.filter((one) => !unable.has(one)),
+      ...ranked.filter((one) => unable.has(one)),
+    ]
+    const chosen = new Set(inOrder.slice(0, KEEPERS_MAX))
+    const kept = this.#kept.get(digest) ?? new Set()
+    if (!chosen.isSubsetOf(kept)) return chosen.union(kept)
+    this.#kept.set(digest, chosen)
+    return chosen
+  }
+
   #forget(images: readonly NamedImage[], stores: readonly PeerRecord[]): void {
     const digests = new Set(images.map(({ digest }) => digest))
     const here = new Set(stores.map(({ peerId }) => peerId))
-    for (const [digest, peers] of this.#kept) {
-      if (!digests.has(digest)) this.#kept.delete(digest)
-      // Who comes back is asked again: its store may have been replaced.
-      for (const peerId of peers) if (!here.has(peerId)) peers.delete(peerId)
-    }
+    for (const table of [this.#kept, this.#unable])
+      for (const [digest, peers] of table) {
+        if (!digests.has(digest)) table.delete(digest)
+        // Who comes back is asked again: its store may have been replaced.
+        for (const peerId of peers) if (!here.has(peerId)) peers.delete(peerId)
+      }
     for (const peerId of this.#told.keys()) if (!here.has(peerId)) this.#told.delete(peerId)
     for (const digest of this.#problems.keys())
       if (!digests.has(digest)) this.#problems.delete(digest)
@@ -153,7 +172,7 @@ export class ImageKeeper {
       this.#told.set(store.peerId, told)
     } catch (error) {
       signal.throwIfAborted()
-      this.#failed(images, `${store.name} does not keep it: ${messageOf(error)}`)
+      this.#failed(images, store, `${store.name} does not keep it: ${messageOf(error)}`)
       return
     }
     for (const image of images) {
@@ -162,12 +181,13 @@ export class ImageKeeper {
         await this.#within(COPY_MS, signal, (limit) => this.#copy(image, store, limit))
       } catch (error) {
         signal.throwIfAborted()
-        this.#failed([image], messageOf(error))
+        this.#failed([image], store, messageOf(error))
         continue
       }
       const peers = this.#kept.get(image.digest) ?? new Set()
       this.#kept.set(image.digest, peers.add(store.peerId))
       this.#problems.delete(image.digest)
+      this.#unable.get(image.digest)?.delete(store.peerId)
       this.#deps.onKept(entryOf(image), store.peerId)
       log.info({ image: image.name, peer: store.peerId, node: store.name }, 'image is kept')
     }
@@ -190,9 +210,10 @@ export class ImageKeeper {
       throw new MeshError('MESH0501', `not copied to ${store.name}: ${problems.join('; ')}`)
   }
 
-  #failed(images: readonly NamedImage[], problem: string): void {
+  #failed(images: readonly NamedImage[], { peerId }: PeerRecord, problem: string): void {
     this.#dueAtMs = Math.min(this.#dueAtMs, this.#deps.clock.nowMs() + AGAIN_MS)
     for (const { name, digest } of images) {
+      this.#unable.set(digest, (this.#unable.get(digest) ?? new Set<string>()).add(peerId))
       this.#problems.set(digest, problem.slice(0, 1024))
       this.#deps.log.debug({ image: name, problem }, 'image is not kept yet')
     }
@@ -215,11 +236,10 @@ export class ImageKeeper {
 
 const entryOf = ({ digest, size }: NamedImage): Entry => ({ kind: 'dir', digest, size })
 
-/** Those with the highest hash of peer and digest: a node that comes or goes moves only what it gets or had. */
-function keepersOf(digest: Digest, stores: readonly PeerRecord[]): PeerRecord[] {
+/** Peer ids, the highest hash of peer and digest first: a node that comes or goes moves only what it gets or had. */
+function rankedFor(digest: Digest, stores: readonly PeerRecord[]): string[] {
   return stores
-    .map((store) => ({ store, rank: sha256(Buffer.from(`${store.peerId}/${digest}`)) }))
+    .map(({ peerId }) => ({ peerId, rank: sha256(Buffer.from(`${peerId}/${digest}`)) }))
     .toSorted((a, b) => (a.rank < b.rank ? 1 : -1))
-    .slice(0, KEEPERS_MAX)
-    .map(({ store }) => store)
+    .map(({ peerId }) => peerId)
 }

@@ -193,6 +193,7 @@ class StorePullThrough implements PullThrough {
     const { clock, health } = this.#deps
     const { signal } = this.#lifetime
     const stages = this.#deps.stages(digest, signal)
+    // Also those that lied lately: one damaged file must not hide all others of an origin.
     const trail = this.#trail(stages, (source) => source.sizeOf !== undefined)
     const told = await firstAnswer(
       { clock, health },
@@ -215,15 +216,16 @@ class StorePullThrough implements PullThrough {
     return known
   }
 
-  /** Without those that lied lately: readers would be sent their bytes before they can be judged. */
-  #trail(stages: Stages, isFit: (source: BlobSource) => boolean = () => true): Trail {
-    const { clock, health } = this.#deps
-    const isTrusted = (source: BlobSource): boolean =>
-      isFit(source) && !health.isBanned(source, clock.nowMs())
+  #trail(stages: Stages, isFit: (source: BlobSource) => boolean): Trail {
     return new Trail(
-      { health },
-      stages.map((stage) => async () => (await stage()).filter(isTrusted)),
+      { health: this.#deps.health },
+      stages.map((stage) => async () => (await stage()).filter(isFit)),
     )
+  }
+
+  /** One that lied lately is not followed: readers would be sent its bytes before they can be judged. */
+  #isTrusted(source: BlobSource): boolean {
+    return !this.#deps.health.isBanned(source, this.#deps.clock.nowMs())
   }
 
   #checkRoom(): void {
@@ -262,11 +264,14 @@ class StorePullThrough implements PullThrough {
     const { signal } = this.#lifetime
     await this.#slots.acquire(1, signal)
     try {
-      if (ref.size <= SMALL_BLOB_BYTES_MAX) await this.#take(ref, from)
-      else await this.#follow(ref, from, onSpool)
-    } catch (error) {
-      signal.throwIfAborted()
-      log.warn({ err: error, digest: ref.digest }, 'pull broke off')
+      if (this.#isTrusted(from))
+        try {
+          if (ref.size <= SMALL_BLOB_BYTES_MAX) return await this.#take(ref, from)
+          return await this.#follow(ref, from, onSpool)
+        } catch (error) {
+          signal.throwIfAborted()
+          log.warn({ err: error, digest: ref.digest }, 'pull broke off')
+        }
       await obtain(ref, signal)
     } finally {
       this.#slots.release(1)
@@ -319,7 +324,7 @@ class StorePullThrough implements PullThrough {
   #bytes(ref: BlobRef, from: BlobSource, givers: Set<BlobSource>): AsyncIterable<Uint8Array> {
     const { clock, log, health } = this.#deps
     const others = this.#deps.stages(ref.digest, this.#lifetime.signal)
-    const trail = this.#trail([async () => [from], ...others])
+    const trail = this.#trail([async () => [from], ...others], (source) => this.#isTrusted(source))
     return bytesFromAny({ clock, log, health }, trail, ref, {
       mayMix: true,
       signal: this.#lifetime.signal,

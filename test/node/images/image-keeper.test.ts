@@ -37,6 +37,8 @@ class Mesh {
   copies = 0
   canCopy = true
   canHold = true
+  /** Names of those without room. */
+  readonly full = new Set<string>()
   #version = 0
   keeper = this.open()
 
@@ -58,6 +60,8 @@ class Mesh {
         this.copies += 1
         assert.equal(call.method, 'pull')
         if (!this.canCopy) return { ok: false, bytes: 0, message: 'the line is cut' }
+        if (this.full.has(this.stores.get(peerId)?.record.name ?? ''))
+          return { ok: false, bytes: 0, message: 'no room' }
         for (const entry of call.entries) {
           const digest = blobOf(entry)?.digest
           if (digest !== undefined) this.stores.get(peerId)?.has.add(digest)
@@ -127,6 +131,20 @@ test('image-keeper: without a store node an image is found where it was put, als
   mesh.providers.clear()
   await mesh.open().round(never)
   assert.deepEqual(mesh.providers.get(digest), [peerOf('dev')])
+})
+
+test('image-keeper: store nodes without room take no image from those that have it, and give way', async () => {
+  const mesh = new Mesh()
+  mesh.start('s1')
+  const digests = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => mesh.name(name))
+  await mesh.keeper.round(never)
+  for (const name of ['small1', 'small2', 'small3']) mesh.full.add(name)
+  mesh.start('s2', ...mesh.full)
+  for (let round = 0; round < 4; round++) {
+    await mesh.keeper.round(never)
+    for (const digest of digests) assert(mesh.keepersOf(digest).includes('s1'))
+  }
+  for (const digest of digests) assert.deepEqual(mesh.keepersOf(digest), ['s1', 's2'])
 })
 
 test('image-keeper: each image goes to two store nodes, which pin it; once is enough', async () => {
@@ -217,7 +235,8 @@ test('image-keeper: a store node that goes is replaced; when it is back it lets 
   await mesh.keeper.round(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
   mesh.stores.set(peerOf(gone), store)
-  await mesh.keeper.round(never)
+  // First it shows that it has the image; then its stand-in lets go.
+  for (let round = 0; round < 2; round++) await mesh.keeper.round(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
 })
 
