@@ -18,7 +18,6 @@ import { dirname, join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import { hasCode } from '../base/errors.ts'
 import type { BuildSpec, StorePlace } from './executor-protocol.ts'
-import { aroundBuildRoot } from './moved-paths.ts'
 import { CHANGES, WRITABLE } from './sandbox-layout.ts'
 
 /** Entries between two turns of the event loop. */
@@ -56,9 +55,12 @@ function writeFiles(
   }
 }
 
-/** A path, or a word with paths in it, as it is for a plain process. */
-export const plainPath = (spec: Pick<BuildSpec, 'directory'>, word: string): string =>
-  aroundBuildRoot(word).join(spec.directory)
+/** A path that begins with `/build`, as it is for a plain process. */
+export function plainPath(spec: Pick<BuildSpec, 'directory'>, path: string): string {
+  return path === '/build' || path.startsWith('/build/')
+    ? `${spec.directory}${path.slice('/build'.length)}`
+    : path
+}
 
 /** Copies inputs to where a plain process finds them: without walls nothing else protects the store. */
 export async function copyInputs(spec: BuildSpec): Promise<void> {

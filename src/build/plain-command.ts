@@ -29,7 +29,8 @@ export interface PlainBuild {
 export function plainBuildOf(spec: BuildSpec, jobEnv: PlainBuild['env'] = {}): PlainBuild {
   const [builder = '', ...args] = spec.argv
   const env: Record<string, string> = { [DIRECTORY_VARIABLE]: spec.directory, ...jobEnv }
-  for (const [name, value] of Object.entries(spec.env)) env[name] = plainPath(spec, value)
+  for (const [name, value] of Object.entries(spec.env))
+    env[name] = plainPath(spec, value).replaceAll(':/build/in/', () => `:${spec.directory}/in/`)
   if (env['PATH'] === BUILD_PATH) env['PATH'] = buildPath()
   return { builder: plainPath(spec, builder), args, env, cwd: plainPath(spec, spec.cwd) }
 }

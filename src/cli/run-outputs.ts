@@ -1,7 +1,7 @@
 /** Puts what a command of `mesh run` has made to where it would be if the command had run here. */
-import { chmodSync, lstatSync, realpathSync, statSync } from 'node:fs'
+import { chmodSync, lstatSync, statSync } from 'node:fs'
 import { cp, rename, rm } from 'node:fs/promises'
-import { dirname, join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import { hasCode, MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
 import { collectBytes } from '../files/collect-bytes.ts'
@@ -15,6 +15,7 @@ const IF_THERE = { throwIfNoEntry: false } as const
 interface Deps {
   readonly read: ReadBlob
   readonly random: Random
+  readonly say: (text: string) => void
 }
 
 /** What is at one path. */
@@ -50,23 +51,29 @@ const temporaryName = ({ random }: Deps): string => `.${randomId(random, 'mesh')
 
 /**
  * As the command would have written them: files are replaced, directories filled, and nothing is removed. What it has not
- * changed in a directory is left alone, since its user may have. Only links on the way to a named output are followed.
+ * changed in a directory is left alone, since its user may have. The only links that are followed are those to
+ * directories on the way to a named output, unless the command has replaced the link.
  */
 async function merge(deps: Deps, named: readonly string[], place: Place): Promise<void> {
   const { made, from, sent, to } = place
   const isNamed = named.some((path) => isBelow(path, to))
-  if (!isNamed && sent !== undefined && sameEntry(sent, made)) return
-  const there = (isNamed && made.kind !== 'symlink' ? statSync : lstatSync)(to, IF_THERE)
+  if (sent !== undefined && sameEntry(sent, made)) {
+    if (!isNamed) return
+    if (made.kind === 'symlink')
+      deps.say(
+        `${basename(to)} is a link, as before: what it leads to comes back only with a -o of its own`,
+      )
+  }
+  const isReplaced = sent?.kind === 'symlink' && named.includes(to)
+  const isFollowed = isNamed && made.kind === 'dir' && !isReplaced
+  const there = (isFollowed ? statSync : lstatSync)(to, IF_THERE)
   if (there === undefined) return await move(deps, from, to)
   if (there.isDirectory() !== (made.kind === 'dir'))
     throw new MeshError(
       'MESH0209',
       `${to} is ${there.isDirectory() ? 'a directory' : 'no directory'}, the output is not; it is left alone`,
     )
-  if (made.kind === 'file' && there.isFile()) {
-    chmodSync(from, modeOf(there.mode, made.executable))
-    return await move(deps, from, realpathSync(to))
-  }
+  if (made.kind === 'file' && there.isFile()) chmodSync(from, modeOf(there.mode, made.executable))
   if (made.kind !== 'dir') return await move(deps, from, to)
   const before = await listingOf(deps, sent)
   for (const [name, entry] of await listingOf(deps, made))

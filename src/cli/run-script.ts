@@ -7,8 +7,8 @@ export const carriedName = (variable: string): string =>
 /**
  * $1 is the number of outputs, then come their paths, outer ones first, then the command. Inputs are read-only, from 1970:
  * copies are made writable. All get the same time, so that `make` takes no generated file for an old one, and it is one that
- * a zip archive can have. When a kept directory is run again, its files stay as they are. A link among the inputs
- * that is named as an output stands for what it leads to, and one that leads nowhere makes way for a directory.
+ * a zip archive can have. When a kept directory is run again, its files stay as they are. A link
+ * among the inputs that leads out of them makes way for the directory of an output.
  *
  * The shell gives 126, 127 and 128+N; `exec` keeps its builtins out of the way, and what it says itself about a killed
  * command stays out of the command's stderr. Until the command has ended, all variables of the script begin with `mesh_`:
@@ -29,8 +29,10 @@ mkdir -p "$out" || exit 125
 mesh_count=$1; shift
 while [ "$mesh_count" -gt 0 ]; do
   mesh_quoted=$(printf '%s.' "$1" | sed "s/'/'\\\\\\\\''/g"); mesh_made="$mesh_made '\${mesh_quoted%.}'"
-  [ ! -L "./\${1%%/*}" ] || [ -e "./\${1%%/*}" ] || rm "./\${1%%/*}"
-  case $1 in */*) mkdir -p "./\${1%/*}" || exit 125 ;; esac
+  case $1 in */*)
+    [ ! -L "./\${1%%/*}" ] || [ -e "./\${1%%/*}" ] || rm "./\${1%%/*}"
+    mkdir -p "./\${1%/*}" || exit 125 ;;
+  esac
   shift; mesh_count=$((mesh_count - 1))
 done
 ( (
@@ -45,8 +47,7 @@ for path do
   if [ -e "$out/$path" ] || [ -L "$out/$path" ]; then continue; fi
   if [ ! -e "$path" ] && [ ! -L "$path" ]; then printf 'mesh: the command did not make %s\\n' "$path" >&2; exit 125; fi
   case $path in */*) mkdir -p "$out/\${path%/*}" || exit 125 ;; esac
-  if [ -L "$path" ] && [ "$(readlink "./$path")" = "$(readlink "\${inputs-/dev/null}/$path")" ]
-  then cp -RH "./$path" "$out/$path"; else mv "./$path" "$out/$path"; fi || exit 125
+  mv "./$path" "$out/$path" || exit 125
 done
 [ "$#$mesh_is_new" = 0 ] || exit 0
 find . -type f \${inputs:+-newer "$mesh_since"} 2>/dev/null | sort | {

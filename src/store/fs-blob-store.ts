@@ -392,8 +392,8 @@ class FileStore implements FsBlobStore {
   }
   async reserveParts({ digest, size }: BlobRef): Promise<Disposable> {
     using held = new DisposableStack()
-    held.use(this.#parts.partials.cover(digest))
-    held.use(await this.reserve(size))
+    const { heldBytes } = held.use(this.#parts.partials.cover(digest))
+    held.use(await this.reserve(Math.max(0, size - heldBytes)))
     return held.move()
   }
   space(): Space {

@@ -13,8 +13,8 @@ const read = (place: Workplace, path: string): string =>
 test('run: an output is an input too where -i says so, and a command that misses it is told that', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
-  place.write('log', 'old\n')
-  await place.mesh('run', '-i', 'log', '-o', 'log', '--', 'sh', '-c', 'echo new >> log')
+  for (const line of ['old', 'new'])
+    await place.mesh('run', '-i', 'log', '-o', 'log', '--', 'sh', '-c', `echo ${line} >> log`)
   assert.equal(read(place, 'log'), 'old\nnew\n')
   const { stderr } = await place.mesh('run', '-o', 'log', '--', 'sed', '-i', '1d', 'log')
   assert.match(stderr, /log is an output, and so was not sent: mesh run -i 'log' -o 'log' -- sed/)
@@ -40,25 +40,25 @@ test('run: what the command has not changed stays as its user has it, and a chan
   assert.equal(lstatSync(join(place.directory, 'src/key')).mode & 0o777, 0o600)
 })
 
-test('run: an output that is a link here is written through, wherever that leads', async () => {
+test('run: a link is followed on the way to an output, and what it leads to is never taken for the output', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   using outside = new Workplace()
-  place.write('real/file', 'old\n')
-  for (const [target, name] of [
-    ['real/file', 'file'],
-    ['real', 'near'],
-    [`../${basename(outside.directory)}`, 'far'],
-  ] as const)
+  place.write('real/file', 'precious')
+  const links = { file: 'real/file', near: 'real', far: `../${basename(outside.directory)}` }
+  for (const [name, target] of Object.entries(links))
     symlinkSync(target, join(place.directory, name))
-  const through = (...words: readonly string[]) => place.mesh('run', '-i', '.', '-o', ...words)
-  await through('file', '--', 'sh', '-c', 'echo new >> file')
-  await through('near', '--', 'sh', '-c', 'echo near > near/x')
-  await through('far/x', '--', 'sh', '-c', 'echo far > far/x')
-  assert.deepEqual(
-    [read(place, 'real/file'), read(place, 'real/x'), read(outside, 'x')],
-    ['old\nnew\n', 'near\n', 'far\n'],
-  )
+  const run = (output: string, script: string) =>
+    place.mesh('run', '-i', '.', '-o', output, '--', 'sh', '-c', script)
+  await run('far/x', 'echo far > far/x')
+  await run('file', 'rm file; echo own > file')
+  assert.deepEqual([read(outside, 'x'), read(place, 'file')], ['far\n', 'own\n'])
+  const replaced = await run('near', 'rm near; mkdir near; echo other > near/file')
+  assert.match(replaced.stderr, /MESH0209/)
+  const same = await run('near', 'ln -sfn real near')
+  assert.equal(same.code, 0)
+  assert.match(same.stderr, /^mesh: near is a link, as before: what it leads to comes back only/)
+  assert.equal(read(place, 'real/file'), 'precious')
 })
 
 test('run: outputs may lie in each other, come twice, begin with a dash, and lead through a link', async () => {

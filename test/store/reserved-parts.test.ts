@@ -26,5 +26,5 @@ test('reserved-parts: what is here of a blob is no reason to refuse the rest, an
   await assert.rejects(store.reserveParts(other), { code: 'MESH0503' })
   using _ = await store.reserveParts(begun)
   const { usedBytes, reservedBytes } = store.space()
-  assert.equal(usedBytes + reservedBytes, begun.size)
+  assert.deepEqual([usedBytes, reservedBytes], [112 * KIB, 38 * KIB])
 })

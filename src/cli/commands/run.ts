@@ -7,6 +7,7 @@
  * the command and moves the outputs away; the command's words are the script's arguments, so that no
  * quoting is ever needed.
  */
+import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Timer } from '../../base/clock.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
@@ -76,7 +77,11 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
   const inputs = [
-    ...args.all('input').map((path) => relativePath('-i', path)),
+    // The first run makes what later ones change.
+    ...args
+      .all('input')
+      .map((path) => relativePath('-i', path))
+      .filter((path) => !outputs.includes(path) || existsSync(join(context.cwd, path))),
     // An output of an earlier run is no input by itself.
     ...commandFiles(context.cwd, args.operands).filter((path) => !outputs.includes(path)),
   ]
@@ -164,7 +169,11 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   })
   if (ended === undefined)
     throw new MeshError('MESH0001', 'the request was not followed to its end')
-  const code = await finish({ client, context, output }, { request: ended, job }, { outputs, sent })
+  const code = await finish(
+    { client, context, output, say },
+    { request: ended, job },
+    { outputs, sent },
+  )
   const hint =
     code === 0
       ? undefined
@@ -355,7 +364,13 @@ async function finish(
     client,
     context,
     output,
-  }: { readonly client: Client; readonly context: Context; readonly output: CommandOutput },
+    say,
+  }: {
+    readonly client: Client
+    readonly context: Context
+    readonly output: CommandOutput
+    readonly say: (text: string) => void
+  },
   { request, job }: { readonly request: RequestView; readonly job: JobView | undefined },
   { outputs, sent }: { readonly outputs: readonly string[]; readonly sent: Entry | undefined },
 ): Promise<number> {
@@ -364,7 +379,7 @@ async function finish(
     const [entry] = Object.values(request.outputs).flatMap((made) => Object.values(made))
     if (entry !== undefined && outputs.length > 0)
       await bringBack(
-        { read: client.blob, random: context.random },
+        { read: client.blob, random: context.random, say },
         { made: entry, sent },
         {
           cwd: context.cwd,

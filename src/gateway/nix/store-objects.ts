@@ -55,7 +55,7 @@ interface Question {
 export class StoreObjects {
   readonly #deps: StoreObjectsDeps
   readonly #known = new Map<string, PlacedObject>()
-  /** Objects whose content nobody gave, until they are added or built again. An index may still name them. */
+  /** Objects whose content nobody gave: no build counts on them until they are added, built or given again. */
   readonly #lost = new Map<string, true>()
   readonly #bringing = new Map<string, Promise<StoreObject>>()
   readonly #loading = new Map<string, Promise<Place | undefined>>()
@@ -69,7 +69,6 @@ export class StoreObjects {
 
   /** By the hash in its name. Undefined for what no node has. */
   async find(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
-    if (this.#lost.has(hash)) return undefined
     const known = this.#known.get(hash)
     // What was removed here may have been the last copy.
     if (known !== undefined && (await this.sizeOf(known.place.entry.digest)) !== undefined)
@@ -107,7 +106,7 @@ export class StoreObjects {
       const base = parseStorePath(path)?.base
       if (base === undefined) return
       const object = await this.find(hashOf(base), signal)
-      if (object?.path === path) {
+      if (object?.path === path && !this.#lost.has(hashOf(base))) {
         found.set(path, { kind: 'mesh', path, ...(await this.#ownClosure(object)) })
         return
       }
@@ -250,10 +249,11 @@ export class StoreObjects {
     })
   }
 
-  /** Brings the content of an object here. Throws MESH0501; the object then counts as one that the mesh lacks. */
+  /** Brings the content of an object here. Throws MESH0501. */
   async obtain({ path, entry }: StoreObject, signal: AbortSignal): Promise<void> {
     try {
       if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal)
+      this.#lost.delete(hashIn(path))
     } catch (error) {
       if (hasCode(error, 'MESH0501')) remember(this.#lost, hashIn(path), true, KNOWN_MAX)
       throw error

@@ -12,8 +12,8 @@ export class PartialFiles {
   readonly #directory: string
   /** By the names of the files, as of the last measurement. */
   #bytes = new Map<string, number>()
-  /** Of the files of blobs that are being fetched. */
-  readonly #reserved = new Set<string>()
+  /** Files of blobs that are being fetched, with the bytes that they had before. */
+  readonly #reserved = new Map<string, number>()
 
   constructor(options: { readonly directory: string }) {
     this.#directory = options.directory
@@ -27,15 +27,18 @@ export class PartialFiles {
   /** What no reservation covers. */
   get unreservedBytes(): number {
     let sum = 0
-    for (const [name, bytes] of this.#bytes) if (!this.#reserved.has(name)) sum += bytes
+    for (const [name, bytes] of this.#bytes) sum += this.#reserved.get(name) ?? bytes
     return sum
   }
 
-  /** Room for the whole blob is reserved until this is disposed of: what there is of it must not count twice. */
-  cover(digest: Digest): Disposable {
+  /** Room for the rest of the blob is reserved until this is disposed of: what comes meanwhile must not count twice. */
+  cover(digest: Digest): Disposable & { readonly heldBytes: number } {
     const name = `${digest}${DATA}`
-    this.#reserved.add(name)
+    this.#measureOne(name)
+    const heldBytes = this.#bytes.get(name) ?? 0
+    this.#reserved.set(name, heldBytes)
     return {
+      heldBytes,
       [Symbol.dispose]: () => {
         this.#reserved.delete(name)
         this.#measureOne(name)
