@@ -7,8 +7,8 @@ export const carriedName = (variable: string): string =>
 /**
  * $1 is the number of outputs, then come their paths, outer ones first, then the command. Inputs are read-only, from 1970:
  * copies are made writable. All get the same time, so that `make` takes no generated file for an old one, and it is one that
- * a zip archive can have. When a kept directory is run again, its files stay as they are. A link
- * among the inputs that leads out of them makes way for the directory of an output.
+ * a zip archive can have. When a kept directory is run again, its files stay as they are. A link among the inputs that
+ * leads out of them makes way for the directory of an output.
  *
  * The shell gives 126, 127 and 128+N; `exec` keeps its builtins out of the way, and what it says itself about a killed
  * command stays out of the command's stderr. Until the command has ended, all variables of the script begin with `mesh_`:

@@ -53,8 +53,9 @@ export function placedFirst(
   // Its contents decide which results are interchangeable, as those of any builder do.
   const [, program] =
     /^(?:(?:\/usr)?\/bin\/)?([A-Za-z0-9_+][A-Za-z0-9_+.-]{0,63})$/.exec(builder) ?? []
-  // With a PATH of the derivation a name may be that of an input's program, which no node has.
-  const isOfHost = program !== undefined && (builder.includes('/') || env['PATH'] === undefined)
+  // Where PATH leads into the inputs, a name may be that of a program which no node has.
+  const isOfHost =
+    program !== undefined && (builder.includes('/') || env['PATH']?.includes('/build/') !== true)
   return {
     builder: '/bin/sh',
     args: ['-c', SCRIPT, 'mesh-inputs', ...words, '--', builder, ...args],
