@@ -41,7 +41,7 @@ test('build-watch: directories that took five seconds are read again after fifty
   const { ends, pass } = watched(directory.path)
   pass(6)
   await setImmediate()
-  writeFileSync(join(directory.path, 'out/large'), Buffer.alloc(1000))
+  writeFileSync(join(directory.path, 'out/large'), Buffer.alloc(1001))
   pass(44)
   await setImmediate()
   assert.deepEqual(ends, [])
