@@ -55,7 +55,7 @@ export async function fetchSource(
   const tries = urls.map((url) => ({ url, silenceMs: SILENCE_MS }))
   for (let next = tries.shift(); next !== undefined; next = tries.shift()) {
     const { url } = next
-    // Whoever submits reads the log, and a mirror's password is the operator's.
+    // The log is shown to the submitter, who must not learn the password of the operator's mirror.
     const shown = URL.canParse(url) ? withoutPassword(url) : url
     // The last URL has all the time: no other one could be asked meanwhile.
     const silenceMs = tries.length === 0 ? SOURCE_SILENCE_MS_MAX : next.silenceMs

@@ -6,9 +6,9 @@ import type { FileEntry } from '../files/workers/lay-job.ts'
 
 /** Larger files are programs and archives, which nobody edits, and which images have under a hundred names. */
 const TWIN_BYTES_MAX = 1024 * 1024
-/** Of all copies in one tree: a small listing may name one blob very often. */
+/** The bytes of all copies in one tree are bounded: a small listing may name one blob very often. */
 const TWINS_BYTES_MAX = 64 * 1024 * 1024
-/** What a copy takes at least. */
+/** A copy takes at least one block of the disk. */
 const BLOCK_BYTES = 4096
 
 export class EqualFiles {

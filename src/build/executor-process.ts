@@ -5,9 +5,9 @@
  * A process of its own because spawning from one of 150 MiB takes twice as long, and because it outlives
  * a daemon that is killed just long enough to leave nothing running. It imports as little as it can.
  */
-import { MessageChannel } from 'node:worker_threads'
 import { systemClock } from '../base/clock.ts'
 import { messageOf } from '../base/errors.ts'
+import { keepAlive } from '../base/keep-alive.ts'
 import { parseWith } from '../wire/cbor.ts'
 import { openGround } from './build-ground.ts'
 import {
@@ -24,14 +24,12 @@ import { RunningBuild, type BuildDeps } from './running-build.ts'
 /** Growth of logs is told at most this often for one build. */
 const LOG_REPORT_MS = 20
 
-// Timers do not keep a process alive, and it may have nothing else while it waits for one.
-const { port1: alive } = new MessageChannel()
-alive.ref()
 // Files made here are read by builds, which may run as another user; plain builds also inherit this umask.
 process.umask(0o022)
 const clock = systemClock()
 const options = parseWith(ExecutorOptions, JSON.parse(process.argv[2] ?? ''), 'options')
 {
+  using _ = keepAlive()
   await using ground = await openGround(clock, {
     ...options,
     onError: (error) => process.stderr.write(`executor: ${messageOf(error)}\n`),
@@ -39,7 +37,6 @@ const options = parseWith(ExecutorOptions, JSON.parse(process.argv[2] ?? ''), 'o
   tell({ type: 'ready', sandbox: ground.deps.sandbox, controls: ground.controls })
   await serve(ground.deps)
 }
-alive.close()
 
 /** Until the daemon closes its end; then until all builds are dead. */
 async function serve(deps: BuildDeps): Promise<void> {

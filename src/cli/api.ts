@@ -154,7 +154,7 @@ export function defineGraph(
   return done instanceof Promise ? done.then(finish) : finish()
 }
 
-/** Nobody awaits what throws it, so that it ends the command by itself. */
+/** This error is thrown in a function that the generator has not awaited, and ends the command as an uncaught one. */
 const tooLate = (name: string): MeshError =>
   new MeshError(
     'MESH0203',

@@ -1,6 +1,7 @@
 /** `mesh`: the process. Builds the real streams, clock and random numbers; the rest is run-command-line.ts. */
 import { systemClock } from '../base/clock.ts'
 import { hasCode } from '../base/errors.ts'
+import { keepAlive } from '../base/keep-alive.ts'
 import { systemRandom } from '../base/random.ts'
 import { drained } from '../files/drained.ts'
 import type { Context, Output } from './context.ts'
@@ -48,7 +49,7 @@ function makeContext(argv: readonly string[]): Context {
   }
 }
 
-/** One that was removed still has its name: commands that need no file work, and others say which one they miss. */
+/** A removed working directory keeps its name: commands that need no file work, and others say which file they miss. */
 function workingDirectory(): string {
   try {
     return process.cwd()
@@ -77,9 +78,7 @@ function makeOutput(stream: NodeJS.WriteStream, argv: readonly string[]): Output
 }
 
 const argv = process.argv.slice(2)
-// Timers do not keep a process alive; a command that only waits for one must not end there.
-const { port1: running } = new MessageChannel()
-running.ref()
+const running = keepAlive()
 const context = makeContext(argv)
 async function endWith(error: unknown): Promise<void> {
   process.exit(await tellError(context, argv, error))
@@ -95,5 +94,5 @@ function linger(): void {
 if (process.env['MESH_NOHUP'] === '1') process.on('SIGHUP', () => undefined)
 process.on('uncaughtException', (error) => void endWith(error))
 process.exitCode = await runCommandLine(context, argv)
-running.close()
+running[Symbol.dispose]()
 linger()

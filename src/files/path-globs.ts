@@ -1,4 +1,4 @@
-/** The globs of `include` and `exclude`, which are read as in a `.gitignore`. */
+/** The globs of `include` and `exclude`, where `/` means what it does in a `.gitignore`. */
 import { basename, matchesGlob } from 'node:path'
 
 /**

@@ -33,7 +33,7 @@ export class Attempt {
   #logBytes = 0
   #isOver = false
   build: Build | undefined
-  /** What its build was given. */
+  /** The credentials that the build was given, which are removed from messages about it. */
   credentials: BuildSpec['credentials']
   limits: Limits
   /** Processors that its granter allots. */

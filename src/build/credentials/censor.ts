@@ -39,7 +39,7 @@ export class Censor {
   }
 }
 
-/** For what is said about a build: a message may quote the name of a file that it has made. It does not grow. */
+/** A message about a build may quote the name of a file that the build has made. The result is no longer than `text`. */
 export function withoutSecrets(text: string, credentials: BuildSpec['credentials'] = []): string {
   if (credentials.length === 0) return text
   const values = credentials.map(({ value }) => Buffer.from(value, 'base64'))

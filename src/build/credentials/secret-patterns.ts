@@ -62,7 +62,7 @@ function patternsOf(value: Buffer): Buffer[] {
     .map((trace) => Buffer.from(trace, 'latin1'))
 }
 
-/** What is certain to be in the base64 of a longer text, such as `user:secret`: whole groups of three bytes. */
+/** The base64 of a secret's whole groups of three bytes, as it appears in that of a longer text such as `user:secret`. */
 function innerBase64(text: string, skipped: number): string {
   const bytes = Buffer.from(text.slice(skipped), 'latin1')
   return bytes.subarray(0, bytes.byteLength - (bytes.byteLength % 3)).toString('base64')

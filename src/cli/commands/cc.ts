@@ -230,7 +230,7 @@ function isReplaceable(compilation: Compilation, cwd: string): boolean {
   }
 }
 
-/** What the compiler has said there. */
+/** The messages that the compiler has printed on the worker. */
 async function textOf(client: Client, messages: Entry | undefined): Promise<string> {
   if (messages?.kind !== 'file' || messages.size === 0) return ''
   return Buffer.from(await collectBytes(client.blob(messages), WARNINGS_BYTES_MAX)).toString()

@@ -205,7 +205,7 @@ async function packInputs(
   upload: Upload,
   paths: readonly string[],
 ): Promise<Entry | undefined> {
-  // What lies in another input is in already.
+  // A path below another input is sent as part of that input.
   const wanted = [...new Set(paths)].filter(
     (path, _, all) => !all.some((other) => other !== path && isBelow(path, other)),
   )

@@ -240,7 +240,7 @@ export interface Attempt {
   waitedIn: Requirement | undefined
   /** Volatile: its action, from the grant until the lease is sent for the first time. */
   unsent: EncodedAction | undefined
-  /** Volatile: of a fetch, where those who waited for it at the grant have its source. */
+  /** Volatile: the URLs of a fetch, as the requests that waited for it at the grant named them. */
   urls: readonly string[] | undefined
   /** Volatile: the holder has lost the connection to the machine, and another node may report the attempt. */
   isAway: boolean

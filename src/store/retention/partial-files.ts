@@ -19,12 +19,7 @@ export class PartialFiles {
     this.#directory = options.directory
   }
 
-  stats(): StoreStats {
-    const count = [...this.#bytes.keys()].filter((name) => name.endsWith(DATA)).length
-    return { count, bytes: this.#bytes.values().reduce((sum, bytes) => sum + bytes, 0) }
-  }
-
-  /** What no reservation covers. */
+  /** The bytes of these files that no reservation covers. */
   get unreservedBytes(): number {
     let sum = 0
     for (const [name, bytes] of this.#bytes) sum += this.#reserved.get(name) ?? bytes
@@ -50,10 +45,11 @@ export class PartialFiles {
     const names = await namesIn(this.#directory)
     this.#bytes = new Map()
     for (const name of names) this.#measureOne(name)
-    return this.stats()
+    const count = [...this.#bytes.keys()].filter((name) => name.endsWith(DATA)).length
+    return { count, bytes: this.#bytes.values().reduce((sum, bytes) => sum + bytes, 0) }
   }
 
-  /** They have holes: what counts is what is on the disk. */
+  /** Partial files have holes, so their blocks count and not their length. */
   #measureOne(name: string): void {
     const stat = lstatSync(join(this.#directory, name), { throwIfNoEntry: false })
     if (stat === undefined) this.#bytes.delete(name)

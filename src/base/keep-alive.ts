@@ -1,4 +1,4 @@
-/** Timers do not keep a process alive: a command that only waits for one would end there. */
+/** Timers do not keep a process alive: a program that only waits for one would end there. */
 
 export function keepAlive(): Disposable {
   const { port1: port } = new MessageChannel()
