@@ -1,6 +1,6 @@
 /** Which file the configuration is read from: the one that was named, else the first of the usual places. */
 import { join, resolve } from 'node:path'
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { homePath } from '../../base/home-path.ts'
 import type { CommandLine } from './command-line.ts'
 import { ConfigFile } from './config-file.ts'
@@ -37,7 +37,10 @@ export function readConfigFile(
     } catch (error) {
       if (error instanceof MeshError) throw error
       const message = `the configuration file cannot be read: ${messageOf(error)}`
-      throw new MeshError('MESH0104', message, { where: path, cause: error })
+      const hints = hasCode(error, 'EACCES')
+        ? ['run this as the owner of the file, or name another one: --config FILE']
+        : []
+      throw new MeshError('MESH0104', message, { where: path, hints, cause: error })
     }
     if (text !== undefined) return new ConfigFile(path, text)
   }

@@ -1,6 +1,8 @@
 /** Where `init` writes, and that it never writes over another file by accident. */
 import assert from 'node:assert/strict'
 import {
+  chmodSync,
+  chownSync,
   existsSync,
   mkdirSync,
   mkdtempSync,
@@ -80,6 +82,25 @@ test('config-place: written whole, with its directories, and read by all', async
   await writeConfig(path, 'two', { isReplacing: true })
   assert.equal(readFileSync(path, 'utf8'), 'two')
   assert.deepEqual(readdirSync(home.path('a/b')), ['mesh.toml'])
+})
+
+test('config-place: a password is for those alone who were meant to read the file', async () => {
+  using home = new Home()
+  const path = home.path('mesh.toml')
+  const modeWith = async (url: string): Promise<number> => {
+    await writeConfig(path, `mirrors = ["${url}", "a@b"]\n`, { isReplacing: existsSync(path) })
+    return statSync(path).mode & 0o777
+  }
+  assert.equal(await modeWith('https://ann:se cret@mirror.example/'), 0o600)
+  assert.equal(await modeWith('https://mirror.example'), 0o644 & ~process.umask())
+  assert.equal(await modeWith('https://mirror.example/@ann'), 0o644 & ~process.umask())
+  chmodSync(path, 0o644)
+  assert.equal(await modeWith('http://token@mirror.example/'), 0o600)
+  if (process.getuid?.() === 0) chownSync(path, 65_534, 65_534)
+  chmodSync(path, 0o640)
+  const { uid, gid } = statSync(path)
+  assert.equal(await modeWith('https://ann:secret@mirror.example/'), 0o640)
+  assert.deepEqual([statSync(path).uid, statSync(path).gid], [uid, gid])
 })
 
 test('config-place: a place that cannot be is told with its reason', async () => {

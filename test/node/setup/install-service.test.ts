@@ -143,3 +143,13 @@ test('install-service: a unit names paths from the root, for systemd starts it t
     flags: ['--data=/srv/data', '--role=a,b', '--shared-socket=/ann/s'],
   })
 })
+
+test('install-service: no password gets into a unit, or into the message about it', () => {
+  for (const flag of ['--mirror', '--upstream', '--otlp']) {
+    const line = readCommandLine([flag, 'https://ann:secret@mirror.example/'])
+    assert.throws(() => unitOptionsOf(line, { cwd: '/', home: '/ann' }), {
+      code: 'MESH0604',
+      message: new RegExp(`^${flag} has a URL with a user or a password(?!.*secret)`),
+    })
+  }
+})

@@ -32,13 +32,14 @@ export async function joinCommand(argv: readonly string[], system: NodeSystem): 
       isForced: switches.has('force'),
     })
   const service = switches.has('service') ? await import('../setup/install-service.ts') : undefined
+  // Before the token is used up: a unit does not take every flag.
+  const unit = service?.unitOptionsOf(line, system.io)
   const joined = service === undefined ? await join() : await service.whileStopped(system, join)
   const runs = switches.has('run') || service !== undefined
   if (switches.has('json')) system.out(`${JSON.stringify(joinedJson(joined))}\n`)
   else
     system.err(joinedText(joined, config, { runs, configFile: line.flags.get('config')?.at(-1) }))
-  if (service !== undefined)
-    return await service.startService(system, service.unitOptionsOf(line, system.io))
+  if (service !== undefined && unit !== undefined) return await service.startService(system, unit)
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')
   return runDaemon({ resolution, config, read }, system)

@@ -7,6 +7,7 @@ import { EXIT, MeshError, messageOf } from '../../../base/errors.ts'
 import { homePath } from '../../../base/home-path.ts'
 import { quoted } from '../../../base/quote.ts'
 import type { CommandLine } from '../../config/command-line.ts'
+import { holdsLogin } from '../../config/holds-login.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
 import { SETTINGS } from '../../config/setting-table.ts'
 import { serviceUnit, type ServiceUnit } from './service-unit.ts'
@@ -34,13 +35,14 @@ interface UnitOptions {
 /** Placeholders of settings whose values are paths. */
 const PATHS = ['DIR', 'FILE', 'PATH']
 
-/** For a node with these flags: it starts in another directory than this process. */
+/** For a node with these flags: it starts in another directory than this process. Throws MESH0604 for a password. */
 export function unitOptionsOf(
   { flags }: CommandLine,
   { cwd, home }: Pick<SetupSystem['io'], 'cwd' | 'home'>,
 ): Required<UnitOptions> {
   const absolute = (path: string): string => resolve(cwd, homePath(path, home))
   const config = flags.get('config')?.at(-1)
+  refuseLogins(flags)
   return {
     config: config === undefined ? undefined : absolute(config),
     flags: SETTINGS.flatMap(({ flag, value }) =>
@@ -49,6 +51,23 @@ export function unitOptionsOf(
       ),
     ),
   }
+}
+
+/** No mode of the unit's file would help: systemd and the list of processes show the command line to every user. */
+function refuseLogins(flags: CommandLine['flags']): void {
+  const setting = SETTINGS.find(({ flag }) => flags.get(flag)?.some(holdsLogin))
+  if (setting === undefined) return
+  const { flag, section, key } = setting
+  throw new MeshError(
+    'MESH0604',
+    `--${flag} has a URL with a user or a password, and every user can read the flags of a service`,
+    {
+      hints: [
+        `leave the flag out, and set ${section}.${key} in a configuration of mode 600`,
+        `this writes one: mesh-node init --${flag} URL`,
+      ],
+    },
+  )
 }
 
 export function unitFor(

@@ -1,12 +1,13 @@
 /** Where the configuration is written, and the writing: whole or not at all, and never over another by accident. */
 import { constants } from 'node:fs'
-import { access, link, open, rename, rm } from 'node:fs/promises'
+import { access, link, open, rename, rm, stat, type FileHandle } from 'node:fs/promises'
 import { basename, dirname, join, resolve } from 'node:path'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../../../base/errors.ts'
 import { homePath } from '../../../../base/home-path.ts'
 import { makeDirectories } from '../../../../files/make-directories.ts'
 import type { CommandLine } from '../../../config/command-line.ts'
 import type { ConfigIo, Env } from '../../../config/config-io.ts'
+import { holdsLogin } from '../../../config/holds-login.ts'
 import { configPlaces } from '../../../config/read-config-file.ts'
 import { nearestDirectory } from '../measure/machine-here.ts'
 
@@ -55,7 +56,10 @@ async function checkWritable(path: string): Promise<void> {
   }
 }
 
-/** Throws MESH0604 when there is a file that may not be replaced, one that came meanwhile too. */
+/**
+ * A text with a password is not readable by others. Throws MESH0604 when there is a file that may not be replaced, one
+ * that came meanwhile too.
+ */
 export async function writeConfig(
   path: string,
   text: string,
@@ -67,8 +71,10 @@ export async function writeConfig(
     await makeDirectories(directory, 0o755)
     // One of a process that was killed.
     await rm(temporary, { force: true })
-    const file = await open(temporary, 'wx', 0o644)
+    const isSecret = holdsLogin(text)
+    const file = await open(temporary, 'wx', isSecret ? 0o600 : 0o644)
     try {
+      if (isSecret && isReplacing) await keepReaders(file, path)
       await file.writeFile(text)
       await file.sync()
     } finally {
@@ -82,6 +88,23 @@ export async function writeConfig(
   } finally {
     await rm(temporary, { force: true }).catch(() => undefined) // What went wrong is told already.
   }
+}
+
+/**
+ * Gives a private file the owner of the file that it replaces, and the group where only that group could read it: a
+ * service under a user of its own reads its configuration by one of the two.
+ */
+async function keepReaders(file: FileHandle, replaced: string): Promise<void> {
+  const before = await stat(replaced).catch(() => undefined)
+  if (before === undefined) return
+  try {
+    await file.chown(before.uid, before.gid)
+  } catch (error) {
+    if (hasCode(error, 'EPERM', 'EINVAL')) return // Only root gives files away; the file stays its writer's alone.
+    throw error
+  }
+  const { S_IRGRP, S_IROTH } = constants
+  if ((before.mode & (S_IRGRP | S_IROTH)) === S_IRGRP) await file.chmod(0o640)
 }
 
 const refuseTaken = (path: string) => (error: unknown) => {

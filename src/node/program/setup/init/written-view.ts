@@ -1,4 +1,5 @@
 /** What is told once the configuration is written: the same without questions, the unit, and what to do next. */
+import { holdsLogin } from '../../../config/holds-login.ts'
 import type { Proposal } from '../proposals/proposal.ts'
 import type { ServiceUnit } from '../service-unit.ts'
 import type { NextStep } from './next-steps.ts'
@@ -32,7 +33,7 @@ export function writtenText(
   const width = Math.max(...next.map(({ what }) => what.length))
   return [
     ...(options.isTomlShown ? [toml] : []),
-    `wrote ${path}`,
+    `wrote ${path}${holdsLogin(toml) ? ', which holds a password: other users cannot read it' : ''}`,
     '',
     'The same without questions:',
     indented(command),
