@@ -155,6 +155,47 @@ test('image-archive: layers of docker save and of an OCI layout are one over the
   await assert.rejects(take(torn), /the image names "1\/layer.tar", which it does not have/)
 })
 
+test('image-archive: a layer writes through the links above its files, and its directories replace them', async () => {
+  const file = (path: string): Buffer => header(path, { body: 'x' })
+  const link = (path: string, target: string): Buffer => header(path, { type: '2', target })
+  const tar = (items: readonly Buffer[]): Buffer => Buffer.concat([...items, END])
+  const entryOf = async (items: readonly Buffer[]): Promise<Entry> => {
+    const { entry, spool } = await take(tar(items))
+    spool[Symbol.dispose]()
+    return entry
+  }
+  const [lib, old] = [link('lib', 'usr/lib'), file('usr/lib/old')]
+  const others = [link('usr/up', '../../lib'), link('usr/run', '/run'), link('ring', 'ring')]
+  const cases: readonly (readonly [upper: Buffer[], merged: Buffer[]])[] = [
+    [[file('lib/a/new')], [lib, old, file('usr/lib/a/new')]],
+    [[file('usr/up/new')], [lib, old, file('usr/lib/new')]],
+    [[file('lib/.wh.old')], [lib, header('usr/lib', { type: '5' })]],
+    [[header('same', { type: '1', target: 'lib/old' })], [lib, old, file('same')]],
+    [
+      [link('own', '/lib'), file('own/new')],
+      [lib, old, link('own', '/lib'), file('usr/lib/new')],
+    ],
+    [[file('usr/run/pid')], [lib, old]],
+    [
+      [header('lib/', { type: '5' }), file('lib/new')],
+      [old, file('lib/new')],
+    ],
+    [
+      [file('.wh.lib'), file('lib/new')],
+      [old, file('lib/new')],
+    ],
+    [[file('ring/new')], [lib, old, header('ring', { type: '5' }), file('ring/new')]],
+  ]
+  for (const [at, [upper, merged]] of cases.entries()) {
+    const saved = [
+      header('1', { body: tar([lib, old, ...others]).toString() }),
+      header('2', { body: tar(upper).toString() }),
+      header('manifest.json', { body: '[{"Layers":["1","2"]}]' }),
+    ]
+    assert.deepEqual(await entryOf(saved), await entryOf([...others, ...merged]), `case ${at}`)
+  }
+})
+
 const sparse = join(directory, 'sparse')
 mkdirSync(sparse)
 for (const [name, partCount, size] of [

@@ -7,7 +7,6 @@ import { MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../files/collect-bytes.ts'
 import { parseWith } from '../../wire/cbor.ts'
 import { Hasher } from '../../wire/digest.ts'
-import type { Folder } from '../folder.ts'
 
 /** The bytes at a path of the image; undefined where it has none. */
 export type OpenPart = (path: string) => AsyncIterable<Uint8Array> | undefined
@@ -96,21 +95,4 @@ function onlyOf<T>(images: readonly T[], nameOf: (image: T) => string): T {
       hints: ['docker save IMAGE | mesh image put NAME -', 'skopeo copy docker://IMAGE oci:DIR'],
     },
   )
-}
-
-const WHITEOUT = '.wh.'
-const OPAQUE = '.wh..wh..opq'
-
-/** `upper` over `lower`: `.wh.NAME` takes NAME away, and the opaque mark all that a directory had. */
-export function overlay(lower: Folder, upper: Folder): Folder {
-  const merged: Folder = upper.has(OPAQUE) ? new Map() : new Map(lower)
-  for (const name of upper.keys())
-    if (name.startsWith(WHITEOUT)) merged.delete(name.slice(WHITEOUT.length))
-  for (const [name, entry] of upper) {
-    if (name.startsWith(WHITEOUT)) continue
-    const under = merged.get(name)
-    const folder = under instanceof Map ? under : new Map()
-    merged.set(name, entry instanceof Map ? overlay(folder, entry) : entry)
-  }
-  return merged
 }

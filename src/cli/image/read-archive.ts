@@ -25,8 +25,9 @@ import { isSegment, TARGET_BYTES_MAX, TREE_DEPTH_MAX, type Entry } from '../../w
 import { encodeFolder, type Folder } from '../folder.ts'
 import type { Upload } from '../upload.ts'
 import { isOfSystem, type LeftOut } from '../../files/image/left-out.ts'
-import { layersOf, overlay, type OpenPart } from './layers.ts'
+import { layersOf, type OpenPart } from './layers.ts'
 import { openArchive } from './open-archive.ts'
+import { overlay, throughLinks } from './overlay.ts'
 import type { FileProgress } from './progress.ts'
 import { readTar, type TarItem } from './tar-reader.ts'
 
@@ -83,12 +84,16 @@ class FilesReader {
       throw new MeshError('MESH0211', `the archive has more than ${this.#entriesMax} entries`)
   }
 
-  /** `below` has what hard links may name besides. */
-  async read(source: AsyncIterable<Uint8Array>, below: Folder = new Map()): Promise<Folder> {
+  /** With `lower` the archive is a layer: its paths go through links, and its hard links may name files of `lower`. */
+  async read(source: AsyncIterable<Uint8Array>, lower?: Folder): Promise<Folder> {
     const { leftOut, progress, spool } = this.#to
     const root: Folder = new Map()
+    const placeOf = (path: string): string[] =>
+      lower === undefined
+        ? segmentsOf(path)
+        : segmentsOf(throughLinks(segmentsOf(path), { upper: root, lower }).join('/'))
     for await (const { item, body } of readTar(openArchive(source))) {
-      const segments = segmentsOf(item.path)
+      const segments = placeOf(item.path)
       const relative = segments.join('/')
       this.#onEntry()
       if (isOfSystem(relative)) {
@@ -106,7 +111,7 @@ class FilesReader {
           folder.set(name, { kind: 'symlink', target: targetOf(item) })
           break
         case 'hardlink':
-          folder.set(name, linkedEntry([root, below], item))
+          folder.set(name, linkedEntry([root, lower], placeOf(item.target), item))
           break
         case 'device':
         case 'pipe':
@@ -157,7 +162,7 @@ class FilesReader {
   }
 }
 
-function find(root: Folder, segments: readonly string[]): Entry | Folder | undefined {
+function find(root: Folder | undefined, segments: readonly string[]): Entry | Folder | undefined {
   let found: Entry | Folder | undefined = root
   for (const segment of segments) found = found instanceof Map ? found.get(segment) : undefined
   return found
@@ -207,9 +212,13 @@ function targetOf({ path, target }: TarItem): string {
 }
 
 /** A hard link becomes an equal file, of the first of the trees that has it. */
-function linkedEntry(trees: readonly Folder[], { path, target }: TarItem): Entry {
+function linkedEntry(
+  trees: readonly (Folder | undefined)[],
+  place: readonly string[],
+  { path, target }: TarItem,
+): Entry {
   for (const tree of trees) {
-    const found = find(tree, segmentsOf(target))
+    const found = find(tree, place)
     if (found !== undefined && !(found instanceof Map)) return found
   }
   throw new MeshError(

@@ -1,0 +1,58 @@
+/** One layer of an image over those below it, as "Applying Changesets" in layer.md of the OCI image specification has it. */
+import type { Entry } from '../../wire/tree.ts'
+import type { Folder } from '../folder.ts'
+
+/** Links that follow each other; Linux allows 40. */
+const LINKS_MAX = 40
+const WHITEOUT = '.wh.'
+const OPAQUE = '.wh..wh..opq'
+
+/** `upper` over `lower`: `.wh.NAME` takes NAME away, and the opaque mark all that a directory had. */
+export function overlay(lower: Folder, upper: Folder): Folder {
+  const merged: Folder = upper.has(OPAQUE) ? new Map() : new Map(lower)
+  for (const name of upper.keys())
+    if (name.startsWith(WHITEOUT)) merged.delete(name.slice(WHITEOUT.length))
+  for (const [name, entry] of upper) {
+    if (name.startsWith(WHITEOUT)) continue
+    const under = merged.get(name)
+    const folder = under instanceof Map ? under : new Map()
+    merged.set(name, entry instanceof Map ? overlay(folder, entry) : entry)
+  }
+  return merged
+}
+
+/** One directory in the layer that is being read, and in the layers below it. */
+interface Level {
+  readonly upper: Folder | undefined
+  readonly lower: Folder | undefined
+}
+
+/**
+ * Where a path of a layer leads: links above its last name are followed inside the image, as containerd does when it applies
+ * a layer. So `lib/a` goes to `usr/lib/a`, unless the layer has replaced the link by an entry `lib/`. A path through a file
+ * or a ring of links stays as it is.
+ */
+export function throughLinks(path: readonly string[], top: Level): readonly string[] {
+  const rest = path.slice(0, -1).reverse()
+  const walked: (Level & { readonly name: string })[] = []
+  let linkCount = 0
+  for (let name = rest.pop(); name !== undefined; name = rest.pop()) {
+    if (name === '..') walked.pop()
+    if (name === '..' || name === '.' || name === '') continue
+    const { upper, lower } = walked.at(-1) ?? top
+    const isHidden = upper !== undefined && (upper.has(OPAQUE) || upper.has(WHITEOUT + name))
+    const [over, under] = [upper?.get(name), isHidden ? undefined : lower?.get(name)]
+    const found = over ?? under
+    if (found === undefined || found instanceof Map) {
+      walked.push({ name, upper: folderOf(over), lower: folderOf(under) })
+      continue
+    }
+    if (found.kind !== 'symlink' || ++linkCount > LINKS_MAX) return path
+    if (found.target.startsWith('/')) walked.length = 0
+    rest.push(...found.target.split('/').reverse())
+  }
+  return [...walked.map(({ name }) => name), ...path.slice(-1)]
+}
+
+const folderOf = (entry: Entry | Folder | undefined): Folder | undefined =>
+  entry instanceof Map ? entry : undefined
