@@ -22,6 +22,9 @@ const LONG_COMMAND = '/build/in/command'
 /** By this variable Please names targets that are programs: where it builds them itself, it makes their files executable. */
 const OF_PROGRAMS = '_BINARY=true'
 
+/** Bazel gives this variable to every test. */
+const OF_TESTS = 'TEST_SRCDIR='
+
 /** Clients tell a time limit for tests alone. They see how long other actions take, and what they leave is ended. */
 const TIMEOUT_MS = 24 * 60 * 60_000
 
@@ -88,6 +91,7 @@ export async function derivationOf(
   const environment = command
     .get(COMMAND.environment)
     .map((variable) => `${variable.get(PAIR.name)}=${variable.get(PAIR.value)}`)
+  const isTest = environment.some((variable) => variable.startsWith(OF_TESTS))
   const argv = command.get(COMMAND.arguments)
   // `env` would take a program with = in its path for a variable.
   const starter = argv[0]?.includes('=') === true ? ['/bin/sh', '-c', 'exec "$0" "$@"'] : []
@@ -110,7 +114,7 @@ export async function derivationOf(
       args: [
         ...[
           '-c',
-          hasCopies ? COPYING_SCRIPT : ACTION_SCRIPT,
+          hasCopies || isTest ? COPYING_SCRIPT : ACTION_SCRIPT,
           'action',
           directory,
           String(kept.length),

@@ -21,6 +21,16 @@ const REFUSED = [
   'timestamps before 1980',
 ] as const
 
+/** Runs an action once more, with copies of its inputs, if it has failed with one of these messages. */
+const AGAIN_WITH_COPIES = `if [ "$code" != 0 ] && grep -qi ${REFUSED.map((text) => `-e '${text}'`).join(' ')} "$out/${LEFT.stdout}" "$out/${LEFT.stderr}" 2>/dev/null; then
+  if cp -RP "$inputs/work" "$top/again" && chmod -R u+w "$top/again" "$top/work"; then
+    [ "$top" != '${TOP}' ] || { chmod -R u+w ${SPARE.join(' ')} && find ${SPARE.join(' ')} -mindepth 1 -delete; }
+    rm -rf "$top/work" && mv "$top/again" "$top/work" && cd "$top/work/$directory" || exit 125
+    run "$@"
+  else rm -rf "$top/again"; fi
+fi
+`
+
 /**
  * $1 is the directory below `work` in which the action begins, $2 the number of its outputs; then come these, its whole
  * environment and its command. `$inputs` has `work` and `out` as they are at the beginning (working-tree.ts).
@@ -35,15 +45,19 @@ const REFUSED = [
  */
 export const ACTION_SCRIPT = scriptAfter(
   'cp -RPs --no-preserve=mode "$inputs/"* "$top" 2>/dev/null || { cp -RPs "$inputs/"* "$top" && chmod -R u+w "$top"; } || exit 125',
+  AGAIN_WITH_COPIES,
 )
 
-/** The same with a copy of each file, for commands that tell files from links: `find -type f` and `tar` do. */
+/**
+ * The same with a copy of each file, and so without a second run. It is for commands that tell files from links, as
+ * `find -type f` and `tar` do, and for tests, whose first failure is their result.
+ */
 export const COPYING_SCRIPT = scriptAfter(
   '{ cp -RP "$inputs/"* "$top" && chmod -R u+w "$top"; } || exit 125',
 )
 
 /** Begins with what brings the inputs to where the action works. */
-function scriptAfter(layOut: string): string {
+function scriptAfter(layOut: string, afterRun = ''): string {
   return `top=\${out%/*}
 ${layOut}
 directory=$1
@@ -55,14 +69,7 @@ run() {
   code=$?
 }
 run "$@"
-if [ "$code" != 0 ] && grep -qi ${REFUSED.map((text) => `-e '${text}'`).join(' ')} "$out/${LEFT.stdout}" "$out/${LEFT.stderr}" 2>/dev/null; then
-  if cp -RP "$inputs/work" "$top/again" && chmod -R u+w "$top/again" "$top/work"; then
-    [ "$top" != '${TOP}' ] || { chmod -R u+w ${SPARE.join(' ')} && find ${SPARE.join(' ')} -mindepth 1 -delete; }
-    rm -rf "$top/work" && mv "$top/again" "$top/work" && cd "$top/work/$directory" || exit 125
-    run "$@"
-  else rm -rf "$top/again"; fi
-fi
-[ ! -s "$out/${LEFT.stdout}" ] || head -c ${PRINTED_BYTES_MAX} "$out/${LEFT.stdout}"
+${afterRun}[ ! -s "$out/${LEFT.stdout}" ] || head -c ${PRINTED_BYTES_MAX} "$out/${LEFT.stdout}"
 [ ! -s "$out/${LEFT.stderr}" ] || head -c ${PRINTED_BYTES_MAX} "$out/${LEFT.stderr}" >&2
 keep() {
   [ $# = 0 ] || mv -f -- "$@" "$out/$at" 2>/dev/null || for one; do

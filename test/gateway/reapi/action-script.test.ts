@@ -48,6 +48,11 @@ test('reapi: where links would be told from files, an action has files of its ow
   assert.deepEqual(keptOf(command, ['o'], COPYING_SCRIPT), { code: 0, kept: ['0/o'] })
 })
 
+test('reapi: an action with files of its own runs once, whatever it prints', () => {
+  const command = 'test ! -e ../../ran || exit 0; touch ../../ran; echo Permission denied; exit 3'
+  assert.equal(keptOf(command, [], COPYING_SCRIPT).code, 3)
+})
+
 test('reapi: of what an action leaves only its outputs are kept, also when it fails', () => {
   const outputs = ['-a b', 'absent', 'z', 'made/c', 'made/d']
   const command = `touch ./-a\\ b beside made/c made/beside; mkfifo pipe

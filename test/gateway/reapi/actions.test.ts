@@ -6,7 +6,12 @@ import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/proto
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
 import { ActionResults } from '../../../src/gateway/reapi/action-result.ts'
-import { INPUTS, WORK } from '../../../src/gateway/reapi/action-script.ts'
+import {
+  ACTION_SCRIPT,
+  COPYING_SCRIPT,
+  INPUTS,
+  WORK,
+} from '../../../src/gateway/reapi/action-script.ts'
 import { derivationOf } from '../../../src/gateway/reapi/action-derivation.ts'
 import { Executions } from '../../../src/gateway/reapi/execution.ts'
 import { InputRoots, MissingBlobs } from '../../../src/gateway/reapi/input-roots.ts'
@@ -224,6 +229,24 @@ test('reapi: a directory that an action is to fill is there where its client mak
   }
   assert.deepEqual(await workOf(false), ['./', './out/', './out/0/', './work/'])
   assert.deepEqual(await workOf(true), ['./', './out/', './out/0/', './work/', './work/made/'])
+})
+
+/** The arguments of the shell for a command with one variable. */
+async function argsOf(client: Client, variable: string, argv: readonly string[]) {
+  const command = encode(
+    set(COMMAND.arguments, argv),
+    set(COMMAND.environment, [encode(set(PAIR.name, variable), set(PAIR.value, 'x'))]),
+  )
+  const action = encode(set(ACTION.command, await client.put(command)))
+  await client.put(action)
+  return (await derive(client, action)).derivation.args
+}
+
+test('reapi: a test of Bazel has files of its own from the beginning, and so runs once', async () => {
+  await using here = await openStore()
+  const client = new Client(here)
+  assert.equal((await argsOf(client, 'TEST_SRCDIR', ['test-setup.sh']))[1], COPYING_SCRIPT)
+  assert.equal((await argsOf(client, 'SRCDIR', ['cc']))[1], ACTION_SCRIPT)
 })
 
 test('reapi: an image that the platform names is what the action runs in', async () => {
