@@ -38,6 +38,24 @@ test('unbinding: what a drained node below a relay gave back goes to another use
   assert.deepEqual([old.names, next.names], [[], ['a']])
 })
 
+test('unbinding: a request does not start over while its userland is away below a relay', () => {
+  const world = new TreeWorld()
+  const root = world.node('root')
+  const middle = world.node('middle', { parent: root })
+  const old = world.node('old', { parent: middle, cpus: 2, environment: debian })
+  world.pass(25_000)
+  root.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
+  const next = world.node('next', { parent: middle, cpus: 2, environment: fedora })
+  old.finish()
+  old.finish({ kind: 'refused', reason: 'no', scope: 'job', forMs: 1_000 })
+  old.disconnect()
+  world.pass(60_000)
+  assert.deepEqual(next.names, [])
+  // The relay tells of a machine for ten minutes after it has left.
+  world.pass(10 * 60_000)
+  assert.deepEqual(next.names, ['a'])
+})
+
 test('unbinding: what an input has no way to goes to another userland', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian], isOpen: false })

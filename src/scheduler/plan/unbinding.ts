@@ -75,10 +75,11 @@ export class Unbinding {
   /** Whether the bound userland alone keeps the job from every known node, connected or away. */
   #isStranded(requirement: Requirement): boolean {
     const { isRecovering } = this.#ledger
-    const { profiles } = this.#parts
+    const { builders, profiles } = this.#parts
     return (
       !isRecovering &&
       !profiles.isLikely(requirement) &&
+      !builders.isAwaited(requirement) &&
       profiles.isLikely(withoutBindings(requirement))
     )
   }

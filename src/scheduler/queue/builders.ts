@@ -14,7 +14,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import type { Seat } from '../nodes/kinds.ts'
 import { votesWantedBy, buildersOf } from '../state/votes.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { mayHaveUserland } from '../match/userlands.ts'
+import { mayHaveUserland, mayServe } from '../match/userlands.ts'
 import { requirementOf } from '../match/requirements.ts'
 
 const NAMES_SHOWN_MAX = 5
@@ -49,15 +49,28 @@ export class Builders {
     return this.#profiles.isLikely(requirement) || this.#mayComeBack(requirement)
   }
 
-  /** Whether a machine that a subtree lost may come back and run it. */
-  #mayComeBack(requirement: Requirement): boolean {
+  /**
+   * Whether it makes sense to wait for a machine that a subtree lost. The machine must have reported the programs, and its
+   * relay must be connected: only then does the relay stop telling of it after a while.
+   */
+  isAwaited(requirement: Requirement): boolean {
+    return this.#mayComeBack(
+      requirement,
+      (lost) => lost.connected && mayServe({ ...lost, connected: false }, requirement),
+    )
+  }
+
+  /** Whether a machine that a subtree lost may come back and run it. `accepts` gets the relay with that environment alone. */
+  #mayComeBack(requirement: Requirement, accepts = (_lost: NodeEntry) => true): boolean {
     const { cpusMin, memoryBytes, diskBytes } = requirement
     for (const node of this.#ledger.nodes.values()) {
       const { environments = [], capacity } = node.away ?? {}
       if (capacity === undefined || capacity.cpus < cpusMin) continue
       if (capacity.memoryBytes < memoryBytes || capacity.diskBytes < diskBytes) continue
-      for (const environment of environments)
-        if (fitOf(requirement, { ...node, environments: [environment] }).isPossible) return true
+      for (const environment of environments) {
+        const lost = { ...node, environments: [environment] }
+        if (fitOf(requirement, lost).isPossible && accepts(lost)) return true
+      }
     }
     return false
   }
