@@ -111,6 +111,8 @@ export class FakeDaemon implements AsyncDisposable {
   submission: Submission | undefined
   /** Answers with this problem document, once, to whatever comes next. */
   problem: { status: number; body: unknown } | undefined
+  /** By routes such as `GET /api/jobs`: what gives or throws the answer in place of this daemon. */
+  readonly answers = new Map<string, () => unknown>()
   /** Breaks every stream of events once, after its first event. */
   breakEvents = false
   /** Cancelled jobs go on, and their logs with them. */
@@ -190,6 +192,8 @@ export class FakeDaemon implements AsyncDisposable {
       .split('/')
       .map(decodeURIComponent)
     const route = `${request.method} /${area}${area === 'cas' ? '' : `/${kind}${id === '' ? '' : kind === 'blobs' ? `/${id}` : '/ID'}${verb === '' ? '' : `/${verb}`}`}`
+    const answer = this.answers.get(route)
+    if (answer !== undefined) return json(answer())
     switch (route) {
       case 'GET /api/status':
         return json(this.#status())

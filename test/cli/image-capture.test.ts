@@ -19,6 +19,7 @@ import type { Picked } from '../../src/cli/image/capture/picked.ts'
 import { readElf } from '../../src/files/elf.ts'
 import { elfFile } from '../files/elf-file.ts'
 import { ManualClock } from '../node/manual-clock.ts'
+import { Workplace } from './mesh-process.ts'
 
 /** Not in /tmp, which builds have for themselves. */
 const directory = mkdtempSync('/var/tmp/mesh-capture-')
@@ -80,6 +81,18 @@ test('image-capture: a program comes with its loader and all libraries, under th
     // The program itself may lie in it.
     [...picked.all.keys()].some((path) => path.startsWith(`${folder}/`))
   for (const folder of ['/tmp', '/proc', '/dev', '/build']) assert.ok(isThere(folder), folder)
+})
+
+test('image-capture: a relative path names a tool below the working directory', async () => {
+  using place = new Workplace()
+  place.launcher = [
+    'env',
+    '-C',
+    dirname(write('here/tool', elfFile({ machine: 183, bits: 64, isLittle: true }))),
+  ]
+  const { code, stderr } = await place.mesh('image', 'capture', './tool', '--no-base', '--dry-run')
+  assert.equal(code, 0, stderr)
+  assert.ok(stderr.includes(join(directory, 'here/tool')), stderr)
 })
 
 test('image-capture: run paths, $ORIGIN, absolute and inherited ones are followed', async () => {

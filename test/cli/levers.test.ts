@@ -1,6 +1,7 @@
 /** The levers and the filters of lists end to end: bin/mesh as a process, against a daemon in little. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { MeshError } from '../../src/base/errors.ts'
 import { drainLines, leverLine, quoted, undrainedLine } from '../../src/cli/lever-views.ts'
 import type { DrainView, NodeView } from '../../src/wire/api.ts'
 import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
@@ -41,6 +42,31 @@ async function waiting(daemon: FakeDaemon, place: Workplace): Promise<string> {
   place.write('two.mesh.toml', TWO)
   return (await place.mesh('submit', '-d', 'two.mesh.toml', ...here(daemon))).stdout.trim()
 }
+
+test('slots: a node is found by its name while the root is away', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  daemon.nodes = [node('ci-a')]
+  daemon.answers.set('POST /api/nodes/ID', () => ({ nodes: [], jobs: [] }))
+  daemon.answers.set('GET /api/jobs', () => {
+    throw new MeshError('MESH0120', 'the root is away')
+  })
+  const known = await place.mesh('slots', 'ci-a', 'auto', ...here(daemon))
+  assert.equal(known.code, 0, known.stderr)
+  // Any other name may be that of a job, which only the root knows.
+  assert.match((await place.mesh('slots', 'gcc', 'auto', ...here(daemon))).stderr, /MESH0120/)
+})
+
+test('power: fails where the machine is removed before it has obeyed', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  const order = { id: 'c-1', machine: 'ci-a', action: 'on', by: 'ann', at: '', note: '' }
+  daemon.answers.set('POST /api/power', () => [{ ...order, state: 'waiting', endedAt: null }])
+  daemon.answers.set('GET /api/power', () => [])
+  const { code, stderr } = await place.mesh('power', 'on', 'ci-a', ...here(daemon))
+  assert.equal(code, 5, stderr)
+  assert.match(stderr, /MESH0601.*ci-a: on is not known any more/)
+})
 
 test('drain: says which nodes match, what runs there, and that later ones match too', async () => {
   await using daemon = await FakeDaemon.start()

@@ -14,7 +14,7 @@ import {
 } from 'node:fs'
 import { once } from 'node:events'
 import { createServer, type RequestListener } from 'node:http'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { request } from 'undici'
 import { z } from 'zod'
@@ -148,21 +148,29 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     return Exported.parse(lastJson(ended))
   }
 
-  await t.test('mirror: export writes each blob of a tree once, whole and readable', async () => {
-    const first = await exported(cid)
-    // Three directories, and big, none, and one file that stands under two names.
-    assert.deepEqual([first.blobs.written, first.blobs.present], [6, 0])
-    const files = blobsIn(place)
-    assert.equal(files.length, 6)
-    for (const path of files) {
-      assert.equal(sha256(readFileSync(path)), path.split('/').at(-1))
-      assert.equal(statSync(path).mode & 0o777, 0o644)
-    }
-    assert.deepEqual(
-      readdirSync(place).filter((name) => name.startsWith('.')),
-      [],
-    )
-  })
+  await t.test(
+    'mirror: export writes each blob of a tree once, whole and readable under any umask',
+    async () => {
+      const umask = process.umask(0o077)
+      const { ended } = desk.start('mirror', 'export', place, cid, '--json')
+      process.umask(umask)
+      const first = Exported.parse(lastJson(await ended))
+      // Three directories, and big, none, and one file that stands under two names.
+      assert.deepEqual([first.blobs.written, first.blobs.present], [6, 0])
+      const files = blobsIn(place)
+      assert.equal(files.length, 6)
+      for (const path of files) {
+        assert.equal(sha256(readFileSync(path)), path.split('/').at(-1))
+        assert.equal(statSync(path).mode & 0o777, 0o644)
+        for (let above = dirname(path); above.startsWith(place); above = dirname(above))
+          assert.equal(statSync(above).mode & 0o777, 0o755, above)
+      }
+      assert.deepEqual(
+        readdirSync(place).filter((name) => name.startsWith('.')),
+        [],
+      )
+    },
+  )
 
   await t.test(
     'mirror: an export is repeated for nothing, and mends what is cut short',

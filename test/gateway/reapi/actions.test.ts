@@ -1,6 +1,9 @@
 /** Actions of the Remote Execution API as derivations, and what becomes of those that nobody waits for any more. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
+import { mkdtempDisposableSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/protobuf.ts'
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
@@ -247,6 +250,16 @@ test('reapi: a test of Bazel has files of its own from the beginning, and so run
   const client = new Client(here)
   assert.equal((await argsOf(client, 'TEST_SRCDIR', ['test-setup.sh']))[1], COPYING_SCRIPT)
   assert.equal((await argsOf(client, 'SRCDIR', ['cc']))[1], ACTION_SCRIPT)
+})
+
+test('reapi: a program with = in its path is started, and not taken for a variable', async () => {
+  await using here = await openStore()
+  using directory = mkdtempDisposableSync(join(tmpdir(), 'mesh-action-'))
+  const program = join(directory.path, 'cpu=k8')
+  writeFileSync(program, '#!/bin/sh\necho "$NAME" "$@"', { mode: 0o755 })
+  const args = await argsOf(new Client(here), 'NAME', [program, 'a b'])
+  const words = args.slice(args.indexOf('NAME=x'))
+  assert.equal(spawnSync('env', ['-i', ...words], { encoding: 'utf8' }).stdout, 'x a b\n')
 })
 
 test('reapi: an image that the platform names is what the action runs in', async () => {
