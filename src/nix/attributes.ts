@@ -2,27 +2,37 @@
 import type { StoreDerivation } from './derivation-text.ts'
 import { isObject } from './structured-json.ts'
 
-const STRUCTURED = '__json'
-
 type Described = Pick<StoreDerivation, 'env'>
 
-export const isStructured = ({ env }: Described): boolean =>
-  env.some(([name]) => name === STRUCTURED)
+/** Parses the JSON once, however many attributes are asked for. */
+export class Attributes {
+  readonly isStructured: boolean
+  readonly #variables: ReadonlyMap<string, string>
+  readonly #structured: unknown
 
-/** Words of an attribute; undefined where it is not given. Only structured attributes have others below them. */
-export function wordsOf({ env }: Described, ...path: readonly string[]): string[] | undefined {
-  const variables = new Map(env)
-  const json = variables.get(STRUCTURED)
-  if (json === undefined)
-    return path.length > 1 ? undefined : variables.get(path.join())?.split(/\s+/).filter(Boolean)
-  let value: unknown = JSON.parse(Buffer.from(json, 'latin1').toString('utf8'))
-  for (const name of path) {
-    if (!isObject(value) || !Object.hasOwn(value, name)) return undefined
-    value = value[name]
+  constructor({ env }: Described) {
+    this.#variables = new Map(env)
+    const json = this.#variables.get('__json')
+    this.isStructured = json !== undefined
+    if (json !== undefined)
+      this.#structured = JSON.parse(Buffer.from(json, 'latin1').toString('utf8'))
   }
-  return [value].flat().map((word) => (word === true ? '1' : word === false ? '' : String(word)))
+
+  /** Words of an attribute; undefined where it is not given. Only structured attributes have others below them. */
+  wordsOf(...path: readonly string[]): string[] | undefined {
+    if (!this.isStructured)
+      return path.length > 1
+        ? undefined
+        : this.#variables.get(path.join())?.split(/\s+/).filter(Boolean)
+    let value = this.#structured
+    for (const name of path) {
+      if (!isObject(value) || !Object.hasOwn(value, name)) return undefined
+      value = value[name]
+    }
+    return [value].flat().map((word) => (word === true ? '1' : word === false ? '' : String(word)))
+  }
 }
 
 /** Whether an attribute is set to true. */
 export const isSet = (derivation: Described, ...path: readonly string[]): boolean =>
-  wordsOf(derivation, ...path)?.[0] === '1'
+  new Attributes(derivation).wordsOf(...path)?.[0] === '1'

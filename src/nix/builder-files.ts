@@ -15,6 +15,7 @@ import { nameOf, parseStorePath, type StoreDirectory } from './store-path.ts'
 
 /** Where attributes are that are structured, in its directory. */
 const ATTRIBUTES = { json: '.attrs.json', shell: '.attrs.sh' } as const
+const PLACEHOLDER = /\/[0-9a-z]{52}/g
 
 export interface BuilderFiles {
   /** The directory in which it begins, and the only one besides /tmp that it can write. */
@@ -39,12 +40,14 @@ export function filesOfBuilder(
   { inputs, store, cores, proxies = {} }: Surroundings,
 ): BuilderFiles {
   const directory = directoryOf(derivation, store)
+  const placeholders = placeholdersOf(derivation)
   const filled = (what: string, value: string): string =>
-    withOutputs(derivation, decoded(what, value))
+    decoded(what, value).replaceAll(PLACEHOLDER, (found) => placeholders.get(found) ?? found)
   const attributes = new Map(
     derivation.env.map(([name, value]) => [name, filled(`the variable ${name}`, value)]),
   )
-  const json = attributes.get('__json')
+  const text = attributes.get('__json')
+  const json = text === undefined ? undefined : parseJson(text)
   const files = new Map<string, string>()
   const env: Record<string, string> = {
     PATH: '/path-not-set',
@@ -75,7 +78,7 @@ export function filesOfBuilder(
   if (fixedOutput(derivation) !== undefined) {
     env['NIX_OUTPUT_CHECKED'] = '1'
     // It may ask for any variable of the daemon. What is not set, or no proxy, is empty.
-    for (const name of impureVariables(attributes)) env[name] = proxies[name] ?? ''
+    for (const name of impureVariables(attributes, json)) env[name] = proxies[name] ?? ''
   }
   // Guix tells no more.
   const isNix = store === '/nix/store'
@@ -96,11 +99,9 @@ function directoryOf({ outputs }: StoreDerivation, store: StoreDirectory): strin
   return `/tmp/guix-build-${nameOf(parseStorePath(path)?.base ?? '')}.drv-0`
 }
 
-function impureVariables(attributes: ReadonlyMap<string, string>): string[] {
-  const json = attributes.get('__json')
+function impureVariables(attributes: ReadonlyMap<string, string>, json: unknown): string[] {
   if (json === undefined) return words(attributes.get('impureEnvVars'))
-  const value: unknown = JSON.parse(json)
-  return isObject(value) ? [value['impureEnvVars'] ?? []].flat().map(String) : []
+  return isObject(json) ? [json['impureEnvVars'] ?? []].flat().map(String) : []
 }
 
 const words = (value = ''): string[] => value.split(/\s+/).filter(Boolean)
@@ -117,12 +118,10 @@ function decoded(what: string, value: string): string {
 }
 
 /** `builtins.placeholder` stands for the path of an output, which is not known while the derivation is written. */
-function withOutputs({ outputs }: StoreDerivation, text: string): string {
-  return text.replaceAll(/\/[0-9a-z]{52}/g, (found) => {
-    const isIt = (name: string): boolean =>
-      found === `/${encodeNix32(hash('sha256', `nix-output:${name}`, 'buffer'))}`
-    return outputs.find(({ name }) => isIt(name))?.path ?? found
-  })
+function placeholdersOf({ outputs }: StoreDerivation): ReadonlyMap<string, string> {
+  const placeholderOf = (name: string): string =>
+    `/${encodeNix32(hash('sha256', `nix-output:${name}`, 'buffer'))}`
+  return new Map(outputs.map(({ name, path }) => [placeholderOf(name), path]))
 }
 
 /** For each object its path, nobody as its maker, and its references: a line each. */
@@ -133,11 +132,10 @@ const graphText = (closure: Closure): string =>
     .join('')
 
 function structuredAttributes(
-  text: string,
+  value: unknown,
   { outputs }: StoreDerivation,
   inputs: Closure,
 ): { readonly json: string; readonly shell: string } {
-  const value = parseJson(text)
   if (!isObject(value)) throw new MeshError('MESH0203', 'the structured attributes are no object')
   const paths = Object.fromEntries(outputs.map(({ name, path }) => [name, path]))
   const graphs = isObject(value['exportReferencesGraph']) ? value['exportReferencesGraph'] : {}

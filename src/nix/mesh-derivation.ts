@@ -18,7 +18,7 @@ import {
 import { refOfBytes } from '../wire/digest.ts'
 import { systemNamed } from '../wire/systems.ts'
 import { encodeTree, type Entry } from '../wire/tree.ts'
-import { isSet, wordsOf } from './attributes.ts'
+import { Attributes, isSet } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import { printDerivation, type StoreDerivation } from './derivation-text.ts'
 import { baseOf, hashIn, nameOf } from './store-path.ts'
@@ -119,7 +119,7 @@ export function objectsDerivation(
 }
 
 function needsOf(derivation: StoreDerivation): Needs {
-  const asked = wordsOf(derivation, 'requiredSystemFeatures') ?? []
+  const asked = new Attributes(derivation).wordsOf('requiredSystemFeatures') ?? []
   const isParallel = isSet(derivation, 'enableParallelBuilding') || asked.includes('big-parallel')
   return {
     cpus: { min: 1, max: isParallel ? CPUS_MAX : 1 },

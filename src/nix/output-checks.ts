@@ -1,14 +1,15 @@
 /** What outputs may refer to, and how large they may be. Pure; each check gives what is wrong in words, or nothing. */
-import { isStructured, wordsOf } from './attributes.ts'
+import { Attributes } from './attributes.ts'
 import { closureOf, type Closure } from './closure.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 
 /** `known` has all outputs and whatever they refer to. */
 export function findProblem(derivation: StoreDerivation, known: Closure): string | undefined {
+  const attributes = new Attributes(derivation)
   return (
     findCircle(derivation, known) ??
-    findForbidden(derivation, known) ??
-    findTooLarge(derivation, known)
+    findForbidden(derivation, attributes, known) ??
+    findTooLarge(derivation, attributes, known)
   )
 }
 
@@ -41,12 +42,15 @@ const RULES = [
  * What the derivation itself says of its outputs: paths, or names of its outputs. Structured attributes say it of each
  * output, which then counts among its own requisites.
  */
-function findForbidden(derivation: StoreDerivation, known: Closure): string | undefined {
-  const { outputs } = derivation
-  const isOfEach = isStructured(derivation)
+function findForbidden(
+  { outputs }: StoreDerivation,
+  attributes: Attributes,
+  known: Closure,
+): string | undefined {
+  const isOfEach = attributes.isStructured
   for (const { name, isWhole, isAllowed } of RULES)
     for (const { name: output, path } of outputs) {
-      const value = wordsOf(derivation, ...(isOfEach ? ['outputChecks', output] : []), name)
+      const value = attributes.wordsOf(...(isOfEach ? ['outputChecks', output] : []), name)
       if (value === undefined) continue
       const listed = new Set(
         value.map((word) => outputs.find((one) => one.name === word)?.path ?? word),
@@ -60,10 +64,14 @@ function findForbidden(derivation: StoreDerivation, known: Closure): string | un
   return undefined
 }
 
-function findTooLarge(derivation: StoreDerivation, known: Closure): string | undefined {
-  for (const { name: output, path } of derivation.outputs)
+function findTooLarge(
+  { outputs }: StoreDerivation,
+  attributes: Attributes,
+  known: Closure,
+): string | undefined {
+  for (const { name: output, path } of outputs)
     for (const name of ['maxSize', 'maxClosureSize']) {
-      const [most] = wordsOf(derivation, 'outputChecks', output, name) ?? []
+      const [most] = attributes.wordsOf('outputChecks', output, name) ?? []
       if (most === undefined) continue
       const counted = name === 'maxSize' ? [path] : [...closureOf(known, [path]).keys()]
       const bytes = counted.reduce((sum, one) => sum + (known.get(one)?.nar.sizeBytes ?? 0), 0)
