@@ -4,10 +4,9 @@ import { cp, rename, rm } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import { hasCode, MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
-import { collectBytes } from '../files/collect-bytes.ts'
 import { layOut, type ReadBlob } from '../files/lay-out.ts'
-import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
-import { decodeTree, sameEntry, type Entry } from '../wire/tree.ts'
+import { sameEntry, type Entry } from '../wire/tree.ts'
+import { readTree } from './read-tree.ts'
 import { isBelow } from './run-inputs.ts'
 
 const IF_THERE = { throwIfNoEntry: false } as const
@@ -75,8 +74,9 @@ async function merge(deps: Deps, named: readonly string[], place: Place): Promis
     )
   if (made.kind === 'file' && there.isFile()) chmodSync(from, modeOf(there.mode, made.executable))
   if (made.kind !== 'dir') return await move(deps, from, to)
-  const before = await listingOf(deps, sent)
-  for (const [name, entry] of await listingOf(deps, made))
+  const listing = sent?.kind === 'dir' ? await readTree(deps.read, sent) : []
+  const before = new Map(listing.map(({ name, entry }) => [name, entry]))
+  for (const { name, entry } of await readTree(deps.read, made))
     await merge(deps, named, {
       made: entry,
       from: join(from, name),
@@ -88,12 +88,6 @@ async function merge(deps: Deps, named: readonly string[], place: Place): Promis
 /** Who may read and write a file stays; who may read a program may run it. */
 const modeOf = (mode: number, isProgram: boolean): number =>
   (mode & 0o666) | (isProgram ? (mode & 0o444) >> 2 : 0)
-
-async function listingOf({ read }: Deps, entry: Entry | undefined): Promise<Map<string, Entry>> {
-  if (entry?.kind !== 'dir') return new Map()
-  const listing = decodeTree(await collectBytes(read(entry), OBJECT_BYTES_MAX))
-  return new Map(listing.map((child) => [child.name, child.entry]))
-}
 
 /** Also into a directory that is a mount, where a file that is half copied never has the name of the output. */
 async function move(deps: Deps, from: string, to: string): Promise<void> {

@@ -14,9 +14,10 @@ import {
 } from '../compare-outputs.ts'
 import { printJson, printLines, type Context } from '../context.ts'
 import { agreeLines, differLines, failedLines } from '../diff-view.ts'
+import { readTree } from '../read-tree.ts'
 import { resolveJob } from '../resolve-job.ts'
 import { wrongBytes } from '../wrong-bytes.ts'
-import { entryCid, readTree } from './objects.ts'
+import { entryCid } from './objects.ts'
 
 export async function diff(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
@@ -75,7 +76,7 @@ export function compareDiff(client: Client, { first, second }: VotePair): Promis
   const roots = new Set<Entry>([...Object.values(first.outputs), ...Object.values(second.outputs)])
   const reader: Reader = {
     // Who has a tree is known, and not who has what is in it: that comes along with it.
-    tree: (entry) => readTree(client, { ...entry, isTree: roots.has(entry) }),
+    tree: (entry) => readTree(client.blob, { ...entry, isTree: roots.has(entry) }),
     async bytes(entry) {
       const pieces: Uint8Array[] = []
       const hasher = new Hasher()

@@ -6,15 +6,15 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import { layOut, type ReadBlob } from '../../files/lay-out.ts'
 import { makeDirectories } from '../../files/make-directories.ts'
-import { cidOf, Hasher, parseCid, type BlobRef } from '../../wire/digest.ts'
+import { cidOf, Hasher, parseCid } from '../../wire/digest.ts'
 import type { RequestView } from '../../wire/api.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
-import { decodeTree, entryIn, type Entry, type Tree } from '../../wire/tree.ts'
+import { entryIn, type Entry, type Tree } from '../../wire/tree.ts'
 import { openClient, type Client } from '../client.ts'
 import type { Arguments } from '../command.ts'
 import { printJson, printLines, type Context } from '../context.ts'
 import { orNothing } from '../or-nothing.ts'
 import { checkWritable, outputPlaces } from '../output-place.ts'
+import { readTree } from '../read-tree.ts'
 import { requestWithOutputs } from '../request-outputs.ts'
 import { formatSize } from '../../base/units.ts'
 import { table } from '../text/table.ts'
@@ -133,7 +133,7 @@ export async function ls(context: Context, args: Arguments): Promise<number> {
   const { entry, reader } = await entryAt(client, args.operand(0))
   const entries: Tree =
     entry.kind === 'dir'
-      ? await readTree(reader, entry)
+      ? await readTree(reader.blob, entry)
       : [{ name: args.operand(0).split('/').at(-1) ?? '', entry }]
   if (args.flag('json')) {
     await printJson(
@@ -213,7 +213,8 @@ async function entryAt(
       : { blob: (ref, signal) => client.blob({ ...ref, within }, signal) }
   let place = cid
   for (const segment of segments.filter((name) => name !== '')) {
-    const found = entry.kind === 'dir' ? entryIn(await readTree(reader, entry), segment) : undefined
+    const found =
+      entry.kind === 'dir' ? entryIn(await readTree(reader.blob, entry), segment) : undefined
     if (found === undefined)
       throw new MeshError('MESH0601', `there is no ${JSON.stringify(segment)} in ${place}`)
     entry = found
@@ -245,26 +246,4 @@ export async function entryOfCid(client: Client, text: string): Promise<Entry> {
   return object.kind === 'object'
     ? { kind: 'dir', digest: object.digest, size }
     : { kind: 'file', digest: object.digest, size, executable: false }
-}
-
-/** With `isTree` all that is in it is brought to the daemon as well. Throws MESH0210, MESH0502. */
-export async function readTree(
-  client: Reader,
-  ref: BlobRef & { readonly isTree?: boolean },
-): Promise<Tree> {
-  const pieces: Uint8Array[] = []
-  const hasher = new Hasher()
-  let length = 0
-  for await (const piece of client.blob(ref)) {
-    length += piece.byteLength
-    if (length > OBJECT_BYTES_MAX)
-      throw new MeshError(
-        'MESH0210',
-        `${cidOf(ref.digest, 'object')} is over ${OBJECT_BYTES_MAX} bytes: not a directory`,
-      )
-    hasher.update(piece)
-    pieces.push(piece)
-  }
-  if (hasher.digest() !== ref.digest) throw wrongBytes(ref.digest, 'object')
-  return decodeTree(Buffer.concat(pieces))
 }

@@ -2,6 +2,7 @@
 import { spawn } from 'node:child_process'
 import { closeSync, constants as fileConstants, openSync } from 'node:fs'
 import { constants } from 'node:os'
+import { envCommand } from '../../base/env-command.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { findProgram } from '../../files/find-program.ts'
 
@@ -58,10 +59,8 @@ export async function runCommand(
   const variables = Object.entries(env).flatMap(([name, value]) =>
     value === undefined ? [] : [`${name}=${value}`],
   )
-  // `env` would take a command with = in its name for a variable.
-  const named = command.includes('=') ? ['/bin/sh', '-c', 'exec "$0" "$@"', ...words] : words
   const script = env['MESH_NOHUP'] === '1' ? `trap '' HUP; ${LIMITED}` : LIMITED
-  const args = ['-c', script, 'sh', ...variables, ...named]
+  const args = ['-c', script, 'sh', ...variables, ...envCommand(words)]
   const child = spawn('/bin/sh', args, { stdio, env: {}, cwd })
   for (const fd of stdio) if (typeof fd === 'number') closeSync(fd)
   return await new Promise((resolve) => {

@@ -2,13 +2,11 @@
 import { readFileSync } from 'node:fs'
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import { collectBytes } from '../../files/collect-bytes.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { variableOf } from '../../nix/mesh-derivation.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
-import { decodeTree } from '../../wire/tree.ts'
 import type { GraphSource } from '../graph-source.ts'
 import { placeName } from '../output-place.ts'
+import { readTree } from '../read-tree.ts'
 import { findObjectsBy } from './find-objects.ts'
 import { findDerivation } from './read-derivations.ts'
 import { nameFor, storeGraph } from './store-graph.ts'
@@ -35,7 +33,7 @@ export function openDerivations(
     // The output is a closure, which has the object under its own name.
     async placed({ name, entry }, read) {
       if (entry.kind !== 'dir') throw new MeshError('MESH0210', `the output ${name} is no closure`)
-      const tree = decodeTree(await collectBytes(read(entry), OBJECT_BYTES_MAX))
+      const tree = await readTree(read, entry)
       const object = tree.find((child) => child.name === objects.get(name))
       if (object === undefined)
         throw new MeshError('MESH0210', `the output ${name} is not in its closure`)

@@ -1,4 +1,5 @@
 /** An action of the Remote Execution API as a derivation: equal actions are one job, whoever asks for them. */
+import { envCommand } from '../../base/env-command.ts'
 import { MeshError } from '../../base/errors.ts'
 import { quote } from '../../base/quote.ts'
 import { ARGS_MAX, DEFAULT_LIMITS, type Derivation } from '../../wire/derivation.ts'
@@ -92,10 +93,7 @@ export async function derivationOf(
     .get(COMMAND.environment)
     .map((variable) => `${variable.get(PAIR.name)}=${variable.get(PAIR.value)}`)
   const isTest = environment.some((variable) => variable.startsWith(OF_TESTS))
-  const argv = command.get(COMMAND.arguments)
-  // `env` would take a program with = in its path for a variable.
-  const starter = argv[0]?.includes('=') === true ? ['/bin/sh', '-c', 'exec "$0" "$@"'] : []
-  const words = [...environment, ...starter, ...argv].map(read)
+  const words = [...environment, ...envCommand(command.get(COMMAND.arguments))].map(read)
   const isLong = words.length + kept.length > WORDS_MAX
   const platform = action.get(ACTION.platform) ?? command.get(COMMAND.platform)
   const imageName = imageIn(platform)

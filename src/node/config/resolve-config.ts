@@ -34,6 +34,10 @@ export interface Resolution {
   readonly problems: readonly MeshError[]
 }
 
+/** Whether a flag, a variable or the file gives the setting, which is named as in `node.name`. */
+export const isSaid = ({ settings }: Pick<Resolution, 'settings'>, name: string): boolean =>
+  settings.some(({ section, key, source }) => `${section}.${key}` === name && source !== 'default')
+
 /** All settings with their sources, and all problems. Throws MESH0201, and MESH0104 when the file cannot be read. */
 export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): Resolution {
   const file = readConfigFile(flags, env, io)

@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { openCertificate } from '../../wire/trust/certificate.ts'
 import type { Config } from '../config/config.ts'
-import type { Resolution } from '../config/resolve-config.ts'
+import { isSaid, type Resolution } from '../config/resolve-config.ts'
 import { isLoopback, parseListenAddress } from '../config/config-values.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { readMembership } from './membership-file.ts'
@@ -19,18 +19,14 @@ export async function memberConfig(
 
 /** Undefined for a node that has not joined. Throws MESH0104 for roles that the certificate does not give. */
 export async function joinedConfig(
-  { settings }: Pick<Resolution, 'settings'>,
+  resolution: Pick<Resolution, 'settings'>,
   config: Config,
 ): Promise<Config | undefined> {
-  const isSaid = (key: string): boolean =>
-    settings.some(
-      (setting) =>
-        setting.section === 'node' && setting.key === key && setting.source !== 'default',
-    )
   const membership = await readMembership(identityDirectory(config.data))
   if (membership === undefined) return undefined
   const { name, roles } = openCertificate(membership.certificate)
-  const stray = isSaid('roles') ? config.roles.filter((role) => !roles.includes(role)) : []
+  const areRolesSaid = isSaid(resolution, 'node.roles')
+  const stray = areRolesSaid ? config.roles.filter((role) => !roles.includes(role)) : []
   if (stray.length > 0)
     throw new MeshError(
       'MESH0104',
@@ -45,7 +41,7 @@ export async function joinedConfig(
     ...config,
     name,
     parents: config.parents.length > 0 ? config.parents : membership.parents,
-    roles: isSaid('roles') ? config.roles : roles,
+    roles: areRolesSaid ? config.roles : roles,
   }
 }
 

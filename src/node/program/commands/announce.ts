@@ -2,7 +2,7 @@
 import type { Logger } from 'pino'
 import { fold } from '../../../base/fold.ts'
 import type { Config } from '../../config/config.ts'
-import type { Resolution } from '../../config/resolve-config.ts'
+import { isSaid, type Resolution } from '../../config/resolve-config.ts'
 import type { Daemon } from '../node-system.ts'
 import { packageVersion } from '../../process/version.ts'
 
@@ -32,8 +32,7 @@ export function announce(
     return
   }
   const isDefault = settings.every(({ source }) => source === 'default')
-  const isUsualData = settings.some(({ key, source }) => key === 'data' && source === 'default')
-  const client = isUsualData ? 'mesh' : `mesh --data ${data}`
+  const client = isSaid({ settings }, 'node.data') ? `mesh --data ${data}` : 'mesh'
   const isRoot = parents.length === 0
   const place = isRoot ? 'without a parent' : `with work from ${parents.join(' or ')}`
   err(

@@ -3,6 +3,7 @@ import { get } from 'node:http'
 import { constants } from 'node:os'
 import { EXIT } from '../../../base/errors.ts'
 import type { Config } from '../../config/config.ts'
+import { isSaid } from '../../config/resolve-config.ts'
 import type { Daemon, DaemonDeps, NodeSystem, Signal } from '../node-system.ts'
 import { Reloads } from '../../process/reload.ts'
 import { writeReloadOutcome } from '../../process/reload-outcome.ts'
@@ -30,10 +31,7 @@ export async function runDaemon(
   if (config.log.format === 'pretty')
     system.err(`mesh-node ${packageVersion()} starts with the data in ${config.data}\n`)
   const log = await system.createLogger(config.log)
-  const isNamed = resolution.settings.some(
-    ({ section, key, source }) => section === 'node' && key === 'name' && source !== 'default',
-  )
-  if (isNamed && config.name !== written.name)
+  if (isSaid(resolution, 'node.name') && config.name !== written.name)
     log.warn(
       { set: written.name, certified: config.name },
       'a member keeps the name that it joined with; for another one: mesh-node join --new-key --name NAME',
