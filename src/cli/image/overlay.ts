@@ -33,7 +33,7 @@ interface Level {
  * or a ring of links stays as it is.
  */
 export function throughLinks(path: readonly string[], top: Level): readonly string[] {
-  const rest = path.slice(0, -1).reverse()
+  const rest = path.slice(0, -1).toReversed()
   const walked: (Level & { readonly name: string })[] = []
   let linkCount = 0
   for (let name = rest.pop(); name !== undefined; name = rest.pop()) {
@@ -49,7 +49,7 @@ export function throughLinks(path: readonly string[], top: Level): readonly stri
     }
     if (found.kind !== 'symlink' || ++linkCount > LINKS_MAX) return path
     if (found.target.startsWith('/')) walked.length = 0
-    rest.push(...found.target.split('/').reverse())
+    rest.push(...found.target.split('/').toReversed())
   }
   return [...walked.map(({ name }) => name), ...path.slice(-1)]
 }
