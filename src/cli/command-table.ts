@@ -20,6 +20,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     name: 'submit',
     process: 'for progress',
     operands: 'FILE | FILE.drv...',
+    completes: 'FILE...',
     operandsMin: 1,
     operandsMax: Infinity,
     sentence:
@@ -67,6 +68,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       {
         name: 'progress',
         value: 'MODE',
+        completes: 'auto|tty|plain|json|quiet',
         text: 'auto, tty, plain, json; quiet: only what failed (default: auto)',
       },
       {
@@ -95,6 +97,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       {
         name: 'progress',
         value: 'MODE',
+        completes: 'auto|tty|plain|json|quiet',
         text: 'auto, tty, plain, json; quiet: only what failed (default: auto)',
       },
       {
@@ -168,6 +171,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       {
         name: 'image',
         value: 'NAME',
+        completes: 'IMAGE',
         repeatable: true,
         text: 'in this image; several: layers, the uppermost first',
       },
@@ -193,6 +197,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       {
         name: 'image',
         value: 'NAME',
+        completes: 'IMAGE',
         repeatable: true,
         text: 'with the compiler of this image; see mesh image capture',
       },
@@ -294,6 +299,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'nodes',
     operands: '[[show] NODE | revoke NAME | forget NAME]',
+    completes: 'NODE | show|revoke|forget NODE',
     operandsMin: 0,
     operandsMax: 2,
     sentence:
@@ -319,6 +325,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'jobs',
     operands: '[REQUEST | show JOB | VERB JOB]',
+    completes: 'REQUEST | show|boost|cancel|diff|hold|release|retry JOB',
     operandsMin: 0,
     operandsMax: 3,
     sentence:
@@ -333,6 +340,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       {
         name: 'state',
         value: 'STATE,…',
+        completes: 'waiting|held|leased|running|done|cached|failed|cancelled|active|ended',
         text: 'waiting, held, leased, running, done, cached, failed, cancelled; active, ended',
       },
       ...LIST_OPTIONS,
@@ -357,6 +365,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       {
         name: 'state',
         value: 'STATE,…',
+        completes: 'waiting|held|running|done|failed|cancelled|active|ended',
         text: 'waiting, held, running, done, failed, cancelled; active, ended',
       },
       ...LIST_OPTIONS,
@@ -431,7 +440,12 @@ export const COMMANDS: readonly CommandSpec[] = [
       { name: 'ignore-case', short: 'i', text: 'with --grep: ABC is abc' },
       { name: 'tail', value: 'N', text: 'only the last N lines, and what follows them' },
       { name: 'since', value: 'TIME', text: 'only what is newer: 5m, 14:00 or 2026-12-01' },
-      { name: 'stream', value: 'NAME,…', text: 'only stdout, stderr or mesh' },
+      {
+        name: 'stream',
+        value: 'NAME,…',
+        completes: 'stdout|stderr|mesh',
+        text: 'only stdout, stderr or mesh',
+      },
       { name: 'timestamps', short: 't', text: 'begin each line with its time and stream' },
       { name: 'offset', value: 'BYTES', text: 'begin there, at an offset that --json told' },
       { name: 'attempt', value: 'N', text: 'of an earlier attempt' },
@@ -445,6 +459,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     name: 'shell',
     process: 'always',
     operands: 'JOB [-- COMMAND...]',
+    completes: 'JOB CMD ARG...',
     operandsMin: 1,
     operandsMax: 1001,
     sentence:
@@ -574,6 +589,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'machine',
     operands: 'add NAME --power HOW | ls | show|provision|boot|clear|rm NAME',
+    completes: 'add NAME | ls | show|provision|boot|clear|rm MACHINE',
     operandsMin: 1,
     operandsMax: 2,
     sentence: 'Name machines that the mesh can switch on and off, and how that is done.',
@@ -589,7 +605,12 @@ export const COMMANDS: readonly CommandSpec[] = [
       },
       { name: 'via', value: 'NODE', text: 'the node that switches it (default: the root)' },
       { name: 'user', value: 'NAME', text: 'of the controller' },
-      { name: 'secret', value: 'NAME', text: 'the password of the user, as of mesh secret set' },
+      {
+        name: 'secret',
+        value: 'NAME',
+        completes: 'SECRET',
+        text: 'the password of the user, as of mesh secret set',
+      },
       { name: 'outlet', value: 'ID', text: 'which plug or system, where there are several' },
       {
         name: 'mac',
@@ -709,6 +730,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'role',
         value: 'ROLE,…',
         repeatable: true,
+        completes: 'worker|store|client|operator|relay|mirror',
         text: 'also operator, relay, mirror (default: worker,store,client)',
       },
       { name: 'tag', value: 'TAG,…', repeatable: true, text: 'a property that it vouches for' },
@@ -739,6 +761,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     name: 'secret',
     process: 'always',
     operands: 'set NAME --tag TAG | ls | rm NAME',
+    completes: 'set|rm SECRET | ls',
     operandsMin: 1,
     operandsMax: 2,
     sentence: 'Keep secrets at the root for builds that name them in run.credentials.',
@@ -952,6 +975,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     name: 'image',
     process: 'always',
     operands: 'put NAME PATH | ls | show NAME | rm NAME | capture TOOL...',
+    completes: 'put IMAGE PATH | ls | show|rm IMAGE | capture TOOL...',
     operandsMin: 1,
     operandsMax: Infinity,
     sentence:
@@ -1015,20 +1039,25 @@ export const COMMANDS: readonly CommandSpec[] = [
   },
   {
     name: 'completion',
-    operands: 'bash|zsh|fish | ids KIND',
+    operands: 'bash|zsh|fish | words -- WORD...',
+    completes: 'bash|zsh|fish',
     operandsMin: 1,
-    operandsMax: 2,
+    operandsMax: Infinity,
     sentence: 'Print a script by which the shell completes commands, options, and ids.',
     examples: [
       [
         'source <(mesh completion bash)',
         'in ~/.bashrc; with zsh in ~/.zshrc; fish: see its first line',
       ],
-      ['mesh completion ids jobs', 'what that script asks for; also requests, nodes'],
+      ['mesh completion words -- logs j-', 'what that script asks at a Tab'],
     ],
     options: [],
-    exit: '0 ok, 2 bad usage; ids: 69 no daemon.',
-    load: async () => (await import('./completion.ts')).completionOf(COMMANDS),
+    exit: '0 ok, 2 bad usage.',
+    load: async () =>
+      (await import('./completion/completion.ts')).completionOf({
+        commands: COMMANDS,
+        synonyms: SYNONYMS,
+      }),
   },
   {
     name: 'version',

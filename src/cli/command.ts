@@ -13,6 +13,8 @@ export interface OptionSpec {
   readonly short?: string
   /** Placeholder of its value; an option without one is a flag. */
   readonly value?: string
+  /** What the shell offers as its value, where the placeholder does not tell: `auto|never`, or `IMAGE`. */
+  readonly completes?: string
   readonly repeatable?: true
   readonly text: string
 }
@@ -21,6 +23,8 @@ export interface CommandSpec {
   readonly name: string
   /** What follows the name in the usage line, after the options. */
   readonly operands: string
+  /** The operands for the shell to complete, where the usage line is shortened or says only NAME. */
+  readonly completes?: string
   readonly operandsMin: number
   readonly operandsMax: number
   /** The first operand is a command, and what follows it belongs to that, without `--` between them. */
@@ -47,7 +51,12 @@ export const GLOBAL_OPTIONS: readonly OptionSpec[] = [
   { name: 'data', value: 'DIR', text: 'use the daemon whose data directory is DIR' },
   { name: 'socket', value: 'PATH', text: 'use the daemon that listens at PATH' },
   { name: 'node', value: 'URL', text: 'use a node elsewhere, https://HOST:PORT; see mesh login' },
-  { name: 'color', value: 'WHEN', text: 'auto, always or never (default: auto)' },
+  {
+    name: 'color',
+    value: 'WHEN',
+    completes: 'auto|always|never',
+    text: 'auto, always or never (default: auto)',
+  },
 ]
 const JSON_OPTION: OptionSpec = { name: 'json', text: 'the result as one line of JSON on stdout' }
 const HELP_OPTION: OptionSpec = { name: 'help', short: 'h', text: 'this text' }

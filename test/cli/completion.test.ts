@@ -1,97 +1,103 @@
-/** The script of `mesh completion`, read by a real shell, with a `mesh` that lists ids. */
+/** What `mesh completion words` answers, and the scripts that ask it, read by real shells. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { existsSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { existsSync } from 'node:fs'
 import { test } from 'node:test'
+import { COMMANDS, SYNONYMS } from '../../src/cli/command-table.ts'
+import { expectedAfter } from '../../src/cli/completion/expected.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
-test('completion: bash completes commands, options, and ids of what the mesh has', async (t) => {
-  if (!existsSync('/bin/bash')) return t.skip('needs bash')
-  using place = new Workplace()
-  const { stdout: script } = await place.mesh('completion', 'bash')
-  const listed = (type: string, ...words: string[]): string[] =>
-    execFileSync(
-      '/bin/bash',
-      [
-        '-c',
-        `mesh() { case $3 in nodes) printf 'ci-a\\tready\\nci-b\\tready\\n' ;; jobs) printf 'j-one\\tlib $(echo), done\\n' ;; *) printf 'r-two\\tapp, failed\\n' ;; esac; }
-        eval "$script"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _mesh; printf '%s\\n' "\${COMPREPLY[@]}"`,
-        'bash',
-        'mesh',
-        ...words,
-      ],
-      { env: { script, PATH: '/usr/bin:/bin', COMP_TYPE: type }, encoding: 'utf8' },
-    )
-      .split('\n')
-      .filter((line) => line !== '')
-  const complete = (...words: string[]): string[] => listed('9', ...words)
-  assert.deepEqual(complete('sub'), ['submit'])
-  assert.deepEqual(complete('--data', '/srv', 'submit', '--dr'), ['--dry-run'])
-  assert.deepEqual(complete('logs', ''), ['r-two', 'j-one'])
-  assert.deepEqual(complete('cancel', ''), ['r-two', 'j-one'])
-  assert.deepEqual(complete('drain', 'ci'), ['ci-a', 'ci-b'])
-  // The second Tab lists them: with what they stand for, unless the one that is left is written into the line.
-  assert.deepEqual(listed('63', 'logs', ''), ['r-two  (app, failed)', 'j-one  (lib $(echo), done)'])
-  assert.deepEqual(listed('63', 'logs', 'j'), ['j-one'])
+test('completion: the table of commands says what may stand at each place', () => {
+  const choicesAfter = (line: string): readonly string[] =>
+    expectedAfter({ commands: COMMANDS, synonyms: SYNONYMS }, line.split(' ')).choices
+  for (const [line, choices] of Object.entries({
+    '--': '--data --socket --node --color',
+    '--color ': 'auto always never',
+    '--color=never log ': 'JOB REQUEST',
+    'token ': 'create ls revoke pass',
+    'image rm ': 'IMAGE',
+    'image put base ': 'PATH',
+    'power on a b ': 'MACHINE',
+    'nodes show ': 'NODE',
+    'nodes ci-a ': '',
+    'why -h j-1 ': 'NODE',
+    'jobs --node ': 'NODE',
+    'jobs -n 5 show ': 'JOB',
+    'report -o ': 'PATH',
+    'submit a.drv ': 'FILE',
+    'run -i a -- ': 'CMD',
+    'run -- ls --': 'ARG',
+    'cc gcc -o ': 'ARG',
+    'status ': '',
+  }))
+    assert.equal(choicesAfter(line).join(' '), choices, line)
+  assert.ok(choicesAfter('help ').includes('submit'))
 })
 
-test('completion: fish completes the same', async (t) => {
-  if (!existsSync('/usr/bin/fish')) return t.skip('needs fish')
-  using place = new Workplace()
-  const { stdout: script } = await place.mesh('completion', 'fish')
-  const answers =
-    "case $3 in nodes) printf 'ci-b\\tready\\n' ;; *) printf 'r-two\\tapp, failed\\n' ;; esac"
-  writeFileSync(join(place.directory, 'mesh'), `#!/bin/sh\n${answers}\n`, { mode: 0o755 })
-  const listed = (line: string): string[] =>
-    execFileSync('/usr/bin/fish', ['-c', `${script}\ncomplete -C '${line}'`], {
-      env: { PATH: `${place.directory}:/usr/bin:/bin`, HOME: place.directory },
-      encoding: 'utf8',
-    })
-      .split('\n')
-      .filter((found) => found !== '')
-  const complete = (line: string): string[] =>
-    listed(line).flatMap((found) => found.split('\t')[0] ?? [])
-  assert.deepEqual(complete('mesh sub'), ['submit'])
-  assert.deepEqual(complete('mesh submit --dr'), ['--dry-run'])
-  assert.deepEqual(listed('mesh report '), ['r-two\tapp, failed'])
-  assert.deepEqual(complete('mesh drain c'), ['ci-b'])
-})
-
-test('completion: zsh shows what ids stand for, and writes the ids', async (t) => {
-  if (!existsSync('/usr/bin/zsh')) return t.skip('needs zsh')
-  using place = new Workplace()
-  const { stdout: script } = await place.mesh('completion', 'zsh')
-  // In the place of the line editor, which needs a terminal.
-  const session = `autoload -U compinit; compinit -D -u
-mesh() { printf 'j-one\\tlib, done\\nj-two\\tapp, failed\\n'; }
-eval "$script"
-compadd() { print -l -- $found $ids; }
-words=(mesh diff j); CURRENT=3
-$_comps[mesh]`
-  const shown = execFileSync('/usr/bin/zsh', ['-f', '-c', session], {
-    env: { script, PATH: '/usr/bin:/bin', HOME: place.directory },
-    encoding: 'utf8',
-  })
-  assert.deepEqual(shown.trimEnd().split('\n'), [
-    'j-one  (lib, done)',
-    'j-two  (app, failed)',
-    'j-one',
-    'j-two',
-  ])
-})
-
-test('completion: the script is told ids with what they stand for', async () => {
+test('completion: names come from the node that the line names, with what they stand for', async () => {
   await using daemon = await FakeDaemon.start()
-  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  using place = new Workplace({ HOME: daemon.directory })
   place.write(
     'hello.mesh.toml',
     'mesh = 1\n[derivation.hello]\nbuilder = "/bin/sh"\nargs = ["-c", "echo world > $out"]\n',
   )
-  assert.equal((await place.mesh('submit', 'hello.mesh.toml')).code, 0)
-  const idsOf = async (kind: string) => (await place.mesh('completion', 'ids', kind)).stdout
-  assert.match(await idsOf('jobs'), /^j-\w+\thello, done\n$/)
-  assert.match(await idsOf('requests'), /^r-\w+\thello\.mesh\.toml, done\n$/)
-  assert.equal((await place.mesh('completion', 'ids', 'secrets')).code, 2)
+  assert.equal((await place.mesh('submit', 'hello.mesh.toml', '--socket', daemon.socket)).code, 0)
+  daemon.answers.set('GET /api/images', () => [{ name: 'debian-12' }, { name: 'tools' }])
+  const answer = async (line: string): Promise<string> =>
+    (await place.mesh('completion', 'words', '--', ...line.split(' '))).stdout
+  assert.match(
+    await answer('--socket ~/node.sock logs '),
+    /^words\nj-\w+\thello, done\nr-\w+\thello\.mesh\.toml, done\n$/,
+  )
+  assert.equal(await answer('run --data=~ --image=d'), 'words\n--image=debian-12\t\n')
+  assert.equal(await answer('jobs --state=done,f'), 'words\n--state=done,failed\t\n')
+  assert.equal(await answer('graph '), 'files\n')
+  assert.match(await answer('graph --data ~ r-'), /^words\nr-/)
+  // A node that is not there takes nothing from the rest.
+  assert.equal(await answer('--data /nowhere nodes f'), 'words\nforget\t\n')
+})
+
+/** Runs `session` after the script of the shell, with a `mesh` that offers two words and tells what it was asked. */
+async function sessionIn(shell: string, session: string): Promise<string[]> {
+  using place = new Workplace()
+  const { stdout: script } = await place.mesh('completion', shell)
+  const offered = String.raw`words\n--at=j-one\tlib $(echo), done\n--at=j-two\t%s\n`
+  place.write('mesh', `#!/bin/sh\nshift 3; IFS='|'; printf '${offered}' "$*"\n`, 0o755)
+  const env = { script, PATH: `${place.directory}:/usr/bin:/bin`, HOME: place.directory }
+  return execFileSync(shell, ['-c', session], { env, encoding: 'utf8' }).trimEnd().split('\n')
+}
+
+test('completion: bash joins what it has split, and lists what words stand for without writing that', async (t) => {
+  if (!existsSync('/bin/bash')) return t.skip('needs bash')
+  const session = `eval "$script"
+COMP_LINE='mesh --node "a b":1 --at=j-rest' COMP_POINT=27
+COMP_WORDS=(mesh --node '"a b"' : 1 --at = j-rest) COMP_CWORD=7
+for COMP_TYPE in 9 63; do _mesh mesh j-; printf '%s\\n' "\${COMPREPLY[@]}"; done`
+  assert.deepEqual(await sessionIn('bash', session), [
+    ...['j-one', 'j-two'],
+    ...['j-one  (lib $(echo), done)', 'j-two  (--node|a b:1|--at=j-)'],
+  ])
+})
+
+test('completion: fish completes the same', async (t) => {
+  if (!existsSync('/usr/bin/fish')) return t.skip('needs fish')
+  assert.deepEqual(
+    await sessionIn('fish', `echo $script | source; complete -C 'mesh logs --at='`),
+    ['--at=j-one\tlib $(echo), done', '--at=j-two\tlogs|--at='],
+  )
+})
+
+test('completion: zsh shows what words stand for, and writes the words', async (t) => {
+  if (!existsSync('/usr/bin/zsh')) return t.skip('needs zsh')
+  // In the place of the line editor, which needs a terminal.
+  const session = `autoload -U compinit; compinit -D -u
+eval "$script"
+compadd() { print -l -- $listed $found; }
+words=(mesh logs --at=); CURRENT=3; PREFIX=--at=
+$_comps[mesh]`
+  assert.deepEqual(await sessionIn('zsh', session), [
+    ...['--at=j-one  (lib $(echo), done)', '--at=j-two  (logs|--at=)'],
+    ...['--at=j-one', '--at=j-two'],
+  ])
 })

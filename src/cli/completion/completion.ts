@@ -1,0 +1,83 @@
+/** `mesh completion`: prints the script of a shell, and answers that script at each Tab. */
+import { ERRORS, MeshError } from '../../base/errors.ts'
+import { homePath } from '../../base/home-path.ts'
+import { Arguments, type CommandRun } from '../command.ts'
+import { printLines, type Context } from '../context.ts'
+import { printableLine } from '../text/style.ts'
+import { TOPICS } from '../topics.ts'
+import { expectedAfter, isPlaceholder, type CommandTable, type Expected } from './expected.ts'
+import type { Row } from './known-names.ts'
+import { SCRIPTS } from './scripts.ts'
+
+const FILES = ['FILE', 'PATH', 'DIR', 'ARG']
+const PROGRAMS = ['CMD', 'COMPILER', 'TOOL']
+
+/** The command, for the table that it is part of. */
+export function completionOf(table: CommandTable): CommandRun {
+  return async (context, args) => {
+    const [shell = '', ...words] = args.operands
+    if (shell === 'words') {
+      await printLines(context.stdout, await answerTo(context, table, words))
+      return 0
+    }
+    if (words.length > 0)
+      throw new MeshError('MESH0002', `mesh completion ${shell} takes nothing else`)
+    const script = SCRIPTS.get(shell)
+    if (script === undefined)
+      throw new MeshError('MESH0002', `mesh completion ${shell}: expected bash, zsh or fish`)
+    await context.stdout.write(script)
+    return 0
+  }
+}
+
+/** The lines that scripts.ts describes. */
+async function answerTo(
+  context: Context,
+  table: CommandTable,
+  words: readonly string[],
+): Promise<string[]> {
+  const word = words.at(-1) ?? ''
+  const expected = expectedAfter(table, words)
+  const { choices, before } = expected
+  if (choices.some((choice) => PROGRAMS.includes(choice))) return ['programs']
+  // Where a file or a request may stand, a request is meant by the beginning of its id.
+  const isRequest = choices.includes('REQUEST') && word.startsWith('r-')
+  if (!isRequest && choices.some((choice) => FILES.includes(choice))) return ['files']
+  const rows = [
+    ...choices.flatMap((choice) => rowsOf(choice, expected)),
+    ...(await askNode(context, expected)),
+  ]
+  const found = [...new Map(rows)].filter(([one]) => (before + one).startsWith(word))
+  return [
+    'words',
+    ...found.map(([one, text]) => `${printableLine(before + one)}\t${printableLine(text)}`),
+  ]
+}
+
+/** What a choice stands for without a node. */
+function rowsOf(choice: string, { texts }: Expected): Row[] {
+  if (choice === 'CODE') return Object.entries(ERRORS).map(([code, { title }]) => [code, title])
+  if (choice === 'TOPIC') return Object.entries(TOPICS).map(([topic, { title }]) => [topic, title])
+  return isPlaceholder(choice) ? [] : [[choice, texts?.get(choice) ?? '']]
+}
+
+/** Asks the node that the line names. Where that fails, the other choices are still offered. */
+async function askNode(context: Context, { choices, globals }: Expected): Promise<Row[]> {
+  if (!choices.some(isPlaceholder)) return []
+  const { KNOWN_NAMES } = await import('./known-names.ts')
+  const questions = [...new Set(choices)]
+    .filter(isPlaceholder)
+    .flatMap((choice) => KNOWN_NAMES[choice] ?? [])
+  if (questions.length === 0) return []
+  const { openClient } = await import('../client.ts')
+  // The shell has not replaced ~ yet.
+  const home = context.env['HOME'] ?? '~'
+  const values = [...globals].map(([name, value]) => [name, [homePath(value, home)]] as const)
+  try {
+    using client = await openClient(context, new Arguments(new Map(values), []))
+    return (await Promise.all(questions.map((ask) => ask(client)))).flat()
+  } catch (error) {
+    if (error instanceof MeshError) return []
+    throw error
+  }
+}

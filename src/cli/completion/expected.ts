@@ -1,0 +1,113 @@
+/** What the last word of an unfinished command line may be, by the table of commands. Pure. */
+import { GLOBAL_OPTIONS, optionsOf, type CommandSpec, type OptionSpec } from '../command.ts'
+
+export interface Expected {
+  /** Words as they are, and placeholders in upper case such as `JOB`. */
+  readonly choices: readonly string[]
+  /** What the choices do, where they are commands or options. */
+  readonly texts?: ReadonlyMap<string, string>
+  /** The beginning of the word that is no part of a choice: `--state=done,`. */
+  readonly before: string
+  /** Values of the global options on the line, which say what node to ask. */
+  readonly globals: ReadonlyMap<string, string>
+}
+
+export interface CommandTable {
+  readonly commands: readonly CommandSpec[]
+  readonly synonyms: Readonly<Record<string, string>>
+}
+
+/** `words` follow `mesh`; the last one is being typed, and may be empty. */
+export function expectedAfter(
+  { commands, synonyms }: CommandTable,
+  words: readonly string[],
+): Expected {
+  const globals = new Map<string, string>()
+  const operands: string[] = []
+  let command: string | undefined
+  let spec: CommandSpec | undefined
+  let options = GLOBAL_OPTIONS
+  let hasOptions = true
+  let awaited: OptionSpec | undefined
+  const take = (option: OptionSpec, value: string): void => {
+    if (GLOBAL_OPTIONS.includes(option)) globals.set(option.name, value)
+  }
+  for (const word of words.slice(0, -1)) {
+    if (awaited !== undefined) {
+      take(awaited, word)
+      awaited = undefined
+    } else if (hasOptions && word === '--') hasOptions = false
+    else if (hasOptions && /^-./.test(word)) {
+      const { option, value } = optionIn(options, word)
+      if (option?.value === undefined) continue
+      if (value === undefined) awaited = option
+      else take(option, value)
+    } else if (command === undefined) {
+      command = Object.hasOwn(synonyms, word) ? synonyms[word] : word
+      spec = commands.find(({ name }) => name === command)
+      if (spec !== undefined) options = [...optionsOf(spec), ...GLOBAL_OPTIONS]
+    } else {
+      operands.push(word)
+      if (spec?.isCommand === true) hasOptions = false
+    }
+  }
+  const word = words.at(-1) ?? ''
+  const described = (rows: readonly (readonly [string, string])[]): Expected => {
+    const texts = new Map(rows)
+    return { choices: [...texts.keys()], texts, before: '', globals }
+  }
+  if (awaited !== undefined) return { ...valuesOf(awaited, '', word), globals }
+  if (hasOptions && word.startsWith('-')) {
+    const { option, value } = optionIn(options, word)
+    if (option?.value === undefined || value === undefined)
+      return described(options.map(({ name, text }) => [`--${name}`, text]))
+    return { ...valuesOf(option, word.slice(0, word.length - value.length), value), globals }
+  }
+  if (command === undefined || (command === 'help' && operands.length === 0))
+    return described(commands.map(({ name, sentence }) => [name, sentence]))
+  const choices = operandsAfter(spec?.completes ?? spec?.operands ?? '', operands)
+  return { choices, before: '', globals }
+}
+
+/** Of `--name`, `--name=VALUE`, `-n` and `-nVALUE`. */
+function optionIn(
+  options: readonly OptionSpec[],
+  word: string,
+): { readonly option: OptionSpec | undefined; readonly value: string | undefined } {
+  const [, given, value] = /^--([^=]*)(?:=(.*))?$/s.exec(word) ?? /^-(.)(.+)?$/s.exec(word) ?? []
+  const key = word.startsWith('--') ? 'name' : 'short'
+  return { option: options.find((option) => option[key] === given), value }
+}
+
+/** `typed` is what there is of the value, behind `before`. */
+function valuesOf(
+  { value = '', completes = value.replace(',…', '') }: OptionSpec,
+  before: string,
+  typed: string,
+): Pick<Expected, 'choices' | 'before'> {
+  const earlier = value.endsWith(',…') ? typed.slice(0, typed.lastIndexOf(',') + 1) : ''
+  return { choices: completes.split('|'), before: before + earlier }
+}
+
+export const isPlaceholder = (choice: string): boolean => /^[A-Z]/.test(choice)
+
+/** What may follow the `given` operands by a usage such as `on|off MACHINE... | ls`. */
+function operandsAfter(usage: string, given: readonly string[]): string[] {
+  return usage.split(' | ').flatMap((form) => {
+    const places = form.split(' ').filter((place) => !/^\[?--$/.test(place))
+    const choicesAt = (at: number): string[] => {
+      const place = places[at] ?? (form.includes('...') ? places.at(-1) : undefined)
+      return place?.replaceAll(/[[\]]|\.\.\./g, '').split('|') ?? []
+    }
+    const fits = given.every((word, at) =>
+      choicesAt(at).some(
+        (choice) => choice === word || (isPlaceholder(choice) && !isVerb(usage, word, at)),
+      ),
+    )
+    return fits ? choicesAt(given.length).filter((choice) => choice !== '') : []
+  })
+}
+
+/** A first operand that the usage spells out is that word, and no name of something. */
+const isVerb = (usage: string, word: string, at: number): boolean =>
+  at === 0 && !isPlaceholder(word) && usage.split(/[ |[\]]/).includes(word)

@@ -1,0 +1,34 @@
+/** Ids and names of what the mesh has, each with what it stands for, by the placeholders of usage lines. */
+import { z } from 'zod'
+import { JobView, NodeView, RequestView } from '../../wire/api.ts'
+import type { Client } from '../client.ts'
+import { jobStateWord, requestStateWord } from '../query-views.ts'
+
+export type Row = readonly [word: string, text: string]
+
+/** Ids in one answer: nobody reads more below a prompt. */
+const LIMIT = 100
+
+const namesAt =
+  (path: string) =>
+  async (client: Client): Promise<Row[]> =>
+    (await client.json(z.array(z.object({ name: z.string() })), path)).map(({ name }) => [name, ''])
+
+export const KNOWN_NAMES: Readonly<Record<string, (client: Client) => Promise<Row[]>>> = {
+  async REQUEST(client) {
+    const path = `/api/requests?limit=${LIMIT}&outputs=0`
+    const rows = await client.json(z.array(RequestView), path)
+    return rows.map((row) => [row.id, `${row.name}, ${requestStateWord(row)}`])
+  },
+  async JOB(client) {
+    const rows = await client.json(z.array(JobView), `/api/jobs?limit=${LIMIT}`)
+    return rows.map((row) => [row.id, `${row.name}, ${jobStateWord(row)}`])
+  },
+  async NODE(client) {
+    const rows = await client.json(z.array(NodeView), '/api/nodes')
+    return rows.map(({ name, state }) => [name, state])
+  },
+  MACHINE: namesAt('/api/machines'),
+  IMAGE: namesAt('/api/images'),
+  SECRET: namesAt('/api/secrets'),
+}
