@@ -11,111 +11,109 @@
  * kernel runs has its own section; calls of any other ABI (x32, for one) do not exist. 32-bit x86 programs
  * open sockets by `socketcall`, whose arguments are in memory where no filter sees them: those are held by
  * the network namespace alone.
+ *
+ * A section finds the rule of a call by halving. The kernel runs the filter for each number when it takes it, and again
+ * for each call whose arguments count, such as `openat`.
  */
 #include <linux/audit.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <stddef.h>
 
-#define RULES_MAX 1024
+#define RULES_MAX 512
+#define JUMP_MAX 255
+#define CALLS_MAX 512 /* above the number of each call that has a rule */
 #define SET_ID_BITS 06000u
 #define OPEN_MAKES (0100u | 020000000u) /* O_CREAT and O_TMPFILE, the same in all ABIs below */
 #define TERMINAL_INPUT 0x5412u /* TIOCSTI types into the terminal of whoever started us */
 #define SPECULATION_ALLOWED 4u /* the walls are between processes: no slower memory for the build */
 
+/* Where a rule stands in its filter. */
+typedef unsigned short place;
+
+/* Rules can only jump forward, so a filter is written from its last rule to its first. */
 struct filter {
 	struct sock_filter code[RULES_MAX];
-	unsigned short length;
+	place first;
+	place allowed, refused; /* the two usual answers, in the section that is being written */
 };
 
-static void rule(struct filter *filter, unsigned short code, unsigned char yes, unsigned char no, uint32_t value)
+static place put(struct filter *filter, unsigned short code, uint32_t value)
 {
-	if (filter->length == RULES_MAX) fail("the filter of system calls has more than %d rules", RULES_MAX);
-	filter->code[filter->length++] = (struct sock_filter){code, yes, no, value};
+	if (filter->first == 0) fail("the filter of system calls has more than %d rules", RULES_MAX);
+	filter->code[--filter->first] = (struct sock_filter){code, 0, 0, value};
+	return filter->first;
 }
 
-#define LOAD(field) BPF_LD | BPF_W | BPF_ABS, 0, 0, (uint32_t)offsetof(struct seccomp_data, field)
-#define IS(value, yes, no) BPF_JMP | BPF_JEQ | BPF_K, yes, no, (uint32_t)(value)
-#define HAS(bits, yes, no) BPF_JMP | BPF_JSET | BPF_K, yes, no, bits
-#define AT_LEAST(value, yes, no) BPF_JMP | BPF_JGE | BPF_K, yes, no, value
-#define ANSWER(number) BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ERRNO | (number)
+static place answer_error(struct filter *filter, unsigned number)
+{
+	return put(filter, BPF_RET | BPF_K, SECCOMP_RET_ERRNO | number);
+}
+
+/* `test` is BPF_JEQ, BPF_JGE or BPF_JSET, and is about the word that was loaded last. */
+static place branch(struct filter *filter, unsigned short test, uint32_t value, place yes, place no)
+{
+	place at = put(filter, BPF_JMP | test | BPF_K, value);
+	if (yes - at - 1 > JUMP_MAX || no - at - 1 > JUMP_MAX) fail("the filter of system calls jumps over more than %d rules", JUMP_MAX);
+	filter->code[at].jt = (unsigned char)(yes - at - 1);
+	filter->code[at].jf = (unsigned char)(no - at - 1);
+	return at;
+}
+
+/* Loads a word for the rule that was put last. */
+static place load(struct filter *filter, size_t offset)
+{
+	return put(filter, BPF_LD | BPF_W | BPF_ABS, (uint32_t)offset);
+}
+
 /* All ABIs below put the low half of an argument first. */
-#define LOAD_ARGUMENT(n) LOAD(args[n])
-
-/* Each of these expects the number of the call to be loaded, and leaves it loaded. */
-
-static void refuse(struct filter *filter, const short *calls, unsigned number)
+static place load_argument(struct filter *filter, int argument)
 {
-	for (; *calls >= 0; calls++) {
-		rule(filter, IS(*calls, 0, 1));
-		rule(filter, ANSWER(number));
-	}
+	return load(filter, offsetof(struct seccomp_data, args) + (size_t)argument * sizeof(uint64_t));
 }
 
-static void refuse_bits(struct filter *filter, int call, int argument, uint32_t bits)
+static place check_argument(struct filter *filter, int argument, unsigned short test, uint32_t value, place yes, place no)
 {
-	if (call < 0) return;
-	rule(filter, IS(call, 0, 4));
-	rule(filter, LOAD_ARGUMENT(argument));
-	rule(filter, HAS(bits, 0, 1));
-	rule(filter, ANSWER(EPERM));
-	rule(filter, LOAD(nr));
+	branch(filter, test, value, yes, no);
+	return load_argument(filter, argument);
+}
+
+static place check_mode(struct filter *filter, int argument)
+{
+	return check_argument(filter, argument, BPF_JSET, SET_ID_BITS, filter->refused, filter->allowed);
 }
 
 /* The mode counts only where the call makes a file. */
-static void refuse_open(struct filter *filter, int call, int flags)
+static place check_open(struct filter *filter, int flags)
 {
-	if (call < 0) return;
-	rule(filter, IS(call, 0, 6));
-	rule(filter, LOAD_ARGUMENT(flags));
-	rule(filter, HAS(OPEN_MAKES, 0, 3));
-	rule(filter, LOAD_ARGUMENT(flags + 1));
-	rule(filter, HAS(SET_ID_BITS, 0, 1));
-	rule(filter, ANSWER(EPERM));
-	rule(filter, LOAD(nr));
+	place mode = check_mode(filter, flags + 1);
+	return check_argument(filter, flags, BPF_JSET, OPEN_MAKES, mode, filter->allowed);
 }
 
-static void refuse_value(struct filter *filter, int call, int argument, uint32_t value)
+/* Goes on at `next` for the build's own id, and for -1, which changes nothing. */
+static place check_id(struct filter *filter, int argument, uint32_t own, place next)
 {
-	rule(filter, IS(call, 0, 4));
-	rule(filter, LOAD_ARGUMENT(argument));
-	rule(filter, IS(value, 0, 1));
-	rule(filter, ANSWER(EPERM));
-	rule(filter, LOAD(nr));
+	place other = branch(filter, BPF_JEQ, own, next, filter->refused);
+	return check_argument(filter, argument, BPF_JEQ, ~0u, next, other);
 }
 
 /*
  * Owners that the namespace does not know are an invalid argument to the kernel; fakeroot and others expect what any
  * unprivileged user hears.
  */
-static void refuse_owners(struct filter *filter, int call, int argument, gid_t gid)
+static place check_owners(struct filter *filter, int argument, gid_t gid)
 {
-	if (call < 0) return;
-	rule(filter, IS(call, 0, 8));
-	rule(filter, LOAD_ARGUMENT(argument));
-	rule(filter, IS(~0u, 1, 0));
-	rule(filter, IS(INNER_ID, 0, 3));
-	rule(filter, LOAD_ARGUMENT(argument + 1));
-	rule(filter, IS(~0u, 2, 0));
-	rule(filter, IS(gid, 1, 0));
-	rule(filter, ANSWER(EPERM));
-	rule(filter, LOAD(nr));
+	return check_id(filter, argument, INNER_ID, check_id(filter, argument + 1, gid, filter->allowed));
 }
 
 /* Unix, IPv4 and IPv6, and of netlink what lists the interfaces. */
-static void refuse_sockets(struct filter *filter, int call)
+static place check_socket(struct filter *filter)
 {
-	rule(filter, IS(call, 0, 10));
-	rule(filter, LOAD_ARGUMENT(0));
-	rule(filter, IS(1, 7, 0));
-	rule(filter, IS(2, 6, 0));
-	rule(filter, IS(10, 5, 0));
-	rule(filter, IS(16, 1, 0));
-	rule(filter, ANSWER(EAFNOSUPPORT));
-	rule(filter, LOAD_ARGUMENT(2));
-	rule(filter, IS(0, 1, 0));
-	rule(filter, ANSWER(EPROTONOSUPPORT));
-	rule(filter, LOAD(nr));
+	place netlink = check_argument(filter, 2, BPF_JEQ, 0, filter->allowed, answer_error(filter, EPROTONOSUPPORT));
+	place next = branch(filter, BPF_JEQ, AF_NETLINK, netlink, answer_error(filter, EAFNOSUPPORT));
+	next = branch(filter, BPF_JEQ, AF_INET6, filter->allowed, next);
+	next = branch(filter, BPF_JEQ, AF_INET, filter->allowed, next);
+	return check_argument(filter, 0, BPF_JEQ, AF_UNIX, filter->allowed, next);
 }
 
 /* What one ABI calls its calls; -1 for one that it lacks. */
@@ -126,37 +124,61 @@ struct abi {
 	uint32_t ends; /* numbers from here on belong to another ABI; 0 for none */
 };
 
-static void refuse_abi(struct filter *filter, const struct abi *abi, gid_t gid)
+static void set_call(place *calls, int call, place rule)
 {
-	rule(filter, IS(abi->name, 1, 0));
-	unsigned short jump = filter->length;
-	rule(filter, BPF_JMP | BPF_JA, 0, 0, 0);
-	rule(filter, LOAD(nr));
-	if (abi->ends != 0) {
-		rule(filter, AT_LEAST(abi->ends, 0, 1));
-		rule(filter, ANSWER(ENOSYS));
-	}
-	refuse(filter, abi->forbidden, EPERM);
-	refuse(filter, abi->absent, ENOSYS);
-	refuse(filter, abi->attributes, ENOTSUP);
-	refuse_owners(filter, abi->chown, 1, gid);
-	refuse_owners(filter, abi->lchown, 1, gid);
-	refuse_owners(filter, abi->fchown, 1, gid);
-	refuse_owners(filter, abi->fchownat, 2, gid);
-	refuse_bits(filter, abi->chmod, 1, SET_ID_BITS);
-	refuse_bits(filter, abi->fchmod, 1, SET_ID_BITS);
-	refuse_bits(filter, abi->fchmodat, 2, SET_ID_BITS);
-	refuse_bits(filter, 452 /* fchmodat2 */, 2, SET_ID_BITS);
-	refuse_bits(filter, abi->creat, 1, SET_ID_BITS);
-	refuse_bits(filter, abi->mknod, 1, SET_ID_BITS);
-	refuse_bits(filter, abi->mknodat, 2, SET_ID_BITS);
-	refuse_open(filter, abi->open, 1);
-	refuse_open(filter, abi->openat, 2);
-	refuse_value(filter, abi->ioctl, 1, TERMINAL_INPUT);
-	refuse_sockets(filter, abi->socket);
-	refuse_sockets(filter, abi->socketpair);
-	rule(filter, BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ALLOW);
-	filter->code[jump].k = (uint32_t)(filter->length - jump - 1);
+	if (call >= 0) calls[call] = rule;
+}
+
+static void set_calls(place *calls, const short *list, place rule)
+{
+	for (; *list >= 0; list++) calls[*list] = rule;
+}
+
+/* Finds the rule of a call by halving. Each of `starts` is the first of the neighbouring calls that share a rule. */
+static place search(struct filter *filter, const place *calls, const unsigned short *starts, int count)
+{
+	if (count == 1) return calls[starts[0]];
+	int half = count / 2;
+	place above = search(filter, calls, starts + half, count - half);
+	place below = search(filter, calls, starts, half);
+	return branch(filter, BPF_JGE, starts[half], above, below);
+}
+
+/* The section of one ABI. */
+static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
+{
+	filter->allowed = put(filter, BPF_RET | BPF_K, SECCOMP_RET_ALLOW);
+	filter->refused = answer_error(filter, EPERM);
+	place absent = answer_error(filter, ENOSYS), calls[CALLS_MAX];
+	for (int call = 0; call < CALLS_MAX; call++) calls[call] = filter->allowed;
+	set_calls(calls, abi->forbidden, filter->refused);
+	set_calls(calls, abi->absent, absent);
+	set_calls(calls, abi->attributes, answer_error(filter, ENOTSUP));
+	place owners = check_owners(filter, 1, gid), mode = check_mode(filter, 1), mode_at = check_mode(filter, 2), socket = check_socket(filter);
+	set_call(calls, abi->chown, owners);
+	set_call(calls, abi->lchown, owners);
+	set_call(calls, abi->fchown, owners);
+	set_call(calls, abi->fchownat, check_owners(filter, 2, gid));
+	set_call(calls, abi->chmod, mode);
+	set_call(calls, abi->fchmod, mode);
+	set_call(calls, abi->creat, mode);
+	set_call(calls, abi->mknod, mode);
+	set_call(calls, abi->fchmodat, mode_at);
+	set_call(calls, 452 /* fchmodat2 */, mode_at);
+	set_call(calls, abi->mknodat, mode_at);
+	set_call(calls, abi->open, check_open(filter, 1));
+	set_call(calls, abi->openat, check_open(filter, 2));
+	set_call(calls, abi->ioctl, check_argument(filter, 1, BPF_JEQ, TERMINAL_INPUT, filter->refused, filter->allowed));
+	set_call(calls, abi->socket, socket);
+	set_call(calls, abi->socketpair, socket);
+
+	unsigned short starts[CALLS_MAX];
+	int count = 0;
+	for (unsigned short call = 0; call < CALLS_MAX; call++)
+		if (call == 0 || calls[call] != calls[call - 1]) starts[count++] = call;
+	place found = search(filter, calls, starts, count);
+	if (abi->ends != 0) branch(filter, BPF_JGE, abi->ends, absent, found);
+	return load(filter, offsetof(struct seccomp_data, nr));
 }
 
 /*
@@ -207,11 +229,11 @@ static const struct abi ABIS[] = {
 static void apply_filter(gid_t gid)
 {
 #ifndef NO_ABIS
-	struct filter filter = {.length = 0};
-	rule(&filter, LOAD(arch));
-	for (size_t i = 0; i < sizeof ABIS / sizeof *ABIS; i++) refuse_abi(&filter, &ABIS[i], gid);
-	rule(&filter, ANSWER(ENOSYS));
-	struct sock_fprog program = {.len = filter.length, .filter = filter.code};
+	struct filter filter = {.first = RULES_MAX};
+	place other = answer_error(&filter, ENOSYS);
+	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;) other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], gid), other);
+	place first = load(&filter, offsetof(struct seccomp_data, arch));
+	struct sock_fprog program = {.len = (unsigned short)(RULES_MAX - first), .filter = filter.code + first};
 	if (syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SPECULATION_ALLOWED, &program) == 0) return;
 	if (errno == EINVAL && syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, 0, &program) == 0) return;
 	if (errno != EINVAL && errno != ENOSYS) fail_errno("apply the filter of system calls");
