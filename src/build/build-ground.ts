@@ -3,6 +3,7 @@ import type { Clock } from '../base/clock.ts'
 import { systemRandom } from '../base/random.ts'
 import type { Controls, SandboxForbid } from './executor-protocol.ts'
 import { openGroups } from './groups/executor-groups.ts'
+import type { BuildGroup } from './groups/build-group.ts'
 import { CONTROLS, type Control } from './groups/group-places.ts'
 import { BuildJobs } from './jobs/build-jobs.ts'
 import { trialRunner } from './jobs/run-trial.ts'
@@ -11,6 +12,7 @@ import { PipePool } from './pipe-pool.ts'
 import type { BuildDeps } from './running-build.ts'
 import { readHostLayout } from './sandbox-layout.ts'
 import { probeSandbox, removeStale, sandboxDirectory } from './sandbox.ts'
+import { Spares } from './spares.ts'
 import type { Spawner } from './spawner/spawner.ts'
 
 export interface BuildGround extends AsyncDisposable {
@@ -24,7 +26,7 @@ interface GroundOptions {
   readonly forbid: SandboxForbid
   /** Gives the spawner that is running; absent where this process starts the builds itself. */
   readonly spawner?: (() => Spawner) | undefined
-  readonly onError: (error: Error) => void
+  readonly onError: (error: unknown) => void
 }
 
 export async function openGround(clock: Clock, options: GroundOptions): Promise<BuildGround> {
@@ -38,6 +40,7 @@ export async function openGround(clock: Clock, options: GroundOptions): Promise<
   const directory = sandboxDirectory(data)
   const layout = await readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout, spawner)
+  const spareGroups = new Spares<BuildGroup>({ clock, onError }, (group) => group.remove(clock))
   const walls = { clock, pipes, sandbox, layout, spawner }
   const jobs = new BuildJobs({
     clock,
@@ -45,6 +48,7 @@ export async function openGround(clock: Clock, options: GroundOptions): Promise<
     pipes,
     owner: layout,
     runTrial: trialRunner(walls, directory),
+    spareDirectory: pipes.directory,
     onError,
   })
   const of: Partial<Record<Control, 1 | 2>> = {}
@@ -56,11 +60,12 @@ export async function openGround(clock: Clock, options: GroundOptions): Promise<
   const isSomebodyElse = layout.uid !== process.geteuid?.()
   const isSecure = sandbox.isFiltered === true && isSomebodyElse && isLimited
   return {
-    deps: { ...walls, groups, jobs, dataDirectory: data },
+    deps: { ...walls, groups, spareGroups, jobs, dataDirectory: data },
     controls: { of, reasons: groups.places.reasons, isSecure },
     async [Symbol.asyncDispose]() {
       await jobs[Symbol.asyncDispose]()
       await pipes[Symbol.asyncDispose]()
+      await spareGroups[Symbol.asyncDispose]()
       groups.close()
     },
   }

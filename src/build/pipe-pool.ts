@@ -24,7 +24,8 @@ export interface Pipe {
 
 export class PipePool implements AsyncDisposable {
   readonly #spawner: (() => Spawner) | undefined
-  readonly #directory: string
+  /** Of this process alone. It goes with all that is in it, also after a kill. */
+  readonly directory: string
   readonly #owner: { readonly uid: number; readonly gid: number }
   #ready: string[] = []
   #filling: Promise<void> | undefined
@@ -36,7 +37,7 @@ export class PipePool implements AsyncDisposable {
     spawner: (() => Spawner) | undefined,
   ) {
     this.#spawner = spawner
-    this.#directory = directory
+    this.directory = directory
     this.#owner = owner
   }
 
@@ -68,7 +69,7 @@ export class PipePool implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await rm(this.#directory, { recursive: true, force: true })
+    await rm(this.directory, { recursive: true, force: true })
   }
 
   #fill(): Promise<void> {
@@ -80,7 +81,7 @@ export class PipePool implements AsyncDisposable {
 
   async #make(): Promise<void> {
     const batch = this.#batches++
-    const paths = Array.from({ length: BATCH }, (_, at) => join(this.#directory, `${batch}-${at}`))
+    const paths = Array.from({ length: BATCH }, (_, at) => join(this.directory, `${batch}-${at}`))
     const spawner = this.#spawner?.()
     await (spawner === undefined ? runMkfifo(paths) : spawner.makeFifos(paths))
     this.#ready = paths

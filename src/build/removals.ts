@@ -1,11 +1,10 @@
 /** Removes the directories that attempts leave. */
-import { rmdirSync, unlinkSync } from 'node:fs'
+import { rmdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { sleep, type Clock } from '../base/clock.ts'
 import { removeTree } from '../files/workers/remove-job.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/workers/file-workers.ts'
-import { JOBS_NAME } from '../jobs/jobs-file.ts'
-import { CONTROL, WRITABLE } from './sandbox-layout.ts'
+import { WRITABLE } from './sandbox-layout.ts'
 
 /** Small directories wait for so long, so that others are told of the result first. */
 const LATER_MS = 100
@@ -32,8 +31,7 @@ export async function removeAttempt(
 /** Most attempts leave nothing but the directories that we made: then nobody looks into them first. */
 async function removeEmpty(path: string): Promise<void> {
   try {
-    unlinkSync(join(path, CONTROL, JOBS_NAME))
-    for (const name of [CONTROL, ...WRITABLE]) rmdirSync(join(path, name))
+    for (const name of WRITABLE) rmdirSync(join(path, name))
     rmdirSync(path)
   } catch {
     // Whatever it is that is left, or cannot be removed.

@@ -14,6 +14,7 @@ import type {
   BuildSpec,
   SandboxChoice,
 } from './executor-protocol.ts'
+import type { BuildGroup } from './groups/build-group.ts'
 import type { ExecutorGroups } from './groups/executor-groups.ts'
 import type { BuildJobs } from './jobs/build-jobs.ts'
 import type { PipePool } from './pipe-pool.ts'
@@ -31,6 +32,7 @@ import { Processors } from './running/processors.ts'
 import { TimeLimits } from './running/time-limits.ts'
 import { BuildMeter } from './running/build-meter.ts'
 import type { HostLayout } from './sandbox-layout.ts'
+import type { Spares } from './spares.ts'
 import type { Spawner } from './spawner/spawner.ts'
 
 export interface BuildDeps {
@@ -44,6 +46,7 @@ export interface BuildDeps {
   readonly jobs?: BuildJobs
   /** Left out where nothing need be measured or limited. */
   readonly groups?: ExecutorGroups
+  readonly spareGroups?: Spares<BuildGroup>
   /** Where it is written down what runs, for whoever comes after us; left out where nobody does. */
   readonly dataDirectory?: string
 }
@@ -125,7 +128,7 @@ export class RunningBuild {
       ran = { end: { kind: 'infrastructure', message }, usage: NO_USAGE }
     }
     const wallMs = this.#time.elapsedMs
-    const { memory, diskBytes } = (await this.#meter?.end()) ?? {}
+    const { memory, diskBytes } = (await this.#meter?.end({ isWell: false })) ?? {}
     return {
       end: ran.end,
       usage: { wallMs, ...ran.usage },
@@ -197,16 +200,17 @@ export class RunningBuild {
     await this.#fatalLines.end()
     const ownerRuns = this.#spec.store !== undefined
     await takeOwnership(join(this.#spec.directory, 'out'), { ownerRuns })
-    const measured = await this.#meter?.end()
+    const isWell = this.#killedBy === undefined && ended.code === 0
+    const measured = await this.#meter?.end({ isWell })
     this.#killedBy ??= measured?.reached
     const { end, usage } = started.judge(ended, output.stderrTail)
     return { end: this.#killedBy ?? end, usage }
   }
 
   #openMeter(): BuildMeter | undefined {
-    const { clock, groups, dataDirectory } = this.#deps
+    const { clock, groups, spareGroups, dataDirectory } = this.#deps
     if (groups === undefined) return undefined
-    const meter = new BuildMeter({ clock, groups, dataDirectory }, this.#spec, {
+    const meter = new BuildMeter({ clock, groups, spareGroups, dataDirectory }, this.#spec, {
       limits: () => this.#limits,
       onEnd: (end) => this.#kill(end),
     })

@@ -28,48 +28,38 @@ export const makeToken = (random: Random): string =>
   `1-${Buffer.from(random.bytes(12)).toString('hex')}`
 
 export class CountSocket implements AsyncDisposable {
-  readonly path: string
-  readonly #token: Buffer
+  /** Undefined while nobody is admitted. */
+  #token: Buffer | undefined
   readonly #server: Server
   readonly #directoryFd: number
   readonly #clients = new Set<Client>()
-  #count: number
+  #count = 1
 
-  private constructor(
-    options: { readonly path: string; readonly token: string; readonly count: number },
-    server: Server,
-    directoryFd: number,
-  ) {
-    this.path = options.path
-    this.#token = Buffer.from(options.token)
-    this.#count = Math.max(1, options.count)
+  private constructor(server: Server, directoryFd: number) {
     this.#server = server
     this.#directoryFd = directoryFd
   }
 
-  /** Listens at `path`, in a directory that is there. Throws MESH0505. */
-  static async open(
-    { clock }: { readonly clock: Clock },
-    options: { readonly path: string; readonly token: string; readonly count: number },
-  ): Promise<CountSocket> {
+  /** Listens at `path`, in a directory that is there and may be moved later. Throws MESH0505. */
+  static async open({ clock }: { readonly clock: Clock }, path: string): Promise<CountSocket> {
     const server = createServer()
     // By way of the directory's descriptor, since the whole path may be longer than an address.
-    const directoryFd = openSync(dirname(options.path), constants.O_RDONLY | constants.O_DIRECTORY)
+    const directoryFd = openSync(dirname(path), constants.O_RDONLY | constants.O_DIRECTORY)
     try {
       await new Promise<void>((resolve, reject) => {
         server.once('error', reject)
-        server.listen({ path: `/proc/self/fd/${directoryFd}/${basename(options.path)}` }, () => {
+        server.listen({ path: `/proc/self/fd/${directoryFd}/${basename(path)}` }, () => {
           server.off('error', reject)
           resolve()
         })
       })
     } catch (error) {
       closeSync(directoryFd)
-      throw new MeshError('MESH0505', `${options.path}: listening: ${messageOf(error)}`, {
+      throw new MeshError('MESH0505', `${path}: listening: ${messageOf(error)}`, {
         cause: error,
       })
     }
-    const socket = new CountSocket(options, server, directoryFd)
+    const socket = new CountSocket(server, directoryFd)
     server.on('error', () => {
       // One client could not be accepted: it builds without being told, and the others go on.
     })
@@ -89,10 +79,16 @@ export class CountSocket implements AsyncDisposable {
     for (const client of this.#clients) client.tell(next)
   }
 
+  /** Ends the connections of the clients so far. Only those with this token are told from now on; without one, none. */
+  admit(token: string | undefined): void {
+    for (const client of this.#clients) client.end()
+    this.#token = token === undefined ? undefined : Buffer.from(token)
+  }
+
   /** Whoever comes later is refused. */
   async [Symbol.asyncDispose](): Promise<void> {
     const closed = new Promise((resolve) => this.#server.close(resolve))
-    for (const client of this.#clients) client.end()
+    this.admit(undefined)
     await closed
     closeSync(this.#directoryFd)
   }
@@ -118,6 +114,7 @@ export class CountSocket implements AsyncDisposable {
   }
 
   #isToken(word: Buffer): boolean {
+    if (this.#token === undefined) return false
     // Of equal length for the comparison, which then takes the same time whatever differs.
     const given = Buffer.alloc(this.#token.length)
     word.copy(given)

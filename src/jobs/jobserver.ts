@@ -1,8 +1,8 @@
 /**
  * The jobserver of one build: a FIFO of tokens and a socket that tells a number, in one directory, both fed
- * from the one number of jobs that the build has.
+ * from the one number of jobs that the build has. When that build is over, the same files may serve another one.
  */
-import { chmodSync, chownSync, rmSync } from 'node:fs'
+import { chmodSync, chownSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../base/clock.ts'
 import type { Random } from '../base/random.ts'
@@ -22,77 +22,72 @@ export interface JobserverDeps {
   readonly makeFifo: (path: string) => Promise<void>
 }
 
-export interface JobserverOptions {
+export interface ServedBuild {
   /** Of the build; its own in the pool. */
   readonly id: string
-  /** Is there. */
+  /** Has the files of the jobserver. Whoever made it removes it. */
   readonly directory: string
   readonly jobs: number
   /** More jobs are never lent to it; absent: none. */
   readonly jobsMost?: number | undefined
   readonly busy?: () => number | undefined
-  /** Whom the build runs as, where that is not who we are. */
-  readonly owner?: { readonly uid: number; readonly gid: number } | undefined
 }
 
 export class Jobserver implements AsyncDisposable {
-  readonly #id: string
-  readonly #pool: TokenPool
-  readonly #fifo: TokenFifo
+  readonly #deps: JobserverDeps
   readonly #socket: CountSocket
-  readonly #token: string
+  /** Undefined between two builds. */
+  #served: { readonly id: string; readonly fifo: TokenFifo; readonly token: string } | undefined
 
-  private constructor(
-    { id }: JobserverOptions,
-    parts: {
-      readonly pool: TokenPool
-      readonly fifo: TokenFifo
-      readonly socket: CountSocket
-      readonly token: string
-    },
-  ) {
-    this.#id = id
-    this.#pool = parts.pool
-    this.#fifo = parts.fifo
-    this.#socket = parts.socket
-    this.#token = parts.token
+  private constructor(deps: JobserverDeps, socket: CountSocket) {
+    this.#deps = deps
+    this.#socket = socket
   }
 
-  /** Throws MESH0505, or what the system says of the directory. */
+  /**
+   * Makes the files in the directory of its first build. `owner` is whom builds run as, where that is not who we are.
+   * Throws MESH0505, or what the system says of the directory.
+   */
   static async open(
-    { clock, random, pool, makeFifo }: JobserverDeps,
-    options: JobserverOptions,
+    deps: JobserverDeps,
+    build: ServedBuild,
+    owner?: { readonly uid: number; readonly gid: number },
   ): Promise<Jobserver> {
-    const { id, directory, jobs, jobsMost = jobs, busy, owner } = options
-    const path = join(directory, FIFO_NAME)
-    const token = makeToken(random)
-    await makeFifo(path)
-    const fifo = new TokenFifo(path)
-    let socket: CountSocket | undefined
+    const fifo = join(build.directory, FIFO_NAME)
+    const socket = join(build.directory, SOCKET_NAME)
+    await deps.makeFifo(fifo)
+    const server = new Jobserver(deps, await CountSocket.open(deps, socket))
     try {
-      socket = await CountSocket.open(
-        { clock },
-        { path: join(directory, SOCKET_NAME), token, count: jobs },
-      )
-      for (const at of [path, socket.path]) {
-        chmodSync(at, 0o600)
-        if (owner !== undefined) chownSync(at, owner.uid, owner.gid)
+      for (const path of [fifo, socket]) {
+        chmodSync(path, 0o600)
+        if (owner !== undefined) chownSync(path, owner.uid, owner.gid)
       }
-      pool.open(id, fifo, {
-        tokens: tokensOf(jobs),
-        most: tokensOf(jobsMost),
-        ...(busy === undefined ? {} : { busy }),
-      })
-      return new Jobserver(options, { pool, fifo, socket, token })
+      server.serve(build)
+      return server
     } catch (error) {
-      fifo.close()
-      await socket?.[Symbol.asyncDispose]()
+      await server[Symbol.asyncDispose]()
       throw error
     }
   }
 
+  /** After `release`. Nothing of the last build is in the FIFO: the kernel drops a pipe that nobody has open. */
+  serve({ id, directory, jobs, jobsMost = jobs, busy }: ServedBuild): void {
+    const { random, pool } = this.#deps
+    const fifo = new TokenFifo(join(directory, FIFO_NAME))
+    const token = makeToken(random)
+    this.#served = { id, fifo, token }
+    this.#socket.admit(token)
+    this.#socket.set(jobs)
+    pool.open(id, fifo, {
+      tokens: tokensOf(jobs),
+      most: tokensOf(jobsMost),
+      ...(busy === undefined ? {} : { busy }),
+    })
+  }
+
   setJobs(jobs: number): void {
-    this.#pool.grant(this.#id, tokensOf(jobs))
+    if (this.#served === undefined) return
+    this.#deps.pool.grant(this.#served.id, tokensOf(jobs))
     this.#socket.set(jobs)
   }
 
@@ -110,16 +105,23 @@ export class Jobserver implements AsyncDisposable {
         descriptors: seen.descriptors,
       }),
       BUILDSOCKET: `${seen.directory}/${SOCKET_NAME}`,
-      BUILDTOKEN: this.#token,
+      BUILDTOKEN: this.#served?.token ?? '',
     }
   }
 
   /** The build is over: its tokens go to others, and its token is good for nothing. */
+  async release(): Promise<void> {
+    const served = this.#served
+    if (served === undefined) return
+    this.#served = undefined
+    this.#socket.admit(undefined)
+    await this.#deps.pool.close(served.id)
+    served.fifo.close()
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#pool.close(this.#id)
+    await this.release()
     await this.#socket[Symbol.asyncDispose]()
-    this.#fifo.close()
-    rmSync(this.#fifo.path, { force: true })
   }
 }
 

@@ -15,13 +15,11 @@ const TOKEN = '+'.charCodeAt(0)
 const bytes = Buffer.alloc(TOKENS_MAX)
 
 export class TokenFifo {
-  readonly path: string
   /** Reading from it waits: for the thread that takes tokens, and nobody else. */
   readonly waitingFd: number
   readonly #fd: number
 
   constructor(path: string) {
-    this.path = path
     this.#fd = openSync(path, constants.O_RDWR | constants.O_NONBLOCK)
     this.waitingFd = openSync(path, constants.O_RDWR)
   }

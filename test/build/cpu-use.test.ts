@@ -48,3 +48,17 @@ test('cpu use: both versions of control groups count', () => {
   assert.equal(counted('cpuacct.usage', '2500000\n'), 2.5)
   assert.equal(counted('cpu.shares', '1024\n'), undefined)
 })
+
+test('cpu use: a control group that serves another build counts from there', () => {
+  let microseconds = 7000
+  const files: ControlFiles = {
+    ...kernelControlFiles,
+    read: (path) => (path === '/group/cpu.stat' ? `usage_usec ${microseconds}\n` : undefined),
+  }
+  const group = new BuildGroup(files, { kill: { version: 2, path: '/group' } })
+  for (const ms of [2, 3]) {
+    assert.equal(group.renew(), true)
+    microseconds += 1000 * ms
+    assert.equal(group.cpuMs, ms)
+  }
+})

@@ -67,12 +67,17 @@ class Place implements AsyncDisposable {
   static async open(count = 4, name = 'mesh-count-'): Promise<Place> {
     const directory = await mkdtemp(join(tmpdir(), name))
     const clock = new ManualClock()
-    const path = join(directory, 'buildsocket')
-    const server = await CountSocket.open({ clock }, { path, token: TOKEN, count })
+    const server = await CountSocket.open({ clock }, join(directory, 'buildsocket'))
+    server.admit(TOKEN)
+    server.set(count)
     return new Place(clock, server, directory)
   }
 
-  tool(path = this.server.path): Tool {
+  get path(): string {
+    return join(this.#directory, 'buildsocket')
+  }
+
+  tool(path = this.path): Tool {
     const tool = new Tool(path)
     this.#tools.push(tool)
     return tool
@@ -108,6 +113,19 @@ test('count socket: every client of a token is told, a hundred sub-makes and a l
   place.server.set(1)
   for (const tool of tools) await tool.hears('4\r\n1\r\n')
   await place.tool().say(`${TOKEN}\r\n`).hears('1\r\n')
+})
+
+test('count socket: the token of an earlier build is good for nothing', async () => {
+  await using place = await Place.open(4)
+  const early = place.tool().say(`${TOKEN}\n`)
+  await early.hears('4\r\n')
+  place.server.admit(undefined)
+  await until('its client is sent away', () => early.isOver)
+  await place.tool().say('\0\n').isRefused()
+  const next = makeToken(systemRandom())
+  place.server.admit(next)
+  await place.tool().say(`${TOKEN}\n`).isRefused()
+  await place.tool().say(`${next}\n`).hears('4\r\n')
 })
 
 test('count socket: never 0, never less', async () => {
@@ -238,7 +256,7 @@ test('count socket: once the build is over its token is good for nothing', async
   await tool.hears('4\r\n')
   await place.server[Symbol.asyncDispose]()
   await until('it is told', () => tool.isOver)
-  await assert.rejects(stat(place.server.path), { code: 'ENOENT' })
+  await assert.rejects(stat(place.path), { code: 'ENOENT' })
   const late = place.tool().say(`${TOKEN}\r\n`)
   await late.isRefused()
   tool.socket.destroy()
@@ -250,7 +268,7 @@ test('count socket: it listens in a directory whose path is longer than an addre
   await using place = await Place.open(4, `mesh-${long}-`)
   // A client reaches it as a build does: by a short path to the same directory.
   const link = join(tmpdir(), `mesh-count-${process.pid}`)
-  await promisify(execFile)('ln', ['-s', join(place.server.path, '..'), link])
+  await promisify(execFile)('ln', ['-s', join(place.path, '..'), link])
   try {
     await place.tool(join(link, 'buildsocket')).say(`${TOKEN}\r\n`).hears('4\r\n')
   } finally {

@@ -16,7 +16,7 @@ class Pools implements AsyncDisposable {
   readonly pool: TokenPool
   readonly errors: Error[] = []
   readonly #directory: string
-  readonly #fifos: TokenFifo[] = []
+  readonly #fifos = new Map<TokenFifo, string>()
   readonly #children: ChildProcess[] = []
 
   private constructor(directory: string) {
@@ -32,7 +32,7 @@ class Pools implements AsyncDisposable {
     const path = join(this.#directory, id)
     await promisify(execFile)('mkfifo', [path])
     const fifo = new TokenFifo(path)
-    this.#fifos.push(fifo)
+    this.#fifos.set(fifo, path)
     return fifo
   }
 
@@ -41,7 +41,10 @@ class Pools implements AsyncDisposable {
     const script = `exec 7<>"$1"; while head -c 1 <&7 >/dev/null; do sleep 0.1; printf + >&7; done`
     for (let at = 0; at < count; at++)
       this.#children.push(
-        spawn('/bin/sh', ['-c', script, 'sh', fifo.path], { stdio: 'ignore', detached: true }),
+        spawn('/bin/sh', ['-c', script, 'sh', this.#fifos.get(fifo) ?? ''], {
+          stdio: 'ignore',
+          detached: true,
+        }),
       )
   }
 
@@ -52,7 +55,7 @@ class Pools implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const { pid } of this.#children) if (pid !== undefined) process.kill(-pid, 'SIGKILL')
     await this.pool[Symbol.asyncDispose]()
-    for (const fifo of this.#fifos) fifo.close()
+    for (const fifo of this.#fifos.keys()) fifo.close()
     await rm(this.#directory, { recursive: true })
     assert.deepEqual(this.errors, [])
   }

@@ -1,5 +1,6 @@
 /**
- * The control groups of one build: one in each tree that controls something, all with the same processes.
+ * The control groups of one build: one in each tree that controls something, all with the same processes. They are named
+ * after the build that they were made for, and may serve later ones.
  *
  * What a build may have of memory and processes is a limit; of processors it is a share, and a limit only
  * where that is asked for: a build must not stand still on a machine that has nothing else to do.
@@ -17,6 +18,8 @@ const WEIGHT_RANGE = { 2: [1, 10_000], 1: [2, 262_144] } as const
 const QUOTA_PERIOD_US = 100_000
 /** Rounds of killing and of removing, 10 ms apart: a group is empty a moment after the end of its last process. */
 const ROUNDS_MAX = 200
+/** A group that holds more memory without a process, such as files on a tmpfs, serves no other build. */
+const LEFT_BYTES_MAX = 1024 * 1024
 
 interface GroupLimits {
   readonly memoryBytes: number | undefined
@@ -29,14 +32,23 @@ export type GroupPaths = Readonly<Partial<Record<Control, GroupPlace>>>
 export class BuildGroup {
   readonly at: GroupPaths
   readonly #files: ControlFiles
+  /** Each group of it once. */
+  readonly paths: readonly string[]
   #isFrozen = false
   /** Something could not be taken in to where it could be killed. */
   #isPartial = false
+  #limits: GroupLimits | undefined
+  /** What `setCpus` wrote last. */
+  #cpus: { readonly count: number; readonly hard: boolean } | undefined
+  /** Reads the processor time of all builds that were in the group. Null where no control group counts it. */
+  #cpuCounter: (() => number | undefined) | null | undefined
+  #earlierCpuMs = 0
 
   /** Of groups that are there already, `open` makes them. */
   constructor(files: ControlFiles, at: GroupPaths) {
     this.#files = files
     this.at = at
+    this.paths = [...new Set(CONTROLS.flatMap((control) => at[control]?.path ?? []))]
   }
 
   /** What was there when the places were found may have been taken away since: then it is done without. */
@@ -68,11 +80,6 @@ export class BuildGroup {
     return this.at[control] !== undefined
   }
 
-  /** Each group of it once. */
-  get paths(): string[] {
-    return [...new Set(CONTROLS.flatMap((control) => this.at[control]?.path ?? []))]
-  }
-
   /** Takes in a process; those that it begins from now on are in as well. */
   add(pid: number): void {
     // That by which it is killed first: what it begins before it is in there may flee.
@@ -95,7 +102,8 @@ export class BuildGroup {
   /** How many processors it has a share for; `hard`: and no more than that, though others are idle. */
   setCpus(cpus: number, { hard }: { readonly hard: boolean }): void {
     const { cpu } = this.at
-    if (cpu === undefined) return
+    if (cpu === undefined || (this.#cpus?.count === cpus && this.#cpus.hard === hard)) return
+    this.#cpus = { count: cpus, hard }
     const { version, path } = cpu
     const [least, most] = WEIGHT_RANGE[version]
     const weight = Math.min(most, Math.max(least, Math.round(cpus * WEIGHT_PER_CPU[version])))
@@ -136,18 +144,11 @@ export class BuildGroup {
     }
   }
 
-  /** Processor time of all processes that were ever in the group; undefined where no control group counts it. */
+  /** Processor time of all processes of the build, also of ended ones; undefined where no control group counts it. */
   get cpuMs(): number | undefined {
-    for (const path of this.paths) {
-      const microseconds = /^usage_usec (\d+)$/m.exec(
-        this.#files.read(join(path, 'cpu.stat')) ?? '',
-      )
-      if (microseconds !== null) return Number(microseconds[1]) / 1000
-      // Control groups version 1 count it where `cpuacct` is mounted together with `cpu`.
-      const nanoseconds = this.#files.read(join(path, 'cpuacct.usage'))
-      if (nanoseconds !== undefined) return Number(nanoseconds) / 1e6
-    }
-    return undefined
+    if (this.#cpuCounter === undefined) this.#cpuCounter = cpuCounterOf(this.#files, this.paths)
+    const countedMs = this.#cpuCounter?.()
+    return countedMs === undefined ? undefined : countedMs - this.#earlierCpuMs
   }
 
   get memoryHeldBytes(): number {
@@ -172,12 +173,27 @@ export class BuildGroup {
     return numberIn(this.#files.read(join(processes.path, 'pids.events')), 'max')
   }
 
+  hasLimits({ memoryBytes, processesMax }: GroupLimits): boolean {
+    return this.#limits?.processesMax === processesMax && this.#limits.memoryBytes === memoryBytes
+  }
+
+  /**
+   * Makes the group of a build that reached no limit, and of which no process is alive, ready for another one. False
+   * where that one could tell the group from a new one.
+   */
+  renew(): boolean {
+    if (this.#isFrozen || !this.holdsAll || this.memoryHeldBytes > LEFT_BYTES_MAX) return false
+    this.#earlierCpuMs += this.cpuMs ?? 0
+    return true
+  }
+
   /** Once no process of it is alive. */
   async remove(clock: Clock): Promise<void> {
     for (const path of this.paths) await removeGroup(clock, this.#files, path)
   }
 
   #limit({ memoryBytes, processesMax }: GroupLimits): void {
+    this.#limits = { memoryBytes, processesMax }
     const { memory, processes } = this.at
     if (processes !== undefined) this.#write(processes.path, 'pids.max', `${processesMax}`)
     if (memory === undefined || memoryBytes === undefined) return
@@ -191,6 +207,23 @@ export class BuildGroup {
 
 /** What of `memory.stat` cannot be dropped, in versions 2 and 1. */
 const HELD = /^(?:anon|shmem|total_rss|total_shmem) (\d+)$/gm
+
+/** Reads milliseconds of processor time from the first of these groups that counts them. */
+function cpuCounterOf(
+  files: ControlFiles,
+  paths: readonly string[],
+): (() => number | undefined) | null {
+  const counter = (path: string, name: string, number: RegExp, perMs: number) => () => {
+    const count = number.exec(files.read(join(path, name)) ?? '')?.[1]
+    return count === undefined ? undefined : Number(count) / perMs
+  }
+  const counters = paths.flatMap((path) => [
+    counter(path, 'cpu.stat', /^usage_usec (\d+)$/m, 1000),
+    // Control groups version 1 count it where `cpuacct` is mounted together with `cpu`.
+    counter(path, 'cpuacct.usage', /^(\d+)$/m, 1e6),
+  ])
+  return counters.find((read) => read() !== undefined) ?? null
+}
 
 /** Nor may it have more by way of the swap, where that is counted. */
 export function limitMemory(

@@ -1,19 +1,24 @@
 /**
  * Job control of the builds of one executor: each gets a jobserver in the directory where it is told things,
  * one pool moves tokens between them, and one that takes more than it has is told of in its log.
+ *
+ * A sealed build cannot write to that directory, so it is moved on to the next sealed build with its jobserver.
  */
+import { renameSync } from 'node:fs'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { SOCKET_PATH_BYTES_MAX } from '../../jobs/count-socket.ts'
-import { FIFO_NAME, Jobserver, SOCKET_NAME } from '../../jobs/jobserver.ts'
+import { writeJobsFile } from '../../jobs/jobs-file.ts'
+import { FIFO_NAME, Jobserver, SOCKET_NAME, type ServedBuild } from '../../jobs/jobserver.ts'
 import { TokenPool } from '../../jobs/token-pool.ts'
 import { plainPath } from '../attempt-directory.ts'
 import type { BuildSpec } from '../executor-protocol.ts'
 import type { PipePool } from '../pipe-pool.ts'
 import { CONTROL } from '../sandbox-layout.ts'
+import { Spares } from '../spares.ts'
 import { CpuUse } from './cpu-use.ts'
 import { MakeProbe, type RunTrial } from './make-probe.ts'
 import { Overuse } from './overuse.ts'
@@ -35,80 +40,141 @@ export interface BuildJobsDeps {
   /** Whom sealed builds run as. */
   readonly owner: { readonly uid: number; readonly gid: number }
   readonly runTrial: RunTrial
-  readonly onError: (error: Error) => void
+  /** On the file system of the attempts; control directories wait there between two builds. */
+  readonly spareDirectory: string
+  readonly onError: (error: unknown) => void
+}
+
+/** A control directory between two builds. `jobs` is the number in its file. */
+interface Spare {
+  readonly server: Jobserver
+  readonly directory: string
+  readonly jobs: number
+}
+
+/** The jobserver of a build that runs. `end` is given the number that the build was told last. */
+interface Served {
+  readonly server: Jobserver
+  /** As the build sees it. */
+  readonly directory: string
+  readonly end: (jobs: number) => Promise<void>
 }
 
 export class BuildJobs implements AsyncDisposable {
   readonly #deps: BuildJobsDeps
   readonly #pool: TokenPool
   readonly #probe: MakeProbe
+  readonly #spares: Spares<Spare>
+  #keptCount = 0
 
   constructor(deps: BuildJobsDeps) {
     this.#deps = deps
     this.#pool = new TokenPool(deps.clock, deps.onError)
     this.#probe = new MakeProbe(deps.runTrial)
+    this.#spares = new Spares(deps, discard)
   }
 
-  /** For a build whose directories are made; `descriptors` are those that it will inherit where it has to. */
+  /**
+   * Makes the control directory of a build whose other directories are made. `descriptors` are those that it will
+   * inherit where it has to.
+   */
   async open(
     spec: BuildSpec,
     jobs: number,
     descriptors: readonly [number, number],
   ): Promise<JobControl> {
-    const { clock, random, pipes, owner } = this.#deps
-    const isPlain = spec.isolation === 'host'
     const style = await this.#probe.styleFor(spec)
-    const place = await placeOf(spec)
     let control: JobControl | undefined
-    try {
-      const server = await Jobserver.open(
-        { clock, random, pool: this.#pool, makeFifo: (path) => pipes.name(path) },
-        {
-          id: spec.attempt,
-          directory: place.directory,
-          jobs,
-          jobsMost: spec.jobsMost,
-          busy: () => control?.busy(),
-          owner: isPlain || owner.uid === process.geteuid?.() ? undefined : owner,
-        },
-      )
-      const seen = { directory: isPlain ? place.directory : CONTROL_AT, descriptors }
-      control = new JobControl(clock, {
-        server,
-        place,
-        jobs,
-        env: server.variables(style, seen),
-        inherited: style === 'descriptors' ? `${seen.directory}/${FIFO_NAME}` : undefined,
-      })
-      return control
-    } catch (error) {
-      await place.remove()
-      throw error
+    const build: ServedBuild = {
+      id: spec.attempt,
+      directory: plainPath(spec, CONTROL_AT),
+      jobs,
+      jobsMost: spec.jobsMost,
+      busy: () => control?.busy(),
     }
+    const served = await (spec.isolation === 'host' ? this.#plain(build) : this.#sealed(build))
+    const { server, directory } = served
+    control = new JobControl(this.#deps.clock, {
+      served,
+      jobs,
+      env: server.variables(style, { directory, descriptors }),
+      inherited: style === 'descriptors' ? `${directory}/${FIFO_NAME}` : undefined,
+    })
+    return control
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    await this.#spares[Symbol.asyncDispose]()
     await this.#pool[Symbol.asyncDispose]()
+  }
+
+  /**
+   * A plain build sees its jobserver by a path of the host. That of its control directory may be too long for a socket,
+   * or hold what make takes for the end of a word.
+   */
+  async #plain(build: ServedBuild): Promise<Served> {
+    writeJobsFile(build.directory, build.jobs)
+    const isFit =
+      Buffer.byteLength(join(build.directory, SOCKET_NAME)) <= SOCKET_PATH_BYTES_MAX &&
+      !/[\s$\\:,]/.test(build.directory)
+    const directory = isFit ? build.directory : await mkdtemp(join(tmpdir(), 'mesh-jobs-'))
+    await using stack = new AsyncDisposableStack()
+    if (!isFit) stack.defer(() => rm(directory, { recursive: true, force: true }))
+    const server = stack.use(await this.#openServer({ ...build, directory }))
+    const parts = stack.move()
+    return { server, directory, end: () => parts.disposeAsync() }
+  }
+
+  async #sealed(build: ServedBuild): Promise<Served> {
+    const { owner } = this.#deps
+    const spare = this.#spares.take()
+    let server: Jobserver
+    if (spare === undefined) {
+      writeJobsFile(build.directory, build.jobs)
+      server = await this.#openServer(build, owner.uid === process.geteuid?.() ? undefined : owner)
+    } else server = await moveIn(spare, build)
+    return {
+      server,
+      directory: CONTROL_AT,
+      end: (jobs) => this.#keep(server, build.directory, jobs),
+    }
+  }
+
+  #openServer(build: ServedBuild, owner?: BuildJobsDeps['owner']): Promise<Jobserver> {
+    const { clock, random, pipes } = this.#deps
+    const makeFifo = (path: string): Promise<void> => pipes.name(path)
+    return Jobserver.open({ clock, random, pool: this.#pool, makeFifo }, build, owner)
+  }
+
+  async #keep(server: Jobserver, from: string, jobs: number): Promise<void> {
+    await server.release()
+    const directory = join(this.#deps.spareDirectory, `control-${this.#keptCount++}`)
+    try {
+      renameSync(from, directory)
+    } catch {
+      // As on a full disk: the directory goes with its attempt.
+      await server[Symbol.asyncDispose]()
+      return
+    }
+    this.#spares.keep({ server, directory, jobs })
   }
 }
 
-interface ControlDirectory {
-  readonly directory: string
-  remove(): Promise<void>
+async function moveIn(spare: Spare, build: ServedBuild): Promise<Jobserver> {
+  try {
+    renameSync(spare.directory, build.directory)
+    if (spare.jobs !== build.jobs) writeJobsFile(build.directory, build.jobs)
+    spare.server.serve(build)
+    return spare.server
+  } catch (error) {
+    await discard(spare)
+    throw error
+  }
 }
 
-/**
- * The control directory; but a plain build sees it by its path on the host, which may be too long for a
- * socket, or hold what make takes for the end of a word.
- */
-async function placeOf(spec: BuildSpec): Promise<ControlDirectory> {
-  const directory = plainPath(spec, CONTROL_AT)
-  const isFit =
-    Buffer.byteLength(join(directory, SOCKET_NAME)) <= SOCKET_PATH_BYTES_MAX &&
-    !/[\s$\\:,]/.test(directory)
-  if (spec.isolation !== 'host' || isFit) return { directory, remove: () => Promise.resolve() }
-  const short = await mkdtemp(join(tmpdir(), 'mesh-jobs-'))
-  return { directory: short, remove: () => rm(short, { recursive: true, force: true }) }
+async function discard({ server, directory }: Spare): Promise<void> {
+  await server[Symbol.asyncDispose]()
+  await rm(directory, { recursive: true, force: true })
 }
 
 /** Of one build, from before its start until no process of it is alive. */
@@ -118,8 +184,7 @@ export class JobControl {
   /** The FIFO, as the build sees it, that has to be open in it at the descriptors given; undefined: none. */
   readonly inherited: string | undefined
   readonly #clock: Clock
-  readonly #server: Jobserver
-  readonly #place: ControlDirectory
+  readonly #served: Served
   readonly #overuse = new Overuse()
   #jobs: number
   #use: CpuUse | undefined
@@ -128,16 +193,14 @@ export class JobControl {
   constructor(
     clock: Clock,
     parts: {
-      readonly server: Jobserver
-      readonly place: ControlDirectory
+      readonly served: Served
       readonly jobs: number
       readonly env: Readonly<Record<string, string>>
       readonly inherited: string | undefined
     },
   ) {
     this.#clock = clock
-    this.#server = parts.server
-    this.#place = parts.place
+    this.#served = parts.served
     this.#jobs = parts.jobs
     // Its name in nixpkgs and Guix: what their builders begin with. It does not change later.
     this.env = { ...parts.env, NIX_BUILD_CORES: String(parts.jobs) }
@@ -146,7 +209,7 @@ export class JobControl {
 
   setJobs(jobs: number): void {
     this.#jobs = jobs
-    this.#server.setJobs(jobs)
+    this.#served.server.setJobs(jobs)
   }
 
   /**
@@ -178,8 +241,7 @@ export class JobControl {
 
   async end(): Promise<void> {
     this.#timer?.cancel()
-    await this.#server[Symbol.asyncDispose]()
-    await this.#place.remove()
+    await this.#served.end(this.#jobs)
   }
 }
 

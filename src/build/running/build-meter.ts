@@ -11,11 +11,14 @@ import type { BuildEnd, BuildLimits, BuildOutcome, BuildSpec } from '../executor
 import type { BuildGroup } from '../groups/build-group.ts'
 import type { ExecutorGroups } from '../groups/executor-groups.ts'
 import { MemoryMeter } from '../groups/memory-meter.ts'
+import type { Spares } from '../spares.ts'
 import { descendantsOf } from '../../proc/process-tree.ts'
 
 interface BuildMeterDeps {
   readonly clock: Clock
   readonly groups: ExecutorGroups
+  /** Absent where each build gets new groups. */
+  readonly spareGroups?: Spares<BuildGroup> | undefined
   /** For the records of builds; absent where no later process ends leftovers. */
   readonly dataDirectory?: string | undefined
 }
@@ -34,18 +37,23 @@ export class BuildMeter {
   readonly #watch: BuildWatch
   #measured: Measured | undefined
   #isRecorded = false
+  /** All processes of the build were in its groups from their start, and end with its first one. */
+  #isContained = false
 
-  /** Makes the control groups. `limits` is called at each reading; `onEnd` with the first limit that is exceeded. */
+  /** Gets the control groups. `limits` is called at each reading; `onEnd` with the first limit that is exceeded. */
   constructor(
     deps: BuildMeterDeps,
     spec: BuildSpec,
     { limits, onEnd }: { limits: () => BuildLimits; onEnd: (end: BuildEnd) => void },
   ) {
-    const { clock, groups } = deps
-    const { attempt, directory, memoryLimitBytes: memoryBytes, processesMax } = spec
+    const { clock, groups, spareGroups } = deps
+    const { attempt, directory, memoryLimitBytes: memoryBytes } = spec
+    const { processesMax = groups.processesMax } = spec
     this.#deps = deps
     this.#spec = spec
-    this.group = groups.open({ attempt, memoryBytes, processesMax })
+    this.group =
+      spareGroups?.take((spare) => spare.hasLimits({ memoryBytes, processesMax })) ??
+      groups.open({ attempt, memoryBytes, processesMax })
     this.#meter = new MemoryMeter(clock, this.group, {
       watch: groups.memoryWatch,
       limitBytes: memoryBytes,
@@ -57,7 +65,7 @@ export class BuildMeter {
       () => ({
         ...limits(),
         diskBytes: spec.diskLimitBytes,
-        processesMax: processesMax ?? groups.processesMax,
+        processesMax,
       }),
       onEnd,
     )
@@ -69,7 +77,8 @@ export class BuildMeter {
     if (!isGrouped) this.#add(pid)
     const { dataDirectory } = this.#deps
     // A sealed build that the spawner has started dies with the spawner.
-    this.#isRecorded = dataDirectory !== undefined && !(isGrouped && isolation !== 'host')
+    this.#isContained = isGrouped && isolation !== 'host'
+    this.#isRecorded = dataDirectory !== undefined && !this.#isContained
     if (dataDirectory !== undefined && this.#isRecorded)
       writeBuildRecord(dataDirectory, { attempt, directory, pid, groups: this.group.at })
     this.#meter.start(pid)
@@ -88,14 +97,23 @@ export class BuildMeter {
     }
   }
 
-  /** To be called when no process of the build is alive. Idempotent. Never throws: a build is not lost for its figures. */
-  async end(): Promise<Measured> {
+  /**
+   * To be called when no process of the build is alive; `isWell`: it has ended by itself. Idempotent. Never throws: a
+   * build is not lost for its figures.
+   */
+  async end({ isWell }: { readonly isWell: boolean }): Promise<Measured> {
     if (this.#measured !== undefined) return this.#measured
-    this.#measured = { memory: this.#meter.end() }
+    const memory = this.#meter.end()
+    this.#measured = { memory }
     try {
       const { use, end } = await this.#watch.finish()
-      this.#measured = { ...this.#measured, diskBytes: use.bytes, reached: end }
-      await this.group.remove(this.#deps.clock)
+      this.#measured = { memory, diskBytes: use.bytes, reached: end }
+      const { spareGroups } = this.#deps
+      // The kernel never resets its counts of killed and refused processes.
+      const isUnmarked = isWell && this.#isContained && end === undefined && !memory.isOut
+      if (spareGroups !== undefined && isUnmarked && this.group.renew())
+        spareGroups.keep(this.group)
+      else await this.group.remove(this.#deps.clock)
       const { dataDirectory } = this.#deps
       if (dataDirectory !== undefined && this.#isRecorded)
         removeBuildRecord(dataDirectory, this.#spec.attempt)

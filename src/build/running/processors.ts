@@ -42,13 +42,14 @@ export class Processors {
     { isScript }: { readonly isScript: boolean },
   ): Promise<string | undefined> {
     const jobs = this.#jobs
-    writeJobsFile(join(this.#directory, CONTROL), jobs)
     this.#told = jobs
     try {
       this.#control = await control?.open(spec, jobs, isScript ? SCRIPT_DESCRIPTORS : DESCRIPTORS)
       return undefined
     } catch (error) {
       return `it has no jobserver: ${messageOf(error)}`
+    } finally {
+      if (this.#control === undefined) writeJobsFile(join(this.#directory, CONTROL), jobs)
     }
   }
 

@@ -187,7 +187,9 @@ async function startBuildSocket(): Promise<Started> {
   const directory = temporaryDirectory()
   const path = join(directory.path, 'socket')
   const token = makeToken(systemRandom())
-  const socket = await CountSocket.open({ clock: systemClock() }, { path, token, count: 3 })
+  const socket = await CountSocket.open({ clock: systemClock() }, path)
+  socket.admit(token)
+  socket.set(3)
   const hellos = [`${token}\n`, `  ${token}\r\nmore`, 'x\n'].map((text) => Buffer.from(text))
   const say = async (dice: Dice): Promise<void> => {
     const client = connect(path)

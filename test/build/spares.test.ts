@@ -1,0 +1,66 @@
+/** Parts that serve one build after the other: a build cannot tell them from new ones. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { Spares } from '../../src/build/spares.ts'
+import { ManualClock } from '../node/manual-clock.ts'
+import { Builds } from './builds.ts'
+
+const MIB = 1024 * 1024
+
+test('spares: a part that nobody takes is discarded, and so is one too many', async () => {
+  const clock = new ManualClock()
+  const discarded: number[] = []
+  const spares = new Spares<number>(
+    { clock, onError: assert.ifError },
+    async (part) => void discarded.push(part),
+  )
+  for (let part = 1; part <= 65; part++) spares.keep(part)
+  assert.deepEqual(discarded, [65])
+  assert.deepEqual([spares.take(), spares.take((part) => part < 3)], [64, 2])
+  clock.step(5000)
+  spares.keep(2)
+  clock.step(5000)
+  assert.equal(discarded.length, 63)
+  assert.deepEqual([spares.take(), spares.take()], [2, undefined])
+  spares.keep(100)
+  await spares[Symbol.asyncDispose]()
+  assert.equal(discarded.at(-1), 100)
+})
+
+test('spares: a build gets neither tokens nor the number of the one before', async (context) => {
+  await using builds = await Builds.open()
+  if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
+  const show = `exec 7<>/build/control/jobserver; stat -c %i /build/control; cat /build/control/jobs
+    dd iflag=nonblock bs=100 count=1 <&7 2>/dev/null | wc -c; echo $BUILDTOKEN; printf +++++++ >&7
+    chmod 0 /build/control/jobserver 2>/dev/null || echo kept`
+  const first = (await builds.output(show, { jobs: 5 })).split('\n')
+  const second = (await builds.output(show, { jobs: 2 })).split('\n')
+  assert.equal(second[0], first[0], 'the directory is the same')
+  assert.deepEqual([first.slice(1, 3), second.slice(1, 3)].flat(), ['5', '4', '2', '1'])
+  assert.notEqual(second[3], first[3])
+  assert.equal(first[4], 'kept')
+})
+
+test('spares: control groups serve a build with equal limits, unless one was reached', async (context) => {
+  await using builds = await Builds.open()
+  const { isSecure, reasons } = builds.executor.controls
+  if (!isSecure) return context.skip(reasons.join('; ') || 'needs root')
+  const limits = { memoryLimitBytes: 64 * MIB, processesMax: 20 }
+  const groupsOf = async (more = {}): Promise<string> => {
+    const { outcome, stdout } = await builds.run('cat /proc/self/cgroup', { ...limits, ...more })
+    assert.deepEqual([outcome.end, outcome.memory?.isOut], [{ kind: 'exited', code: 0 }, false])
+    return stdout
+  }
+  const first = await groupsOf()
+  assert.equal(await groupsOf(), first)
+  assert.notEqual(await groupsOf({ memoryLimitBytes: 128 * MIB }), first)
+
+  const greedy = await builds.run('head -c 200M /dev/zero | tail; :', limits)
+  assert.equal(greedy.outcome.memory?.isOut, true)
+  const second = await groupsOf()
+  assert.notEqual(second, first)
+
+  const forks = await builds.run('for i in $(seq 30); do sleep 1000 & done', limits)
+  assert.deepEqual(forks.outcome.end, { kind: 'limit', limit: 'processes', value: 20 })
+  assert.notEqual(await groupsOf(), second)
+})
