@@ -38,8 +38,9 @@ const MODULE_BANNER = `import { createRequire as $createRequire } from 'node:mod
 const require = $createRequire(import.meta.url)
 const $dist = import.meta.url.slice(0, import.meta.url.lastIndexOf('/dist/') + 6)
 ${PLACE}`
-const SCRIPT_BANNER = `(function (require, __filename) {
-const $dist = new URL('..', require('node:url').pathToFileURL(__filename))
+/** What kept-code.ts gives a script. */
+const SCRIPT_BANNER = `(function (require, $url, $import) {
+const $dist = new URL('..', $url)
 ${PLACE}`
 
 /**
@@ -53,14 +54,12 @@ export async function bundle(
 ): Promise<void> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  const script = join(out, 'dist/node/main.cjs')
-  const plugins = [lateModules(root), oneLanguage, placesOfModules(src)]
+  const plugins = [lateModules(root), oneLanguage]
   await build({
     ...FOR_NODE,
     entryPoints: {
-      'node/main': join(root, 'scripts/start-script.ts'),
       ...Object.fromEntries(
-        [...PROGRAMS, ...startedFiles(src)].map((path) => [path.slice(0, -3), join(src, path)]),
+        [...MODULES, ...startedFiles(src)].map((path) => [path.slice(0, -3), join(src, path)]),
       ),
       ...more,
     },
@@ -70,26 +69,20 @@ export async function bundle(
     format: 'esm',
     external: OUTSIDE,
     banner: { js: MODULE_BANNER },
-    plugins,
+    plugins: [...plugins, placesOfModules(src)],
   })
-  await build({
-    ...FOR_NODE,
-    entryPoints: [join(src, 'node/main.ts')],
-    outfile: script,
-    format: 'cjs',
-    external: OUTSIDE,
-    // A script's own import() is an experimental feature of Node, which would say so to whoever starts a node.
-    supported: { 'dynamic-import': false },
-    banner: { js: SCRIPT_BANNER },
-    footer: { js: '})' },
-    plugins,
-  })
-  // The bundler leaves other characters in regular expressions. They would double the memory that the text takes.
-  const ascii = readFileSync(script, 'utf8').replaceAll(
-    /[^\0-\x7F]/g,
-    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
-  )
-  writeFileSync(script, ascii)
+  for (const [part, start] of Object.entries(SCRIPTS)) {
+    await bundleScript(join(src, part, 'main.ts'), join(out, 'dist', part, 'main.cjs'), [
+      ...plugins,
+      placesOfModules(src, importsOfScript),
+    ])
+    await build({
+      ...FOR_NODE,
+      entryPoints: [join(root, 'scripts', start)],
+      outfile: join(out, 'dist', part, 'main.js'),
+      format: 'esm',
+    })
+  }
   await build({
     ...FOR_NODE,
     entryPoints: { undici: 'undici' },
@@ -105,6 +98,30 @@ export async function bundle(
   for (const path of ['bin', 'package.json'])
     cpSync(join(root, path), join(out, path), { recursive: true })
 }
+
+async function bundleScript(main: string, script: string, plugins: Plugin[]): Promise<void> {
+  await build({
+    ...FOR_NODE,
+    entryPoints: [main],
+    outfile: script,
+    format: 'cjs',
+    external: OUTSIDE,
+    supported: { 'dynamic-import': false },
+    banner: { js: SCRIPT_BANNER },
+    footer: { js: '})' },
+    plugins,
+  })
+  // The bundler leaves other characters in regular expressions. They would double the memory that the text takes.
+  const ascii = readFileSync(script, 'utf8').replaceAll(
+    /[^\0-\x7F]/g,
+    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  )
+  writeFileSync(script, ascii)
+}
+
+/** A module whose name is known only when the program runs, such as a generator, is no part of the script. */
+const importsOfScript = (text: string): string =>
+  text.replaceAll(/\bawait import\((?!\s*')/g, 'await $$import(')
 
 /**
  * Undici and node:http are loaded when something of them is used first. Undici takes 50 ms, which most daemons need only
@@ -144,14 +161,14 @@ const oneLanguage: Plugin = {
   },
 }
 
-function placesOfModules(src: string): Plugin {
+function placesOfModules(src: string, change = (text: string): string => text): Plugin {
   return {
     name: 'places of modules',
     setup(hooks) {
       hooks.onLoad({ filter: /\.ts$/ }, async ({ path }) => {
         if (!path.startsWith(`${src}/`)) return undefined
         const place = relative(src, path).replace(/\.ts$/, '.js')
-        const text = await readFile(path, 'utf8')
+        const text = change(await readFile(path, 'utf8'))
         return {
           contents: text.replaceAll('import.meta.', `$place(${JSON.stringify(place)}).`),
           loader: 'ts',
@@ -161,8 +178,9 @@ function placesOfModules(src: string): Plugin {
   }
 }
 
-/** `mesh-node` is a script of its own, which start-script.ts starts. */
-const PROGRAMS = ['cli/main.ts', 'cli/api.ts', 'cli/warm/warm-main.ts']
+/** The folders whose `main.ts` becomes one script, and what starts it. */
+const SCRIPTS = { node: 'start-node.ts', cli: 'start-client.ts' }
+const MODULES = ['cli/api.ts', 'cli/warm/warm-main.ts']
 
 function startedFiles(src: string): string[] {
   return globSync('**/*.ts', { cwd: src }).flatMap((path) =>

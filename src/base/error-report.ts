@@ -3,7 +3,7 @@ import {
   ERRORS,
   hasCode,
   isDiskFull,
-  MeshError,
+  isMeshError,
   messageOf,
   placed,
   type ErrorCode,
@@ -22,7 +22,7 @@ export type SystemErrors = Readonly<Record<string, ErrorCode>>
 
 /** An error that is neither in the table of codes nor in `known` is an internal one, and is reported with its stack. */
 export function reportOf(error: unknown, known: SystemErrors): ErrorReport {
-  if (error instanceof MeshError) {
+  if (isMeshError(error)) {
     const { code, message, where, hints, exit } = error
     return { code, message, ...(where === undefined ? {} : { where }), hints, exit }
   }

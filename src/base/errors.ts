@@ -417,6 +417,11 @@ export class MeshError extends Error {
   }
 }
 
+/** Also of another copy of this module: the API that a generator imports is bundled apart from the command. */
+export function isMeshError(error: unknown): error is MeshError {
+  return error instanceof Error && error.name === 'MeshError'
+}
+
 /** Whether `error` carries the given operating system code (`ENOENT` ...) or library code. */
 export function hasCode(error: unknown, ...codes: readonly string[]): boolean {
   return error instanceof Error && 'code' in error && codes.includes(String(error.code))

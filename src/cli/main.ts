@@ -93,6 +93,9 @@ function linger(): void {
 // Node takes back what `nohup` has said, so bin/mesh tells it.
 if (process.env['MESH_NOHUP'] === '1') process.on('SIGHUP', () => undefined)
 process.on('uncaughtException', (error) => void endWith(error))
-process.exitCode = await runCommandLine(context, argv)
-running[Symbol.dispose]()
-linger()
+// In a bundle this module is a part of a script, which cannot wait.
+void runCommandLine(context, argv).then((code) => {
+  process.exitCode = code
+  running[Symbol.dispose]()
+  linger()
+})

@@ -2,7 +2,7 @@
 import { readFile, stat } from 'node:fs/promises'
 import { basename, dirname, extname, resolve } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
-import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, isMeshError, MeshError, messageOf } from '../../base/errors.ts'
 import { textOf } from '../../base/text.ts'
 import { collectBytes } from '../../files/collect-bytes.ts'
 import type { Context } from '../context.ts'
@@ -96,7 +96,7 @@ async function importModule(path: string, file: string): Promise<Located> {
     const value: unknown = await (typeof exported === 'function' ? exported() : exported)
     return { name: file, value, positions: new Positions(), lines: [] }
   } catch (error) {
-    if (error instanceof MeshError) throw error
+    if (isMeshError(error)) throw error
     if (error instanceof SyntaxError) throw await syntaxError(error, path, file)
     throw new MeshError(
       'MESH0203',

@@ -8,7 +8,7 @@
 import { setFlagsFromString } from 'node:v8'
 import type { Clock, Timer } from '../../base/clock.ts'
 
-/** Longer than scripts/start-script.ts waits before it keeps compiled code, which also goes by the flags. */
+/** Longer than scripts/start-node.ts waits before it keeps compiled code, which also goes by the flags. */
 const PROCESS_START_MS = 10_000
 const THREAD_START_MS = 1_000
 

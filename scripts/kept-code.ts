@@ -1,0 +1,69 @@
+/**
+ * Runs the script of a program in a bundle with the code that an earlier process compiled.
+ *
+ * What Node keeps of a module by itself are the functions that run while it is loaded. The code that is kept here comes
+ * from a process that has done its work, so it has the functions that each start calls.
+ */
+
+// An `import` of these would load all that they load on demand, such as the streams of node:fs.
+const { readFileSync, renameSync, writeFileSync } = process.getBuiltinModule('node:fs')
+const { createRequire, getCompileCacheDir } = process.getBuiltinModule('node:module')
+const { Script } = process.getBuiltinModule('node:vm')
+const { crc32 } = process.getBuiltinModule('node:zlib')
+
+const SUM_BYTES = 4
+
+/**
+ * `name` is that of the file with the code. Where there is none that fits, the result writes it: the caller knows when
+ * the process has done enough for that.
+ */
+export function runScript(url: URL, name: string): (() => void) | undefined {
+  const { script, keep } = compile(url, name)
+  // A script's own import() is an experimental feature of Node, which would say so to the user.
+  script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
+  return keep
+}
+
+interface Compiled {
+  readonly script: InstanceType<typeof Script>
+  readonly keep: (() => void) | undefined
+}
+
+/** The text and the code are garbage when it returns: each takes 4 MiB of a daemon. */
+function compile(url: URL, name: string): Compiled {
+  const source = readFileSync(url)
+  const directory = getCompileCacheDir()
+  const path = directory === undefined ? undefined : `${directory}/${name}`
+  const sourceSum = crc32(source)
+  const cachedData = path === undefined ? undefined : readCode(path, sourceSum)
+  const script = new Script(source.toString('latin1'), {
+    filename: url.href,
+    ...(cachedData === undefined ? {} : { cachedData }),
+  })
+  const isKept = path === undefined || script.cachedDataRejected === false
+  return { script, keep: isKept ? undefined : keepCode.bind(undefined, script, path, sourceSum) }
+}
+
+/** V8 verifies neither that the code is whole nor that it is of this source, so a sum of both stands before it. */
+function readCode(path: string, sourceSum: number): Buffer | undefined {
+  try {
+    const bytes = readFileSync(path)
+    const code = bytes.subarray(SUM_BYTES)
+    return bytes.readUInt32LE() === crc32(code, sourceSum) ? code : undefined
+  } catch {
+    // None is kept yet.
+    return undefined
+  }
+}
+
+function keepCode(script: Compiled['script'], path: string, sourceSum: number): void {
+  const code = script.createCachedData()
+  const sum = Buffer.alloc(SUM_BYTES)
+  sum.writeUInt32LE(crc32(code, sourceSum))
+  try {
+    writeFileSync(`${path}.new`, Buffer.concat([sum, code]), { mode: 0o600 })
+    renameSync(`${path}.new`, path)
+  } catch {
+    // The next start compiles again.
+  }
+}
