@@ -13,7 +13,7 @@ import { backoffMs } from '../base/backoff.ts'
 import { silenceLimit, sleep } from '../base/clock.ts'
 import { EXIT, hasCode, isErrorCode, MeshError, messageOf } from '../base/errors.ts'
 import type { Digest } from '../wire/digest.ts'
-import { Event, PART_HEADER, Problem } from '../wire/api.ts'
+import { Event, PART_HEADER, PREFER_BRIEF, Problem } from '../wire/api.ts'
 import type { Arguments } from './command.ts'
 import { printLines, type Context } from './context.ts'
 import { findRoute } from './find-route.ts'
@@ -59,6 +59,8 @@ export interface RequestOptions {
   readonly subject?: Asked['subject']
   /** Asks the daemon to hash its copy of the blob before it answers (`cache-control: no-cache`). */
   readonly isFresh?: boolean
+  /** Asks for the events of a request without those of its jobs. */
+  readonly isBrief?: boolean
   readonly signal?: AbortSignal | undefined
 }
 
@@ -177,8 +179,12 @@ export class Client implements Disposable {
   }
 
   /** The body of a GET, piece by piece. Throws ECONNRESET where it ends early. */
-  async *stream(path: string, signal?: AbortSignal): AsyncIterable<Uint8Array> {
-    const response = await this.#patiently(signal, () => this.#open(path, { signal }))
+  async *stream(
+    path: string,
+    signal?: AbortSignal,
+    options: Pick<RequestOptions, 'isBrief'> = {},
+  ): AsyncIterable<Uint8Array> {
+    const response = await this.#patiently(signal, () => this.#open(path, { ...options, signal }))
     for await (const piece of response) if (piece instanceof Uint8Array) yield piece
   }
 
@@ -186,11 +192,16 @@ export class Client implements Disposable {
    * What happens to a request, from its beginning, up to `end`. After a lost connection the stream starts
    * over, so that facts may come twice. Ends early without an error when `signal` aborts.
    */
-  async *events(requestId: string, signal: AbortSignal, onLost: () => void): AsyncIterable<Event> {
+  async *events(
+    requestId: string,
+    signal: AbortSignal,
+    onLost: () => void,
+    options: Pick<RequestOptions, 'isBrief'> = {},
+  ): AsyncIterable<Event> {
     while (!signal.aborted) {
       try {
         for await (const line of linesOf(
-          this.stream(`/api/requests/${requestId}/events`, signal),
+          this.stream(`/api/requests/${requestId}/events`, signal, options),
         )) {
           const event = parseEvent(line)
           if (event === undefined) continue
@@ -264,6 +275,7 @@ export class Client implements Disposable {
         ...(contentType === undefined ? {} : { 'content-type': contentType }),
         ...(contentRange === undefined ? {} : { 'content-range': contentRange }),
         ...(length === undefined ? {} : { 'content-length': length }),
+        ...(options.isBrief === true ? { prefer: PREFER_BRIEF } : {}),
         ...(options.isFresh === true ? { 'cache-control': 'no-cache' } : {}),
       },
       signal,

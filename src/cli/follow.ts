@@ -11,7 +11,7 @@ import type { GraphSource } from './graph-source.ts'
 import { readKeys } from './keys.ts'
 import { outputPlaces, writePlaces } from './output-place.ts'
 import { quietLines } from './progress/lines.ts'
-import { isQuiet, type Progress } from './progress/progress.ts'
+import { isQuiet, NO_PROGRESS, type Progress } from './progress/progress.ts'
 import { cancelOnInterrupt, followRequest } from './submission.ts'
 import { differencesOf } from './tell-differences.ts'
 
@@ -112,6 +112,7 @@ export async function follow(
     return await followRequest(client, id, {
       onEvent: (event) => progress.event(event),
       onNotice,
+      isBrief: progress === NO_PROGRESS,
       signal: detach.signal,
     })
   } finally {

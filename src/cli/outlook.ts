@@ -20,7 +20,7 @@ export async function tellHopeless(
 ): Promise<void> {
   let answer: DryRun
   try {
-    answer = await client.json(DryRun, `/api/requests/${request}/outlook`)
+    answer = await client.json(DryRun, `/api/requests/${request}/outlook?if=hopeless`)
   } catch (error) {
     // An older owner, or one that has not got the request yet.
     if (error instanceof MeshError) return

@@ -54,6 +54,8 @@ export function tellUnanswered(
 export interface FollowOptions {
   readonly onEvent: (event: Event) => void | Promise<void>
   readonly onNotice: (text: string) => void
+  /** `onEvent` needs no events of jobs. */
+  readonly isBrief?: boolean
   /** Ends the following, not the request. */
   readonly signal: AbortSignal
 }
@@ -62,11 +64,11 @@ export interface FollowOptions {
 export async function followRequest(
   client: Client,
   id: string,
-  { onEvent, onNotice, signal }: FollowOptions,
+  { onEvent, onNotice, signal, isBrief = false }: FollowOptions,
 ): Promise<RequestView | undefined> {
   const onLost = (): void =>
     onNotice('the connection to the daemon was lost; the request goes on; connecting again')
-  for await (const event of client.events(id, signal, onLost)) {
+  for await (const event of client.events(id, signal, onLost, { isBrief })) {
     await onEvent(event)
     if (event.type === 'end') return event.request
   }

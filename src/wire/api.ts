@@ -19,7 +19,7 @@
  * | GET /api/live?watch=PATH&watch=PATH | → server-sent events: answers that stay true (src/node/doors/live/live.ts) |
  * | GET /api/requests/ID?outputs=1 | → RequestView; `outputs`: an error for whoever may not see them |
  * | PUT /api/requests/ID | Submission → RequestView (the same again for the same id) |
- * | GET /api/requests/ID/events | → NDJSON of Event: all that is so far, then what changes, up to `end` |
+ * | GET /api/requests/ID/events | → NDJSON of Event: all that is so far, then what changes, up to `end`; with `Prefer: return=minimal` none of jobs |
  * | POST /api/requests/ID/cancel | → RequestView |
  * | POST /api/requests/ID/boost, hold, release, retry | BoostOrder, HoldOrder, nothing, RetryOrder → RequestView |
  * | POST /api/jobs/ID/boost, hold, release, retry, cancel | the same → JobView |
@@ -27,7 +27,7 @@
  * | POST /api/dry-run | Submission → DryRun |
  * | GET /api/jobs/ID | → JobView |
  * | GET /api/jobs/ID/why?node=NAME | → Why, of that node alone where one is named |
- * | GET /api/requests/ID/outlook | → DryRun of what was submitted: what of it no node can build |
+ * | GET /api/requests/ID/outlook | → DryRun of what was submitted: what of it no node can build; with `?if=hopeless` empty if there is no such thing |
  * | GET /api/jobs/ID/diff | → JobDiff (wire/comparisons.ts): the builds of it that were compared |
  * | GET /api/audits | → Audits (wire/comparisons.ts): jobs that are built again, and all that differ |
  * | GET /api/jobs/ID/log?offset=N&follow=1&attempt=N&stream=A,B&since=MS&grep=RE&ignoreCase=1&tail=N | → log records (wire/log-record.ts); `attempt` is a number or an id |
@@ -276,6 +276,9 @@ export const RequestView = z.object({
   held: HeldView.optional(),
 })
 export type RequestView = z.infer<typeof RequestView>
+
+/** The value of the header `Prefer` (RFC 7240) that asks for the events of a request without those of its jobs. */
+export const PREFER_BRIEF = 'return=minimal'
 
 /** One stream of facts about a request, for the progress display, `--progress=json` and the dashboard. */
 export const Event = z.discriminatedUnion('type', [

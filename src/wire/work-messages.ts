@@ -498,6 +498,8 @@ export const Call = z.discriminatedUnion('method', [
   z.object({
     method: z.literal('events'),
     request: text(64),
+    /** Events of jobs may be left out. Older owners send them all the same. */
+    isBrief: z.boolean().optional(),
     /** Under the GET of these events. */
     proof: ProofBytes,
     hops: z.int().min(0).max(16),

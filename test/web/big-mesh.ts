@@ -79,7 +79,8 @@ export async function openBigMesh(readLog: ApiDoor['readLog'] = unasked): Promis
       ownerName: 'root',
       turn: () => Promise.resolve(),
     }
-    for await (const news of eventsOf(deps, bench.api.findRequest(id), signal)) yield linesOf(news)
+    for await (const news of eventsOf(deps, bench.api.findRequest(id), { signal, isBrief: false }))
+      yield linesOf(news)
   }
   const live = new Live({
     clock,

@@ -180,7 +180,9 @@ async function leave(client: Client, id: string): Promise<void> {
 async function waitDetachable(client: Client, accepted: RequestView): Promise<void> {
   if (accepted.detachable) return
   const stop = new AbortController()
-  for await (const event of client.events(accepted.id, stop.signal, () => undefined))
+  for await (const event of client.events(accepted.id, stop.signal, () => undefined, {
+    isBrief: true,
+  }))
     if (event.type === 'end' || (event.type === 'request' && event.request.detachable)) break
   stop.abort()
 }

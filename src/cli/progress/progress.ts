@@ -37,6 +37,12 @@ export interface Progress {
 }
 
 const nothing = (): void => undefined
+export const NO_PROGRESS: Progress = {
+  event: nothing,
+  notice: nothing,
+  hide: nothing,
+  finish: nothing,
+}
 
 /** `--progress`, else MESH_PROGRESS, else by what stderr is. Throws MESH0002. */
 export function openProgress(
@@ -65,7 +71,7 @@ export function openProgress(
     case 'json':
       return new JsonProgress(context.stderr)
     case 'quiet':
-      return { event: nothing, notice: nothing, hide: nothing, finish: nothing }
+      return NO_PROGRESS
   }
 }
 

@@ -191,8 +191,8 @@ export function apiDoorOf(parts: ApiParts): ApiDoor {
       const proof = Buffer.from(principals.prove(by, null, ttlMs)).toString('base64url')
       return { pass: `${PASS_PREFIX}${proof}` }
     },
-    events: (id, by, signal) =>
-      authority.events(id, by, { via: undefined, hops: 0, signal: ending(signal) }),
+    events: (id, by, signal, isBrief) =>
+      authority.events(id, by, { via: undefined, hops: 0, signal: ending(signal), isBrief }),
     live: (paths, by, last, signal) => live.open(paths, by, last, ending(signal)),
     shell: (job, query, by, signal) =>
       openShell(

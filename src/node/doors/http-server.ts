@@ -16,6 +16,7 @@ import {
   RESUMED_BYTES_MIN,
   Entries,
   PART_HEADER,
+  PREFER_BRIEF,
   type Status,
 } from '../../wire/api.ts'
 import { parseWith } from '../../wire/cbor.ts'
@@ -62,7 +63,8 @@ export interface ApiDoor {
   /** For scripts of this machine: a bearer token that asks as this asker. */
   pass(by: Asker, body: unknown): { readonly pass: string }
   /** Lines of JSON, each an Event. */
-  events(id: string, by: Asker, signal: AbortSignal): AsyncIterable<string>
+  /** `isBrief` leaves out those of jobs. */
+  events(id: string, by: Asker, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   /** Server-sent events: see live/live.ts. */
   live(
     paths: readonly string[],
@@ -309,12 +311,9 @@ export async function openApi(
     needs('owner'),
     (request, reply) => {
       const signal = abortedWith(reply.raw)
-      void streamTo(
-        reply,
-        'application/x-ndjson',
-        lines(door.events(request.params.id, askerOf(request), signal)),
-        door.log,
-      )
+      const isBrief = request.headers['prefer'] === PREFER_BRIEF
+      const events = door.events(request.params.id, askerOf(request), signal, isBrief)
+      void streamTo(reply, 'application/x-ndjson', lines(events), door.log)
     },
   )
   app.get<{ Querystring: { watch?: string | string[]; after?: string } }>(

@@ -23,7 +23,7 @@ import type { LogTickets } from '../trust/log-tickets.ts'
 import type { SecretStore } from '../trust/secret-store.ts'
 import type { ApiRules, Rule } from './api-rules.ts'
 import { auditsView, jobDiff } from './comparison-views.ts'
-import { dryRun, outlookOf, programsIn } from './dry-run.ts'
+import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from './dry-run.ts'
 import { forgetNodes } from './forget-nodes.ts'
 import type { ImageApi } from './image-api.ts'
 import type { PowerApi, PowerApiDeps } from './power-api.ts'
@@ -214,8 +214,11 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET requests/ID/outlook',
     needs: 'read',
-    answer: ({ owner, names, actions }, { id }) =>
-      outlookOf(owner.scheduler, names.request(id), actions),
+    answer({ owner: { scheduler }, names, actions }, { id, query }) {
+      const request = names.request(id)
+      const isWanted = query.get('if') !== 'hopeless' || mayBeHopeless(scheduler, request)
+      return isWanted ? outlookOf(scheduler, request, actions) : NO_OUTLOOK
+    },
   },
   {
     name: 'GET requests/ID/graph',

@@ -53,6 +53,12 @@ export interface Passed {
   readonly signal: AbortSignal
 }
 
+/** How the events of a request are asked for. */
+export interface Watching extends Passed {
+  /** Those of its jobs are left out. */
+  readonly isBrief?: boolean | undefined
+}
+
 /** A member and its present certificate. */
 export interface Certified {
   readonly holder: string
@@ -70,7 +76,7 @@ export interface Authority extends AsyncDisposable {
   /** Never throws: errors are answers. */
   answer(call: ApiCall): Promise<ApiAnswer>
   /** Lines of JSON, each an Event; the last one is its `end`. */
-  events(request: string, by: Asker, from: Passed): AsyncIterable<string>
+  events(request: string, by: Asker, from: Watching): AsyncIterable<string>
   /** For children that follow a request which has ended: who has its outputs. Undefined where that is to be asked for. */
   outputPlaces(request: string, asker: string): BlobLocations | undefined
   /** For children: who has what. */
@@ -144,7 +150,7 @@ export function answerChild(authority: Authority): AnswerChild {
           authority.events(
             call.request,
             { proof: call.proof, via: peerId },
-            { via: peerId, hops: nextHop(call.hops), signal },
+            { via: peerId, hops: nextHop(call.hops), signal, isBrief: call.isBrief },
           ),
           () => authority.outputPlaces(call.request, peerId),
         )

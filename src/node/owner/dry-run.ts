@@ -40,6 +40,24 @@ const NODES_NAMED_MAX = 20
 export const programsIn = (graph: Graph): readonly string[] =>
   soughtBy(makeRequest({ ...NOBODY, graph }, 0))
 
+/** Whether a derivation that is not done matches no node. Quick beside `outlookOf`, which also looks for stored results. */
+export const mayBeHopeless = ({ explainer }: Scheduler, { steps }: Request): boolean =>
+  steps
+    .values()
+    .some(
+      (step) =>
+        step.phase !== 'done' && explainer.viewOf(requirementOf([step])).possible.length === 0,
+    )
+
+export const NO_OUTLOOK: DryRun = {
+  derivations: [],
+  criticalPath: [],
+  criticalPathMs: null,
+  toFetch: { count: 0, bytes: 0 },
+  unsatisfiable: [],
+  estimateMs: null,
+}
+
 /** What is to come of a request: derivations that have their outputs are left out. */
 export function outlookOf(
   scheduler: Scheduler,

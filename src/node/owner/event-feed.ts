@@ -43,7 +43,9 @@ class Told {
   readonly #owner: Owner
   readonly #request: Request
   readonly #ownerName: string
-  readonly #changed: Set<Step>
+  /** The watcher is told of no job. */
+  readonly #isBrief: boolean
+  readonly #changed = new Set<Step>()
   /** Fingerprints of what was told of each: a watcher of many jobs would otherwise hold them all once more. */
   readonly #jobs = new Map<Step, number>()
   #notices = 0
@@ -54,15 +56,20 @@ class Told {
   /** Of the request as it was told last, without the time that it takes. */
   #requestFingerprint: number | undefined
 
-  constructor(owner: Owner, request: Request, ownerName: string) {
+  constructor(
+    owner: Owner,
+    request: Request,
+    { ownerName, isBrief }: { readonly ownerName: string; readonly isBrief: boolean },
+  ) {
     this.#owner = owner
     this.#request = request
     this.#ownerName = ownerName
-    this.#changed = new Set(request.steps.values())
+    this.#isBrief = isBrief
+    this.mark(request.steps.values())
   }
 
   mark(steps: Iterable<Step>): void {
-    for (const step of steps) this.#changed.add(step)
+    if (!this.#isBrief) for (const step of steps) this.#changed.add(step)
   }
 
   /** All that has not been told yet; the counts of the request only when they are due. */
@@ -82,7 +89,7 @@ class Told {
     }
     if (this.#reasonsMs + REASONS_MS <= moment.nowMs) {
       this.#reasonsMs = moment.nowMs
-      this.mark(restlessOf(request))
+      if (!this.#isBrief) this.mark(restlessOf(request))
     }
     for (const step of this.#changed) {
       const job = jobView(this.#owner.scheduler, step, moment)
@@ -111,7 +118,7 @@ class Told {
   }
 }
 
-/** What changed, gathered; ends after `end`, or when the signal aborts. */
+/** What changed, gathered; ends after `end`, or when the signal aborts. `isBrief` leaves out the jobs. */
 export async function* eventsOf(
   deps: {
     readonly owner: Owner
@@ -121,10 +128,10 @@ export async function* eventsOf(
     readonly turn: () => Promise<void>
   },
   request: Request,
-  signal: AbortSignal,
+  { signal, isBrief }: { readonly signal: AbortSignal; readonly isBrief: boolean },
 ): AsyncIterable<readonly Event[]> {
   const { owner, clock, ownerName, turn } = deps
-  const told = new Told(owner, request, ownerName)
+  const told = new Told(owner, request, { ownerName, isBrief })
   let wake: (() => void) | undefined
   let isChanged = true
   let endGathering: (() => void) | undefined

@@ -31,6 +31,7 @@ import {
   type Authority,
   type Certified,
   type Passed,
+  type Watching,
 } from './authority.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import { Children } from './children.ts'
@@ -426,7 +427,11 @@ class LocalAuthority implements Authority {
     }
   }
 
-  async *events(request: string, by: Asker, { signal }: Passed): AsyncIterable<string> {
+  async *events(
+    request: string,
+    by: Asker,
+    { signal, isBrief = false }: Watching,
+  ): AsyncIterable<string> {
     const { clock, self, members } = this.#deps
     const subject = subjectOfEvents(request)
     const principal = members.principals.judge(by, subject, 'question')
@@ -440,7 +445,7 @@ class LocalAuthority implements Authority {
         turn: () => (by.proof === undefined ? Promise.resolve() : this.#askers.turn(principal)),
       },
       this.#api.findRequest(request),
-      both,
+      { signal: both, isBrief },
     )
     for await (const gathered of events) yield linesOf(gathered)
   }

@@ -40,6 +40,7 @@ import {
   type Authority,
   type Certified,
   type Passed,
+  type Watching,
 } from './authority.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import { checkBlobs, keepBlobs, type CaredStore } from '../blobs/look-after-blobs.ts'
@@ -413,9 +414,9 @@ class TreeAuthority implements Authority {
     return viewOfWaiting(request, { nowWallMs: this.#deps.clock.wallMs(), notice })
   }
 
-  async *events(id: string, by: Asker, from: Passed): AsyncIterable<string> {
+  async *events(id: string, by: Asker, from: Watching): AsyncIterable<string> {
     const { clock, principals } = this.#deps
-    const { hops, signal } = from
+    const { hops, signal, isBrief } = from
     let hasTold = false
     while (!signal.aborted) {
       if (this.#local.ownsRequest(id)) {
@@ -448,8 +449,9 @@ class TreeAuthority implements Authority {
         continue
       }
       try {
+        const proof = principals.prove(by, subjectOfEvents(id))
         for await (const { status, body, places } of link.stream(
-          { method: 'events', request: id, proof: principals.prove(by, subjectOfEvents(id)), hops },
+          { method: 'events', request: id, proof, hops, ...(isBrief === true ? { isBrief } : {}) },
           ApiAnswer,
           { signal },
         )) {
