@@ -16,13 +16,10 @@ test('brief events have the request and its end, and no job', async () => {
   const typesOf = async (isBrief: boolean): Promise<string[]> => {
     const deps = { owner: bench.owner, clock: bench.clock, ownerName: 'root', async turn() {} }
     const { signal } = new AbortController()
-    const told = await Array.fromAsync(
-      eventsOf(deps, bench.api.findRequest(id), { signal, isBrief }),
-    )
-    return told
-      .flat()
-      .map(({ type }) => type)
-      .filter((type) => type !== 'notice')
+    const types: string[] = []
+    for await (const events of eventsOf(deps, bench.api.findRequest(id), { signal, isBrief }))
+      types.push(...events.map(({ type }) => type))
+    return types.filter((type) => type !== 'notice')
   }
   assert.deepEqual(await typesOf(false), ['request', 'job', 'job', 'end'])
   assert.deepEqual(await typesOf(true), ['request', 'end'])
@@ -31,7 +28,7 @@ test('brief events have the request and its end, and no job', async () => {
 test('the outlook is worked out for a submit only where a derivation matches no node', async () => {
   await using bench = await Bench.open()
   bench.node('w1')
-  const outlook = async (query: string): Promise<[number, readonly string[]]> => {
+  const outlook = async (query: string): Promise<unknown> => {
     const told = await bench.call(DryRun, 'GET', `/api/requests/${idOf(bench)}/outlook${query}`)
     return [told.derivations.length, told.unsatisfiable]
   }

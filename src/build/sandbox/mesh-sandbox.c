@@ -760,7 +760,7 @@ __attribute__((noreturn)) static void run_init(const struct spec *spec, int as_r
 	struct pollfd monitor = {.fd = lifeline};
 	if (poll(&monitor, 1, 0) != 0) _exit(125);
 
-	pid_t build = fork();
+	pid_t build = vfork(); /* nothing of this process is copied for a child that only prepares its exec */
 	check(build, "fork");
 	if (build == 0) run_build(spec);
 	int status;
