@@ -6,20 +6,21 @@ import { jobCosts } from './job-costs.ts'
 import { openSandboxLoop } from './sandbox-loop.ts'
 import type { Subject } from './subject.ts'
 
-const JOBS = 150
+/** A few hundred jobs leave most code of the daemons unoptimized, and the start of the client weighs on them. */
+const JOBS = { quick: 150, long: 1_500 }
 const COMMAND = ': > "$out"'
-
-async function write(directory: string, round: number): Promise<string> {
-  const file = join(directory, 'graph.json')
-  await writeFile(file, independentGraph(JOBS, COMMAND, `round ${round}`))
-  return file
-}
 
 export const subject: Subject = {
   name: 'path',
   async run(context) {
+    const jobCount = JOBS[context.scale]
+    const write = async (directory: string, round: number): Promise<string> => {
+      const file = join(directory, 'graph.json')
+      await writeFile(file, independentGraph(jobCount, COMMAND, `round ${round}`))
+      return file
+    }
     await using loop = await openSandboxLoop()
-    const bare = loop && ((): Promise<number> => loop.run(JOBS, COMMAND))
-    return await jobCosts({ jobCount: JOBS, write, bare }, context)
+    const bare = loop && ((): Promise<number> => loop.run(jobCount, COMMAND))
+    return await jobCosts({ jobCount, write, bare }, context)
   },
 }

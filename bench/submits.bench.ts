@@ -10,8 +10,9 @@ import { startSmallMesh, submit, type SmallMesh } from '../scripts/small-mesh.ts
 import { releasedPrograms } from '../test/compat/released.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { independentGraph } from './independent-graph.ts'
-import { cpuSecondsBelow, ownCpuSeconds, ownResidentBytes, processesOf } from './processes.ts'
+import { cpuSecondsBelow, ownCpuSeconds, ownResidentBytes } from './processes.ts'
 import { compared, median, timed, type Figure, type Subject } from './subject.ts'
+import { WarmClient } from './warm-client.ts'
 
 const DIRECTORIES = 300
 const FILES_EACH = 200
@@ -25,6 +26,7 @@ const MIB = 1024 * 1024
 
 /** Of one version. */
 class Side {
+  readonly warm: WarmClient
   readonly #cluster: Cluster
   readonly #mesh: SmallMesh
   readonly #before: ReadonlyMap<Daemon, number>
@@ -37,6 +39,7 @@ class Side {
   readonly cachedCpuMs: number[] = []
 
   private constructor(cluster: Cluster, mesh: SmallMesh) {
+    this.warm = new WarmClient(cluster)
     this.#cluster = cluster
     this.#mesh = mesh
     this.#before = new Map(this.#measured.map((one) => [one, ownResidentBytes(one.pid)]))
@@ -82,23 +85,14 @@ class Side {
 
   async cached(): Promise<void> {
     const { root, dev } = this.#mesh
-    // A warm process that belongs to this run alone.
-    const env = { MESH_WARM: '1', XDG_RUNTIME_DIR: this.#cluster.directory }
+    const { env } = this.warm
     const file = join(this.#cluster.directory, 'cached.json')
     const spent = (): number =>
-      [root.pid, dev.pid, ...this.#warm()].map(ownCpuSeconds).reduce((sum, one) => sum + one, 0) +
+      [root.pid, dev.pid, ...this.warm.pids].map(ownCpuSeconds).reduce((sum, one) => sum + one, 0) +
       cpuSecondsBelow(process.pid).ended
     const before = spent()
     this.cachedMs.push(await timed(() => submit(this.#cluster, dev, file, { env })))
     this.cachedCpuMs.push((spent() - before) * 1000)
-  }
-
-  #warm(): number[] {
-    return processesOf(join(this.#cluster.directory, 'mesh'))
-  }
-
-  endWarm(): void {
-    for (const pid of this.#warm()) process.kill(pid, 'SIGTERM')
   }
 
   async rest(): Promise<void> {
@@ -152,7 +146,7 @@ export const subject: Subject = {
       for (let round = 0; round < UNCHANGED_ROUNDS; round++)
         for (const side of sides) await side.treeAgain()
     } finally {
-      now.endWarm()
+      now.warm[Symbol.dispose]()
     }
     const both = (unit: string, of: (side: Side) => number): Figure =>
       compared(of(now), unit, of(released))
