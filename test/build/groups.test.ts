@@ -159,6 +159,21 @@ test('groups: what an executor left is killed by the next one of the same data d
   for (const path of directories) rmSync(path, { recursive: true })
 })
 
+test('groups: of a dead executor of another directory the groups without processes are removed', async () => {
+  const files = new FakeCgroups(SERVICE)
+  files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
+  const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
+  const groups = openGroups(directory, files)
+  rmSync(directory, { recursive: true })
+  // No process has a number above 2 ** 22.
+  const [idle, busy] = [1, 2].map((at) => `${SERVICE}/mesh-0123456789abcdef-${2 ** 22 + at}`)
+  files.prepare(`${idle}/build-a`, { pids: [] })
+  files.prepare(`${busy}/build-b`, { pids: [41] })
+  await groups.endLeft(systemClock())
+  const left = files.groups().filter((path) => path.includes('0123456789abcdef'))
+  assert.deepEqual([left, files.killed], [[busy, `${busy}/build-b`], []])
+})
+
 /** The kernel's files, as if only one version of control groups were mounted. */
 function onlyVersion(version: 1 | 2): ControlFiles {
   return {

@@ -15,7 +15,7 @@ import {
   CONTROLS,
   findPlaces,
   pathsOf,
-  removePlaces,
+  removeUnused,
   type Control,
   type GroupPlace,
   type GroupPlaces,
@@ -94,10 +94,12 @@ export function openGroups(
       }
       const ours = new Set(pathsOf(places).map((path) => basename(path)))
       for (const each of [...mine, ...dead].filter((one) => !ours.has(one)))
-        removePlaces(files, { of: pathsNamed(files, places, each), reasons: [] })
+        for (const path of pathsOf(places)) removeUnused(files, join(dirname(path), each))
       return left
     },
-    close: () => removePlaces(files, places),
+    close() {
+      for (const path of pathsOf(places)) removeUnused(files, path)
+    },
   }
 }
 

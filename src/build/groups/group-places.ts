@@ -62,7 +62,7 @@ interface GroupOwner {
   readonly parentOf: (pid: number) => number | undefined
 }
 
-/** Makes the groups of this data directory, or finds them. Those that stay empty are removed by `removePlaces`. */
+/** Makes the groups of this data directory, or finds them. Those that stay empty are removed by `removeUnused`. */
 export function findPlaces(files: ControlFiles, owner: GroupOwner): GroupPlaces {
   const of: Partial<Record<Control, GroupPlace>> = {}
   const reasons: string[] = []
@@ -116,13 +116,13 @@ export function findPlaces(files: ControlFiles, owner: GroupOwner): GroupPlaces 
   }
 }
 
-/** What was made by `findPlaces`, once no build is alive. Groups of others stay. */
-export function removePlaces(files: ControlFiles, places: GroupPlaces): void {
-  for (const path of pathsOf(places)) {
+/** Removes the group of an executor with those of its builds, as far as no process is in them. */
+export function removeUnused(files: ControlFiles, path: string): void {
+  for (const group of [...files.groupsIn(path).map((name) => join(path, name)), path]) {
     try {
-      files.remove(path)
+      files.remove(group)
     } catch (error) {
-      if (!hasCode(error, 'EBUSY', 'ENOENT', 'ENOTEMPTY')) throw error
+      if (!hasCode(error, 'EBUSY', 'ENOENT', 'ENOTEMPTY', 'EACCES', 'EPERM')) throw error
     }
   }
 }
