@@ -23,9 +23,6 @@ const LONG_COMMAND = '/build/in/command'
 /** By this variable Please names targets that are programs: where it builds them itself, it makes their files executable. */
 const OF_PROGRAMS = '_BINARY=true'
 
-/** Bazel gives this variable to every test. */
-const OF_TESTS = 'TEST_SRCDIR='
-
 /** Clients tell a time limit for tests alone. They see how long other actions take, and what they leave is ended. */
 const TIMEOUT_MS = 24 * 60 * 60_000
 
@@ -92,7 +89,6 @@ export async function derivationOf(
   const environment = command
     .get(COMMAND.environment)
     .map((variable) => `${variable.get(PAIR.name)}=${variable.get(PAIR.value)}`)
-  const isTest = environment.some((variable) => variable.startsWith(OF_TESTS))
   const words = [...environment, ...envCommand(command.get(COMMAND.arguments))].map(read)
   const isLong = words.length + kept.length > WORDS_MAX
   const platform = action.get(ACTION.platform) ?? command.get(COMMAND.platform)
@@ -112,7 +108,7 @@ export async function derivationOf(
       args: [
         ...[
           '-c',
-          hasCopies || isTest ? COPYING_SCRIPT : ACTION_SCRIPT,
+          hasCopies ? COPYING_SCRIPT : ACTION_SCRIPT,
           'action',
           directory,
           String(kept.length),

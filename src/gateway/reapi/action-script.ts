@@ -50,7 +50,7 @@ export const ACTION_SCRIPT = scriptAfter(
 
 /**
  * The same with a copy of each file, and so without a second run. It is for commands that tell files from links, as
- * `find -type f` and `tar` do, and for tests, whose first failure is their result.
+ * `find -type f` and `tar` do.
  */
 export const COPYING_SCRIPT = scriptAfter(
   '{ cp -RP "$inputs/"* "$top" && chmod -R u+w "$top"; } || exit 125',

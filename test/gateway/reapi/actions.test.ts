@@ -9,12 +9,7 @@ import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/proto
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
 import { ActionResults } from '../../../src/gateway/reapi/action-result.ts'
-import {
-  ACTION_SCRIPT,
-  COPYING_SCRIPT,
-  INPUTS,
-  WORK,
-} from '../../../src/gateway/reapi/action-script.ts'
+import { INPUTS, WORK } from '../../../src/gateway/reapi/action-script.ts'
 import { derivationOf } from '../../../src/gateway/reapi/action-derivation.ts'
 import { Executions } from '../../../src/gateway/reapi/execution.ts'
 import { InputRoots, MissingBlobs } from '../../../src/gateway/reapi/input-roots.ts'
@@ -244,13 +239,6 @@ async function argsOf(client: Client, variable: string, argv: readonly string[])
   await client.put(action)
   return (await derive(client, action)).derivation.args
 }
-
-test('reapi: a test of Bazel has files of its own from the beginning, and so runs once', async () => {
-  await using here = await openStore()
-  const client = new Client(here)
-  assert.equal((await argsOf(client, 'TEST_SRCDIR', ['test-setup.sh']))[1], COPYING_SCRIPT)
-  assert.equal((await argsOf(client, 'SRCDIR', ['cc']))[1], ACTION_SCRIPT)
-})
 
 test('reapi: a program with = in its path is started, and not taken for a variable', async () => {
   await using here = await openStore()
