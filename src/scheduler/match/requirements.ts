@@ -4,6 +4,7 @@ import { hostsOf, BUILTIN_FETCH } from '../../wire/derivation.ts'
 import { placesOf } from './job-places.ts'
 import { comparedFor, comparedMachine } from '../state/votes.ts'
 import { mergeUserlands } from './userlands.ts'
+import { RecentRequirements } from './recent-requirements.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
 import type { Step } from '../state/model.ts'
@@ -22,14 +23,22 @@ export function toolsOf(derivation: {
   return [...tools].toSorted()
 }
 
+const recent = new RecentRequirements((step) => requirementOfAll([step]))
+
 /** The requirement of the job of `waiters`: resources are the largest that any of them asks for. */
 export function requirementOf(waiters: Iterable<Step>): Requirement {
+  const steps = [...waiters]
+  const only = steps.length === 1 ? steps[0] : undefined
+  return only === undefined ? requirementOfAll(steps) : recent.of(only)
+}
+
+/** What this reads of a step, recent-requirements.ts has to compare. */
+function requirementOfAll(steps: readonly Step[]): Requirement {
   let first: Step | undefined
   let memoryBytes = 0
   let diskBytes = 0
   const features = new Set<string>()
   const bindings = new Map<string, Userland>()
-  const steps = [...waiters]
   const { min: cpusMin, max: cpusMax } = cpuRangeOfSteps(steps)
   for (const step of steps) {
     first ??= step

@@ -84,21 +84,23 @@ export const lacksProgram = (
 export function sameUserland(want: Userland, have: Userland): boolean | undefined {
   if (want.base !== have.base) return false
   let isKnown = true
-  for (const [tool, digest] of Object.entries(want.tools)) {
+  for (const tool in want.tools) {
     const found = toolOf(have, tool)
     if (found === undefined) isKnown = false
-    else if (found !== digest) return false
+    else if (found !== want.tools[tool]) return false
   }
   return isKnown ? true : undefined
+}
+
+/** Whether the two name the same programs, with the same contents. */
+export function isEqualUserland(a: Userland, b: Userland): boolean {
+  return sameUserland(a, b) === true && sameUserland(b, a) === true
 }
 
 /** Whether a result made with `userland` may be mixed into a request bound to `bound`. */
 export function fitsBinding(userland: Userland | null, bound: Userland | undefined): boolean {
   if (userland === null || bound === undefined) return true
-  if (userland.base !== bound.base) return false
-  return Object.entries(userland.tools).every(([tool, digest]) =>
-    [undefined, digest].includes(toolOf(bound, tool)),
-  )
+  return sameUserland(userland, bound) !== false
 }
 
 /** Whether something made with `userland` for `system` may be mixed into the step's request. */

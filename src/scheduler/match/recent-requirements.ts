@@ -1,0 +1,84 @@
+/**
+ * Requirements that were made last for single steps. Most derivations of a graph ask for the same, and to compare one
+ * with an earlier one costs a tenth of making its requirement with the key.
+ */
+import type { Derivation } from '../../wire/derivation.ts'
+import type { Step } from '../state/model.ts'
+import type { Requirement } from '../state/requirement.ts'
+import { isEqualUserland } from './userlands.ts'
+
+/** Requirements that are remembered; of more the oldest is forgotten. */
+const RECENT_REQUIREMENTS_MAX = 8
+
+/** A requirement, and all of the derivation that it was made from. */
+interface Recent extends Pick<
+  Derivation,
+  'builder' | 'system' | 'hosts' | 'sealed' | 'tools' | 'needs'
+> {
+  readonly hasImage: boolean
+  readonly requirement: Requirement
+}
+
+export class RecentRequirements {
+  readonly #make: (step: Step) => Requirement
+  /** The newest first. */
+  readonly #all: Recent[] = []
+
+  constructor(make: (step: Step) => Requirement) {
+    this.#make = make
+  }
+
+  /** The requirement of a job that only this step waits for. */
+  of(step: Step): Requirement {
+    if (!isUsual(step)) return this.#make(step)
+    const { derivation, request } = step
+    for (const recent of this.#all)
+      if (asksTheSame(derivation, recent) && hasBindings(recent.requirement, request.bindings))
+        return recent.requirement
+    const requirement = this.#make(step)
+    const { builder, system, hosts, sealed, tools, needs } = derivation
+    const hasImage = hasImageOf(derivation)
+    this.#all.unshift({ builder, system, hosts, sealed, tools, needs, hasImage, requirement })
+    if (this.#all.length > RECENT_REQUIREMENTS_MAX) this.#all.pop()
+    return requirement
+  }
+}
+
+/** Whether the requirement of the step follows from the fields of `Recent` and from the bindings alone. */
+function isUsual({ derivation, slots, job }: Step): boolean {
+  if (slots !== undefined || derivation.variants.length > 0) return false
+  return job === undefined || (job.votesWanted <= 1 && job.memoryFloorBytes === 0)
+}
+
+function asksTheSame(derivation: Derivation, recent: Recent): boolean {
+  const { needs } = derivation
+  return (
+    derivation.builder === recent.builder &&
+    derivation.system === recent.system &&
+    derivation.sealed === recent.sealed &&
+    hasImageOf(derivation) === recent.hasImage &&
+    needs.cpus.min === recent.needs.cpus.min &&
+    needs.cpus.max === recent.needs.cpus.max &&
+    needs.memoryBytes === recent.needs.memoryBytes &&
+    needs.diskBytes === recent.needs.diskBytes &&
+    sameNames(needs.features, recent.needs.features) &&
+    sameNames(derivation.hosts, recent.hosts) &&
+    sameNames(derivation.tools, recent.tools)
+  )
+}
+
+/** A fetch is bound to no userland, whatever its request is bound to. */
+function hasBindings(requirement: Requirement, bindings: Requirement['bindings']): boolean {
+  if (requirement.isFetch) return true
+  if (requirement.bindings.size !== bindings.size) return false
+  for (const [system, userland] of bindings) {
+    const known = requirement.bindings.get(system)
+    if (known === undefined || !isEqualUserland(known, userland)) return false
+  }
+  return true
+}
+
+const hasImageOf = ({ image }: Derivation): boolean => image !== undefined && image.length > 0
+
+const sameNames = (a: readonly string[], b: readonly string[]): boolean =>
+  a.length === b.length && a.every((name, at) => name === b[at])
