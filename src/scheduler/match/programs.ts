@@ -23,8 +23,11 @@ const known = new WeakMap<Request, Declared>()
 
 /** Programs that derivations of the request declare and that they use from the host's userland of the system. */
 export function programsOf(request: Request, system: string): readonly string[] {
-  const declared = known.get(request) ?? declaredIn(request)
-  known.set(request, declared)
+  let declared = known.get(request)
+  if (declared === undefined) {
+    declared = declaredIn(request)
+    known.set(request, declared)
+  }
   return declared.get(system) ?? []
 }
 
@@ -65,14 +68,12 @@ export function withWished(
 ): Requirement {
   if (requirement.isFetch) return requirement
   let first: Derivation | undefined
-  const declared = new Set<string>()
-  const [system, other] = requirement.hosts
+  let ofAll = requirement
+  const system = requirement.hosts.length === 1 ? requirement.hosts[0] : undefined
   for (const { derivation, request } of waiters) {
     first ??= derivation
-    if (system !== undefined && other === undefined)
-      for (const program of programsOf(request, system)) declared.add(program)
+    if (system !== undefined) ofAll = withPrograms(ofAll, programsOf(request, system))
   }
-  const ofAll = withPrograms(requirement, declared)
   const wished = ofAll === requirement || isPossible(ofAll) ? ofAll : requirement
   // Nodes report the job's builder among their programs, unless every userland has it. With a PATH of its own the
   // derivation may use another builder.

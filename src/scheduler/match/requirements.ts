@@ -79,9 +79,10 @@ export function withMemory(requirement: Requirement, memoryBytes: number): Requi
 }
 
 /** The same requirement for nodes that also have these programs. */
-export function withPrograms(requirement: Requirement, programs: Iterable<string>): Requirement {
+export function withPrograms(requirement: Requirement, programs: readonly string[]): Requirement {
+  if (requirement.isFetch || programs.every((program) => requirement.programs.includes(program)))
+    return requirement
   const all = new Set([...requirement.programs, ...programs])
-  if (requirement.isFetch || all.size === requirement.programs.length) return requirement
   const { bindings, key: _key, ...parts } = requirement
   return makeRequirement({ ...parts, programs: [...all].toSorted() }, bindings)
 }

@@ -93,6 +93,7 @@ export class Refusals {
 
   /** Notes at the job which nodes it is kept from. Called whenever it is queued. */
   mark(job: Job): void {
+    if (this.#kept.size === 0 && job.refusedBy.size === 0) return
     const found = new Map<string, Refusal>()
     if (this.#kept.size > 0)
       for (const scope of this.#scopesOf(job))

@@ -151,7 +151,7 @@ export class Waiting {
       return
     }
     this.#delayed.delete(job)
-    this.#partDiverged(job)
+    if (job.waiters.size > 1) this.#partDiverged(job)
     // Two jobs of one key may have come to fit each other since they were parted.
     for (const step of [...job.waiters])
       if (this.#parts.steps.runningJobFor(step, job.key) !== undefined) this.#part(step)

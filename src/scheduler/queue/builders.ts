@@ -9,7 +9,7 @@ import type { Userland } from '../../wire/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Profiles } from '../nodes/profiles.ts'
 import { fitOf } from '../match/match.ts'
-import type { Job, Step, WaitReason } from '../state/model.ts'
+import { NOWHERE, type Job, type Step, type WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Seat } from '../nodes/kinds.ts'
 import { votesWantedBy, buildersOf } from '../state/votes.ts'
@@ -115,7 +115,7 @@ export class Builders {
    * builder of it.
    */
   avoidedBy(job: Job): ReadonlySet<string> {
-    if (job.votesWanted <= 1) return new Set(job.avoid)
+    if (job.votesWanted <= 1) return job.avoid.size === 0 ? NOWHERE : new Set(job.avoid)
     const avoided = new Set(job.avoid)
     const machines = this.#machinesOf(job)
     if (machines.size > 0)

@@ -11,7 +11,7 @@ import type { Estimate } from '../state/estimates.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { compareRank, type Rank } from './rank.ts'
-import { compareStandings, type Standing, type Ticking } from './turns.ts'
+import { compareStandings, type Standing, type Ticking, type Turn } from './turns.ts'
 import type { Requirement } from '../state/requirement.ts'
 
 /** Jobs of a class that are set aside at most; further ones start wherever they can. */
@@ -39,6 +39,8 @@ export interface Item extends HeapMember {
   readonly home: JobClass
   /** The user whose account the job is in: the user of a waiter who has had the least. */
   readonly user: string
+  /** When the time limit of the least patient waiter of the job ends. */
+  waitEndMs: number
   /** When a free node was declined first. */
   heldSinceMs: number | undefined
   /** When a node far from its inputs was declined first. */
@@ -66,7 +68,6 @@ export interface Aside {
 
 /** Jobs of one class, one request and one level of priority. */
 interface Line extends HeapMember, Ticking {
-  readonly key: string
   readonly standing: Standing
   readonly heap: IndexedHeap<Item>
 }
@@ -75,7 +76,8 @@ interface Line extends HeapMember, Ticking {
 class Account {
   readonly user: string
   readonly #lines = new IndexedHeap<Line>(compareLines)
-  readonly #byKey = new Map<string, Line>()
+  /** By request: a line for each level of priority. */
+  readonly #byTurn = new Map<Turn, readonly Line[]>()
   size = 0
   /** The job of the user that goes first. */
   first: Item | undefined
@@ -86,18 +88,16 @@ class Account {
 
   /** The waiting jobs of the user, in no particular order. */
   *items(): Generator<Item> {
-    for (const { heap } of this.#byKey.values()) yield* heap.members
+    for (const lines of this.#byTurn.values()) for (const { heap } of lines) yield* heap.members
   }
 
   add(item: Item): void {
     const { standing } = item
     let line = this.#lineOf(standing)
     if (line === undefined) {
-      const key = keyOf(standing)
       const made: Line = {
-        key,
         standing,
-        heap: new IndexedHeap<Item>((a, b) => compareRank(a.rank, b.rank)),
+        heap: new IndexedHeap<Item>(byRank),
         heapAt: -1,
         ticked: () => {
           if (this.#lines.size === 1) return
@@ -107,7 +107,7 @@ class Account {
       }
       line = made
       line.heap.add(item)
-      this.#byKey.set(key, line)
+      this.#byTurn.set(standing.turn, [...(this.#byTurn.get(standing.turn) ?? []), line])
       this.#lines.add(line)
       standing.turn.places.add(line)
     } else {
@@ -125,19 +125,18 @@ class Account {
     this.size -= 1
     if (line.heap.size > 0) this.#lines.moved(line)
     else {
-      this.#byKey.delete(line.key)
+      const { turn } = line.standing
+      const others = this.#byTurn.get(turn)?.filter((other) => other !== line) ?? []
+      if (others.length === 0) this.#byTurn.delete(turn)
+      else this.#byTurn.set(turn, others)
       this.#lines.remove(line)
-      line.standing.turn.places.delete(line)
+      turn.places.delete(line)
     }
     this.#find()
   }
 
-  #lineOf(standing: Standing): Line | undefined {
-    // Most accounts have one line, which is found without making its key.
-    const line = this.#lines.first
-    return line?.standing.turn === standing.turn && line.standing.level === standing.level
-      ? line
-      : this.#byKey.get(keyOf(standing))
+  #lineOf({ turn, level }: Standing): Line | undefined {
+    return this.#byTurn.get(turn)?.find(({ standing }) => standing.level === level)
   }
 
   #find(): void {
@@ -145,12 +144,13 @@ class Account {
   }
 }
 
-const keyOf = ({ turn, level }: Standing): string => `${turn.request.wire.id} ${level}`
+const byRank = (a: Item, b: Item): number => compareRank(a.rank, b.rank)
 
 function compareLines(a: Line, b: Line): number {
   const byTurn = compareStandings(a.standing, b.standing)
   if (byTurn !== 0) return byTurn
-  const [first, other] = [a.heap.first, b.heap.first]
+  const { first } = a.heap
+  const other = b.heap.first
   return first === undefined || other === undefined ? 0 : compareRank(first.rank, other.rank)
 }
 
@@ -215,8 +215,9 @@ export class JobClass {
 
   /** The job, which is of this class, may have other waiters than before. */
   noteWaiters(job: Job): void {
-    if (job.waiters.size > 1 || job.waiters.values().some(({ request }) => request.wire.noWait))
-      this.fickle.add(job)
+    let isFickle = job.waiters.size > 1
+    for (const { request } of job.waiters) isFickle ||= request.wire.noWait
+    if (isFickle) this.fickle.add(job)
     else this.fickle.delete(job)
   }
 

@@ -46,8 +46,8 @@ export class Queues {
   readonly #active = new Set<JobClass>()
   /** When those set aside are judged anew. */
   readonly #asides = new Deadlines<Item>()
-  /** When the time limit of the least patient waiter of each job ends. */
-  readonly #limits = new Deadlines<Job>()
+  /** No time limit of a waiter ends before this. Most jobs leave the queue long before theirs. */
+  #soonestEndMs = Number.POSITIVE_INFINITY
   readonly #turns = new Turns()
   /** Classes that were made so far. */
   classesMade = 0
@@ -93,7 +93,7 @@ export class Queues {
       ) {
         // The place is that of before; its waiters may be others.
         before.home.noteWaiters(job)
-        this.waitOn(job)
+        this.#limit(before)
         return
       }
       this.remove(job)
@@ -113,6 +113,7 @@ export class Queues {
       emulationSpeed: EMULATION_SPEED,
       home,
       user,
+      waitEndMs: Number.POSITIVE_INFINITY,
       heldSinceMs: before?.heldSinceMs,
       farSinceMs: before?.farSinceMs,
       postponedUntilMs: before?.postponedUntilMs,
@@ -124,7 +125,7 @@ export class Queues {
     this.#items.set(job, item)
     this.#turns.joined(standing)
     home.add(item)
-    this.#limits.set(job, waitEndMs(job))
+    this.#limit(item)
     this.activate(home, 'fresh')
   }
 
@@ -211,7 +212,6 @@ export class Queues {
     job.queue = undefined
     if (item === undefined) return
     this.#items.delete(job)
-    this.#limits.delete(job)
     const { home, standing } = item
     this.#forgetAside(item)
     home.remove(item)
@@ -288,14 +288,29 @@ export class Queues {
     }
   }
 
-  /** Takes the jobs with a waiter whose time limit is over; they stay queued. */
+  /**
+   * Takes the jobs with a waiter whose time limit is over, the earliest first; they stay queued. O(jobs) if some limit
+   * may be over, else O(1).
+   */
   takeOverdue(nowMs: number): Job[] {
-    return this.#limits.takeDue(nowMs)
+    if (nowMs < this.#soonestEndMs) return []
+    this.#soonestEndMs = Number.POSITIVE_INFINITY
+    const overdue: Item[] = []
+    for (const item of this.#items.values())
+      if (item.waitEndMs <= nowMs) overdue.push(item)
+      else this.#soonestEndMs = Math.min(this.#soonestEndMs, item.waitEndMs)
+    return overdue.toSorted((a, b) => a.waitEndMs - b.waitEndMs).map(({ job }) => job)
   }
 
   /** Sets the time limit of the job's remaining waiters. */
   waitOn(job: Job): void {
-    if (this.#items.has(job)) this.#limits.set(job, waitEndMs(job))
+    const item = this.#items.get(job)
+    if (item !== undefined) this.#limit(item)
+  }
+
+  #limit(item: Item): void {
+    item.waitEndMs = waitEndMs(item.job)
+    this.#soonestEndMs = Math.min(this.#soonestEndMs, item.waitEndMs)
   }
 
   /** No job is open any more. */

@@ -91,12 +91,11 @@ export class Turns {
   /** To be called when a job begins to wait. */
   joined({ turn, priority }: Standing): void {
     const { user } = turn.request.wire
-    const period = this.#periods.get(user) ?? {
-      nowMs: 0,
-      requestCount: 0,
-      counts: new Map<number, number>(),
+    let period = this.#periods.get(user)
+    if (period === undefined) {
+      period = { nowMs: 0, requestCount: 0, counts: new Map() }
+      this.#periods.set(user, period)
     }
-    this.#periods.set(user, period)
     if (turn.period !== period) turn.usedMs = period.nowMs
     else if (turn.count === 0) turn.usedMs = Math.max(turn.usedMs, period.nowMs)
     turn.period = period

@@ -67,8 +67,8 @@ export class UserlandChoice {
 
   /** The requirement of a job of `waiters`, bound to a userland that can build all of their first request. */
   narrow(requirement: Requirement, waiters: Iterable<Step>): Requirement {
-    const [system, other] = requirement.hosts
-    if (system === undefined || other !== undefined || requirement.isFetch) return requirement
+    const system = requirement.hosts.length === 1 ? requirement.hosts[0] : undefined
+    if (system === undefined || requirement.isFetch) return requirement
     if (requirement.bindings.has(system) || requirement.places.length > 0) return requirement
     for (const { request } of waiters) {
       const {
