@@ -94,10 +94,8 @@ export class Profiles {
   /** Takes in what the marked nodes are now. */
   catchUp(): void {
     const { room } = this.#ledger.marks
-    for (const node of room) {
-      room.delete(node)
+    for (let node = room.take(); node !== undefined; node = room.take())
       this.#news.set(node, this.update(node) || this.#news.get(node) === true)
-    }
   }
 
   /** Nodes that were marked since the last call; true if the node may run a job that it could not run before. */

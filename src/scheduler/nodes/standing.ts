@@ -27,10 +27,8 @@ export class Standing {
   /** Judges each marked node anew. */
   settle(): void {
     const { marks } = this.#ledger
-    for (const node of marks.standing) {
-      marks.standing.delete(node)
+    for (let node = marks.standing.take(); node !== undefined; node = marks.standing.take())
       if (node.connected) this.#refresh(node)
-    }
   }
 
   #refresh(node: NodeEntry): void {

@@ -87,10 +87,8 @@ export class Allotments {
   /** Looks at nodes on which something began or ended, or that have another number of processors. */
   catchUp(): void {
     const { holders } = this.#ledger.marks
-    for (const node of holders) {
-      holders.delete(node)
+    for (let node = holders.take(); node !== undefined; node = holders.take())
       this.#nodeChanged(node)
-    }
   }
 
   #nodeChanged(node: NodeEntry): void {

@@ -49,14 +49,14 @@ export class Settling {
         this.#fleetVersion = marks.fleetVersion
         waiting.refresh()
       }
-      for (const job of marks.jobs) {
-        marks.jobs.delete(job)
+      for (let job = marks.jobs.take(); job !== undefined; job = marks.jobs.take())
         waiting.look(job)
-      }
-      for (const request of marks.requests) {
-        marks.requests.delete(request)
+      for (
+        let request = marks.requests.take();
+        request !== undefined;
+        request = marks.requests.take()
+      )
         this.#end(request)
-      }
       if (marks.standing.size + marks.jobs.size + marks.requests.size === 0) return
     }
   }

@@ -81,10 +81,7 @@ export class Shares {
   /** Charges the users of marked jobs. */
   catchUp(): void {
     const { charges } = this.#ledger.marks
-    for (const job of charges) {
-      charges.delete(job)
-      this.#charge(job)
-    }
+    for (let job = charges.take(); job !== undefined; job = charges.take()) this.#charge(job)
   }
 
   /** Lower goes first. O(1), but for the first call of a moment where there are several groups: O(users). */
