@@ -311,7 +311,8 @@ export function freeOf(node: NodeEntry): { cpus: number; memoryBytes: number; di
 /** The free room of the node for waiting jobs. */
 export function freeForWaiting(node: NodeEntry): ReturnType<typeof freeOf> {
   const free = freeOf(node)
-  return { ...free, cpus: free.cpus - node.keptCpus }
+  free.cpus -= node.keptCpus
+  return free
 }
 
 /** Whether the job can start on the node now, its earlier failures there aside. */

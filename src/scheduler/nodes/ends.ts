@@ -1,7 +1,6 @@
 /** When what runs on nodes is expected to end, as far as durations were learnt. */
 import type { Ledger } from '../state/ledger.ts'
-import type { Estimate } from '../state/estimates.ts'
-import { isLive, type Attempt } from '../state/model.ts'
+import { isLive, type Attempt, type Expected } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Room } from './room-index.ts'
 
@@ -17,16 +16,8 @@ export interface Use extends Room {
   readonly endMs: number
 }
 
-interface Known {
-  /** On this machine's own clock, unlike the wall time of the grant. */
-  readonly begunMs: number
-  readonly estimate: Estimate | undefined
-  readonly askedAtMs: number
-}
-
 export class Ends {
   readonly #ledger: Ledger
-  readonly #known = new WeakMap<Attempt, Known>()
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
@@ -34,24 +25,24 @@ export class Ends {
 
   /** When the attempt was first seen here; after a restart as long ago as the wall clock says. */
   begunMs(attempt: Attempt): number {
-    return this.#knownOf(attempt).begunMs
+    return this.#expectedOf(attempt).begunMs
   }
 
   /** When the attempt is expected to end. `guess` takes what was not learnt for what is usual. */
   endMs(attempt: Attempt, { speed }: NodeEntry, guess = false): number {
-    const { begunMs, estimate } = this.#knownOf(attempt)
+    const { begunMs, estimate } = this.#expectedOf(attempt)
     if (estimate === undefined) return guess ? this.#ledger.moment.nowMs : Number.POSITIVE_INFINITY
     if (estimate.sampleCount === 0 && !guess) return Number.POSITIVE_INFINITY
     return this.#endMs(begunMs, estimate.durationMs / speed, estimate.durationP90Ms / speed)
   }
 
-  #knownOf(attempt: Attempt): Known {
-    const known = this.#known.get(attempt)
+  #expectedOf(attempt: Attempt): Expected {
+    const known = attempt.expected
     const { nowMs, wallMs } = this.#ledger.moment
     if (known !== undefined && nowMs - known.askedAtMs < FRESH_MS) return known
     const { job } = attempt
     const [step] = job.waiters.size > 0 ? job.waiters : job.shownBy
-    const fresh: Known = {
+    const fresh: Expected = {
       begunMs: known?.begunMs ?? nowMs - Math.max(0, wallMs - attempt.startedAtWall),
       estimate:
         step === undefined
@@ -59,7 +50,7 @@ export class Ends {
           : this.#ledger.state.estimates.of(step.derivation, attempt.machine !== undefined),
       askedAtMs: nowMs,
     }
-    this.#known.set(attempt, fresh)
+    attempt.expected = fresh
     return fresh
   }
 

@@ -52,6 +52,8 @@ export interface Seat extends HeapMember {
   /** The free room with the processors for leases that wait there; undefined while it takes no such lease. */
   later: Room | undefined
   environments: readonly Environment[]
+  /** The speed of the node when its kind was chosen. */
+  speed: number
   /** When something that runs there ends first; infinity while that is not known. */
   soonestMs: number
   bundle: NodeEntry['bundle']

@@ -115,7 +115,7 @@ export class Profiles {
     if (node.isStuck) this.#stuck.add(node)
     else this.#stuck.delete(node)
     const known = this.#seats.get(node)
-    const kind = this.#kindOf(node, known)
+    const kind = known !== undefined && isAsSeated(known) ? known.kind : this.#kindOf(node, known)
     const seat = known ?? this.#seat(node, kind)
     const isNew = known === undefined || known.kind !== kind
     if (known !== undefined && known.kind !== kind) {
@@ -131,6 +131,7 @@ export class Profiles {
     const isSame = !isNew && sameRoom(before, free) && sameRoom(seat.capacity, capacity)
     seat.free = free
     seat.capacity = capacity
+    seat.speed = node.speed
     if (!isSame) kind.rooms.set(seat.place, free, capacity)
     this.#foretell(seat)
     const hasMoreLater = this.#setLater(seat)
@@ -202,6 +203,7 @@ export class Profiles {
       capacity: node.capacity,
       later: undefined,
       environments: node.environments,
+      speed: node.speed,
       soonestMs: Number.POSITIVE_INFINITY,
       bundle: undefined,
       unconfirmedCount: 0,
@@ -315,9 +317,12 @@ export class Profiles {
   }
 
   /** Kinds whose nodes match, whatever room they have. */
-  *kindsFor(requirement: Requirement): Generator<Kind> {
+  kindsFor(requirement: Requirement): Kind[] {
+    const kinds: Kind[] = []
     for (const profile of this.#profiles.values())
-      if (this.fitOfProfile(requirement, profile)?.isNow === true) yield* profile.kinds.values()
+      if (this.fitOfProfile(requirement, profile)?.isNow === true)
+        for (const kind of profile.kinds.values()) kinds.push(kind)
+    return kinds
   }
 
   /** Whether some node may ever run it, whether it is there or not. */
@@ -376,6 +381,16 @@ export class Profiles {
       !others.has(seat.node.peerId) && isOpen(seat.node) && isOffering(requirement, seat)
     return this.somePossible(requirement, 1, isOther).length > 0
   }
+}
+
+/** Whether all that the kind of the node hangs on is as it was: then only its room may have changed. */
+function isAsSeated({ node, environments, capacity, speed, bundle }: Seat): boolean {
+  return (
+    environments === node.environments &&
+    capacity === node.capacity &&
+    speed === node.speed &&
+    bundle === node.bundle
+  )
 }
 
 /** A subtree matches only if it offers the class: no single machine of it need have all that the subtree has. */

@@ -57,19 +57,13 @@ export class RoomIndex<T> {
   set(place: number, free: Room | undefined, capacity: Room): void {
     const room = free ?? CLOSED
     const share = free === undefined ? undefined : shareOf(free, capacity)
-    const row = [
-      room.cpus,
-      room.memoryBytes,
-      room.diskBytes,
-      share ?? -1,
-      // Never below that of a place that is closed.
-      share === undefined ? -1 : Math.max(0, 1 - share),
-      capacity.cpus,
-      capacity.memoryBytes,
-      capacity.diskBytes,
-    ]
     let at = this.#leafCount + place
-    this.#values.set(row, at * COLUMNS)
+    const row = at * COLUMNS
+    this.#write(row + FREE, room)
+    this.#values[row + SHARE] = share ?? -1
+    // Never below that of a place that is closed.
+    this.#values[row + TAKEN] = share === undefined ? -1 : Math.max(0, 1 - share)
+    this.#write(row + CAPACITY, capacity)
     for (at >>= 1; at >= 1; at >>= 1) if (!this.#sum(at)) return
   }
 
@@ -148,6 +142,12 @@ export class RoomIndex<T> {
     }
     visit(1, this.#leafCount)
     return most
+  }
+
+  #write(first: number, { cpus, memoryBytes, diskBytes }: Room): void {
+    this.#values[first] = cpus
+    this.#values[first + 1] = memoryBytes
+    this.#values[first + 2] = diskBytes
   }
 
   #value(at: number, column: number): number {

@@ -77,6 +77,7 @@ export function makeAttempt(
     sentSeq: 0,
     waitedIn: undefined,
     unsent: undefined,
+    expected: undefined,
     urls: undefined,
     isAway: false,
     missing: undefined,

@@ -19,6 +19,7 @@ import type {
 import type { ActionResult, Measured, Usage } from '../../wire/result.ts'
 import { sameEntry, type Entry } from '../../wire/tree.ts'
 import type { Fetched, FinishedAttempt } from '../../wire/work-messages.ts'
+import type { Estimate } from './estimates.ts'
 import type { Requirement } from './requirement.ts'
 
 /** How often a step's lost output may make it run again within one request. */
@@ -188,6 +189,14 @@ export interface Refusal {
   readonly untilMs: number
 }
 
+/** What the expected end of an attempt is worked out from. */
+export interface Expected {
+  /** On this machine's own clock, unlike the wall time of the grant. */
+  readonly begunMs: number
+  readonly estimate: Estimate | undefined
+  readonly askedAtMs: number
+}
+
 export interface Attempt {
   readonly id: string
   readonly job: Job
@@ -240,6 +249,8 @@ export interface Attempt {
   waitedIn: Requirement | undefined
   /** Volatile: its action, from the grant until the lease is sent for the first time. */
   unsent: EncodedAction | undefined
+  /** Volatile: how long it is expected to run; undefined until that is asked for. */
+  expected: Expected | undefined
   /** Volatile: the URLs of a fetch, as the requests that waited for it at the grant named them. */
   urls: readonly string[] | undefined
   /** Volatile: the holder has lost the connection to the machine, and another node may report the attempt. */
