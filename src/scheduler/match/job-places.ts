@@ -44,6 +44,7 @@ function byName(a: JobPlace, b: JobPlace): number {
 
 /** Whether the job is built in an image there. Of a system that is none of its own: whether it ever is. */
 function needsImage({ places }: Placed, environment: Environment): boolean {
+  if (places.length === 0) return false
   const fitting = places.filter(({ system }) => system === environment.system)
   const place =
     fitting.find(({ machine }) => machine === machineOf(environment)) ??

@@ -113,6 +113,12 @@ function checkAll(
   obstacle?: string,
 ): void {
   checkEnvironments(requirement, node.environments, check)
+  checkRoom(requirement, node, check)
+  checkJob(node, check, job, obstacle)
+  checkState(node, check)
+}
+
+function checkRoom(requirement: Requirement, node: NodeEntry, check: Check): void {
   const free = freeOf(node)
   const whole = wholeOf(node)
   checkAmount(
@@ -147,6 +153,9 @@ function checkAll(
       },
       formatSize,
     )
+}
+
+function checkJob(node: NodeEntry, check: Check, job?: Job, obstacle?: string): void {
   if (job !== undefined && job.avoid.has(node.peerId))
     check('not failed here', false, false, yes, () => 'it failed here before')
   const refusal = job?.refusedBy.get(node.peerId)
@@ -159,6 +168,9 @@ function checkAll(
       () => 'within reach',
       () => obstacle,
     )
+}
+
+function checkState(node: NodeEntry, check: Check): void {
   // The last report of a node that has just reconnected is shown until its first message, but no job is granted by it.
   const isTold = !node.connected || node.ackSeq > 0
   check(
@@ -317,9 +329,29 @@ export function freeForWaiting(node: NodeEntry): ReturnType<typeof freeOf> {
 
 /** Whether the job can start on the node now, its earlier failures there aside. */
 export function canStart(requirement: Requirement, node: NodeEntry): boolean {
+  return hasRoomNow(requirement, node) && suitsNow(requirement, node.environments)
+}
+
+/** The part of `canStart` that changes with each grant: the room and the state of the node. */
+export function hasRoomNow(requirement: Requirement, node: NodeEntry): boolean {
   if (node.state !== 'ready' || node.capacity.cpus - node.allocated.cpus < requirement.cpusMin)
     return false
-  return passes(requirement, node, (_name, ok) => ok)
+  let isPassed = true
+  const check: Check = (_name, ok) => {
+    isPassed &&= ok
+  }
+  checkRoom(requirement, node, check)
+  checkState(node, check)
+  return isPassed
+}
+
+/** The part of `canStart` that stays as it is until the node reports other environments. */
+export function suitsNow(requirement: Requirement, environments: readonly Environment[]): boolean {
+  let isPassed = true
+  checkEnvironments(requirement, environments, (_name, ok) => {
+    isPassed &&= ok
+  })
+  return isPassed
 }
 
 /** Whether the node matches now or may when it is back, free or probed. */

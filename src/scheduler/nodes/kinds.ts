@@ -41,6 +41,14 @@ export interface LastGrant extends Room {
   readonly priority: number
 }
 
+/** The result of checking a requirement against environments. */
+interface Checked {
+  readonly requirement: Requirement
+  readonly environments: readonly Environment[]
+  /** The one that the job runs in; undefined if a check fails. */
+  readonly environment: Environment | undefined
+}
+
 /** A node's place among the nodes. */
 export interface Seat extends HeapMember {
   readonly node: NodeEntry
@@ -54,6 +62,8 @@ export interface Seat extends HeapMember {
   environments: readonly Environment[]
   /** The speed of the node when its kind was chosen. */
   speed: number
+  /** The last requirement that a job was to start there with. */
+  checked: Checked | undefined
   /** When something that runs there ends first; infinity while that is not known. */
   soonestMs: number
   bundle: NodeEntry['bundle']

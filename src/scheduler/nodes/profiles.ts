@@ -204,6 +204,7 @@ export class Profiles {
       later: undefined,
       environments: node.environments,
       speed: node.speed,
+      checked: undefined,
       soonestMs: Number.POSITIVE_INFINITY,
       bundle: undefined,
       unconfirmedCount: 0,

@@ -25,7 +25,7 @@ import type { Reach } from '../queue/reach.ts'
 import type { Holding } from './holding.ts'
 import type { Profiles } from '../nodes/profiles.ts'
 import type { Scores } from '../queue/scores.ts'
-import { canStart, environmentFor } from '../match/match.ts'
+import { environmentFor, hasRoomNow, suitsNow } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { offerFor, speedOfOffer } from '../nodes/offers.ts'
@@ -56,8 +56,9 @@ interface Candidate {
   readonly forMs: number
   readonly strength: number
   readonly share: number
-  /** Ties go to the lowest. */
-  readonly order: readonly [kind: number, place: number]
+  /** Ties go to the lowest kind, then to the lowest place in it. */
+  readonly kindId: number
+  readonly place: number
 }
 
 export type Choice =
@@ -136,7 +137,14 @@ export class Placement {
     const seat = this.#parts.profiles.seatOf(node)
     if (seat === undefined || !isOpen(node)) return undefined
     if (node.bundle !== undefined) return offerFor(requirement, seat, 'now')?.environment
-    return canStart(requirement, node) ? environmentFor(requirement, node) : undefined
+    if (!hasRoomNow(requirement, node)) return undefined
+    const { environments } = node
+    if (seat.checked?.requirement !== requirement || seat.checked.environments !== environments) {
+      const isSuited = suitsNow(requirement, environments)
+      const environment = isSuited ? environmentFor(requirement, node) : undefined
+      seat.checked = { requirement, environments, environment }
+    }
+    return seat.checked.environment
   }
 
   /** Nodes that the class passes over: the barred ones, and those that failed it while other nodes match. */
@@ -231,7 +239,8 @@ export class Placement {
         forMs: away + runMs(item, speed, need.cpus),
         strength: 0,
         share: count / Math.max(1, node.bundle?.slots ?? 1),
-        order: [kind.id, place],
+        kindId: kind.id,
+        place,
       })
     }
     return found
@@ -252,7 +261,8 @@ export class Placement {
       forMs: away + runMs(item, speed, cpus),
       strength: kind.strength,
       share,
-      order: [kind.id, place],
+      kindId: kind.id,
+      place,
     }
   }
 
@@ -357,7 +367,7 @@ function compare(a: Candidate, b: Candidate, isLearnt: boolean): number {
   const byShare = b.share - a.share
   return (
     (isLearnt ? byStrength || byShare : byShare || byStrength) ||
-    a.order[0] - b.order[0] ||
-    a.order[1] - b.order[1]
+    a.kindId - b.kindId ||
+    a.place - b.place
   )
 }
