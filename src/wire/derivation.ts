@@ -351,6 +351,7 @@ export interface Place {
 export function variantFor<
   V extends { readonly host: string; readonly machine?: string | undefined },
 >(variants: readonly V[], { system, machine = system }: Place): V | undefined {
+  if (variants.length === 0) return undefined
   const fitting = variants.filter(({ host }) => host === system)
   return (
     fitting.find((variant) => variant.machine === machine) ??

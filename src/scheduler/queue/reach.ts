@@ -8,7 +8,7 @@ import { remember } from '../../base/oldest.ts'
 import { imageFor, variantFor, type Place } from '../../wire/derivation.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
-import { blobOf } from '../../wire/tree.ts'
+import { blobOf, type Entry } from '../../wire/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from './queue.ts'
 import { NOWHERE, runnerOf, type Job, type Step } from '../state/model.ts'
@@ -261,20 +261,29 @@ const LOOPBACK = /^(?:\/ip4\/127\.|\/ip6\/::1\/|https?:\/\/(?:127\.|localhost\b|
 
 /** The inputs that have bytes; with a place only those of an action for it. */
 function inputsOf({ resolved }: Job, place: Place | undefined): Input[] {
-  const taken =
-    place === undefined
-      ? [resolved, ...resolved.variants]
-      : [
-          { inputs: resolved.inputs, image: imageFor(resolved, place) },
-          { inputs: variantFor(resolved.variants, place)?.inputs ?? {} },
-        ]
   const found: Input[] = []
-  for (const each of taken)
-    for (const [name, entry] of namedInputs(each)) {
-      const blob = blobOf(entry)
-      if (blob !== undefined) found.push({ name, ...blob })
+  addInputs(found, resolved.inputs)
+  addLayers(found, place === undefined ? resolved.image : imageFor(resolved, place))
+  if (place !== undefined) addInputs(found, variantFor(resolved.variants, place)?.inputs)
+  else
+    for (const { inputs, image } of resolved.variants) {
+      addInputs(found, inputs)
+      addLayers(found, image)
     }
   return found
+}
+
+function addInputs(found: Input[], inputs: Readonly<Record<string, Entry>> | undefined): void {
+  for (const name in inputs) addInput(found, name, inputs[name])
+}
+
+function addLayers(found: Input[], image: readonly Entry[] | undefined): void {
+  image?.forEach((layer, at) => addInput(found, layerName(at), layer))
+}
+
+function addInput(found: Input[], name: string, entry: Entry | undefined): void {
+  const blob = entry && blobOf(entry)
+  if (blob !== undefined) found.push({ name, digest: blob.digest, size: blob.size })
 }
 
 interface Taken<I> {
@@ -284,13 +293,6 @@ interface Taken<I> {
 
 /** A layer is shown as `image 1`: with a blank, which no name of an input has. */
 const layerName = (at: number): string => `image ${at + 1}`
-
-function namedInputs<I>({ inputs, image = [] }: Taken<I>): [string, I][] {
-  return [
-    ...Object.entries(inputs),
-    ...image.map((layer, at): [string, I] => [layerName(at), layer]),
-  ]
-}
 
 /** Without listing the others: this is asked for each input of a job, which may have thousands. */
 function inputNamed<I>({ inputs, image }: Taken<I>, name: string): I | undefined {

@@ -1,6 +1,6 @@
 /** How long a node would be busy fetching the inputs of a waiting job that it does not have. */
 import type { Ledger } from '../state/ledger.ts'
-import type { Reach } from './reach.ts'
+import type { Input, Reach } from './reach.ts'
 import type { Job } from '../state/model.ts'
 import type { BigInputs } from './classes.ts'
 
@@ -28,12 +28,11 @@ export function bigInputsOf(
   known: BigInputs | undefined,
 ): BigInputs {
   if (known !== undefined && (known.totalBytes === 0 || nowMs - known.atMs < FRESH_MS)) return known
-  const largest = reach
-    .inputsOf(job)
-    .toSorted((a, b) => b.size - a.size)
-    .slice(0, INPUTS_MAX)
-  const totalBytes = largest.reduce((sum, { size }) => sum + size, 0)
-  if (totalBytes < BYTES_MIN) return { ...NO_INPUTS, atMs: nowMs }
+  const taken = reach.inputsOf(job)
+  if (bytesOf(taken) < BYTES_MIN) return NO_INPUTS
+  const largest = taken.toSorted((a, b) => b.size - a.size).slice(0, INPUTS_MAX)
+  const totalBytes = bytesOf(largest)
+  if (totalBytes < BYTES_MIN) return NO_INPUTS
   const all = new Set<string>()
   const inputs = largest.map((input) => {
     const holders = new Set([...reach.holdersOf(job, input)].slice(0, HOLDERS_MAX))
@@ -42,6 +41,9 @@ export function bigInputsOf(
   })
   return { totalBytes, inputs, holders: all, atMs: nowMs }
 }
+
+const bytesOf = (inputs: readonly Input[]): number =>
+  inputs.reduce((sum, { size }) => sum + size, 0)
 
 /** How long the node would fetch the inputs that it does not have. */
 export function transferMs({ totalBytes, inputs, holders }: BigInputs, peerId: string): number {
