@@ -74,15 +74,20 @@ interface Ring {
   estimate: Estimate | undefined
 }
 
+/** The keys of a derivation, and what they gave last: a grant asks for that several times. */
 interface Keys {
   readonly exact: string
   readonly name: string
+  learnt: Estimate
+  /** The version of the rings that `learnt` is of. */
+  version: number
 }
 
 /** Of native runs, and of runs on machines that emulated another. */
 interface KeysOfRuns {
   readonly native: Keys
-  readonly emulated: Keys
+  /** Made when they are first needed. */
+  emulated: Keys | undefined
 }
 
 export class Estimates {
@@ -92,6 +97,10 @@ export class Estimates {
   #oldest = new Set<string>()
   readonly #all = new RecentNumbers(ALL_OUTCOMES_MAX)
   #fallback: Estimate | undefined
+  /** Changes with the rings. */
+  #version = 0
+  /** Whether a ring of emulated runs was ever kept; most meshes have none. */
+  #hasEmulated = false
   /** Keys of derivations, which are hashes of long texts. */
   readonly #keys = new WeakMap<Derivation, KeysOfRuns>()
 
@@ -119,9 +128,18 @@ export class Estimates {
     return this.of(derivation).durationMs / this.of(derivation, true).durationMs
   }
 
-  /** By its exact key, else by its name; without samples only the memory says something. */
   #learntOf(derivation: Derivation, isEmulated: boolean): Estimate {
-    const { exact, name } = this.#keysOf(derivation, isEmulated)
+    if (isEmulated && !this.#hasEmulated) return NOTHING_LEARNT
+    const keys = this.#keysOf(derivation, isEmulated)
+    if (keys.version !== this.#version) {
+      keys.learnt = this.#learntUnder(keys)
+      keys.version = this.#version
+    }
+    return keys.learnt
+  }
+
+  /** By the exact key, else by the name; without samples only the memory says something. */
+  #learntUnder({ exact, name }: Keys): Estimate {
     const own = this.#estimateOf(exact)
     if (own !== undefined && own.sampleCount > 0) return own
     const named = this.#estimateOf(name)
@@ -159,6 +177,7 @@ export class Estimates {
   }
 
   clear(): void {
+    this.#version += 1
     this.#rings.clear()
     this.#oldest.clear()
     this.#all.clear()
@@ -185,11 +204,12 @@ export class Estimates {
     if (keys === undefined) {
       const name = `n ${derivation.name.slice(0, NAME_CHARS_MAX)}`
       const exact = `x ${reducedKey(derivation)} ${name}`
-      // No key of a native run begins so.
-      keys = { native: { exact, name }, emulated: { exact: `e${exact}`, name: `e${name}` } }
+      keys = { native: unasked(exact, name), emulated: undefined }
       this.#keys.set(derivation, keys)
     }
-    return isEmulated ? keys.emulated : keys.native
+    if (!isEmulated) return keys.native
+    keys.emulated ??= unasked(EMULATED + keys.native.exact, EMULATED + keys.native.name)
+    return keys.emulated
   }
 
   #estimateOf(key: string): Estimate | undefined {
@@ -225,6 +245,8 @@ export class Estimates {
   }
 
   #setNewest(key: string, ring: Ring): void {
+    this.#version += 1
+    this.#hasEmulated ||= key.startsWith(EMULATED)
     this.#forget(key)
     this.#rings.set(key, ring)
     if (this.#rings.size <= ESTIMATE_KEYS_MAX) return
@@ -247,6 +269,16 @@ const NOTHING_LEARNT: Estimate = {
   cpuShare: 1,
   sampleCount: 0,
 }
+
+const unasked = (exact: string, name: string): Keys => ({
+  exact,
+  name,
+  learnt: NOTHING_LEARNT,
+  version: -1,
+})
+
+/** The keys of emulated runs begin so, and no key of a native run does. */
+const EMULATED = 'e'
 
 /** In a snapshot: the durations of jobs of any kind. No other key looks like it. */
 const ALL_KEY = 'all'
@@ -283,10 +315,7 @@ function summarise(outcomes: readonly Outcome[]): Estimate {
   const last = outcomes.findLast(({ kind }) => kind !== 'memory')
   const cutMs = last?.kind === 'limit' ? last.durationMs : 0
   const durationMs = durations.length === 0 ? DEFAULT_MS : quantile(durations, 0.5)
-  const shares = sortedBy(
-    done.filter(({ cpuShare }) => cpuShare > 0),
-    (outcome) => outcome.cpuShare,
-  )
+  const shares = sortedBy(done, (outcome) => outcome.cpuShare).filter((share) => share > 0)
   return {
     durationMs,
     durationP90Ms: Math.max(durationMs, cutMs, quantile(durations, 0.9)),
@@ -311,8 +340,17 @@ function memoryOf(outcomes: readonly Outcome[]): number {
 const reserved = (sorted: readonly number[]): number =>
   sorted.length === 0 ? 0 : Math.ceil(quantile(sorted, 0.9) * RESERVE_FACTOR)
 
-const sortedBy = (outcomes: readonly Outcome[], of: (outcome: Outcome) => number): number[] =>
-  outcomes.map(of).toSorted((a, b) => a - b)
+/** By insertion: a ring has so few outcomes that `toSorted` takes longer to begin. */
+function sortedBy(outcomes: readonly Outcome[], of: (outcome: Outcome) => number): number[] {
+  const sorted = outcomes.map(of)
+  for (let next = 1; next < sorted.length; next += 1) {
+    const value = sorted[next] ?? 0
+    let at = next
+    for (; at > 0 && (sorted[at - 1] ?? 0) > value; at -= 1) sorted[at] = sorted[at - 1] ?? 0
+    sorted[at] = value
+  }
+  return sorted
+}
 
 /** The smallest of the sorted values that at least the share `q` of them does not exceed. */
 function quantile(sorted: readonly number[], q: number): number {
