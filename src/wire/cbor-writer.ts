@@ -29,21 +29,45 @@ const MAP = 5
 /** Thrown for values and bytes that the fast way does not know. It is no error: the plain way decides. */
 export const ODD = new Error('left to the plain way')
 
+/** A few bytes as words of 32 bits, which are copied faster. The last word is filled up with anything. */
+export interface Words {
+  byteLength: number
+  readonly words: number[]
+}
+
 /** The name of a field, as it is written. */
-export interface Key {
+export interface Key extends Words {
   readonly name: string
   readonly bytes: Uint8Array
 }
 
-export const keyOf = (name: string): Key => ({
-  name,
-  bytes: keyWriter.encode(name) ?? new Uint8Array(),
-})
+export function keyOf(name: string): Key {
+  const written: Words = { byteLength: 0, words: [] }
+  const bytes = keyWriter.made(() => {
+    keyWriter.text(name)
+    keyWriter.copyTo(written, 0)
+  })
+  return { name, bytes: bytes ?? new Uint8Array(), ...written }
+}
+
+/** The keys of an object in their own order, and in that of dag-cbor. */
+interface Shape {
+  readonly names: readonly string[]
+  readonly sorted: readonly string[]
+}
 
 export class CborWriter {
   #buffer = Buffer.allocUnsafeSlow(FIRST_BYTES)
+  #view = new DataView(this.#buffer.buffer)
   #at = 0
-  readonly #shapes = new Map<string, readonly string[]>()
+  readonly #shapes = new Map<string, Shape>()
+  /** The shape that came last, by its number of keys: it is found without joining them. */
+  readonly #lastShapes = new Map<number, Shape>()
+
+  /** Where the next byte is written. */
+  get at(): number {
+    return this.#at
+  }
 
   /** Undefined for a value that is not plain: a class, a link, a `bigint`, or a number that dag-cbor writes otherwise. */
   encode(value: unknown): Uint8Array<ArrayBuffer> | undefined {
@@ -63,7 +87,7 @@ export class CborWriter {
     } finally {
       this.#at = start
       if (start === 0 && this.#buffer.byteLength > KEPT_BYTES_MAX)
-        this.#buffer = Buffer.allocUnsafeSlow(FIRST_BYTES)
+        this.#use(Buffer.allocUnsafeSlow(FIRST_BYTES))
     }
   }
 
@@ -82,10 +106,18 @@ export class CborWriter {
 
   /** Makes room for so many more bytes. */
   #reserve(count: number): void {
-    if (this.#at + count <= this.#buffer.length) return
+    if (this.#at + count > this.#buffer.length) this.#grow(count)
+  }
+
+  #grow(count: number): void {
     const larger = Buffer.allocUnsafeSlow(Math.max(2 * this.#buffer.byteLength, this.#at + count))
     this.#buffer.copy(larger, 0, 0, this.#at)
-    this.#buffer = larger
+    this.#use(larger)
+  }
+
+  #use(buffer: Buffer<ArrayBuffer>): void {
+    this.#buffer = buffer
+    this.#view = new DataView(buffer.buffer)
   }
 
   value(value: unknown): void {
@@ -143,7 +175,8 @@ export class CborWriter {
 
   /** The lowest 32 bits; there is room for them. */
   #word(value: number): void {
-    for (let shift = 24; shift >= 0; shift -= 8) this.#buffer[this.#at++] = value >>> shift
+    this.#view.setUint32(this.#at, value >>> 0)
+    this.#at += 4
   }
 
   number(value: number): void {
@@ -219,13 +252,21 @@ export class CborWriter {
     this.#head(MAP, count)
   }
 
-  key({ bytes }: Key): void {
-    this.#reserve(bytes.length)
-    const buffer = this.#buffer
-    const at = this.#at
-    // Keys are so short that `set` takes longer.
-    for (let index = 0; index < bytes.length; index++) buffer[at + index] = bytes[index] ?? 0
-    this.#at += bytes.length
+  /** Bytes that were written before, such as a key. */
+  words({ byteLength, words }: Words): void {
+    this.#reserve(byteLength + 3)
+    const view = this.#view
+    const start = this.#at
+    for (let at = 0; at < byteLength; at += 4) view.setInt32(start + at, words[at >> 2] ?? 0, true)
+    this.#at += byteLength
+  }
+
+  /** Copies what was written from `start` on. */
+  copyTo(copy: Words, start: number): void {
+    this.#reserve(3)
+    copy.byteLength = this.#at - start
+    for (let at = 0; at < copy.byteLength; at += 4)
+      copy.words[at >> 2] = this.#view.getInt32(start + at, true)
   }
 
   #list(values: readonly unknown[]): void {
@@ -244,15 +285,18 @@ export class CborWriter {
 
   sorted(names: readonly string[]): readonly string[] {
     if (names.length <= 1) return names
-    const shape = names.length > SHAPE_KEYS_MAX ? '' : names.join('\0')
-    if (shape === '' || shape.length > SHAPE_CHARS_MAX) return names.toSorted(compareKeys)
-    let sorted = this.#shapes.get(shape)
-    if (sorted === undefined) {
-      sorted = names.toSorted(compareKeys)
+    const last = this.#lastShapes.get(names.length)
+    if (last?.names.every((name, at) => name === names[at]) === true) return last.sorted
+    const key = names.length > SHAPE_KEYS_MAX ? '' : names.join('\0')
+    if (key === '' || key.length > SHAPE_CHARS_MAX) return names.toSorted(compareKeys)
+    let shape = this.#shapes.get(key)
+    if (shape === undefined) {
+      shape = { names, sorted: names.toSorted(compareKeys) }
       if (this.#shapes.size >= SHAPES_MAX) this.#shapes.clear()
-      this.#shapes.set(shape, sorted)
+      this.#shapes.set(key, shape)
     }
-    return sorted
+    this.#lastShapes.set(names.length, shape)
+    return shape.sorted
   }
 }
 

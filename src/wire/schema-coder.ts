@@ -10,6 +10,7 @@ import { CoderSource } from './coder-source.ts'
 import { DigestBytes } from './digest.ts'
 import { KEYS_MAX, parseFirst } from './parse-first.ts'
 import { checksOf } from './schema-checks.ts'
+import { WrittenTexts } from './written-texts.ts'
 
 type Schema = z.core.$ZodType
 
@@ -60,7 +61,20 @@ function ownCodeOf(source: CoderSource, schema: Schema): Code {
   const bare = checks === undefined ? undefined : bareCodeOf(source, schema)
   if (bare === undefined) return call(source, plainCoder(schema))
   // The checks come last, since they expect a value of the kind.
-  return { write: `${bare.write};${checks}`, read: `${bare.read};${checks}` }
+  const write = `${bare.write};${checks}`
+  return {
+    write: isText(schema) ? remembering(source, write) : write,
+    read: `${bare.read};${checks}`,
+  }
+}
+
+const isText = (schema: Schema): boolean =>
+  schema instanceof z.ZodString || schema instanceof z.ZodLiteral || schema instanceof z.ZodEnum
+
+/** The statements run only for a text that this place has not written lately. */
+function remembering(source: CoderSource, write: string): string {
+  const texts = source.name(new WrittenTexts())
+  return `if (!${texts}.repeat(to, v)) {const start = to.at;${write};${texts}.keep(to, v, start)}`
 }
 
 /** For kinds of schemas that are not known here. */
@@ -173,7 +187,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
   })
   const written = sorted.map(
     ({ variable, key, code }) =>
-      `if (${variable} !== undefined) {to.key(${key});${writing(variable, code)}}`,
+      `if (${variable} !== undefined) {to.words(${key});${writing(variable, code)}}`,
   )
   const read = sorted.map(
     ({ variable, key, code, missing }) => `let ${variable}
@@ -188,9 +202,15 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
     .slice(first.length)
     .map(({ quoted, variable }) => `if (${variable} !== undefined) v[${quoted}] = ${variable}`)
   return {
-    write: [mustHaveFields(source), 'let count = 0', ...taken, 'to.map(count)', ...written].join(
-      ';',
-    ),
+    write: [
+      "if (typeof v !== 'object' || v === null) throw ODD",
+      'let count = 0',
+      ...taken,
+      // Once the fields are read, V8 knows the prototype without asking for it.
+      mustHaveFields(source),
+      'to.map(count)',
+      ...written,
+    ].join(';'),
     // Keys that are left over are unknown to this version.
     read: [
       'let left = from.map()',

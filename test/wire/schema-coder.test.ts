@@ -153,3 +153,13 @@ test('schema-coder: a text that matched its pattern lets no other one pass', () 
     assert.deepEqual(fast(Name, encodeCbor({ name })), expected)
   }
 })
+
+test('schema-coder: a text that was written lately stands for no other one', () => {
+  const Names = z.array(z.string().regex(/^[a-zä]*$/))
+  // The first three have the same length and the same last letter.
+  const names = ['abc', 'bbc', 'äbc', 'abc', '', 'a'.repeat(64), 'ä'.repeat(64), 'a'.repeat(65)]
+  for (const all of [names, names.toReversed(), [...names, ...names]]) {
+    assert.equal(hex(encodeObject(Names, all)), hex(dagCbor.encode(all)))
+    assert.throws(() => encodeObject(Names, [...all, 'a!c']), z.ZodError)
+  }
+})
