@@ -24,15 +24,18 @@ export function isDigest(text: string): text is Digest {
   return HEX.test(text)
 }
 
+/** For hex digits that Node has made of bytes: only their number can be wrong. */
+const hasDigestLength = (hex: string): hex is Digest => hex.length === 64
+
 /** What node:crypto gives as hex is always a digest. */
 function asDigest(hex: string): Digest {
-  assert(isDigest(hex))
+  assert(hasDigestLength(hex))
   return hex
 }
 
 export function digestFromBytes(bytes: Uint8Array): Digest {
   const hex = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('hex')
-  if (!isDigest(hex))
+  if (!hasDigestLength(hex))
     throw new MeshError('MESH0210', `a digest has 32 bytes, not ${bytes.byteLength}`)
   return hex
 }
