@@ -6,7 +6,7 @@
  * of its own (and its results are keyed as unsealed).
  */
 import { z } from 'zod'
-import { decodeCanonical, encodeCbor, encodeObject } from './cbor.ts'
+import { decodeCanonical, encodeBriefly, encodeCbor, encodeObject } from './cbor.ts'
 import { DigestBytes, digestBytes, sha256, type Digest } from './digest.ts'
 import {
   ARGS_MAX,
@@ -87,24 +87,24 @@ export function actionDigest(action: Action): Digest {
   return sha256(encodeAction(action))
 }
 
-/** An action with its bytes, for those who need both. */
+/** An action with its bytes, for a lease that is sent soon: they share their memory with other bytes. */
 export interface EncodedAction {
   readonly action: Action
   readonly actionBytes: Uint8Array<ArrayBuffer>
 }
 export const encoded = (action: Action): EncodedAction => ({
   action,
-  actionBytes: encodeAction(action),
+  actionBytes: encodeBriefly(Action, action),
 })
 
 /** What every sealed build finds in its environment, before its own `env`. */
-const FIXED_ENV = {
+const fixedEnv = (): Record<string, string> => ({
   PATH: '/usr/bin:/bin',
   HOME: '/build/home',
   TMPDIR: '/build/tmp',
   LC_ALL: 'C',
   TZ: 'UTC',
-} as const
+})
 
 /** The action of a resolved derivation in an environment with `fingerprint`, which an image makes up for. Pure. */
 export function makeAction(
@@ -113,34 +113,36 @@ export function makeAction(
   fingerprint: Digest,
 ): Action {
   const variant = variantFor(resolved.variants, place)
-  const image = [...imageFor(resolved, place)]
-  const inputs: Record<string, Entry> = { ...resolved.inputs, ...variant?.inputs }
-  const env: Record<string, string> = { ...FIXED_ENV }
+  const image = imageFor(resolved, place)
+  const inputs = variant === undefined ? resolved.inputs : { ...resolved.inputs, ...variant.inputs }
+  const env = fixedEnv()
   const placed: [string, Entry][] = []
   for (const [name, entry] of Object.entries(inputs)) {
     const path = name.includes('.') ? `${WORK_DIRECTORY}/${name}` : `${BUILD_ROOT}/in/${name}`
     placed.push([path, entry])
     if (!name.includes('.')) env[name] = path
   }
-  const outputs = resolved.outputs.map((name): [string, string] => [
-    name,
-    `${BUILD_ROOT}/out/${name}`,
-  ])
-  for (const [name, path] of outputs) env[name] = path
-  return {
+  if (placed.length > 1) placed.sort(([a], [b]) => compareNames(a, b))
+  const outputs = resolved.outputs.map((name): [string, string] => {
+    const path = `${BUILD_ROOT}/out/${name}`
+    env[name] = path
+    return [name, path]
+  })
+  const action: Action = {
     v: 1,
-    argv: [resolved.builder, ...resolved.args, ...(variant?.args ?? [])],
+    argv: [resolved.builder].concat(resolved.args, variant?.args ?? []),
     env: Object.assign(env, resolved.env, variant?.env),
     cwd: WORK_DIRECTORY,
-    inputs: placed.toSorted(([a], [b]) => compareNames(a, b)),
+    inputs: placed,
     outputs,
     system: resolved.system,
     fingerprint: image.length === 0 ? fingerprint : imageFingerprint(place.system, image),
     sealed: resolved.sealed,
     network: resolved.network,
-    ...(image.length === 0 ? {} : { image }),
-    ...(resolved.fetch === undefined ? {} : { fetch: resolved.fetch }),
   }
+  if (image.length > 0) action.image = [...image]
+  if (resolved.fetch !== undefined) action.fetch = resolved.fetch
+  return action
 }
 
 /** What stands for the userland of a build in an image: nothing of the machine takes part. */

@@ -74,13 +74,13 @@ export class CborWriter {
     return this.made(() => this.value(value))
   }
 
-  /** The bytes that `write` writes; undefined where it throws ODD. */
-  made(write: () => void): Uint8Array<ArrayBuffer> | undefined {
+  /** A copy of the bytes that `write` writes; undefined where it throws ODD. */
+  made(write: () => void, copy = ownCopy): Uint8Array<ArrayBuffer> | undefined {
     // Writing a part may encode something else.
     const start = this.#at
     try {
       write()
-      return new Uint8Array(this.#buffer.subarray(start, this.#at))
+      return copy(new Uint8Array(this.#view.buffer, start, this.#at - start))
     } catch (error) {
       if (error !== ODD) throw error
       return undefined
@@ -101,7 +101,7 @@ export class CborWriter {
         ends.push(this.#at - start)
       }
     })
-    return all && ends.map((end, at) => all.subarray(ends[at - 1] ?? 0, end))
+    return all && ends.map((end, at) => all.subarray(at === 0 ? 0 : ends[at - 1], end))
   }
 
   /** Makes room for so many more bytes. */
@@ -299,6 +299,8 @@ export class CborWriter {
     return shape.sorted
   }
 }
+
+const ownCopy = (bytes: Uint8Array): Uint8Array<ArrayBuffer> => new Uint8Array(bytes)
 
 const keyWriter = new CborWriter()
 

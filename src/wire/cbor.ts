@@ -73,6 +73,22 @@ export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<Arra
   return writer.made(() => coder.write(writer, value)) ?? encodeCbor(z.encode(schema, value))
 }
 
+/**
+ * Like `encodeObject`, for bytes that are dropped soon. Few bytes are part of Node's pool of small buffers: memory of
+ * their own costs as much as encoding them.
+ */
+export function encodeBriefly<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
+  const coder = coderOf(schema)
+  return writer.made(() => coder.write(writer, value), pooledCopy) ?? encodeObject(schema, value)
+}
+
+function pooledCopy(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
+  const { buffer, byteOffset, byteLength } = Buffer.allocUnsafe(bytes.byteLength)
+  const copy = new Uint8Array(buffer, byteOffset, byteLength)
+  copy.set(bytes)
+  return copy
+}
+
 /** Like `encodeObject` for each value, for bytes that are dropped together: they share their memory. */
 export function encodeEach<T>(schema: z.ZodType<T>, values: readonly T[]): Uint8Array[] {
   const coder = coderOf(schema)

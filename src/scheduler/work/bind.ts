@@ -3,10 +3,10 @@
  * objects of two userlands never meet.
  */
 import assert from 'node:assert/strict'
-import { toolOf, type Userland } from '../../wire/environment.ts'
+import type { Userland } from '../../wire/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Step } from '../state/model.ts'
-import { fitsBinding, mergeUserlands } from '../match/userlands.ts'
+import { fitsBinding, mergeUserlands, sameUserland } from '../match/userlands.ts'
 
 /** The steps wait for something that is made with `userland`: from now on everything else of their requests is, too. */
 export function bind(
@@ -18,9 +18,8 @@ export function bind(
   if (userland === null) return
   for (const { request } of steps) {
     const bound = request.bindings.get(system)
+    if (bound !== undefined && sameUserland(userland, bound) === true) continue
     assert(fitsBinding(userland, bound), `${request.wire.id} is bound to another userland`)
-    const tools = Object.keys(userland.tools)
-    if (bound !== undefined && tools.every((tool) => toolOf(bound, tool) !== undefined)) continue
     const merged = mergeUserlands(bound, userland)
     ledger.fact({ type: 'bound', request: request.wire.id, system, userland: merged })
   }

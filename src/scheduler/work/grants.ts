@@ -1,8 +1,9 @@
 /** Grants: the lease of a job for a node that can start it. */
 import { derivedId } from '../../base/random.ts'
 import { encoded, makeAction } from '../../wire/action.ts'
-import { sha256 } from '../../wire/digest.ts'
-import type { Environment } from '../../wire/environment.ts'
+import { sha256, type Digest } from '../../wire/digest.ts'
+import type { Environment, Userland } from '../../wire/environment.ts'
+import type { Fact } from '../../wire/facts.ts'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Occupancy } from '../nodes/occupancy.ts'
@@ -13,9 +14,19 @@ import type { Requirement } from '../state/requirement.ts'
 import { bind } from './bind.ts'
 import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
 
+/** What all jobs of a class have in common in one environment. */
+interface Setting {
+  readonly requirement: Requirement
+  readonly environment: Environment
+  readonly userland: Userland | null
+  readonly fingerprint: Digest
+}
+
 export class Grants {
   readonly #ledger: Ledger
   readonly #occupancy: Occupancy
+  /** Of the last grant: a node with several free processors mostly gets several jobs of one class. */
+  #setting: Setting | undefined
 
   constructor(ledger: Ledger, occupancy: Occupancy) {
     this.#ledger = ledger
@@ -30,14 +41,13 @@ export class Grants {
     environment: Environment | undefined = environmentFor(requirement, node),
   ): void {
     if (environment === undefined) return
-    const userland = userlandOfJob(requirement, environment)
-    const fingerprint = fingerprintFor(requirement.isFetch, environment, requirement.tools)
+    const { userland, fingerprint } = this.#settingOf(requirement, environment)
     const action = encoded(makeAction(job.resolved, environment, fingerprint))
     // The free processors of a subtree are not known here: the node that passes the lease on chooses the number.
     const freeCpus = node.bundle === undefined ? freeForWaiting(node).cpus : requirement.cpusMax
     const cpus = Math.max(requirement.cpusMin, Math.min(requirement.cpusMax, freeCpus))
     const n = job.attempts.length + 1
-    this.#ledger.fact({
+    const fact: Extract<Fact, { type: 'granted' }> = {
       type: 'granted',
       job: job.id,
       attempt: derivedId(
@@ -56,8 +66,9 @@ export class Grants {
       memoryBytes: requirement.memoryBytes,
       diskBytes: requirement.diskBytes,
       atWall: this.#ledger.moment.wallMs,
-      ...(environment.machine === undefined ? {} : { machine: environment.machine }),
-    })
+    }
+    if (environment.machine !== undefined) fact.machine = environment.machine
+    this.#ledger.fact(fact)
     const attempt = job.attempts.at(-1)
     if (attempt === undefined) return
     attempt.leaseUntilMs = this.#ledger.moment.nowMs + LEASE_MS + LEASE_SLACK_MS
@@ -71,5 +82,14 @@ export class Grants {
     for (const other of this.#ledger.state.openJobs.get(job.key) ?? [])
       this.#ledger.marks.jobs.add(other)
     this.#ledger.tell(node)
+  }
+
+  #settingOf(requirement: Requirement, environment: Environment): Setting {
+    if (this.#setting?.requirement !== requirement || this.#setting.environment !== environment) {
+      const userland = userlandOfJob(requirement, environment)
+      const fingerprint = fingerprintFor(requirement.isFetch, environment, requirement.tools)
+      this.#setting = { requirement, environment, userland, fingerprint }
+    }
+    return this.#setting
   }
 }
