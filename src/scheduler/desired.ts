@@ -211,6 +211,7 @@ function nameOf(job: Job): string {
 }
 
 function urlsOf(job: Job): string[] {
+  if (job.resolved.fetch === undefined) return []
   const urls = new Set<string>()
   for (const step of job.waiters) for (const url of step.derivation.fetch?.urls ?? []) urls.add(url)
   return [...urls].slice(0, 16)

@@ -7,7 +7,7 @@
  */
 import { matchesGlob } from '../../base/glob.ts'
 import type { Ledger } from '../state/ledger.ts'
-import { isLive, type Job } from '../state/model.ts'
+import { isLive, usersOf, type Job } from '../state/model.ts'
 
 interface ShareGroup {
   readonly name: string
@@ -56,8 +56,6 @@ export class Shares {
   readonly #known = new Map<string, Group>()
   /** Millionths of processors by user, of attempts that run now. */
   readonly #running = new Map<string, number>()
-  /** By job: the users that it is charged to, and the part of each in millionths. */
-  readonly #charged = new Map<Job, { readonly users: readonly string[]; readonly part: number }>()
   /** Decayed use of each group, and when it was summed up. */
   #groupUse: { readonly wallMs: number; readonly usedMs: ReadonlyMap<Group, number> } | undefined
 
@@ -129,19 +127,16 @@ export class Shares {
 
   /** Charges the processors of the job's live attempts to the users who wait for it. */
   #charge(job: Job): void {
-    const before = this.#charged.get(job)
+    const before = job.charge
+    if (before !== undefined) for (const user of before.users) this.#add(user, -before.part)
+    job.charge = undefined
     let cpus = 0
     for (const attempt of job.attempts) if (isLive(attempt)) cpus += attempt.allotted
-    if (before === undefined && cpus === 0) return
-    for (const user of before?.users ?? []) this.#add(user, -(before?.part ?? 0))
-    this.#charged.delete(job)
     if (cpus === 0) return
-    const users = new Set<string>()
-    for (const { request } of job.waiters.size > 0 ? job.waiters : job.shownBy)
-      users.add(request.wire.user)
-    const part = Math.round((cpus * MILLIONTHS) / Math.max(1, users.size))
+    const users = usersOf(job)
+    const part = Math.round((cpus * MILLIONTHS) / Math.max(1, users.length))
     for (const user of users) this.#add(user, part)
-    this.#charged.set(job, { users: [...users], part })
+    job.charge = { users, part }
   }
 
   #add(user: string, millionths: number): void {

@@ -34,6 +34,7 @@ export function builtBy(
     cached && endedAtWallMs !== undefined
       ? Math.min(wallMs, madeUntilWall({ endedAtWallMs }))
       : wallMs
+  if (votes.length === 0) return { built: { by: peerId, atWall: madeWall } }
   const voters = votes
     .filter(({ action }) => action === result.action)
     .map(({ node, atWall = madeWall }): Built => ({ by: node.peerId, atWall }))

@@ -7,7 +7,7 @@ import { LEARNT_ITEMS_MAX, SPEED_MAX, SPEED_MIN, type Fact } from '../../wire/fa
 import type { Usage } from '../../wire/result.ts'
 import { cpuRangeOf } from './cpu-range.ts'
 import type { Estimates, Outcome } from './estimates.ts'
-import type { Attempt, Step } from './model.ts'
+import { usersOf, type Attempt } from './model.ts'
 import type { UsageTable } from './usage.ts'
 
 type Ended = Extract<Fact, { type: 'ended' }>
@@ -28,13 +28,12 @@ export interface LearntState {
 /** The attempt ends as `fact` says; its job's waiters are still those that it ran for. */
 export function learnFrom({ estimates, usage }: LearntState, attempt: Attempt, fact: Ended): void {
   const { job } = attempt
-  const steps = job.waiters.size > 0 ? job.waiters : job.shownBy
-  const users = new Set<string>()
-  for (const { request } of steps) users.add(request.wire.user)
-  usage.charge([...users], chargeOf(attempt, fact), fact.atWall)
+  usage.charge(usersOf(job), chargeOf(attempt, fact), fact.atWall)
   const outcome = outcomeOf(attempt, fact)
   if (outcome === undefined) return
-  estimates.learn(derivationsOf(steps), outcome, attempt.machine !== undefined)
+  const steps = job.waiters.size > 0 ? job.waiters : job.shownBy
+  const derivations = [...steps].map(({ derivation }) => derivation)
+  estimates.learn(derivations, outcome, attempt.machine !== undefined)
 }
 
 /** Processor ms: what it used, but no less than what it kept from others; nothing for what a node lost. */
@@ -71,10 +70,9 @@ function kindOf(attempt: Attempt, fact: Ended, usage: Usage): Outcome['kind'] | 
   if (fact.state === 'done') return 'done'
   if (fact.state !== 'failed') return undefined
   if (isOutOfMemory(fact)) return 'memory'
+  if (fact.error?.startsWith('MESH0402') !== true) return undefined
   const timeouts = [...attempt.job.waiters].map(({ derivation }) => derivation.run.timeoutMs)
-  return fact.error?.startsWith('MESH0402') === true && usage.wallMs >= Math.min(...timeouts)
-    ? 'limit'
-    : undefined
+  return usage.wallMs >= Math.min(...timeouts) ? 'limit' : undefined
 }
 
 /** Whether it ended because its memory was not enough. */
@@ -93,12 +91,9 @@ export function memoryThatWasShort(attempt: Attempt, peakBytes: number): number 
 export function memoryLimitOf({ job, memoryBytes }: Attempt): {
   readonly memoryLimitBytes?: number
 } {
+  if (memoryBytes <= 0) return {}
   const isDeclared = [...job.waiters].some(({ derivation }) => derivation.needs.memoryBytes > 0)
-  return isDeclared && memoryBytes > 0 ? { memoryLimitBytes: memoryBytes } : {}
-}
-
-function* derivationsOf(steps: Iterable<Step>): Generator<Step['derivation']> {
-  for (const { derivation } of steps) yield derivation
+  return isDeclared ? { memoryLimitBytes: memoryBytes } : {}
 }
 
 /** Limits a speed that was reported or computed to a usable range. */

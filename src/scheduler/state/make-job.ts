@@ -30,6 +30,7 @@ export function makeJob(
     notBeforeMs: 0,
     waitingSinceMs: 0,
     queue: undefined,
+    charge: undefined,
     cut: NOWHERE,
     refusedBy: NOBODY,
   }

@@ -175,10 +175,19 @@ export interface Job {
   waitingSinceMs: number
   /** Volatile: the queue that it waits in. */
   queue: string | undefined
+  /** Volatile: who is charged for the processors of its live attempts; undefined while it has none. */
+  charge: Charge | undefined
   /** Volatile: nodes that an input has no way to. */
   cut: ReadonlySet<string>
   /** Volatile: nodes that refused the job, by peer id; it is not granted to them, as to those of `cut`. */
   refusedBy: ReadonlyMap<string, Refusal>
+}
+
+/** Processors that count for users, in equal parts. */
+interface Charge {
+  readonly users: readonly string[]
+  /** Of each user, in millionths of a processor. */
+  readonly part: number
 }
 
 /** A node's word that it would not begin something. */
@@ -274,6 +283,13 @@ export const NOBODY: ReadonlyMap<string, Refusal> = new Map()
 /** The machine that runs the attempt, as far as it is known. */
 export function runnerOf(attempt: Attempt): NodeRef {
   return attempt.runner ?? attempt.node
+}
+
+/** The users that the job is run for, or was; each once. */
+export function usersOf({ waiters, shownBy }: Job): string[] {
+  const steps = waiters.size > 0 ? waiters : shownBy
+  const users = [...steps].map(({ request }) => request.wire.user)
+  return users.length > 1 ? [...new Set(users)] : users
 }
 
 /** The priority of the step: its own, else that of its request as it is now. */

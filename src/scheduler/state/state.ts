@@ -268,9 +268,11 @@ export class State implements LearntState {
     attempt.endedAtWall = fact.atWall
     const job = attempt.job
     learnFrom(this, attempt, fact)
-    for (const waiter of job.waiters)
-      for (const source of ['peer', 'mirror', 'local'] as const)
-        waiter.request.bytes[source] += fact.bytes[source]
+    for (const { request } of job.waiters) {
+      request.bytes.peer += fact.bytes.peer
+      request.bytes.mirror += fact.bytes.mirror
+      request.bytes.local += fact.bytes.local
+    }
     if (fact.state === 'done') this.nodeFacts.forgive(job.key)
     if (fact.state === 'lost' && !isNobodysFailure(fact.cause)) {
       job.infraFailures += 1

@@ -39,7 +39,9 @@ export class Tables {
   /** To be called when the attempt has become live, or has got another holder. */
   lease(attempt: Attempt): void {
     const { peerId } = attempt.node
-    this.leases.set(peerId, (this.leases.get(peerId) ?? new Set<Attempt>()).add(attempt))
+    const held = this.leases.get(peerId)
+    if (held === undefined) this.leases.set(peerId, new Set([attempt]))
+    else held.add(attempt)
   }
 
   /** To be called before the attempt ends, or gets another holder. */
@@ -128,8 +130,9 @@ export class Tables {
   close(job: Job): void {
     job.phase = 'closed'
     const open = this.openJobs.get(job.key)
-    open?.delete(job)
-    if (open?.size === 0) this.openJobs.delete(job.key)
+    // A set that becomes empty allocates a new table.
+    if (open?.size === 1 && open.has(job)) this.openJobs.delete(job.key)
+    else open?.delete(job)
     if (job.shownBy.size === 0) this.#forget(job)
   }
 

@@ -1,6 +1,6 @@
 /** The end of attempts, whatever the reason, and the next try of their jobs. */
 import type { BlobRef } from '../../wire/digest.ts'
-import type { BytesMoved, LostCause } from '../../wire/facts.ts'
+import type { BytesMoved, Fact, LostCause } from '../../wire/facts.ts'
 import type { FinishedAttempt } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Learning } from './learning.ts'
@@ -55,7 +55,7 @@ export class Attempts {
     cause?: LostCause,
   ): void {
     const { job } = attempt
-    this.#ledger.fact({
+    const fact: Extract<Fact, { type: 'ended' }> = {
       type: 'ended',
       attempt: attempt.id,
       state,
@@ -66,10 +66,11 @@ export class Attempts {
       log: logOf(finished?.outcome),
       exitCode: exitCodeOf(finished?.outcome),
       atWall: this.#ledger.moment.wallMs,
-      ...(attempt.runner === undefined ? {} : { runner: attempt.runner }),
-      ...this.#parts.learning.ending(attempt, state, finished),
-      ...(cause === undefined ? {} : { cause }),
-    })
+    }
+    if (attempt.runner !== undefined) fact.runner = attempt.runner
+    Object.assign(fact, this.#parts.learning.ending(attempt, state, finished))
+    if (cause !== undefined) fact.cause = cause
+    this.#ledger.fact(fact)
     this.#parts.poison.ended(attempt, cause)
     this.#parts.quarantine.ended(attempt, cause)
     const node = this.#ledger.nodes.get(attempt.node.peerId)

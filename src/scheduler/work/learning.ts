@@ -44,6 +44,6 @@ export class Learning {
           this.#criticalPaths.ended(waiter, usage.wallMs * speed, expected.durationMs)
       }
     }
-    return { ...(measured === undefined ? {} : { measured }), speed }
+    return measured === undefined ? { speed } : { measured, speed }
   }
 }
