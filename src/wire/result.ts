@@ -92,10 +92,16 @@ export function countersignResult(signed: SignedResult, owner: Signer): SignedRe
   return { body, builder, owner: signBytes(owner, countersigned(signed)) }
 }
 
-/** Like `countersignResult`, on another processor. */
-export async function countersignAside(signed: SignedResult, owner: Signer): Promise<SignedResult> {
+/** Like `countersignResult`, on another processor; `onMade` gets undefined if that fails. */
+export function countersignAside(
+  signed: SignedResult,
+  signer: Signer,
+  onMade: (countersigned: SignedResult | undefined) => void,
+): void {
   const { body, builder } = signed
-  return { body, builder, owner: await signBytesAside(owner, countersigned(signed)) }
+  signBytesAside(signer, countersigned(signed), (owner) =>
+    onMade(owner && { body, builder, owner }),
+  )
 }
 
 /** The content of a result, without checking its signatures. Throws MESH0210. */

@@ -44,13 +44,15 @@ export function signBytes(signer: Signer, bytes: Uint8Array): Signature {
   return { peerId: signer.peerId, signature: new Uint8Array(sign(null, bytes, signer.privateKey)) }
 }
 
-/** The same signature, made by a thread of Node's pool while this thread does other work. */
-export function signBytesAside(signer: Signer, bytes: Uint8Array): Promise<Signature> {
-  return new Promise((resolve, reject) => {
-    sign(null, bytes, signer.privateKey, (error, signature) => {
-      if (error === null) resolve({ peerId: signer.peerId, signature: new Uint8Array(signature) })
-      else reject(error)
-    })
+/** The same signature, made by a thread of Node's pool while this thread does other work; undefined if that fails. */
+export function signBytesAside(
+  signer: Signer,
+  bytes: Uint8Array,
+  onMade: (signature: Signature | undefined) => void,
+): void {
+  const { peerId, privateKey } = signer
+  sign(null, bytes, privateKey, (error, signature) => {
+    onMade(error === null ? { peerId, signature: new Uint8Array(signature) } : undefined)
   })
 }
 

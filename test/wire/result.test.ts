@@ -36,7 +36,8 @@ test('result: with both signatures it is opened', () => {
 })
 
 test('result: another thread makes the same countersignature', async () => {
-  assert.deepEqual(await countersignAside(signed, OWNER), countersigned)
+  const made = await new Promise((resolve) => countersignAside(signed, OWNER, resolve))
+  assert.deepEqual(made, countersigned)
 })
 
 test('result: without the countersignature that is asked for it is refused', () => {

@@ -42,24 +42,31 @@ export class JobTally {
 
   /** `find` gives an attempt that is known. */
   take(fact: Fact, find: (id: string) => Attempt | undefined, nowMs: number): void {
-    if (fact.type === 'pinned') add(this.jobs, fact.cached ? 'cached' : 'built')
-    if (fact.type === 'failed') add(this.jobs, 'failed')
-    if (fact.type === 'verified') add(this.compared, 'equal')
-    if (fact.type === 'diverged') add(this.compared, 'different')
-    if (fact.type === 'granted') {
+    const { type } = fact
+    if (type === 'pinned') add(this.jobs, fact.cached ? 'cached' : 'built')
+    if (type === 'failed') add(this.jobs, 'failed')
+    if (type === 'verified') add(this.compared, 'equal')
+    if (type === 'diverged') add(this.compared, 'different')
+    if (type === 'granted') {
       const sinceMs = find(fact.attempt)?.job.waitingSinceMs
       if (sinceMs !== undefined) this.#took('queue', nowMs - sinceMs)
     }
-    if (fact.type === 'ended') {
+    if (type === 'ended') {
       add(this.attempts, fact.state)
       if (fact.state === 'lost') add(this.lost, fact.cause ?? 'other')
-      for (const [phase, ms = 0] of Object.entries(fact.phases)) this.#took(phase, ms)
+      const { fetch, build, upload } = fact.phases
+      if (fetch !== undefined) this.#took('fetch', fetch)
+      if (build !== undefined) this.#took('build', build)
+      if (upload !== undefined) this.#took('upload', upload)
     }
   }
 
   #took(phase: string, ms: number): void {
-    const durations = this.phases.get(phase) ?? new Durations(PHASE_ENDS_S)
-    this.phases.set(phase, durations)
+    let durations = this.phases.get(phase)
+    if (durations === undefined) {
+      durations = new Durations(PHASE_ENDS_S)
+      this.phases.set(phase, durations)
+    }
     durations.add(Math.max(0, ms) / 1000)
   }
 }

@@ -12,13 +12,7 @@ import { Rate } from '../../base/rate.ts'
 import type { ActionCache } from '../../store/action-cache.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { Fact, RequestWire } from '../../wire/facts.ts'
-import {
-  countersignAside,
-  countersignResult,
-  openResult,
-  type ActionResult,
-  type SignedResult,
-} from '../../wire/result.ts'
+import { openResult, type ActionResult, type SignedResult } from '../../wire/result.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import type { SyncMessage } from '../../wire/work-messages.ts'
@@ -27,12 +21,13 @@ import { checkGraph } from '../../scheduler/state/check-request.ts'
 import { History } from './history.ts'
 import { JobTally } from './job-tally.ts'
 import { snapshotOf } from '../../scheduler/state/learnt.ts'
-import type { Request, Step } from '../../scheduler/state/model.ts'
+import type { Attempt, Request, Step } from '../../scheduler/state/model.ts'
 import type { NodeEntry } from '../../scheduler/state/node-entry.ts'
 import type { Ask, Copy, Desired, Effect, Event, Moment } from '../../scheduler/state/events.ts'
 import type { ProvidersOf } from '../../scheduler/queue/reach.ts'
 import { Scheduler } from '../../scheduler/scheduler.ts'
 import type { ShareOptions } from '../../scheduler/queue/shares.ts'
+import { Countersigning } from './countersigning.ts'
 import { DeadlineTimer } from './deadline-timer.ts'
 import type { Journal } from './journal.ts'
 import { neededNow } from './journal/needed.ts'
@@ -44,8 +39,6 @@ const JOURNAL_RETRY_MS = 1_000
 const COMPACT_LENGTH_MIN = 10_000
 /** While the node runs it is compacted when it is this long, and three times as long as what is needed of it. */
 const COMPACT_RUNNING_LENGTH_MIN = 100_000
-/** More results than this in one write are countersigned by other threads: waking those costs as much as a few signatures. */
-const SIGNED_HERE_MAX = 16
 
 /** Where the desired state of a node is sent. */
 export interface NodePort {
@@ -106,13 +99,23 @@ export interface OwnerDeps {
   readonly onCommitted: (signed: SignedResult) => void
 }
 
+type Commit = Extract<Effect, { type: 'commit' }>
+
+/** What one write stores, and what waits for it. */
 interface Batch {
-  effects: Effect[]
+  readonly effects: Effect[]
+  readonly facts: Fact[]
+  readonly commits: Commit[]
+  /** Of the commits that were not handed in late. */
+  readonly countersigning: Countersigning
   /** Resolved once the facts of the batch are on disk. */
-  waiting: (() => void)[]
+  readonly waiting: (() => void)[]
 }
 
-type Commit = Extract<Effect, { type: 'commit' }>
+function newBatch(signer: Signer): Batch {
+  const countersigning = new Countersigning(signer)
+  return { effects: [], facts: [], commits: [], countersigning, waiting: [] }
+}
 
 export class Owner {
   readonly scheduler: Scheduler
@@ -121,7 +124,7 @@ export class Owner {
   readonly #deps: OwnerDeps
   readonly #ports = new Map<string, NodePort>()
   readonly #watchers = new Map<string, Set<Watcher>>()
-  #batch: Batch = { effects: [], waiting: [] }
+  #batch: Batch
   #isFlushing = false
   #isCompacting = false
   #syncedSeq = 0
@@ -140,6 +143,7 @@ export class Owner {
     this.#deps = deps
     const { signer, providersOf, hasParents, takesChildren, auditShare = 0, shares } = deps
     this.hasParents = hasParents
+    this.#batch = newBatch(signer)
     this.scheduler = new Scheduler({
       selfId: signer.peerId,
       providersOf,
@@ -305,7 +309,18 @@ export class Owner {
   // ---- effects
 
   #take(effects: readonly Effect[]): void {
-    this.#batch.effects.push(...effects)
+    const batch = this.#batch
+    const nowMs = this.#deps.clock.nowMs()
+    for (const effect of effects) {
+      batch.effects.push(effect)
+      if (effect.type === 'fact') {
+        batch.facts.push(effect.fact)
+        this.#count(effect.fact, nowMs)
+      } else if (effect.type === 'commit') {
+        batch.commits.push(effect)
+        if (!this.#isLate(effect)) batch.countersigning.add(effect)
+      }
+    }
     this.#arm()
     if (this.#batch.effects.length > 0 && !this.#isFlushing) void this.#flush()
   }
@@ -325,14 +340,11 @@ export class Owner {
     await Promise.resolve()
     while (this.#batch.effects.length > 0 || this.#batch.waiting.length > 0) {
       const batch = this.#batch
-      this.#batch = { effects: [], waiting: [] }
+      this.#batch = newBatch(this.#deps.signer)
       const seq = this.scheduler.state.factSeq
-      const facts: Fact[] = []
-      for (const effect of batch.effects) if (effect.type === 'fact') facts.push(effect.fact)
-      this.#count(facts)
       const isDue = !this.#isCompacting && this.#isLong(COMPACT_RUNNING_LENGTH_MIN, 3)
       const compact = isDue ? this.#compaction() : undefined
-      await this.#write(batch.effects, facts)
+      await this.#write(batch)
       if (compact !== undefined) void this.#compactMeanwhile(compact)
       this.#syncedSeq = seq
       for (const resolve of batch.waiting) resolve()
@@ -341,15 +353,14 @@ export class Owner {
     this.#isFlushing = false
   }
 
-  #count(facts: readonly Fact[]): void {
-    const nowMs = this.#deps.clock.nowMs()
-    const { attempts } = this.scheduler.state
-    for (const fact of facts) {
-      if (fact.type === 'granted') this.#started.add(nowMs)
-      if (fact.type === 'ended') this.#ended.add(nowMs)
-      this.tally.take(fact, (id) => attempts.get(id), nowMs)
-    }
+  #count(fact: Fact, nowMs: number): void {
+    const { type } = fact
+    if (type === 'granted') this.#started.add(nowMs)
+    if (type === 'ended') this.#ended.add(nowMs)
+    this.tally.take(fact, this.#attemptOf, nowMs)
   }
+
+  readonly #attemptOf = (id: string): Attempt | undefined => this.scheduler.state.attempts.get(id)
 
   /** Over the last seconds. */
   get perSecond(): { readonly started: number; readonly ended: number } {
@@ -357,11 +368,11 @@ export class Owner {
     return { started: this.#started.perSecond(nowMs), ended: this.#ended.perSecond(nowMs) }
   }
 
-  async #write(effects: readonly Effect[], facts: readonly Fact[]): Promise<void> {
+  async #write(batch: Batch): Promise<void> {
     for (;;) {
       try {
-        await this.#commit(effects.filter((effect) => effect.type === 'commit'))
-        await this.#deps.journal.append(facts)
+        await this.#commit(batch)
+        await this.#deps.journal.append(batch.facts)
         this.problem = undefined
         return
       } catch (error) {
@@ -374,15 +385,8 @@ export class Owner {
   }
 
   /** Stores results under the signature of this owner as well. */
-  async #commit(commits: readonly Commit[]): Promise<void> {
-    const timely = commits.filter((commit) => !this.#isLate(commit))
-    const countersign = timely.length > SIGNED_HERE_MAX ? countersignAside : countersignResult
-    const stored = await Promise.all(
-      timely.map(async ({ result, signed }) => ({
-        result,
-        signed: await countersign(signed, this.#deps.signer),
-      })),
-    )
+  async #commit({ commits, countersigning }: Batch): Promise<void> {
+    const stored = await countersigning.results()
     if (stored.length > 0) await this.#deps.actions.keep(stored)
     for (const { result, peerId } of commits) this.#deps.onResult(result, peerId)
     for (const { signed } of stored) this.#deps.onCommitted(signed)
