@@ -1,4 +1,5 @@
 /** Makes the requirement of a job out of what its waiters ask for. */
+import { remember } from '../../base/oldest.ts'
 import { BASE_TOOLS, type Userland } from '../../wire/environment.ts'
 import { hostsOf, BUILTIN_FETCH } from '../../wire/derivation.ts'
 import { placesOf } from './job-places.ts'
@@ -71,11 +72,22 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   return makeRequirement(parts, bindings)
 }
 
+/** Amounts of memory that are remembered for one requirement; of more the oldest is forgotten. */
+const AMOUNTS_MAX = 32
+/** What was learnt of many jobs is rounded to a few amounts. */
+const byMemory = new WeakMap<Requirement, Map<number, Requirement>>()
+
 /** The same with so much memory. */
 export function withMemory(requirement: Requirement, memoryBytes: number): Requirement {
   if (memoryBytes === requirement.memoryBytes) return requirement
+  const known = byMemory.get(requirement)?.get(memoryBytes)
+  if (known !== undefined) return known
   const { bindings, key: _key, ...parts } = requirement
-  return makeRequirement({ ...parts, memoryBytes }, bindings)
+  const made = makeRequirement({ ...parts, memoryBytes }, bindings)
+  const amounts = byMemory.get(requirement) ?? new Map<number, Requirement>()
+  remember(amounts, memoryBytes, made, AMOUNTS_MAX)
+  byMemory.set(requirement, amounts)
+  return made
 }
 
 /** The same requirement for nodes that also have these programs. */

@@ -388,7 +388,7 @@ export class Profiles {
 function isAsSeated({ node, environments, capacity, speed, bundle }: Seat): boolean {
   return (
     environments === node.environments &&
-    capacity === node.capacity &&
+    sameRoom(capacity, node.capacity) &&
     speed === node.speed &&
     bundle === node.bundle
   )

@@ -17,6 +17,7 @@ import type { Attempts } from './attempts.ts'
 import type { Event, Seen } from '../state/events.ts'
 import { isLive, isOfEarlierLife, runnerOf, type Attempt } from '../state/model.ts'
 import type { BundleOffer, BundleOfferItem, NodeEntry } from '../state/node-entry.ts'
+import { sameEnvironments } from '../match/same-environments.ts'
 import { bind } from './bind.ts'
 import { causeOfLoss } from './poison.ts'
 import type { Below } from '../state/members.ts'
@@ -203,7 +204,8 @@ export class Attendance {
     node.lastSeenWall = this.#ledger.moment.wallMs
     node.told = { state: message.state, note: message.note, isLeaving: message.isLeaving }
     node.isStuck = message.isStuck === true
-    node.environments = message.environments
+    if (!sameEnvironments(node.environments, message.environments))
+      node.environments = message.environments
     node.away = message.away
     node.capacity = message.capacity
     node.policy = message.policy

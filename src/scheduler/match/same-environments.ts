@@ -1,0 +1,34 @@
+/**
+ * Whether a node reports the environments that it had. It names them in each message, and what was worked out for them
+ * holds as long as they are the same objects.
+ */
+import type { Environment } from '../../wire/environment.ts'
+import { isEqualUserland } from './userlands.ts'
+
+/** A comparison for each field: a field that is added to `Environment` does not compile without one. */
+const FIELDS: Record<keyof Environment, (a: Environment, b: Environment) => boolean> = {
+  system: (a, b) => a.system === b.system,
+  machine: (a, b) => a.machine === b.machine,
+  isolation: (a, b) => a.isolation === b.isolation,
+  label: (a, b) => a.label === b.label,
+  base: (a, b) => a.base === b.base,
+  tools: isEqualUserland,
+  features: (a, b) => sameLists(a.features, b.features, Object.is),
+  images: (a, b) =>
+    a.images === undefined || b.images === undefined
+      ? a.images === b.images
+      : sameLists(a.images, b.images, (x, y) => x.name === y.name && x.digest === y.digest),
+}
+const COMPARISONS = Object.values(FIELDS)
+
+export function sameEnvironments(a: readonly Environment[], b: readonly Environment[]): boolean {
+  return sameLists(a, b, (one, other) => COMPARISONS.every((isSame) => isSame(one, other)))
+}
+
+function sameLists<T>(a: readonly T[], b: readonly T[], isSame: (a: T, b: T) => boolean): boolean {
+  if (a.length !== b.length) return false
+  return a.every((one, at) => {
+    const other = b[at]
+    return other !== undefined && isSame(one, other)
+  })
+}
