@@ -309,47 +309,45 @@ function reducedKey(derivation: Derivation): string {
 }
 
 function summarise(outcomes: readonly Outcome[]): Estimate {
-  const done = outcomes.filter(({ kind }) => kind === 'done')
-  const durations = sortedBy(done, (outcome) => outcome.durationMs)
-  // A run that reached a limit took at least that long: it is no sample, but raises the tail.
-  const last = outcomes.findLast(({ kind }) => kind !== 'memory')
-  const cutMs = last?.kind === 'limit' ? last.durationMs : 0
+  const durations: number[] = []
+  const peaks: number[] = []
+  const disks: number[] = []
+  const shares: number[] = []
+  // A run that reached a limit took at least that long: it is no sample, but raises the tail until one succeeds.
+  let cutMs = 0
+  // The size that was not enough, if no run has succeeded since.
+  let shortBytes = 0
+  for (const { kind, durationMs, memoryBytes, diskBytes, cpuShare } of outcomes) {
+    if (kind === 'limit') cutMs = durationMs
+    if (kind === 'memory') shortBytes = memoryBytes
+    if (kind !== 'done') continue
+    cutMs = 0
+    shortBytes = 0
+    insert(durations, durationMs)
+    insert(disks, diskBytes)
+    if (memoryBytes > 0) insert(peaks, memoryBytes)
+    if (cpuShare > 0) insert(shares, cpuShare)
+  }
   const durationMs = durations.length === 0 ? DEFAULT_MS : quantile(durations, 0.5)
-  const shares = sortedBy(done, (outcome) => outcome.cpuShare).filter((share) => share > 0)
   return {
     durationMs,
     durationP90Ms: Math.max(durationMs, cutMs, quantile(durations, 0.9)),
-    memoryBytes: memoryOf(outcomes),
-    diskBytes: reserved(sortedBy(done, (outcome) => outcome.diskBytes)),
+    memoryBytes: Math.min(BYTES_MAX, Math.max(reserved(peaks), 2 * shortBytes)),
+    diskBytes: reserved(disks),
     cpuShare: shares.length === 0 ? 1 : quantile(shares, 0.5),
-    sampleCount: done.length,
+    sampleCount: durations.length,
   }
 }
 
-/** The ninth decile and a margin, or twice the size that was not enough if no run has succeeded since. */
-function memoryOf(outcomes: readonly Outcome[]): number {
-  const peaks = sortedBy(
-    outcomes.filter(({ kind, memoryBytes }) => kind === 'done' && memoryBytes > 0),
-    (outcome) => outcome.memoryBytes,
-  )
-  const last = outcomes.findLast(({ kind }) => kind === 'done' || kind === 'memory')
-  const doubled = last?.kind === 'memory' ? 2 * last.memoryBytes : 0
-  return Math.min(BYTES_MAX, Math.max(reserved(peaks), doubled))
-}
-
+/** The ninth decile and a margin. */
 const reserved = (sorted: readonly number[]): number =>
   sorted.length === 0 ? 0 : Math.ceil(quantile(sorted, 0.9) * RESERVE_FACTOR)
 
-/** By insertion: a ring has so few outcomes that `toSorted` takes longer to begin. */
-function sortedBy(outcomes: readonly Outcome[], of: (outcome: Outcome) => number): number[] {
-  const sorted = outcomes.map(of)
-  for (let next = 1; next < sorted.length; next += 1) {
-    const value = sorted[next] ?? 0
-    let at = next
-    for (; at > 0 && (sorted[at - 1] ?? 0) > value; at -= 1) sorted[at] = sorted[at - 1] ?? 0
-    sorted[at] = value
-  }
-  return sorted
+/** Keeps the list sorted. A ring has so few outcomes that `toSorted` takes longer to begin. */
+function insert(sorted: number[], value: number): void {
+  let at = sorted.length
+  for (; at > 0 && (sorted[at - 1] ?? 0) > value; at -= 1) sorted[at] = sorted[at - 1] ?? 0
+  sorted[at] = value
 }
 
 /** The smallest of the sorted values that at least the share `q` of them does not exceed. */
