@@ -292,14 +292,13 @@ class LevelJournal implements Journal {
     await this.#healer.write(async () => {
       // A chained batch takes a third of the time of a list of operations.
       const batch = this.#files.db.batch()
-      for (const [at, value] of values.entries())
-        batch.put(keyOf(this.#generation, first + at), value)
+      values.forEach((value, at) => void batch.put(keyOf(this.#generation, first + at), value))
       // The last write of a compaction may have failed after it had named the next generation.
       if (this.#isHalfCompacted) batch.put(META, encodeMeta(this.#generation))
       await batch.write({ sync: true })
     })
     // The facts are counted only after a successful write: after a failed one, the next write uses the same numbers.
-    for (const [at, value] of values.entries()) this.#tally.add(first + at, value)
+    values.forEach((value, at) => this.#tally.add(first + at, value))
     await this.#writeMark()
   }
 
