@@ -8,15 +8,15 @@
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { nextTurn } from '../files/map-limited.ts'
+import { encodeBriefly } from '../wire/cbor.ts'
 import { digestFromBytes, type Digest } from '../wire/digest.ts'
 import type { Doubt } from '../wire/doubt.ts'
 import {
   claimOf,
   decodeSignedResult,
-  encodeSignedResult,
   openResult,
+  SignedResult,
   type ActionResult,
-  type SignedResult,
 } from '../wire/result.ts'
 import { blobOf } from '../wire/tree.ts'
 import { diskError } from './disk.ts'
@@ -30,6 +30,8 @@ const CACHED_RESULTS_MAX = 1_000_000
 const ACTIONS_PER_JOB_MAX = 8
 /** Other work gets its turn after this many results were read: about 2 ms. */
 const RESULTS_PER_TURN = 64
+/** Results of one write: the next one is put together while a thread of Level writes this one. */
+const RESULTS_PER_WRITE = 256
 
 export interface ActionCache extends AsyncDisposable {
   /** Undefined also for an entry that does not verify, which is removed. */
@@ -41,7 +43,7 @@ export interface ActionCache extends AsyncDisposable {
    * without both signatures, and for a failure: those are never cached.
    */
   put(signed: SignedResult): Promise<ActionResult>
-  /** The same for results of which the caller knows who built them, checked or not; all of them in one write. */
+  /** The same for results of which the caller knows who built them, checked or not; many of them in each write. */
   keep(all: readonly CachedResult[]): Promise<void>
   /** Removes every result that has one of these files or trees as an output; gives how many. */
   forgetOutputs(digests: readonly Digest[]): Promise<number>
@@ -67,6 +69,16 @@ export async function openActionCache(
 
 type Batch = ReturnType<Database['batch']>
 
+/** A result that is to be stored. */
+interface Arrival {
+  readonly cached: CachedResult
+  readonly keys: { readonly mention: Buffer; readonly job: Buffer }
+  /** The list of its job once it is stored. */
+  readonly actionsOfJob: readonly Digest[]
+  /** Of the stored result of the same action, which it replaces. */
+  readonly before: Mention | undefined
+}
+
 class StoredResults implements ActionCache {
   readonly #db: Database
   readonly #healer: LevelHealer
@@ -74,7 +86,7 @@ class StoredResults implements ActionCache {
   readonly #countMax: number
   readonly #opened = new OpenedResults()
   #count = 0
-  /** No result has an earlier one; numbers of removed results are missing between. */
+  /** No result has an earlier one; numbers of removed results, and of failed writes, are missing between. */
   #firstSequence = 0
   #nextSequence = 0
   #last: Promise<unknown> = Promise.resolve()
@@ -108,7 +120,7 @@ class StoredResults implements ActionCache {
     if (opened !== undefined) return opened
     try {
       const cached = open(action, bytes)
-      this.#opened.add(bytes, cached)
+      this.#opened.add(cached)
       return cached
     } catch (error) {
       if (!(error instanceof MeshError)) throw error
@@ -213,35 +225,48 @@ class StoredResults implements ActionCache {
         `a result with exit code ${failure.result.exitCode} is not cached`,
       )
     // A later result replaces an earlier one of the same action.
-    const byAction = new Map(all.map((cached) => [cached.result.action, cached]))
-    const mentions = new Map(
-      [...byAction.keys()].map((action) => [
-        action,
-        readMention(this.#db.getSync(mentionKey(action))),
-      ]),
-    )
-    const newCount = mentions.values().reduce((sum, known) => sum + Number(known === undefined), 0)
+    const byAction = new Map<Digest, CachedResult>()
+    for (const cached of all) byAction.set(cached.result.action, cached)
+    // All is read first: a read that meets a write has to wait for it.
     const actionsByJob = new Map<Digest, readonly Digest[]>()
-    let nextSequence = this.#nextSequence
-    await this.#commit(newCount, (batch) => {
-      for (const [action, { signed, result }] of byAction) {
-        const { jobKey } = result
-        const before = mentions.get(action)
-        const sequence = before?.sequence ?? nextSequence++
-        for (const digest of before?.outputs ?? []) batch.del(outputKey(digest, action))
-        const bytes = encodeSignedResult(signed)
-        batch.put(actionKey(action), bytes)
-        this.#opened.add(bytes, { signed, result })
-        batch.put(orderKey(sequence), fromHex(action))
-        putMention(batch, action, { sequence, jobKey, outputs: outputsOf(result) })
-        const known = actionsByJob.get(jobKey) ?? readDigests(this.#db.getSync(jobKeyOf(jobKey)))
-        actionsByJob.set(jobKey, [...new Set([action, ...known])].slice(0, ACTIONS_PER_JOB_MAX))
-      }
-      for (const [jobKey, actions] of actionsByJob)
-        batch.put(jobKeyOf(jobKey), fromHex(actions.join('')))
+    const arrivals = [...byAction.values()].map((cached): Arrival => {
+      const { action, jobKey } = cached.result
+      const keys = { mention: mentionKey(action), job: jobKeyOf(jobKey) }
+      const known = actionsByJob.get(jobKey) ?? readDigests(this.#db.getSync(keys.job))
+      const others = known.filter((one) => one !== action)
+      const actionsOfJob = [action, ...others].slice(0, ACTIONS_PER_JOB_MAX)
+      actionsByJob.set(jobKey, actionsOfJob)
+      return { cached, keys, actionsOfJob, before: readMention(this.#db.getSync(keys.mention)) }
     })
-    this.#nextSequence = nextSequence
+    await this.#healer.write(() => this.#writeInParts(arrivals))
     while (this.#count > this.#countMax) if (!(await this.#removeOldest())) return
+  }
+
+  async #writeInParts(arrivals: readonly Arrival[]): Promise<void> {
+    let written: Promise<void> | undefined
+    try {
+      for (let from = 0; from < arrivals.length; from += RESULTS_PER_WRITE) {
+        const part = arrivals.slice(from, from + RESULTS_PER_WRITE)
+        const batch = this.#db.batch()
+        for (const arrival of part) this.#put(batch, arrival)
+        await written
+        written = this.#end(batch, part.filter(({ before }) => before === undefined).length)
+      }
+    } finally {
+      await written
+    }
+  }
+
+  #put(batch: Batch, { cached, keys, actionsOfJob, before }: Arrival): void {
+    const { action, jobKey } = cached.result
+    const sequence = before?.sequence ?? this.#nextSequence++
+    for (const digest of before?.outputs ?? []) batch.del(outputKey(digest, action))
+    batch.put(actionKey(action), encodeBriefly(SignedResult, cached.signed))
+    this.#opened.add(cached)
+    batch.put(orderKey(sequence), fromHex(action))
+    const outputs = outputsOf(cached.result)
+    putMention(batch, action, { sequence, jobKey, outputs }, keys.mention)
+    batch.put(keys.job, fromHex(actionsOfJob.join('')))
   }
 
   /** False when there is none. */
@@ -273,12 +298,17 @@ class StoredResults implements ActionCache {
   }
 
   /** Writes changes that make so many results more. */
-  async #commit(more: number, change: (batch: Batch) => void): Promise<void> {
-    await this.#healer.write(async () => {
+  #commit(more: number, change: (batch: Batch) => void): Promise<void> {
+    return this.#healer.write(async () => {
       const batch = this.#db.batch()
       change(batch)
-      await batch.put(META_KEY, fromHex(u64(this.#count + more))).write()
+      await this.#end(batch, more)
     })
+  }
+
+  /** Writes the batch together with the number of results after it. */
+  async #end(batch: Batch, more: number): Promise<void> {
+    await batch.put(META_KEY, fromHex(u64(this.#count + more))).write()
     this.#count += more
   }
 
@@ -372,8 +402,13 @@ const u64 = (value: number): string => value.toString(16).padStart(16, '0')
 
 const sequenceOf = (key: Uint8Array): number => Number(Buffer.from(key).readBigUInt64BE(1))
 
-function putMention(batch: Batch, action: Digest, { sequence, jobKey, outputs }: Mention): void {
-  batch.put(mentionKey(action), fromHex(u64(sequence) + jobKey + outputs.join('')))
+function putMention(
+  batch: Batch,
+  action: Digest,
+  { sequence, jobKey, outputs }: Mention,
+  key = mentionKey(action),
+): void {
+  batch.put(key, fromHex(u64(sequence) + jobKey + outputs.join('')))
   for (const digest of outputs) batch.put(outputKey(digest, action), NOTHING)
 }
 

@@ -3,10 +3,11 @@
  * again, which costs a third of a millisecond, and others are.
  */
 import { oldestOf } from '../base/oldest.ts'
+import { encodeBriefly } from '../wire/cbor.ts'
 import type { Digest } from '../wire/digest.ts'
-import type { ActionResult, SignedResult } from '../wire/result.ts'
+import { SignedResult, type ActionResult } from '../wire/result.ts'
 
-/** About 4 KiB each. */
+/** About 3 KiB each. */
 const OPENED_MAX = 4_096
 
 export interface CachedResult {
@@ -16,25 +17,23 @@ export interface CachedResult {
 
 export class OpenedResults {
   /** By action, the one that was used longest ago first. */
-  readonly #opened = new Map<
-    Digest,
-    { readonly bytes: Uint8Array; readonly cached: CachedResult }
-  >()
+  readonly #opened = new Map<Digest, CachedResult>()
 
-  /** The result that `bytes` were opened as. */
+  /** The result that has these very bytes. */
   find(action: Digest, bytes: Uint8Array): CachedResult | undefined {
     const opened = this.#opened.get(action)
-    if (opened === undefined || Buffer.compare(opened.bytes, bytes) !== 0) return undefined
+    if (opened === undefined) return undefined
+    if (Buffer.compare(encodeBriefly(SignedResult, opened.signed), bytes) !== 0) return undefined
     this.#opened.delete(action)
     this.#opened.set(action, opened)
-    return opened.cached
+    return opened
   }
 
-  /** `cached` is what `bytes` say, with signatures that hold. */
-  add(bytes: Uint8Array, cached: CachedResult): void {
+  /** The signatures of `cached` hold. */
+  add(cached: CachedResult): void {
     const { action } = cached.result
     this.#opened.delete(action)
     for (const oldest of oldestOf(this.#opened, OPENED_MAX)) this.#opened.delete(oldest)
-    this.#opened.set(action, { bytes, cached })
+    this.#opened.set(action, cached)
   }
 }

@@ -177,6 +177,28 @@ test('action-cache: many results are written together, also of one job and of on
   assert.notEqual(await cache.find(sha256('2')), undefined)
 })
 
+test('action-cache: results that take several writes are counted, ordered and listed like those of one', async () => {
+  using directory = temporaryDirectory()
+  const options = { directory: join(directory.path, 'actions'), countMax: 599 }
+  const all = Array.from({ length: 600 }, (_, at) => {
+    const result = resultOf(sha256(`${at}`), at % 200 === 100 ? job : sha256(`job ${at}`))
+    return { result, signed: signed(result) }
+  })
+  {
+    await using cache = await openActionCache({ log }, options)
+    await cache.keep(all)
+  }
+  await using cache = await openActionCache({ log }, options)
+  assert.equal(cache.count, 599)
+  assert.deepEqual(
+    await cache.actionsOf(job),
+    ['500', '300', '100'].map((name) => sha256(name)),
+  )
+  assert.equal(await cache.find(sha256('0')), undefined)
+  for (const at of [1, 255, 256, 599])
+    assert.deepEqual((await cache.find(sha256(`${at}`)))?.result, all[at]?.result)
+})
+
 test('action-cache: a result goes with any of its outputs, and leaves no mention', async () => {
   using directory = temporaryDirectory()
   const [library, headers, other] = ['library', 'headers', 'other'].map((name) => sha256(name))
