@@ -130,7 +130,7 @@ export function makeAction(
   })
   const action: Action = {
     v: 1,
-    argv: [resolved.builder].concat(resolved.args, variant?.args ?? []),
+    argv: [resolved.builder, ...resolved.args, ...(variant?.args ?? [])],
     env: Object.assign(env, resolved.env, variant?.env),
     cwd: WORK_DIRECTORY,
     inputs: placed,
