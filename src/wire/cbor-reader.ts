@@ -2,7 +2,7 @@
  * Reads dag-cbor in one pass, as long as it is plain: sorted keys, shortest heads, no links. Whatever is not, the reader
  * leaves to `@ipld/dag-cbor`.
  */
-import { ODD, type Key } from './cbor-writer.ts'
+import { ODD, type Words } from './cbor-writer.ts'
 
 /** Lists and maps in each other of a value without a schema. */
 const DEPTH_MAX = 32
@@ -12,23 +12,34 @@ const TEXTS_MAX = 4096
 
 const [UNSIGNED, NEGATIVE, BYTES, TEXT, LIST, MAP] = [0, 1, 2, 3, 4, 5]
 const [FALSE, TRUE, NULL, DOUBLE] = [0xf4, 0xf5, 0xf6, 0xfb]
+/** The least argument that needs 1, 2, 4 and 8 bytes. */
+const LEAST_BY_WIDTH = [24, 2 ** 8, 2 ** 16, 2 ** 32]
 
 const NOTHING: Buffer = Buffer.alloc(0)
+const NO_VIEW = new DataView(new ArrayBuffer(0))
 
 export class CborReader {
   #buffer = NOTHING
+  #view: DataView = NO_VIEW
   #at = 0
   /** Writing the value that was read last gives the same bytes; a coder that adds or drops a part says otherwise. */
   isExact = true
   /** Short texts that were read last, by a hash of their bytes. */
   readonly #texts: string[] = Array.from({ length: TEXTS_MAX }, () => '')
 
+  /** Where the next byte is read. */
+  get at(): number {
+    return this.#at
+  }
+
   /** Reads all the bytes as `read` does; undefined where they are left to the plain way. */
   decode<T>(bytes: Uint8Array, read: (from: CborReader) => T): T | undefined {
     // Reading a part may decode something else.
     const buffer = this.#buffer
+    const view = this.#view
     const at = this.#at
     this.#buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
+    this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
     this.#at = 0
     // A nested call must not clear the mark of the outer one.
     if (buffer === NOTHING) this.isExact = true
@@ -39,6 +50,7 @@ export class CborReader {
       return undefined
     } finally {
       this.#buffer = buffer
+      this.#view = view
       this.#at = at
     }
   }
@@ -114,7 +126,8 @@ export class CborReader {
   /** A copy: messages are not kept for their parts. */
   bytes(): Uint8Array<ArrayBuffer> {
     const start = this.#take(BYTES)
-    return new Uint8Array(this.#buffer.subarray(start, this.#at))
+    const { buffer, byteOffset } = this.#view
+    return new Uint8Array(new Uint8Array(buffer, byteOffset + start, this.#at - start))
   }
 
   /** So many bytes as hex. */
@@ -171,13 +184,29 @@ export class CborReader {
     return count
   }
 
-  /** Whether the next value is this key, which is taken then. */
-  takeKey({ bytes }: Key): boolean {
-    const buffer = this.#buffer
+  /** Whether these bytes come next, such as a key; they are taken then. */
+  takeWords({ byteLength, words }: Words): boolean {
     const start = this.#at
-    for (let at = 0; at < bytes.length; at++) if (buffer[start + at] !== bytes[at]) return false
-    this.#at += bytes.length
+    if (start + byteLength > this.#buffer.length) return false
+    let at = 0
+    for (; at + 4 <= byteLength; at += 4)
+      if (this.#view.getInt32(start + at, true) !== words[at >> 2]) return false
+    for (; at < byteLength; at++)
+      if (this.#buffer[start + at] !== (((words[at >> 2] ?? 0) >> (8 * (at & 3))) & 0xff))
+        return false
+    this.#at += byteLength
     return true
+  }
+
+  /** Copies what was read from `start` on. */
+  copyTo(copy: Words, start: number): void {
+    copy.byteLength = this.#at - start
+    let at = start
+    let count = 0
+    for (; at + 4 <= this.#at; at += 4) copy.words[count++] = this.#view.getInt32(at, true)
+    let last = 0
+    for (let shift = 0; at < this.#at; shift += 8) last |= (this.#buffer[at++] ?? 0) << shift
+    copy.words[count] = last
   }
 
   /** The place of the next key, which must come after the one at `before`; none is at -1. */
@@ -197,10 +226,10 @@ export class CborReader {
   }
 
   /** The value of a key of the next map, which is not taken. */
-  fieldAhead(key: Key): unknown {
+  fieldAhead(key: Words): unknown {
     const start = this.#at
     for (let left = this.map(); left > 0; left--) {
-      if (this.takeKey(key)) {
+      if (this.takeWords(key)) {
         const value = this.value()
         this.#at = start
         return value
@@ -230,7 +259,7 @@ export class CborReader {
     if (short > 27 || this.#at + width > this.#buffer.byteLength) throw ODD
     let value = 0
     for (let left = width; left > 0; left--) value = value * 256 + (this.#buffer[this.#at++] ?? 0)
-    const isShortest = value >= (width === 1 ? 24 : 2 ** (width * 4))
+    const isShortest = value >= (LEAST_BY_WIDTH[short - 24] ?? 0)
     if (!isShortest || !Number.isSafeInteger(value)) throw ODD
     return value
   }

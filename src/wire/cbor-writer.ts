@@ -29,25 +29,20 @@ const MAP = 5
 /** Thrown for values and bytes that the fast way does not know. It is no error: the plain way decides. */
 export const ODD = new Error('left to the plain way')
 
-/** A few bytes as words of 32 bits, which are copied faster. The last word is filled up with anything. */
+/** A few bytes as words of 32 bits, little-endian, which are copied and compared faster. The last word is filled up with anything. */
 export interface Words {
   byteLength: number
   readonly words: number[]
 }
 
 /** The name of a field, as it is written. */
-export interface Key extends Words {
-  readonly name: string
-  readonly bytes: Uint8Array
-}
-
-export function keyOf(name: string): Key {
-  const written: Words = { byteLength: 0, words: [] }
-  const bytes = keyWriter.made(() => {
+export function keyOf(name: string): Words {
+  const key: Words = { byteLength: 0, words: [] }
+  keyWriter.made(() => {
     keyWriter.text(name)
-    keyWriter.copyTo(written, 0)
+    keyWriter.copyTo(key, 0)
   })
-  return { name, bytes: bytes ?? new Uint8Array(), ...written }
+  return key
 }
 
 /** The keys of an object in their own order, and in that of dag-cbor. */

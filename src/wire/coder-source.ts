@@ -6,7 +6,6 @@ import { ODD } from './cbor-writer.ts'
 
 export class CoderSource {
   readonly #names = new Map<unknown, string>([[ODD, 'ODD']])
-  readonly #variables: string[] = []
 
   /** The name by which the text refers to the value. */
   name(value: unknown): string {
@@ -15,16 +14,9 @@ export class CoderSource {
     return name
   }
 
-  /** The name of a new variable, which keeps its value from one call to the next. */
-  variable(): string {
-    const name = `kept${this.#variables.length}`
-    this.#variables.push(`let ${name};`)
-    return name
-  }
-
   evaluate(expression: string): unknown {
     const names = [...this.#names.values()].join()
-    const body = `'use strict';const [${names}] = values;${this.#variables.join('')}return ${expression}`
+    const body = `'use strict';const [${names}] = values;return ${expression}`
     // oxlint-disable-next-line typescript/no-implied-eval -- of schemas alone
     return Reflect.apply(new Function('values', body), undefined, [[...this.#names.keys()]])
   }

@@ -23,9 +23,7 @@ function conditionOf(source: CoderSource, check: z.core.$ZodCheck | Schema): str
   if (check instanceof z.core.$ZodCheckRegex) {
     const { pattern } = defOf(check)
     if (pattern.global || pattern.sticky) return undefined
-    // Names of nodes, systems and requests come again and again.
-    const last = source.variable()
-    return `v === ${last} || (${source.name(pattern)}.test(v) && (${last} = v, true))`
+    return `${source.name(pattern)}.test(v)`
   }
   if (check instanceof z.core.$ZodCheckMaxLength) return `v.length <= ${defOf(check).maximum}`
   if (check instanceof z.core.$ZodCheckMinLength) return `v.length >= ${defOf(check).minimum}`

@@ -9,6 +9,7 @@ import { compareKeys, isRecord, keyOf, ODD, type CborWriter } from './cbor-write
 import { CoderSource } from './coder-source.ts'
 import { DigestBytes } from './digest.ts'
 import { KEYS_MAX, parseFirst } from './parse-first.ts'
+import { ReadText } from './read-text.ts'
 import { checksOf } from './schema-checks.ts'
 import { WrittenTexts } from './written-texts.ts'
 
@@ -56,25 +57,28 @@ function call(source: CoderSource, coder: Coder): Code {
 }
 
 function ownCodeOf(source: CoderSource, schema: Schema): Code {
-  if (schema === DigestBytes) return { write: 'to.digest(v)', read: 'v = from.hex(32)' }
+  if (schema === DigestBytes)
+    return remembering(source, { write: 'to.digest(v)', read: 'v = from.hex(32)' })
   const checks = checksOf(source, schema)
   const bare = checks === undefined ? undefined : bareCodeOf(source, schema)
   if (bare === undefined) return call(source, plainCoder(schema))
   // The checks come last, since they expect a value of the kind.
-  const write = `${bare.write};${checks}`
-  return {
-    write: isText(schema) ? remembering(source, write) : write,
-    read: `${bare.read};${checks}`,
-  }
+  const code = { write: `${bare.write};${checks}`, read: `${bare.read};${checks}` }
+  return isText(schema) ? remembering(source, code) : code
 }
 
 const isText = (schema: Schema): boolean =>
   schema instanceof z.ZodString || schema instanceof z.ZodLiteral || schema instanceof z.ZodEnum
 
-/** The statements run only for a text that this place has not written lately. */
-function remembering(source: CoderSource, write: string): string {
-  const texts = source.name(new WrittenTexts())
-  return `if (!${texts}.repeat(to, v)) {const start = to.at;${write};${texts}.keep(to, v, start)}`
+/** The statements run only for a text that this place has not written, or read, lately. */
+function remembering(source: CoderSource, { write, read }: Code): Code {
+  const written = source.name(new WrittenTexts())
+  const last = source.name(new ReadText())
+  return {
+    write: `if (!${written}.repeat(to, v)) {const start = to.at;${write};${written}.keep(to, v, start)}`,
+    read: `if (${last}.isRepeated(from)) v = ${last}.text
+      else {const start = from.at;${read};${last}.keep(from, v, start)}`,
+  }
 }
 
 /** For kinds of schemas that are not known here. */
@@ -191,7 +195,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
   )
   const read = sorted.map(
     ({ variable, key, code, missing }) => `let ${variable}
-      if (left > 0 && from.takeKey(${key})) {left--;${reading(code, `${variable} = v`)}}
+      if (left > 0 && from.takeWords(${key})) {left--;${reading(code, `${variable} = v`)}}
       else {${missing}}`,
   )
   // Values have their fields in the order of the schema. A literal is the fastest way to make the first ones.

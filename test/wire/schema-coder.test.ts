@@ -163,3 +163,24 @@ test('schema-coder: a text that was written lately stands for no other one', () 
     assert.throws(() => encodeObject(Names, [...all, 'a!c']), z.ZodError)
   }
 })
+
+test('schema-coder: a text that was read last stands for no other one', () => {
+  const Names = z.array(z.string())
+  const names = [
+    '',
+    'a',
+    'a',
+    'ab',
+    'abc',
+    'abd',
+    'abd',
+    'abcd',
+    'abce',
+    'bbce',
+    'äbc',
+    'äbc',
+    'öbc',
+  ]
+  assert.deepEqual(fast(Names, encodeCbor(names)), names)
+  assert.equal(fast(Names, encodeCbor(['abcdef', 'abcdef']).subarray(0, -1)), undefined)
+})

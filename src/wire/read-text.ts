@@ -1,0 +1,28 @@
+/**
+ * The text that one place of a schema read last, with its bytes. The entries of one message mostly name the same node,
+ * system and userland: the same bytes are neither decoded nor checked again, and their values share one string.
+ */
+import type { CborReader } from './cbor-reader.ts'
+import type { Words } from './cbor-writer.ts'
+
+/** Longer texts are not remembered. */
+const BYTES_MAX = 68
+
+export class ReadText implements Words {
+  /** Undefined until a text was read. */
+  text: unknown
+  byteLength = 0
+  readonly words: number[] = []
+
+  /** Whether the next value is `text` again, which is taken then. */
+  isRepeated(from: CborReader): boolean {
+    return this.text !== undefined && from.takeWords(this)
+  }
+
+  /** The value has passed its checks, and is all that was read from `start` on. */
+  keep(from: CborReader, value: unknown, start: number): void {
+    if (typeof value !== 'string' || from.at - start > BYTES_MAX) return
+    this.text = value
+    from.copyTo(this, start)
+  }
+}
