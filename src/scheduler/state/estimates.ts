@@ -156,13 +156,13 @@ export class Estimates {
   /** Learns the outcome of a run for all its derivations, which may be written differently. */
   learn(derivations: Iterable<Derivation>, outcome: Outcome, isEmulated = false): void {
     const sane = sanitised(outcome)
-    const keys = new Set<string>()
+    const keys: string[] = []
     for (const derivation of derivations) {
       const { exact, name } = this.#keysOf(derivation, isEmulated)
-      keys.add(exact)
+      if (!keys.includes(exact)) keys.push(exact)
       // That one recipe ran out of memory says nothing about others of the same name, such as run-sh.
-      if (sane.kind !== 'memory') keys.add(name)
-      if (keys.size >= KEYS_PER_RUN_MAX) break
+      if (sane.kind !== 'memory' && !keys.includes(name)) keys.push(name)
+      if (keys.length >= KEYS_PER_RUN_MAX) break
     }
     for (const key of keys) this.#add(key, sane)
     if (sane.kind === 'done' && !isEmulated) this.#addToAll([sane.durationMs])
@@ -235,11 +235,15 @@ export class Estimates {
   }
 
   #add(key: string, outcome: Outcome): void {
-    const before = this.#rings.get(key)
-    const usual = before === undefined ? undefined : this.#estimateOf(key)
-    const ring: Ring = before ?? { outcomes: [], estimate: undefined }
-    ring.outcomes.push(usual === undefined ? outcome : clamped(outcome, usual))
-    if (ring.outcomes.length > OUTCOMES_MAX) ring.outcomes.shift()
+    const ring = this.#rings.get(key)
+    if (ring === undefined) {
+      this.#setNewest(key, { outcomes: [outcome], estimate: undefined })
+      return
+    }
+    const { outcomes } = ring
+    const isClamped = outcome.kind === 'done' && outcomes.length >= CLAMP_COUNT_MIN
+    outcomes.push(isClamped ? clamped(outcome, ring.estimate ?? summarise(outcomes)) : outcome)
+    if (outcomes.length > OUTCOMES_MAX) outcomes.shift()
     ring.estimate = undefined
     this.#setNewest(key, ring)
   }
@@ -357,7 +361,7 @@ function quantile(sorted: readonly number[], q: number): number {
 
 /** A run that is far from all others moves an estimate by a bounded step; a lasting change still gets through. */
 function clamped(outcome: Outcome, usual: Estimate): Outcome {
-  if (outcome.kind !== 'done' || usual.sampleCount < CLAMP_COUNT_MIN) return outcome
+  if (usual.sampleCount < CLAMP_COUNT_MIN) return outcome
   const { durationMs } = usual
   return {
     ...outcome,

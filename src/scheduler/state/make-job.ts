@@ -1,8 +1,12 @@
 /** Jobs and attempts as they begin. */
 import type { ResolvedDerivation } from '../../wire/derivation.ts'
-import type { Fact } from '../../wire/facts.ts'
+import type { BytesMoved, Fact, Phases } from '../../wire/facts.ts'
 import { credentialsOf, isPrivate } from './credentials.ts'
 import { NOBODY, NOWHERE, runnerOf, runsOf, type Attempt, type Job, type Step } from './model.ts'
+
+/** Shared by all attempts that have not reported yet: a report replaces them. */
+const NO_PHASES: Phases = Object.freeze({})
+export const NO_BYTES: BytesMoved = Object.freeze({ peer: 0, mirror: 0, local: 0 })
 
 /** The job that the step is the first to wait at. */
 export function makeJob(
@@ -59,12 +63,12 @@ export function makeAttempt(
     diskBytes: fact.diskBytes,
     startedAtWall: fact.atWall,
     state: 'leased',
-    phases: {},
+    phases: NO_PHASES,
     waitsFor: undefined,
     fetched: undefined,
     usage: null,
     measured: undefined,
-    bytes: { peer: 0, mirror: 0, local: 0 },
+    bytes: NO_BYTES,
     error: null,
     cause: undefined,
     log: null,

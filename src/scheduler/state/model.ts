@@ -288,8 +288,8 @@ export function runnerOf(attempt: Attempt): NodeRef {
 /** The users that the job is run for, or was; each once. */
 export function usersOf({ waiters, shownBy }: Job): string[] {
   const steps = waiters.size > 0 ? waiters : shownBy
-  const users = [...steps].map(({ request }) => request.wire.user)
-  return users.length > 1 ? [...new Set(users)] : users
+  if (steps.size === 1) for (const { request } of steps) return [request.wire.user]
+  return [...new Set([...steps].map(({ request }) => request.wire.user))]
 }
 
 /** The priority of the step: its own, else that of its request as it is now. */

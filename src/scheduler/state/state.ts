@@ -5,7 +5,7 @@
  * what is there after it. Nothing here decides; facts about what is no longer known are ignored.
  */
 import assert from 'node:assert/strict'
-import type { Fact, NodeRef, RequestWire, VoteWire } from '../../wire/facts.ts'
+import type { Built, Fact, NodeRef, RequestWire, VoteWire } from '../../wire/facts.ts'
 import { isMade } from './distrusted-steps.ts'
 import { Estimates } from './estimates.ts'
 import { Images } from './images.ts'
@@ -295,13 +295,14 @@ export class State implements LearntState {
           step.replaced = [...step.replaced, ...step.builtBy]
         }
         step.outputs = fact.outputs
-        step.stores.clear()
+        // Clearing a map allocates a new table, also for an empty one.
+        if (step.stores.size > 0) step.stores.clear()
         if (fact.store !== undefined) addStore(step, fact.store)
         step.action = fact.action
         step.cached = fact.cached
         step.agreed = fact.agreed ?? 0
         step.madeAs = step.key
-        step.builtBy = fact.built === undefined ? [] : [fact.built, ...(fact.builtToo ?? [])]
+        step.builtBy = buildersIn(fact)
         step.log = fact.log ?? undefined
         step.exitCode = fact.exitCode
         step.rebuild = false
@@ -401,6 +402,11 @@ export class State implements LearntState {
         if (votes.length > 0) votes.splice(0, votes.length, ...votes.filter(counts))
     this.comparisons.disown(counts)
   }
+}
+
+function buildersIn({ built, builtToo }: Extract<Fact, { type: 'pinned' }>): readonly Built[] {
+  if (built === undefined) return []
+  return builtToo === undefined ? [built] : [built, ...builtToo]
 }
 
 function addStore(step: Step, { peerId, name }: NodeRef): void {

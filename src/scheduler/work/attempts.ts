@@ -1,8 +1,9 @@
 /** The end of attempts, whatever the reason, and the next try of their jobs. */
 import type { BlobRef } from '../../wire/digest.ts'
-import type { BytesMoved, Fact, LostCause } from '../../wire/facts.ts'
+import type { Fact, LostCause } from '../../wire/facts.ts'
 import type { FinishedAttempt } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
+import { NO_BYTES } from '../state/make-job.ts'
 import type { Learning } from './learning.ts'
 import type { Poison } from './poison.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
@@ -27,8 +28,6 @@ const RETRY_MS = [250, 15_000, 60_000, 240_000] as const
 const SOURCE_RETRY_MS = [250, 1_000, 4_000, 15_000] as const
 /** Failures of the infrastructure that have a code of their own. */
 const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
-
-const NO_BYTES: BytesMoved = { peer: 0, mirror: 0, local: 0 }
 
 interface Parts {
   readonly learning: Learning
