@@ -5,7 +5,7 @@ import { Countersigning } from '../../src/node/owner/countersigning.ts'
 import { countersignResult, signResult } from '../../src/wire/result.ts'
 import { BUILDER, OWNER, RESULT } from '../wire/samples.ts'
 
-for (const count of [0, 1, 16, 17, 100])
+for (const count of [0, 1, 16, 17, 128, 130, 300])
   test(`countersigning: ${count} results keep their order, also for a write that is tried again`, async () => {
     const countersigning = new Countersigning(OWNER)
     const expected = Array.from({ length: count }, (_, endedAtWallMs) => {

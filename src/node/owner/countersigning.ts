@@ -1,6 +1,6 @@
 /**
- * The countersignatures for the results of one write. Many are made by other threads, from the moment in which their
- * results come: while this thread hears further nodes, and while the write before is under way.
+ * The countersignatures for the results of one write. Many are made by other threads, which begin while this thread
+ * hears further nodes, and while the write before is under way.
  */
 import { countersignAside, countersignResult, type SignedResult } from '../../wire/result.ts'
 import type { Signer } from '../../wire/signature.ts'
@@ -8,6 +8,8 @@ import type { CachedResult } from '../../store/opened-results.ts'
 
 /** More results than this in one write are countersigned by other threads: waking those costs as much as a few signatures. */
 const SIGNED_HERE_MAX = 16
+/** Before the write, so many are handed to those threads together: a thread that is woken may displace this one. */
+const BEGUN_AT_ONCE = 128
 
 export class Countersigning {
   readonly #signer: Signer
@@ -25,8 +27,7 @@ export class Countersigning {
 
   add(result: CachedResult): void {
     this.#added.push(result)
-    // In groups, so that the threads are not woken for each result.
-    if (this.#added.length - this.#made.length > SIGNED_HERE_MAX) this.#beginRest()
+    if (this.#added.length - this.#made.length >= BEGUN_AT_ONCE) this.#beginRest()
   }
 
   #beginRest(): void {
