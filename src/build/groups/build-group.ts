@@ -19,7 +19,7 @@ const QUOTA_PERIOD_US = 100_000
 /** Rounds of killing and of removing, 10 ms apart: a group is empty a moment after the end of its last process. */
 const ROUNDS_MAX = 200
 /** A group that holds more memory without a process, such as files on a tmpfs, serves no other build. */
-const LEFT_BYTES_MAX = 1024 * 1024
+const HELD_BYTES_MAX = 1024 * 1024
 
 interface GroupLimits {
   readonly memoryBytes: number | undefined
@@ -182,7 +182,7 @@ export class BuildGroup {
    * where that one could tell the group from a new one.
    */
   renew(): boolean {
-    if (this.#isFrozen || !this.holdsAll || this.memoryHeldBytes > LEFT_BYTES_MAX) return false
+    if (this.#isFrozen || !this.holdsAll || this.memoryHeldBytes > HELD_BYTES_MAX) return false
     this.#earlierCpuMs += this.cpuMs ?? 0
     return true
   }
