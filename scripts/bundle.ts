@@ -38,7 +38,7 @@ const MODULE_BANNER = `import { createRequire as $createRequire } from 'node:mod
 const require = $createRequire(import.meta.url)
 const $dist = import.meta.url.slice(0, import.meta.url.lastIndexOf('/dist/') + 6)
 ${PLACE}`
-/** What kept-code.ts gives a script. */
+/** kept-code.ts calls a script with these arguments. */
 const SCRIPT_BANNER = `(function (require, $url, $import) {
 const $dist = new URL('..', $url)
 ${PLACE}`

@@ -14,8 +14,8 @@ const { crc32 } = process.getBuiltinModule('node:zlib')
 const SUM_BYTES = 4
 
 /**
- * `name` is that of the file with the code. Where there is none that fits, the result writes it: the caller knows when
- * the process has done enough for that.
+ * `name` names the file with the compiled code. If no such file fits the script, this returns a function that writes one:
+ * the caller knows when the process has compiled enough.
  */
 export function runScript(url: URL, name: string): (() => void) | undefined {
   const { script, keep } = compile(url, name)

@@ -24,7 +24,7 @@ export interface Pipe {
 
 export class PipePool implements AsyncDisposable {
   readonly #spawner: (() => Spawner) | undefined
-  /** Of this process alone. It goes with all that is in it, also after a kill. */
+  /** A directory of this process alone. It is removed with all that is in it; after a kill the next executor does that. */
   readonly directory: string
   readonly #owner: { readonly uid: number; readonly gid: number }
   #ready: string[] = []

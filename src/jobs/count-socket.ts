@@ -79,7 +79,7 @@ export class CountSocket implements AsyncDisposable {
     for (const client of this.#clients) client.tell(next)
   }
 
-  /** Ends the connections of the clients so far. Only those with this token are told from now on; without one, none. */
+  /** Ends the connections of the clients so far. From now on only clients with this token are told; without a token no client is. */
   admit(token: string | undefined): void {
     for (const client of this.#clients) client.end()
     this.#token = token === undefined ? undefined : Buffer.from(token)

@@ -70,7 +70,7 @@ export class Jobserver implements AsyncDisposable {
     }
   }
 
-  /** After `release`. Nothing of the last build is in the FIFO: the kernel drops a pipe that nobody has open. */
+  /** Serves the next build, after `release`. Nothing of the last build is in the FIFO: the kernel drops a pipe that nobody has open. */
   serve({ id, directory, jobs, jobsMost = jobs, busy }: ServedBuild): void {
     const { random, pool } = this.#deps
     const fifo = new TokenFifo(join(directory, FIFO_NAME))

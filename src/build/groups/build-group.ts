@@ -32,7 +32,7 @@ export type GroupPaths = Readonly<Partial<Record<Control, GroupPlace>>>
 export class BuildGroup {
   readonly at: GroupPaths
   readonly #files: ControlFiles
-  /** Each group of it once. */
+  /** Each of the build's groups once. */
   readonly paths: readonly string[]
   #isFrozen = false
   /** Something could not be taken in to where it could be killed. */
@@ -178,8 +178,8 @@ export class BuildGroup {
   }
 
   /**
-   * Makes the group of a build that reached no limit, and of which no process is alive, ready for another one. False
-   * where that one could tell the group from a new one.
+   * Makes the group ready for another build, after one that reached no limit and of which no process is alive. False if
+   * the group is frozen, has missed a process, or still holds memory.
    */
   renew(): boolean {
     if (this.#isFrozen || !this.holdsAll || this.memoryHeldBytes > HELD_BYTES_MAX) return false

@@ -2,7 +2,7 @@
  * Job control of the builds of one executor: each gets a jobserver in the directory where it is told things,
  * one pool moves tokens between them, and one that takes more than it has is told of in its log.
  *
- * A sealed build cannot write to that directory, so it is moved on to the next sealed build with its jobserver.
+ * A sealed build cannot write to that directory, so the directory and its jobserver move on to the next sealed build.
  */
 import { renameSync } from 'node:fs'
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -55,7 +55,7 @@ interface Spare {
 /** The jobserver of a build that runs. `end` is given the number that the build was told last. */
 interface Served {
   readonly server: Jobserver
-  /** As the build sees it. */
+  /** The directory of the jobserver, as the build sees it. */
   readonly directory: string
   readonly end: (jobs: number) => Promise<void>
 }

@@ -98,7 +98,7 @@ export class BuildMeter {
   }
 
   /**
-   * To be called when no process of the build is alive; `isWell`: it has ended by itself. Idempotent. Never throws: a
+   * To be called when no process of the build is alive; `isWell` says that the build has ended by itself. Idempotent. Never throws: a
    * build is not lost for its figures.
    */
   async end({ isWell }: { readonly isWell: boolean }): Promise<Measured> {

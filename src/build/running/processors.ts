@@ -35,7 +35,7 @@ export class Processors {
     return this.#control
   }
 
-  /** Of a build whose directories are made. Returns why it has no jobserver: it has the number that it begins with. */
+  /** Makes the control directory of a build whose other directories are made. Returns why the build has no jobserver, if it has none. */
   async open(
     control: BuildJobs | undefined,
     spec: BuildSpec,

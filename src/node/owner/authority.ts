@@ -55,7 +55,7 @@ export interface Passed {
 
 /** How the events of a request are asked for. */
 export interface Watching extends Passed {
-  /** Those of its jobs are left out. */
+  /** The events of the request's jobs are left out. */
   readonly isBrief?: boolean | undefined
 }
 

@@ -2,6 +2,7 @@
  * Requirements that were made last for single steps. Most derivations of a graph ask for the same, and to compare one
  * with an earlier one costs a tenth of making its requirement with the key.
  */
+import { sameLists } from '../../base/same-lists.ts'
 import type { Derivation } from '../../wire/derivation.ts'
 import type { Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -61,9 +62,9 @@ function asksTheSame(derivation: Derivation, recent: Recent): boolean {
     needs.cpus.max === recent.needs.cpus.max &&
     needs.memoryBytes === recent.needs.memoryBytes &&
     needs.diskBytes === recent.needs.diskBytes &&
-    sameNames(needs.features, recent.needs.features) &&
-    sameNames(derivation.hosts, recent.hosts) &&
-    sameNames(derivation.tools, recent.tools)
+    sameLists(needs.features, recent.needs.features) &&
+    sameLists(derivation.hosts, recent.hosts) &&
+    sameLists(derivation.tools, recent.tools)
   )
 }
 
@@ -79,6 +80,3 @@ function hasBindings(requirement: Requirement, bindings: Requirement['bindings']
 }
 
 const hasImageOf = ({ image }: Derivation): boolean => image !== undefined && image.length > 0
-
-const sameNames = (a: readonly string[], b: readonly string[]): boolean =>
-  a.length === b.length && a.every((name, at) => name === b[at])

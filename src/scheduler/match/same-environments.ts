@@ -2,6 +2,7 @@
  * Whether a node reports the environments that it had. It names them in each message, and what was worked out for them
  * holds as long as they are the same objects.
  */
+import { sameLists } from '../../base/same-lists.ts'
 import type { Environment } from '../../wire/environment.ts'
 import { isEqualUserland } from './userlands.ts'
 
@@ -13,7 +14,7 @@ const FIELDS: Record<keyof Environment, (a: Environment, b: Environment) => bool
   label: (a, b) => a.label === b.label,
   base: (a, b) => a.base === b.base,
   tools: isEqualUserland,
-  features: (a, b) => sameLists(a.features, b.features, Object.is),
+  features: (a, b) => sameLists(a.features, b.features),
   images: (a, b) =>
     a.images === undefined || b.images === undefined
       ? a.images === b.images
@@ -23,12 +24,4 @@ const COMPARISONS = Object.values(FIELDS)
 
 export function sameEnvironments(a: readonly Environment[], b: readonly Environment[]): boolean {
   return sameLists(a, b, (one, other) => COMPARISONS.every((isSame) => isSame(one, other)))
-}
-
-function sameLists<T>(a: readonly T[], b: readonly T[], isSame: (a: T, b: T) => boolean): boolean {
-  if (a.length !== b.length) return false
-  return a.every((one, at) => {
-    const other = b[at]
-    return other !== undefined && isSame(one, other)
-  })
 }
