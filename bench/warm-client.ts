@@ -4,7 +4,7 @@ import type { Cluster } from '../scripts/cluster.ts'
 import { processesOf } from './processes.ts'
 
 export class WarmClient implements Disposable {
-  /** For the commands that are to use it; the second one of them starts it. */
+  /** The variables for commands that are to use the warm process; the second such command starts it. */
   readonly env: Readonly<Record<string, string>>
   readonly #directory: string
 

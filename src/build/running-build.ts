@@ -128,7 +128,7 @@ export class RunningBuild {
       ran = { end: { kind: 'infrastructure', message }, usage: NO_USAGE }
     }
     const wallMs = this.#time.elapsedMs
-    const { memory, diskBytes } = (await this.#meter?.end({ isWell: false })) ?? {}
+    const { memory, diskBytes } = (await this.#meter?.end({ hasEndedItself: false })) ?? {}
     return {
       end: ran.end,
       usage: { wallMs, ...ran.usage },
@@ -200,8 +200,8 @@ export class RunningBuild {
     await this.#fatalLines.end()
     const ownerRuns = this.#spec.store !== undefined
     await takeOwnership(join(this.#spec.directory, 'out'), { ownerRuns })
-    const isWell = this.#killedBy === undefined && ended.code === 0
-    const measured = await this.#meter?.end({ isWell })
+    const hasEndedItself = this.#killedBy === undefined && ended.code === 0
+    const measured = await this.#meter?.end({ hasEndedItself })
     this.#killedBy ??= measured?.reached
     const { end, usage } = started.judge(ended, output.stderrTail)
     return { end: this.#killedBy ?? end, usage }

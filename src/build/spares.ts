@@ -1,7 +1,7 @@
 /** Keeps parts of builds that have ended for the next builds, where a part costs more to make and remove than to use. */
 import type { Clock, Timer } from '../base/clock.ts'
 
-/** One more is discarded at once. */
+/** The number of parts that are kept; a further part is discarded at once. */
 const SPARES_MAX = 64
 /** A part that nobody took between two looks is discarded, so that an idle node has none. */
 const LOOK_MS = 5_000

@@ -13,7 +13,7 @@ export interface OptionSpec {
   readonly short?: string
   /** Placeholder of its value; an option without one is a flag. */
   readonly value?: string
-  /** What the shell offers as its value, where the placeholder does not tell: `auto|never`, or `IMAGE`. */
+  /** The values that a shell offers for the option, where `value` does not name them: `auto|never`, or `IMAGE`. */
   readonly completes?: string
   readonly repeatable?: true
   readonly text: string

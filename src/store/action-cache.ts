@@ -75,7 +75,7 @@ interface Arrival {
   readonly keys: { readonly mention: Buffer; readonly job: Buffer }
   /** The list of its job once it is stored. */
   readonly actionsOfJob: readonly Digest[]
-  /** Of the stored result of the same action, which it replaces. */
+  /** The mention of the stored result of the same action, which this result replaces. */
   readonly before: Mention | undefined
 }
 

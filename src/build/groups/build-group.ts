@@ -38,7 +38,7 @@ export class BuildGroup {
   /** Something could not be taken in to where it could be killed. */
   #isPartial = false
   #limits: GroupLimits | undefined
-  /** What `setCpus` wrote last. */
+  /** The processors that `setCpus` wrote last; equal ones are not written again. */
   #cpus: { readonly count: number; readonly hard: boolean } | undefined
   /** Reads the processor time of all builds that were in the group. Null where no control group counts it. */
   #cpuCounter: (() => number | undefined) | null | undefined

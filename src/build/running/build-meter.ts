@@ -36,7 +36,6 @@ export class BuildMeter {
   readonly #meter: MemoryMeter
   readonly #watch: BuildWatch
   #measured: Measured | undefined
-  #isRecorded = false
   /** All processes of the build were in its groups from their start, and end with its first one. */
   #isContained = false
 
@@ -78,8 +77,7 @@ export class BuildMeter {
     const { dataDirectory } = this.#deps
     // A sealed build that the spawner has started dies with the spawner.
     this.#isContained = isGrouped && isolation !== 'host'
-    this.#isRecorded = dataDirectory !== undefined && !this.#isContained
-    if (dataDirectory !== undefined && this.#isRecorded)
+    if (dataDirectory !== undefined && !this.#isContained)
       writeBuildRecord(dataDirectory, { attempt, directory, pid, groups: this.group.at })
     this.#meter.start(pid)
     this.#watch.start()
@@ -98,10 +96,10 @@ export class BuildMeter {
   }
 
   /**
-   * To be called when no process of the build is alive; `isWell` says that the build has ended by itself. Idempotent. Never throws: a
-   * build is not lost for its figures.
+   * To be called when no process of the build is alive; `hasEndedItself` is false for a build that was killed or did not
+   * start. Idempotent. Never throws: a build is not lost for its figures.
    */
-  async end({ isWell }: { readonly isWell: boolean }): Promise<Measured> {
+  async end({ hasEndedItself }: { readonly hasEndedItself: boolean }): Promise<Measured> {
     if (this.#measured !== undefined) return this.#measured
     const memory = this.#meter.end()
     this.#measured = { memory }
@@ -110,12 +108,12 @@ export class BuildMeter {
       this.#measured = { memory, diskBytes: use.bytes, reached: end }
       const { spareGroups } = this.#deps
       // The kernel never resets its counts of killed and refused processes.
-      const isUnmarked = isWell && this.#isContained && end === undefined && !memory.isOut
+      const isUnmarked = hasEndedItself && this.#isContained && end === undefined && !memory.isOut
       if (spareGroups !== undefined && isUnmarked && this.group.renew())
         spareGroups.keep(this.group)
       else await this.group.remove(this.#deps.clock)
       const { dataDirectory } = this.#deps
-      if (dataDirectory !== undefined && this.#isRecorded)
+      if (dataDirectory !== undefined && !this.#isContained)
         removeBuildRecord(dataDirectory, this.#spec.attempt)
     } catch {
       // The directory cannot be read, or the group is not empty: the next start of the node cleans up.

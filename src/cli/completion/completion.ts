@@ -54,7 +54,7 @@ async function answerTo(
   ]
 }
 
-/** What a choice stands for without a node. */
+/** The words for a choice that are known without asking a node. */
 function rowsOf(choice: string, { texts }: Expected): Row[] {
   if (choice === 'CODE') return Object.entries(ERRORS).map(([code, { title }]) => [code, title])
   if (choice === 'TOPIC') return Object.entries(TOPICS).map(([topic, { title }]) => [topic, title])

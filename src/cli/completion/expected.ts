@@ -1,10 +1,10 @@
-/** What the last word of an unfinished command line may be, by the table of commands. Pure. */
+/** Finds the choices for the last word of an unfinished command line in the table of commands. Pure. */
 import { GLOBAL_OPTIONS, optionsOf, type CommandSpec, type OptionSpec } from '../command.ts'
 
 export interface Expected {
   /** Words as they are, and placeholders in upper case such as `JOB`. */
   readonly choices: readonly string[]
-  /** What the choices do, where they are commands or options. */
+  /** The description of each choice that is a command or an option. */
   readonly texts?: ReadonlyMap<string, string>
   /** The beginning of the word that is no part of a choice: `--state=done,`. */
   readonly before: string
@@ -69,7 +69,7 @@ export function expectedAfter(
   return { choices, before: '', globals }
 }
 
-/** Of `--name`, `--name=VALUE`, `-n` and `-nVALUE`. */
+/** The option and the value in a word such as `--name`, `--name=VALUE`, `-n` or `-nVALUE`. */
 function optionIn(
   options: readonly OptionSpec[],
   word: string,
@@ -91,7 +91,7 @@ function valuesOf(
 
 export const isPlaceholder = (choice: string): boolean => /^[A-Z]/.test(choice)
 
-/** What may follow the `given` operands by a usage such as `on|off MACHINE... | ls`. */
+/** The choices for the operand after the `given` ones, by a usage such as `on|off MACHINE... | ls`. */
 function operandsAfter(usage: string, given: readonly string[]): string[] {
   return usage.split(' | ').flatMap((form) => {
     const places = form.split(' ').filter((place) => !/^\[?--$/.test(place))

@@ -62,8 +62,7 @@ export interface ApiDoor {
   ): { readonly code: string; readonly http: string; readonly isProxied: boolean }
   /** For scripts of this machine: a bearer token that asks as this asker. */
   pass(by: Asker, body: unknown): { readonly pass: string }
-  /** Lines of JSON, each an Event. */
-  /** `isBrief` leaves out the events of jobs. */
+  /** Lines of JSON, each an Event. `isBrief` leaves out the events of jobs. */
   events(id: string, by: Asker, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   /** Server-sent events: see live/live.ts. */
   live(

@@ -15,7 +15,7 @@ export class Countersigning {
   readonly #signer: Signer
   /** In the order in which they came, as their builders signed them. */
   readonly #added: CachedResult[] = []
-  /** What other threads have made, each at the place of its result. */
+  /** The countersigned results that other threads have made, each at the place of its result. */
   readonly #made: (SignedResult | undefined)[] = []
   /** Signatures that other threads have yet to make. */
   #awaitedCount = 0

@@ -101,12 +101,12 @@ export interface OwnerDeps {
 
 type Commit = Extract<Effect, { type: 'commit' }>
 
-/** What one write stores, and what waits for it. */
+/** The facts and results that one write stores, and the effects that wait for it. */
 interface Batch {
   readonly effects: Effect[]
   readonly facts: Fact[]
   readonly commits: Commit[]
-  /** Of the commits that were not handed in late. */
+  /** Countersigns the commits that were not handed in late. */
   readonly countersigning: Countersigning
   /** Resolved once the facts of the batch are on disk. */
   readonly waiting: (() => void)[]

@@ -33,7 +33,7 @@ export function requirementOf(waiters: Iterable<Step>): Requirement {
   return only === undefined ? requirementOfAll(steps) : recent.of(only)
 }
 
-/** What this reads of a step, recent-requirements.ts has to compare. */
+/** recent-requirements.ts has to compare each field of a step that this function reads. */
 function requirementOfAll(steps: readonly Step[]): Requirement {
   let first: Step | undefined
   let memoryBytes = 0
@@ -74,7 +74,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
 
 /** Amounts of memory that are remembered for one requirement; of more the oldest is forgotten. */
 const AMOUNTS_MAX = 32
-/** What was learnt of many jobs is rounded to a few amounts. */
+/** Each requirement with other amounts of memory. The learnt memory of many jobs is rounded to a few amounts. */
 const byMemory = new WeakMap<Requirement, Map<number, Requirement>>()
 
 /** The same with so much memory. */

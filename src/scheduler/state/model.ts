@@ -186,7 +186,7 @@ export interface Job {
 /** Processors that count for users, in equal parts. */
 interface Charge {
   readonly users: readonly string[]
-  /** Of each user, in millionths of a processor. */
+  /** The part of each user, in millionths of a processor. */
   readonly part: number
 }
 
@@ -198,7 +198,7 @@ export interface Refusal {
   readonly untilMs: number
 }
 
-/** What the expected end of an attempt is worked out from. */
+/** The start and the estimate from which the expected end of an attempt is worked out. */
 export interface Expected {
   /** On this machine's own clock, unlike the wall time of the grant. */
   readonly begunMs: number

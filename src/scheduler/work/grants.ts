@@ -14,7 +14,7 @@ import type { Requirement } from '../state/requirement.ts'
 import { bind } from './bind.ts'
 import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
 
-/** What all jobs of a class have in common in one environment. */
+/** The userland and the fingerprint that all jobs of a class have in one environment. */
 interface Setting {
   readonly requirement: Requirement
   readonly environment: Environment
@@ -25,7 +25,7 @@ interface Setting {
 export class Grants {
   readonly #ledger: Ledger
   readonly #occupancy: Occupancy
-  /** Of the last grant: a node with several free processors mostly gets several jobs of one class. */
+  /** The setting of the last grant: a node with several free processors mostly gets several jobs of one class. */
   #setting: Setting | undefined
 
   constructor(ledger: Ledger, occupancy: Occupancy) {
