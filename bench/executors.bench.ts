@@ -100,8 +100,8 @@ async function trivial(
   executor: Executor,
   directory: string,
 ): Promise<Record<string, Figure>> {
-  const bwrap = await findTool('bwrap')
-  const unshare = await findTool('unshare')
+  const bwrap = findTool('bwrap')
+  const unshare = findTool('unshare')
   const kind = ELF_KINDS.get(systemOfKernel())
   const layer = join(directory, 'layer')
   await mkdir(layer, { mode: 0o755 })
@@ -162,8 +162,8 @@ const versus = (ms: number, peer: number | undefined): Figure =>
 
 /** Milliseconds per derivation of nix-build with its sandbox; undefined where there is no Nix. */
 async function byNix(directory: string, log: Context['log']): Promise<number | undefined> {
-  const nix = await findTool('nix-build')
-  const busybox = await findTool('busybox')
+  const nix = findTool('nix-build')
+  const busybox = findTool('busybox')
   if (nix === undefined || busybox === undefined) {
     log('nix-build or busybox is not installed: no figure of it')
     return undefined
@@ -196,7 +196,7 @@ in builtins.genList (n: derivation { name = "t\${toString n}"; system = builtins
 }
 
 async function manyInputs(bench: Bench, directory: string): Promise<Record<string, Figure>> {
-  const bwrap = await findTool('bwrap')
+  const bwrap = findTool('bwrap')
   const figures: Record<string, Figure> = {}
   for (const count of INPUT_COUNTS) {
     const inputs: BuildInput[] = []

@@ -28,7 +28,7 @@ export async function openSandboxLoop(): Promise<SandboxLoop | undefined> {
   stack.defer(() => rm(directory, { recursive: true }))
   const helper = await helperProgram(directory).catch(() => undefined)
   if (helper === undefined) return undefined
-  const layout = await readHostLayout(directory)
+  const layout = readHostLayout(directory)
   const opened = stack.move()
   return {
     async run(count, command) {

@@ -38,7 +38,7 @@ export async function openGround(clock: Clock, options: GroundOptions): Promise<
   await removeStale(data)
   const sandbox = await probeSandbox({ clock, spawner }, { directory: data, forbid })
   const directory = sandboxDirectory(data)
-  const layout = await readHostLayout(directory)
+  const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout, spawner)
   const spareGroups = new Spares<BuildGroup>({ clock, onError }, (group) => group.remove(clock))
   const walls = { clock, pipes, sandbox, layout, spawner }

@@ -3,10 +3,10 @@
  * starts for the first time.
  */
 import { execFile } from 'node:child_process'
-import { access, copyFile, mkdir, mkdtemp, readFile, rename } from 'node:fs/promises'
+import { existsSync, readFileSync } from 'node:fs'
+import { copyFile, mkdir, mkdtemp, rename } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { promisify } from 'node:util'
-import { hasCode } from '../base/errors.ts'
 import { removeTree } from '../files/workers/remove-job.ts'
 import { sha256 } from '../wire/digest.ts'
 import { findTool, SEARCH_PATH } from './tool-path.ts'
@@ -25,22 +25,14 @@ const SOURCES = [
 
 /** The program of this machine: from the package, or from `directory`, where it is compiled if need be. */
 export async function helperProgram(directory: string): Promise<string> {
-  const name = await folderOf(process.arch)
-  for (const place of [SOURCE_DIRECTORY, directory]) {
-    const program = join(place, name, NAME)
-    try {
-      await access(program)
-      return program
-    } catch (error) {
-      if (!hasCode(error, 'ENOENT')) throw error
-    }
-  }
-  return compileHelper(directory)
+  const name = folderOf(process.arch)
+  const programs = [SOURCE_DIRECTORY, directory].map((place) => join(place, name, NAME))
+  return programs.find((program) => existsSync(program)) ?? (await compileHelper(directory))
 }
 
 /** Has the digest of the sources, so that a change of them makes another program. */
-async function folderOf(arch: string): Promise<string> {
-  const sources = await Promise.all(SOURCES.map((path) => readFile(path)))
+function folderOf(arch: string): string {
+  const sources = SOURCES.map((path) => readFileSync(path))
   return `${sha256(Buffer.concat(sources))}-${arch}`
 }
 
@@ -55,12 +47,10 @@ export async function compileHelper(
     readonly compilers?: readonly string[]
   } = {},
 ): Promise<string> {
-  const compiler = (await Promise.all(compilers.map((name) => findTool(name)))).find(
-    (path) => path !== undefined,
-  )
+  const compiler = compilers.map((name) => findTool(name)).find((path) => path !== undefined)
   if (compiler === undefined)
     throw new Error(`no C compiler (${compilers.join(', ')}) in ${SEARCH_PATH}`)
-  const home = join(directory, await folderOf(arch))
+  const home = join(directory, folderOf(arch))
   const program = join(home, NAME)
   // Two at once compile in two directories; the last rename wins, with the same program.
   const temporary = await mkdtemp(join(directory, 'compile-'))

@@ -1,8 +1,8 @@
 /** Finds and kills the processes of a build that neither a process group nor a pid namespace holds together. */
-import { readdir, readFile, readlink } from 'node:fs/promises'
+import { readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import { basename } from 'node:path'
 import { sleep, type Clock } from '../base/clock.ts'
-import { ignoreGone } from '../proc/process-stat.ts'
+import { readProcess } from '../proc/process-stat.ts'
 import { killProcess } from '../proc/signal-processes.ts'
 
 /** Rounds of killing, 10 ms apart: processes that start others faster than that are reported as left. */
@@ -25,28 +25,24 @@ export async function killLeftovers(
       : `\0${DIRECTORY_VARIABLE}=${directory}/`
   const mounted = scope === 'attempt' ? `/${basename(directory)}/work /build/work ` : undefined
   for (let round = 0; ; round++) {
-    const pids = await matching(mark, mounted)
+    const pids = matching(mark, mounted)
     if (pids.length === 0 || round === ROUNDS_MAX) return pids.length
     pids.forEach(killProcess)
     await sleep(clock, 10)
   }
 }
 
-async function matching(mark: string, mounted: string | undefined): Promise<number[]> {
-  const own = await readlink('/proc/self/ns/mnt')
-  const pids: number[] = []
-  for (const name of await readdir('/proc')) {
-    const pid = Number(name)
-    if (!Number.isInteger(pid) || pid === process.pid) continue
-    const environ = await readFile(`/proc/${pid}/environ`, 'latin1').catch(ignoreGone)
-    if (environ !== undefined && `\0${environ}`.includes(Buffer.from(mark).toString('latin1')))
-      pids.push(pid)
-    else if (mounted !== undefined) {
-      const namespace = await readlink(`/proc/${pid}/ns/mnt`).catch(ignoreGone)
-      if (namespace === undefined || namespace === own) continue
-      const mounts = await readFile(`/proc/${pid}/mountinfo`, 'utf8').catch(ignoreGone)
-      if (mounts?.includes(mounted)) pids.push(pid)
-    }
-  }
-  return pids
+function matching(mark: string, mounted: string | undefined): number[] {
+  const own = readlinkSync('/proc/self/ns/mnt')
+  const bytes = Buffer.from(mark).toString('latin1')
+  const isMarked = (pid: number): boolean =>
+    `\0${readFileSync(`/proc/${pid}/environ`, 'latin1')}`.includes(bytes)
+  const hasMount = (pid: number): boolean =>
+    mounted !== undefined &&
+    readlinkSync(`/proc/${pid}/ns/mnt`) !== own &&
+    readFileSync(`/proc/${pid}/mountinfo`, 'utf8').includes(mounted)
+  return readdirSync('/proc')
+    .map(Number)
+    .filter((pid) => Number.isInteger(pid) && pid !== process.pid)
+    .filter((pid) => [isMarked, hasMount].some((isOurs) => readProcess(() => isOurs(pid))))
 }

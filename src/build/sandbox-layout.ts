@@ -3,20 +3,20 @@
  * turns into its own language.
  */
 import {
-  access,
-  chmod,
-  lstat,
-  mkdir,
-  mkdtemp,
-  readlink,
-  realpath,
-  rename,
-  rmdir,
-  writeFile,
-} from 'node:fs/promises'
-import { existsSync, readFileSync, realpathSync, statSync } from 'node:fs'
+  accessSync,
+  chmodSync,
+  existsSync,
+  lstatSync,
+  mkdirSync,
+  readFileSync,
+  readlinkSync,
+  realpathSync,
+  renameSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
-import { hasCode } from '../base/errors.ts'
+import { ifThere } from '../files/if-there.ts'
 import { STORES, type StoreDirectory } from '../nix/store-path.ts'
 import type { BuildSpec } from './executor-protocol.ts'
 import { settingsOfTools } from './settings-of-tools.ts'
@@ -117,19 +117,19 @@ export const WRITABLE = ['work', 'out', 'home', 'tmp'] as const
 export const CHANGES = 'changes'
 
 /** Looks at the host and writes the made-up files of /etc below `directory`. */
-export async function readHostLayout(directory: string): Promise<HostLayout> {
+export function readHostLayout(directory: string): HostLayout {
   const root = join(directory, 'root')
-  await mkdir(root, { recursive: true })
+  mkdirSync(root, { recursive: true })
   const tools: SandboxMount[] = []
-  const made = await writeEtc(directory, 'etc', ETC)
+  const made = writeEtc(directory, 'etc', ETC)
   const storeEtc = {
-    '/nix/store': await writeEtc(directory, 'nix-etc', STORE_ETC['/nix/store']),
-    '/gnu/store': await writeEtc(directory, 'guix-etc', STORE_ETC['/gnu/store']),
+    '/nix/store': writeEtc(directory, 'nix-etc', STORE_ETC['/nix/store']),
+    '/gnu/store': writeEtc(directory, 'guix-etc', STORE_ETC['/gnu/store']),
   }
   for (const path of NAMES) made.push(...hostTarget(path))
   const profile = systemProfile()
-  if (profile === undefined) for (const path of TOOLS) tools.push(...(await hostPlace(path)))
-  else tools.push(...(await profilePlaces(profile)))
+  if (profile === undefined) for (const path of TOOLS) tools.push(...hostPlace(path))
+  else tools.push(...profilePlaces(profile))
   for (const path of settingsOfTools()) tools.push(...hostTarget(path))
   const devices = DEVICES.map((name) => deviceAt(`/dev/${name}`))
   const network: SandboxMount[] = []
@@ -138,24 +138,23 @@ export async function readHostLayout(directory: string): Promise<HostLayout> {
   return { root, tools, etc: made, storeEtc, devices, network, ...outerIds() }
 }
 
-async function writeEtc(
+function writeEtc(
   directory: string,
   place: string,
   files: Readonly<Record<string, string>>,
-): Promise<SandboxMount[]> {
-  await mkdir(join(directory, place), { recursive: true, mode: 0o755 })
-  const made: SandboxMount[] = []
-  const fresh = await mkdtemp(join(directory, `${place}-`))
-  for (const [name, content] of Object.entries(files)) {
+): SandboxMount[] {
+  mkdirSync(join(directory, place), { recursive: true, mode: 0o755 })
+  return Object.entries(files).map(([name, content]) => {
     const from = join(directory, place, name)
-    // By rename: a build of an earlier executor may have the old file mounted.
-    await writeFile(join(fresh, name), content)
-    await chmod(join(fresh, name), 0o644) // the umask may have removed bits
-    await rename(join(fresh, name), from)
-    made.push({ kind: 'copy', from, at: `/etc/${name}` })
-  }
-  await rmdir(fresh)
-  return made
+    if (ifThere(() => readFileSync(from, 'utf8')) !== content) {
+      // By rename: a build that is starting may read the old file.
+      const draft = join(directory, `etc-${process.pid}`)
+      writeFileSync(draft, content)
+      chmodSync(draft, 0o644) // the umask may have removed bits
+      renameSync(draft, from)
+    }
+    return { kind: 'copy', from, at: `/etc/${name}` }
+  })
 }
 
 /** Every place of one build, in order. */
@@ -215,21 +214,21 @@ const besideImage = (place: SandboxMount): SandboxMount => ({
 })
 
 /** NixOS and Guix System have all programs in a store; builds find those of the system where others have theirs. */
-async function profilePlaces(profile: string): Promise<SandboxMount[]> {
+function profilePlaces(profile: string): SandboxMount[] {
   const stores: SandboxMount[] = []
-  for (const path of STORES) stores.push(...(await hostPlace(path)))
+  for (const path of STORES) stores.push(...hostPlace(path))
   return [
-    { kind: 'dir', from: await realpath(profile), at: '/usr' },
+    { kind: 'dir', from: realpathSync(profile), at: '/usr' },
     { kind: 'link', from: 'usr/bin', at: '/bin' },
     ...stores,
   ]
 }
 
-async function hostPlace(path: string): Promise<SandboxMount[]> {
-  const found = await lstat(path).catch(ignoreAbsent)
+function hostPlace(path: string): SandboxMount[] {
+  const found = ifThere(() => lstatSync(path))
   if (found === undefined) return []
-  if (found.isSymbolicLink()) return [{ kind: 'link', from: await readlink(path), at: path }]
-  await access(path)
+  if (found.isSymbolicLink()) return [{ kind: 'link', from: readlinkSync(path), at: path }]
+  accessSync(path)
   return [{ kind: found.isDirectory() ? 'dir' : 'file', from: path, at: path }]
 }
 
@@ -243,10 +242,6 @@ function hostTarget(path: string, small: 'copy' | 'file' = 'copy'): SandboxMount
   const found = statSync(from)
   const ofFile = found.size <= COPIED_BYTES_MAX ? small : 'file'
   return [{ kind: found.isDirectory() ? 'dir' : ofFile, from, at: path }]
-}
-
-function ignoreAbsent(error: unknown): undefined {
-  if (!hasCode(error, 'ENOENT', 'ENOTDIR')) throw error
 }
 
 /** Where this process is root, an identity without rights that the current user namespace knows. */

@@ -5,7 +5,7 @@
  * namespaces in too many ways. What ran the trial works; what did not is told with its exact error.
  */
 import { chmod, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { messageOf } from '../base/errors.ts'
 import { removeTree } from '../files/workers/remove-job.ts'
 import {
@@ -57,7 +57,7 @@ export async function probeSandbox(
   options: { readonly directory: string; readonly forbid?: SandboxForbid },
 ): Promise<SandboxChoice> {
   const directory = await prepareDirectory(options.directory)
-  const layout = await readHostLayout(directory)
+  const layout = readHostLayout(directory)
   await using pipes = await PipePool.open(directory, layout, deps.spawner)
   const reasons: string[] = []
   for (const method of ['helper', 'bwrap', 'unshare'] as const) {
@@ -66,15 +66,18 @@ export async function probeSandbox(
       continue
     }
     try {
-      const program = method === 'helper' ? await helperProgram(directory) : await findTool(method)
+      const program = method === 'helper' ? await helperProgram(directory) : findTool(method)
       if (program === undefined) {
         reasons.push(`${method}: ${method} is not installed`)
         continue
       }
       const choice = { method, program, reasons }
       const trial = { ...deps, pipes, sandbox: choice, layout }
-      const isFiltered = await tryOut(trial, directory)
-      return { ...choice, isFiltered, imageProblem: await problemOfImages(trial, directory) }
+      const trials = [tryOut(trial, directory), problemOfImages(trial, directory)] as const
+      // Neither runs any more when its pipes go.
+      await Promise.allSettled(trials)
+      const [isFiltered, imageProblem] = await Promise.all(trials)
+      return { ...choice, isFiltered, imageProblem }
     } catch (error) {
       reasons.push(
         `${method}: ${messageOf(error)
@@ -118,7 +121,7 @@ function runTrial(
 ): Promise<BuildOutcome> {
   const spec: BuildSpec = {
     ...what,
-    attempt: 'trial',
+    attempt: basename(directory),
     directory,
     env: { PATH: BUILD_PATH },
     cwd: '/build/work',

@@ -87,7 +87,7 @@ export class Shells {
     await mkdir(directory, { mode: 0o711 })
     cleanup.defer(() => runJob(workers, 'remove-tree', directory))
     const spec = await this.#specOf(request, directory, { cleanup, signal })
-    const layout = await readHostLayout(sandboxDirectory(this.#data))
+    const layout = readHostLayout(sandboxDirectory(this.#data))
     makeAttemptDirectory(spec, layout)
     const script = join(directory, 'home', 'builder.sh')
     await writeFile(script, shellScript(action.argv))

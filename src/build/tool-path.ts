@@ -1,8 +1,7 @@
 /** Where programs of the host are looked up: fixed places, so that no daemon's PATH decides about builds. */
-import { constants, existsSync } from 'node:fs'
-import { access, stat } from 'node:fs/promises'
+import { accessSync, constants, existsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { hasCode } from '../base/errors.ts'
+import { ifThere } from '../files/if-there.ts'
 
 /** NixOS and Guix System have their programs here, and in /bin and /usr/bin nothing but `sh` and `env`. */
 const PROFILES = ['/run/current-system/sw', '/run/current-system/profile'] as const
@@ -27,18 +26,15 @@ export function buildPath(): string {
 }
 
 /** The first executable file of that name, or undefined. */
-export async function findTool(
-  name: string,
-  searchPath = SEARCH_PATH,
-): Promise<string | undefined> {
-  for (const directory of searchPath.split(':')) {
-    const path = join(directory, name)
-    try {
-      await access(path, constants.X_OK)
-      if ((await stat(path)).isFile()) return path
-    } catch (error) {
-      if (!hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES', 'ELOOP')) throw error
-    }
-  }
-  return undefined
+export function findTool(name: string, searchPath = SEARCH_PATH): string | undefined {
+  return searchPath
+    .split(':')
+    .map((directory) => join(directory, name))
+    .find((path) => ifThere(() => isProgram(path)))
+}
+
+function isProgram(path: string): boolean {
+  if (statSync(path, { throwIfNoEntry: false })?.isFile() !== true) return false
+  accessSync(path, constants.X_OK)
+  return true
 }

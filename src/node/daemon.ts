@@ -40,6 +40,7 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
     keepInStep(ground, parts, opened)
     await takePart(ground, parts, opened)
     const ready = await publish(ground, parts)
+    void parts.worker?.measure()
     return daemonOf(ground, parts, ready)
   } catch (error) {
     await stack.disposeAsync()

@@ -10,7 +10,6 @@ import { MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
 import { openExecutor } from '../build/open-executor.ts'
 import type { Executor } from '../build/executor.ts'
-import { probeOffer, type OfferFacts } from '../build/probe/machine-facts.ts'
 import { openFileWorkers, type FileWorkers } from '../files/workers/file-workers.ts'
 import { openActionCache } from '../store/action-cache.ts'
 import { openFsBlobStore, type FsBlobStore } from '../store/fs-blob-store.ts'
@@ -47,6 +46,7 @@ import { packageVersion } from './process/version.ts'
 import { openMembers, type Members } from './trust/open-members.ts'
 import { RootCopies } from './trust/root-copy.ts'
 import { TrustedResults } from './trust/trusted-results.ts'
+import { beginLook, type FirstLook } from './worker/machine.ts'
 import { openNodeWorker, type NodeWorker } from './worker/node-worker.ts'
 import { OwnNode } from './worker/own-node.ts'
 import { StoreRoom } from './worker/store-room.ts'
@@ -81,11 +81,19 @@ export interface NodeParts extends Self, Base, NodeBlobs, Work {
 
 export async function openParts(ground: Ground): Promise<NodeParts> {
   const { config, stack } = ground
-  const self = await openSelf(ground)
+  const directory = stack.use(
+    await openNodeDirectory({
+      path: config.data,
+      temporary: tmpdir(),
+      onTaken: () => giveUpSpare(config.data, ground.log),
+    }),
+  )
+  const opening = config.roles.includes('worker') ? beginMachine(ground) : undefined
+  const self = await openSelf(ground, directory)
   const base = await openBase(ground, self)
   const { plane: peers, port: index } = self
   const blobs = await openBlobs({ ...ground, ...base, peers, index }, config, stack)
-  const work = await openWork(ground, self, base, blobs)
+  const work = await openWork(ground, self, base, { ...blobs, machine: opening })
   const storeObjects = new StoreObjects({
     index: base.objects,
     store: base.store,
@@ -149,15 +157,11 @@ interface Self {
   readonly plane: DataPlane
 }
 
-async function openSelf({ clock, random, log, config, stack }: Ground): Promise<Self> {
+async function openSelf(
+  { clock, random, log, config, stack }: Ground,
+  directory: NodeDirectory,
+): Promise<Self> {
   const version = packageVersion()
-  const directory = stack.use(
-    await openNodeDirectory({
-      path: config.data,
-      temporary: tmpdir(),
-      onTaken: () => giveUpSpare(config.data, log),
-    }),
-  )
   const { seed, signer, peerId } = await openIdentity({ random }, { directory: config.data })
   const boot = randomId(random, 'b', 16)
   const members = stack.use(
@@ -205,10 +209,6 @@ interface Base {
   /** Addresses of this machine that other machines can use now. */
   readonly ownHosts: () => readonly string[]
   readonly workers: FileWorkers
-  /** Of a node with the role `worker`. */
-  readonly executor: Executor | undefined
-  /** What the first look at its machine finds. */
-  readonly facts: Promise<OfferFacts> | undefined
   readonly host: Host
   readonly store: FsBlobStore
   readonly actions: TrustedResults
@@ -221,11 +221,7 @@ async function openBase(ground: Ground, { seed, members }: Self): Promise<Base> 
   const { clock, log, config, stack } = ground
   const { trust, doorkeeper } = members
   const workers = stack.use(openFileWorkers({ clock, log: log.child({ component: 'files' }) }))
-  // The executor goes first: a process is made cheaply while this one is small.
-  const ownExecutor = openOwnExecutor(ground)
-  const facts = lookAtMachine(config)
-  const [executor, host, store, results] = await openTogether(stack, [
-    ownExecutor,
+  const [host, store, results] = await openTogether(stack, [
     openHost(
       { log: log.child({ component: 'libp2p' }), clock },
       {
@@ -261,8 +257,6 @@ async function openBase(ground: Ground, { seed, members }: Self): Promise<Base> 
   return {
     ownHosts: openOwnHosts({ clock }),
     workers,
-    executor,
-    facts,
     host,
     store,
     actions,
@@ -271,27 +265,8 @@ async function openBase(ground: Ground, { seed, members }: Self): Promise<Base> 
   }
 }
 
-async function openOwnExecutor({ clock, log, config }: Ground): Promise<Executor | undefined> {
-  if (!config.roles.includes('worker')) return undefined
-  return openExecutor(
-    { clock, log: log.child({ component: 'executor' }) },
-    {
-      directory: config.data,
-      ...(config.isolation === 'host' ? { forbid: ['helper', 'bwrap', 'unshare'] } : {}),
-    },
-  )
-}
-
-/** Begins while the other parts open, for it waits mostly for trials. Its failure is met by the worker. */
-function lookAtMachine({ data, roles, systems }: Config): Promise<OfferFacts> | undefined {
-  if (!roles.includes('worker')) return undefined
-  const facts = probeOffer({ data, directory: data, systems })
-  facts.catch(() => undefined)
-  return facts
-}
-
 /** Waits for all of them; the stack closes those that opened, also when another one failed. */
-async function openTogether<T extends readonly (AsyncDisposable | undefined)[]>(
+async function openTogether<T extends readonly AsyncDisposable[]>(
   stack: AsyncDisposableStack,
   opening: { readonly [K in keyof T]: Promise<T[K]> },
 ): Promise<T> {
@@ -301,6 +276,30 @@ async function openTogether<T extends readonly (AsyncDisposable | undefined)[]>(
 }
 
 // ---- builds
+
+/** Of a node with the role `worker`. */
+interface OpeningMachine {
+  readonly executor: Promise<Executor>
+  readonly firstLook: FirstLook
+}
+
+/** Runs beside the other stages: it waits mostly for other processes, which are made cheaply while this one is small. */
+function beginMachine({ clock, log, config, stack }: Ground): OpeningMachine {
+  const executor = openExecutor(
+    { clock, log: log.child({ component: 'executor' }) },
+    {
+      directory: config.data,
+      ...(config.isolation === 'host' ? { forbid: ['helper', 'bwrap', 'unshare'] } : {}),
+    },
+  )
+  const firstLook = beginLook(config, executor)
+  // A start that fails earlier leaves no trial behind.
+  stack.defer(async () => {
+    const [opened] = await Promise.allSettled([executor, firstLook.facts, firstLook.userland])
+    if (opened.status === 'fulfilled') await opened.value[Symbol.asyncDispose]()
+  })
+  return { executor, firstLook }
+}
 
 interface Work {
   readonly worker: NodeWorker | undefined
@@ -314,8 +313,8 @@ interface Work {
 async function openWork(
   ground: Ground,
   { signer, port }: Self,
-  { workers, executor, facts, store }: Base,
-  { blobs }: NodeBlobs,
+  { workers, store }: Base,
+  { blobs, machine }: NodeBlobs & { readonly machine: OpeningMachine | undefined },
 ): Promise<Work> {
   const { clock, log, config, stack } = ground
   const storeNodes: StoreNodes = {
@@ -326,7 +325,7 @@ async function openWork(
     new LogCopies({ clock, log: log.child({ component: 'logs' }), ...storeNodes }),
   )
   const worker =
-    executor &&
+    machine &&
     (await openNodeWorker(
       {
         clock,
@@ -334,8 +333,8 @@ async function openWork(
         store,
         blobs,
         workers,
-        executor,
-        facts,
+        executor: await machine.executor,
+        firstLook: machine.firstLook,
         signer,
         credentials: askSecrets((path, body) => port.ask(path, JSON.stringify(body))),
         order: (path, body) => port.order(path, body),

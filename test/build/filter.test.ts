@@ -57,7 +57,7 @@ const EXPECTED_I386 = {
 for (const network of [false, true])
   test(`filter: a sealed build ${network ? 'with' : 'without'} network is refused what no build needs`, async (context) => {
     await using builds = await Builds.open()
-    if ((await findTool('cc')) === undefined) return context.skip('no C compiler on this machine')
+    if (findTool('cc') === undefined) return context.skip('no C compiler on this machine')
     if (builds.sandbox.isFiltered !== true)
       return context.skip(`no filter here: ${builds.sandbox.method}`)
     const hostPath = join(import.meta.dirname, 'forbidden-calls.c')

@@ -47,7 +47,7 @@ async function trial(
     const forbid = isolation === 'host' ? (['helper', 'bwrap', 'unshare'] as const) : []
     const sandbox = await probeSandbox({ clock }, { directory: data, forbid: [...forbid] })
     if (isolation === 'namespace' && sandbox.method === 'none') return 'no sandbox'
-    const layout = await readHostLayout(sandboxDirectory(data))
+    const layout = readHostLayout(sandboxDirectory(data))
     await using pipes = await PipePool.open(sandboxDirectory(data), layout)
     const directory = join(data, ATTEMPT)
     await mkdir(directory)

@@ -47,7 +47,7 @@ test('sandbox: two that probe at once take the same helper', async () => {
 })
 
 test('sandbox: the helper compiles without a warning', async (context) => {
-  const compiler = await findTool('cc')
+  const compiler = findTool('cc')
   if (compiler === undefined) return context.skip('no C compiler on this machine')
   const source = join(import.meta.dirname, '../../src/build/sandbox/mesh-sandbox.c')
   execFileSync(compiler, [

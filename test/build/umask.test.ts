@@ -26,6 +26,6 @@ test('umask: a build reaches its jobserver, sealed or plain', async () => {
 })
 
 test('umask: the files of /etc that builds see can be read by them', async () => {
-  const { etc } = await readHostLayout(join(builds.directory, 'sandbox'))
+  const { etc } = readHostLayout(join(builds.directory, 'sandbox'))
   for (const { from } of etc) assert.equal(statSync(from).mode & 0o777, 0o644, from)
 })

@@ -78,7 +78,7 @@ async function lacking(): Promise<string | undefined> {
   )
     return `${ARM64} has no /usr/bin/gcc`
   for (const tool of ['aarch64-linux-gnu-gcc', 'qemu-aarch64-static'])
-    if ((await findTool(tool)) === undefined) return `${tool} is not installed`
+    if (findTool(tool) === undefined) return `${tool} is not installed`
   return undefined
 }
 

@@ -138,7 +138,7 @@ export async function probeKvm(
   }
   const reasons: string[] = []
   for (const [name, flag, script] of KVM_TRIALS) {
-    const program = await findTool(name)
+    const program = findTool(name)
     if (program === undefined) continue
     const [command, ...args] = [
       ...(uid === undefined ? [] : identity(uid)),

@@ -6,9 +6,9 @@
  * space with registrations of its own does not use those of the machine any more.
  * Source: Documentation/admin-guide/binfmt-misc.rst of Linux; qemu's scripts/qemu-binfmt-conf.sh.
  */
-import { readdir, readFile } from 'node:fs/promises'
+import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { hasCode } from '../../base/errors.ts'
+import { ifThere } from '../../files/if-there.ts'
 import { findTool } from '../tool-path.ts'
 import { ELF_KINDS, type ElfKind } from './trial-program.ts'
 
@@ -84,12 +84,9 @@ export function registrationOf(
 }
 
 /** The emulator of a system that is installed, if any. */
-export async function findEmulator(
-  system: string,
-  searchPath?: string,
-): Promise<string | undefined> {
+export function findEmulator(system: string, searchPath?: string): string | undefined {
   for (const name of QEMU_FORMATS.get(system)?.programs ?? []) {
-    const path = await findTool(name, searchPath)
+    const path = findTool(name, searchPath)
     if (path !== undefined) return path
   }
   return undefined
@@ -108,16 +105,16 @@ export interface Registered {
 const REGISTRATIONS_MAX = 512
 
 /** All that are switched on; undefined where binfmt_misc is not mounted. `root` is another root directory, for tests. */
-export async function readRegistered(root = '/'): Promise<Registered[] | undefined> {
+export function readRegistered(root = '/'): Registered[] | undefined {
   const directory = join(root, 'proc/sys/fs/binfmt_misc')
-  const status = await readText(join(directory, 'status'))
+  const status = readText(join(directory, 'status'))
   if (status === undefined) return undefined
   if (status.trim() === 'disabled') return []
-  const names = await readdir(directory).catch(ignoreAbsent)
+  const names = ifThere(() => readdirSync(directory))
   const found: Registered[] = []
   for (const name of (names ?? []).toSorted().slice(0, REGISTRATIONS_MAX)) {
     if (name === 'status' || name === 'register') continue
-    const text = await readText(join(directory, name))
+    const text = readText(join(directory, name))
     if (text === undefined || !text.startsWith('enabled')) continue
     const wordOf = (key: string): string =>
       new RegExp(`^${key}:? (.*)$`, 'm').exec(text)?.[1]?.trim() ?? ''
@@ -145,10 +142,6 @@ export function registeredFor(
   )
 }
 
-function readText(path: string): Promise<string | undefined> {
-  return readFile(path, 'utf8').catch(ignoreAbsent)
-}
-
-function ignoreAbsent(error: unknown): undefined {
-  if (!hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES', 'EINVAL', 'EIO')) throw error
+function readText(path: string): string | undefined {
+  return ifThere(() => readFileSync(path, 'utf8'), 'EINVAL', 'EIO')
 }

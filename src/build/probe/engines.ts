@@ -29,7 +29,7 @@ const QUESTIONS: readonly (readonly [name: string, args: readonly string[]])[] =
 export async function probeEngines(searchPath?: string): Promise<readonly Engine[]> {
   const found = await Promise.all(
     QUESTIONS.map(async ([name, args]): Promise<Engine[]> => {
-      const program = await findTool(name, searchPath)
+      const program = findTool(name, searchPath)
       if (program === undefined) return []
       const env = homeOf()
       const tried = await tryProgram(program, args, { limitMs: ANSWER_MS_MAX, env })

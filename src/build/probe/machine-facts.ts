@@ -67,23 +67,20 @@ export interface ProbeOptions {
 export async function probeOffer({ data, directory, systems }: ProbeOptions): Promise<OfferFacts> {
   const place = directory === undefined ? {} : { directory }
   const kernel = { system: systemOfKernel(machine()), release: release() }
-  const [{ runnable, others }, userland, cpus, memoryBytes, disk, buildPlace, kvm] =
-    await Promise.all([
-      probeAllSystems({ ...place, systems }),
-      readUserland(),
-      cpusOf(),
-      memoryBytesOf(),
-      readDisk(data),
-      probeBuildPlace(data),
-      probeBothKvm(),
-    ])
+  const [{ runnable, others }, disk, buildPlace, kvm] = await Promise.all([
+    probeAllSystems({ ...place, systems }),
+    readDisk(data),
+    probeBuildPlace(data),
+    probeBothKvm(),
+  ])
+  const userland = readUserland()
   return {
     kernel,
     userland: { ...userland, system: userland.system ?? kernel.system },
     // This look at the machine has an executor of its own, which works in `directory`.
     otherNodes: otherNodes(data).filter((other) => other !== directory),
-    cpus,
-    memoryBytes,
+    cpus: cpusOf(),
+    memoryBytes: memoryBytesOf(),
     disk,
     buildPlace,
     systems: runnable,
@@ -97,11 +94,10 @@ export async function probeMachine(
 ): Promise<MachineFacts> {
   const { method, reasons } = options.sandbox
   const place = options.directory === undefined ? {} : { directory: options.directory }
-  const [offer, abilities, cgroups, swapBytes, processor, engines] = await Promise.all([
+  const [offer, abilities, cgroups, processor, engines] = await Promise.all([
     probeOffer(options),
     probeAbilities(place),
     probeCgroups(),
-    swapBytesOf(),
     readProcessor(),
     probeEngines(),
   ])
@@ -109,7 +105,7 @@ export async function probeMachine(
     v: 1,
     ...offer,
     ...abilities,
-    swapBytes,
+    swapBytes: swapBytesOf(),
     cpuModel: processor.model,
     cpuFlags: processor.flags,
     cgroups,

@@ -34,7 +34,7 @@ exit 0`
 const SHELLS = ['/bin/sh', '/usr/bin/sh', '/bin/busybox']
 
 export async function probeRoot(root: string, directory = tmpdir()): Promise<RootFacts> {
-  const { system, platform, how } = await readUserland(root)
+  const { system, platform, how } = readUserland(root)
   const facts = { v: 1, root, system: system ?? null, platform, how } as const
   const no = (why: string): RootFacts => ({
     ...facts,
@@ -78,6 +78,6 @@ export async function probeRoot(root: string, directory = tmpdir()): Promise<Roo
 }
 
 async function firstOf(root: string, paths: readonly string[]): Promise<string | undefined> {
-  for (const path of paths) if ((await resolveIn(root, path)) !== undefined) return path
+  for (const path of paths) if (resolveIn(root, path) !== undefined) return path
   return undefined
 }

@@ -5,7 +5,7 @@
  * Foreign programs are started in a root of their own, which has nothing but them, as an image has nothing
  * of this machine: an emulator that is only found on the machine is no help there.
  */
-import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
+import { mkdirSync, mkdtempSync, writeFileSync } from 'node:fs'
 import { machine as kernelMachine, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { removeTree } from '../../files/workers/remove-job.ts'
@@ -86,10 +86,10 @@ export async function probeSystems(
 
 /** Tries each system that there is a trial program for. Native ones first. */
 export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promise<SystemsProbe> {
-  const registered = await readRegistered(options.root)
-  const directory = await mkdtemp(join(options.directory ?? tmpdir(), 'mesh-systems-'))
+  const registered = readRegistered(options.root)
+  const directory = mkdtempSync(join(options.directory ?? tmpdir(), 'mesh-systems-'))
   try {
-    await mkdir(join(directory, 'binfmt'))
+    mkdirSync(join(directory, 'binfmt'))
     const trials = new Trials(directory, registered, options.searchPath)
     const { systems } = options
     const kinds = [...ELF_KINDS].filter(([system]) => {
@@ -101,7 +101,7 @@ export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promis
         names.some((name) => systems.includes(name))
       )
     })
-    const wanted = await Promise.all(kinds.map(([system, kind]) => trials.prepare(system, kind)))
+    const wanted = kinds.map(([system, kind]) => trials.prepare(system, kind))
     const ran: Runnable[] = []
     // Systems of this machine are tried one after the other, wide ones first.
     for (const trial of wanted) ran.push(...(await trials.attemptDirectly(trial)))
@@ -142,6 +142,8 @@ class Trials {
   /** Those that the processor may run of itself. */
   readonly #own: ReadonlySet<string>
   readonly #native = new Set<string>()
+  /** Those that did not run in a root of their own with what the kernel has. */
+  readonly #unregistered = new Set<string>()
 
   constructor(
     directory: string,
@@ -157,11 +159,11 @@ class Trials {
     this.#own = new Set([kernel, COMPAT[kernel] ?? kernel, wide ?? kernel])
   }
 
-  async prepare(system: string, kind: ElfKind): Promise<Trial> {
+  prepare(system: string, kind: ElfKind): Trial {
     const program = makeTrialProgram(kind)
     const root = join(this.#directory, system)
-    await mkdir(root)
-    await writeFile(join(root, 'trial'), program, { mode: 0o755 })
+    mkdirSync(root)
+    writeFileSync(join(root, 'trial'), program, { mode: 0o755 })
     return { system, root, entry: registeredFor(this.#registered ?? [], program) }
   }
 
@@ -172,27 +174,29 @@ class Trials {
     return isRight(await tryProgram(join(root, 'trial'), [])) ? [this.#ran(system)] : []
   }
 
-  /** Tries systems by their emulators, all below one child process, and answers for those that ran. */
+  /** Tries systems with what the kernel has and by their emulators, all below one child process. Answers for those that ran. */
   async attemptAtOnce(all: readonly Trial[]): Promise<Runnable[]> {
     const [flags] = EMULATOR_FLAGS
-    const trials = []
-    for (const trial of all) {
-      const path = await findEmulator(trial.system, this.#searchPath)
-      if (path === undefined) continue
-      trials.push({ ...trial, path, registration: registrationOf(trial.system, { path, flags }) })
-    }
+    const trials = all
+      .map((trial) => {
+        const path = findEmulator(trial.system, this.#searchPath)
+        const line = path === undefined ? '' : registrationOf(trial.system, { path, flags })
+        return { ...trial, path, line }
+      })
+      .filter(({ path }) => path !== undefined || this.#registered === undefined)
     if (trials.length === 0) return []
     // An emulator that hangs ends with the namespace of its process.
     const unshare = ['--user', '--map-root-user', '--mount', '--pid', '--kill-child']
     const { stdout } = await tryProgram('unshare', [
       ...[...unshare, '--', '/bin/sh', '-c', WITH_EMULATORS, 'sh'],
-      ...[this.#binfmt, ...trials.flatMap(({ root, registration }) => [root, registration])],
+      ...[this.#binfmt, ...trials.flatMap(({ root, line }) => [root, line])],
     ])
-    const codes = stdout.split(/\s+/).map(Number)
-    return trials.flatMap(({ system, path, registration, entry }, at) => {
+    const codes = stdout.split('\n').slice(0, -1).map(Number)
+    return trials.flatMap(({ system, path, line, entry }, at) => {
       if (codes[at] === TRIAL_EXIT) return [registeredForAll(system, entry)]
-      const isRun = codes[trials.length + at] === TRIAL_EXIT
-      return isRun ? [registeredHere(system, path, registration)] : []
+      if (at < codes.length) this.#unregistered.add(system)
+      const isRun = path !== undefined && codes[trials.length + at] === TRIAL_EXIT
+      return isRun ? [registeredHere(system, path, line)] : []
     })
   }
 
@@ -210,7 +214,8 @@ class Trials {
       }
     }
     // The kernel has nothing that would run it.
-    if (this.#registered !== undefined && entry === undefined) return this.#emulated(system, root)
+    const isKnown = this.#registered !== undefined || this.#unregistered.has(system)
+    if (isKnown && entry === undefined) return this.#emulated(system, root)
     const tried = await this.#inOwnRoot(root)
     if (isRight(tried)) return registeredForAll(system, entry)
     const emulated = await this.#emulated(system, root)
@@ -234,7 +239,7 @@ class Trials {
   }
 
   async #emulated(system: string, root: string): Promise<Runnable | NotRunnable> {
-    const path = await findEmulator(system, this.#searchPath)
+    const path = findEmulator(system, this.#searchPath)
     if (path === undefined)
       return { system, why: 'neither registered with the kernel nor is qemu-user-static installed' }
     let why = ''
@@ -260,13 +265,13 @@ function registeredHere(system: string, interpreter: string, registration: strin
 }
 
 /**
- * $1 directory to mount binfmt_misc at, then pairs of a root and a line for it. Tells how the trials of all roots end
- * with what the kernel has, then how they end with the lines.
+ * $1 directory to mount binfmt_misc at, then pairs of a root and a line for it, which is empty where there is no
+ * emulator. Tells how the trials of all roots end with what the kernel has, then how they end with the lines.
  */
 const WITH_EMULATORS = `binfmt=$1
 shift
 trial() { chroot "$1" /trial 2>/dev/null; echo "$?"; }
-register() { printf %s "$2" > "$binfmt/register"; }
+register() { [ -z "$2" ] || printf %s "$2" > "$binfmt/register"; }
 each() {
   step=$1
   shift
@@ -276,6 +281,7 @@ each() {
   done
 }
 each trial "$@"
+case $* in *:mesh-*) ;; *) exit ;; esac
 mount -t binfmt_misc binfmt_misc "$binfmt" && each register "$@" && each trial "$@"`
 
 /** $1 directory to mount binfmt_misc at, $2 line for it, $3 root to enter, then what to run there. */

@@ -5,10 +5,10 @@
  * The userland decides what a machine builds of itself, not the kernel and not this Node: in a 32-bit
  * userland under a 64-bit kernel `cc` makes 32-bit programs.
  */
-import { lstat, readdir, readFile, readlink } from 'node:fs/promises'
+import { lstatSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import { join, posix } from 'node:path'
-import { hasCode } from '../../base/errors.ts'
 import { readElf } from '../../files/elf.ts'
+import { ifThere } from '../../files/if-there.ts'
 
 export interface Platform {
   /** `debian`, and `12`; a rolling distribution has no version. */
@@ -37,9 +37,9 @@ const LINKS_MAX = 40
 const RELEASE_BYTES_MAX = 64 * 1024
 
 /** `root` is the directory to look into; links in it are followed as if it were the root. */
-export async function readUserland(root = '/'): Promise<Userland> {
-  const release = await findRelease(root)
-  const found = (await witnessOf(root)) ?? (await libcOf(root))
+export function readUserland(root = '/'): Userland {
+  const release = findRelease(root)
+  const found = witnessOf(root) ?? libcOf(root)
   const platform = platformOf(release?.text ?? '')
   const told = release === undefined ? 'no os-release' : release.path
   return {
@@ -71,11 +71,11 @@ function platformOf(text: string): Platform {
   return { id, version, label }
 }
 
-async function findRelease(root: string): Promise<{ path: string; text: string } | undefined> {
+function findRelease(root: string): { path: string; text: string } | undefined {
   for (const path of RELEASE_FILES) {
-    const place = await resolveIn(root, path)
+    const place = resolveIn(root, path)
     if (place === undefined) continue
-    const text = await readFile(join(root, place), 'utf8').catch(ignoreAbsent)
+    const text = ifThere(() => readFileSync(join(root, place), 'utf8'))
     if (text !== undefined) return { path, text: text.slice(0, RELEASE_BYTES_MAX) }
   }
   return undefined
@@ -86,27 +86,27 @@ interface Witness {
   readonly system: string
 }
 
-async function witnessOf(root: string): Promise<Witness | undefined> {
+function witnessOf(root: string): Witness | undefined {
   for (const path of WITNESSES) {
-    const system = await systemAt(root, path)
+    const system = systemAt(root, path)
     if (system !== undefined) return { path, system }
   }
   return undefined
 }
 
 /** Images without a shell still have a C library, if their programs are not static. */
-async function libcOf(root: string): Promise<Witness | undefined> {
+function libcOf(root: string): Witness | undefined {
   const directories = [...LIBRARY_DIRECTORIES]
   // Debian has one directory for each system below these.
   for (const directory of LIBRARY_DIRECTORIES)
-    for (const name of await namesIn(root, directory))
+    for (const name of namesIn(root, directory))
       if (/^[a-z0-9_]+-linux-[a-z0-9]+$/.test(name)) directories.push(`${directory}/${name}`)
   const systems = new Map<string, string>()
   for (const directory of directories.slice(0, DIRECTORIES_MAX))
-    for (const name of await namesIn(root, directory)) {
+    for (const name of namesIn(root, directory)) {
       if (!LIBC_NAME.test(name)) continue
       const path = `${directory}/${name}`
-      const system = await systemAt(root, path)
+      const system = systemAt(root, path)
       if (system !== undefined && !systems.has(system)) systems.set(system, path)
     }
   const [only] = systems
@@ -114,19 +114,19 @@ async function libcOf(root: string): Promise<Witness | undefined> {
   return only === undefined || systems.size > 1 ? undefined : { system: only[0], path: only[1] }
 }
 
-async function systemAt(root: string, path: string): Promise<string | undefined> {
-  const place = await resolveIn(root, path)
+function systemAt(root: string, path: string): string | undefined {
+  const place = resolveIn(root, path)
   return place === undefined ? undefined : readElf(join(root, place))?.system
 }
 
-async function namesIn(root: string, path: string): Promise<string[]> {
-  const place = await resolveIn(root, path)
+function namesIn(root: string, path: string): string[] {
+  const place = resolveIn(root, path)
   if (place === undefined) return []
-  return ((await readdir(join(root, place)).catch(ignoreAbsent)) ?? []).toSorted()
+  return (ifThere(() => readdirSync(join(root, place))) ?? []).toSorted()
 }
 
 /** Where `path` leads to inside of `root`, without links; undefined where it leads nowhere. Never outside. */
-export async function resolveIn(root: string, path: string): Promise<string | undefined> {
+export function resolveIn(root: string, path: string): string | undefined {
   let open = posix.normalize(`/${path}`).split('/').filter(Boolean)
   let done = '/'
   let links = 0
@@ -136,7 +136,7 @@ export async function resolveIn(root: string, path: string): Promise<string | un
       continue
     }
     const next = posix.join(done, word)
-    const found = await lstat(join(root, next)).catch(ignoreAbsent)
+    const found = ifThere(() => lstatSync(join(root, next)))
     if (found === undefined) return undefined
     if (!found.isSymbolicLink()) {
       done = next
@@ -144,13 +144,9 @@ export async function resolveIn(root: string, path: string): Promise<string | un
     }
     links += 1
     if (links > LINKS_MAX) return undefined
-    const target = await readlink(join(root, next))
+    const target = readlinkSync(join(root, next))
     if (target.startsWith('/')) done = '/'
     open = [...target.split('/').filter((part) => part !== '' && part !== '.'), ...open]
   }
   return done
-}
-
-function ignoreAbsent(error: unknown): undefined {
-  if (!hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES', 'EISDIR', 'ELOOP')) throw error
 }

@@ -39,18 +39,33 @@ export interface MachineDeps {
   readonly executor: Executor
 }
 
+/** What the first look at a machine finds. */
+export interface FirstLook {
+  readonly facts: Promise<OfferFacts>
+  readonly userland: Promise<OwnUserland>
+}
+
+/** Begins while other parts of a node open, for it waits mostly for trials. `Machine.open` meets its failures. */
+export function beginLook({ data, systems }: Config, executor: Promise<Executor>): FirstLook {
+  const facts = probeOffer({ data, directory: data, systems })
+  const sandbox = executor.then((opened) => opened.sandbox)
+  const userland = openHostEnvironment({ directory: data, sandbox })
+  void Promise.allSettled([facts, sandbox, userland])
+  return { facts, userland }
+}
+
 export interface MachineOptions {
   /** The data directory. */
   readonly data: string
-  /** The first look at the machine, where it has begun already: it waits mostly for trials. */
-  readonly facts?: Promise<OfferFacts> | undefined
+  /** Where it has begun already. */
+  readonly firstLook?: FirstLook | undefined
   readonly declared: Declared
   /** Programs of the operator that print facts about the machine. */
   readonly factPaths: readonly string[]
 }
 
 /** The settings that limit what the machine offers. They may change while the node runs. */
-export function machineOptions(config: Config): Omit<MachineOptions, 'data' | 'facts'> {
+export function machineOptions(config: Config): Omit<MachineOptions, 'data' | 'firstLook'> {
   const { cpus, memoryBytes, features, systems, facts } = config
   return { declared: { cpus, memoryBytes, features, systems }, factPaths: facts }
 }
@@ -105,10 +120,10 @@ export class Machine implements Disposable {
     probe: ProbeOffer = probeOffer,
     openUserland: typeof openHostEnvironment = openHostEnvironment,
   ): Promise<Machine> {
-    const { data, declared } = options
+    const { data, declared, firstLook } = options
     const [userland, facts, custom] = await Promise.all([
-      openUserland({ directory: data, sandbox: deps.executor.sandbox }),
-      options.facts ?? probe({ data, directory: data, systems: declared.systems }),
+      firstLook?.userland ?? openUserland({ directory: data, sandbox: deps.executor.sandbox }),
+      firstLook?.facts ?? probe({ data, directory: data, systems: declared.systems }),
       askFacts(deps.executor, {
         paths: options.factPaths,
         directory: join(data, 'facts'),

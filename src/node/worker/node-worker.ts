@@ -17,7 +17,6 @@ import type { Executor } from '../../build/executor.ts'
 import { CONTROLS } from '../../build/groups/group-places.ts'
 import { openMaterialised, type MaterialisedTrees } from '../../build/materialised.ts'
 import { measureSpeed } from '../../build/measure-speed.ts'
-import type { OfferFacts } from '../../build/probe/machine-facts.ts'
 import { Shells, type ShellDeps } from '../../build/shells.ts'
 import { Worker } from '../../build/worker.ts'
 import type { FileWorkers } from '../../files/workers/file-workers.ts'
@@ -32,7 +31,7 @@ import type { Config } from '../config/config.ts'
 import { DeclaredImages } from './declared-images.ts'
 import { HashedTools } from './hashed-tools.ts'
 import { TakerPool, type LocalTakers } from './local-takers.ts'
-import { Machine, machineOptions } from './machine.ts'
+import { Machine, machineOptions, type FirstLook } from './machine.ts'
 import { PolicyKeeper } from './policy-keeper.ts'
 import { openSensors } from './sensors/sensors.ts'
 import { Slots } from './slots.ts'
@@ -44,8 +43,7 @@ export interface NodeWorkerDeps {
   readonly blobs: Blobs
   readonly workers: FileWorkers
   readonly executor: Executor
-  /** The first look at this machine, where it has begun already. */
-  readonly facts?: Promise<OfferFacts> | undefined
+  readonly firstLook: FirstLook
   readonly signer: Signer
   readonly credentials: GiveCredentials
   /** Sends an order of this node to the owner. Never throws. */
@@ -71,7 +69,7 @@ export async function openNodeWorker(
   const machine = stack.use(
     await Machine.open(
       { clock, log, executor },
-      { data: config.data, facts: deps.facts, ...machineOptions(config) },
+      { data: config.data, firstLook: deps.firstLook, ...machineOptions(config) },
     ),
   )
   const trees = stack.use(
@@ -203,7 +201,6 @@ export class NodeWorker implements AsyncDisposable {
   async start(): Promise<void> {
     await this.#policy.start()
     await this.builds.start()
-    void this.#measure()
   }
 
   /** `listener` is called when `report`, `facts`, `note` or `isDraining` may have changed. */
@@ -331,8 +328,11 @@ export class NodeWorker implements AsyncDisposable {
     })
   }
 
-  /** Without a measurement the node counts as the reference machine until its jobs show another speed. */
-  async #measure(): Promise<void> {
+  /**
+   * To be called when the node is ready, since its start would disturb the measurement. Without one the node counts as the
+   * reference machine until its jobs show another speed. Never rejects.
+   */
+  async measure(): Promise<void> {
     try {
       this.#speed = await measureSpeed()
       this.#log.info({ speed: this.#speed }, 'speed of a processor was measured')

@@ -12,7 +12,7 @@ import { findTool } from '../../../src/build/tool-path.ts'
 import { makeRoot, put } from './roots.ts'
 
 test('abilities: each is told with what showed it, or with the error', async (t) => {
-  const unshare = await findTool('unshare')
+  const unshare = findTool('unshare')
   if (unshare === undefined) {
     t.skip('this machine has no unshare')
     return
@@ -36,7 +36,7 @@ test('kvm: no device, and one that is none', async (t) => {
   await using root = await makeRoot({ 'dev/kvm': '' })
   const absent = join(root.path, 'no-kvm')
   assert.deepEqual(await probeKvm({ device: absent }), { ok: false, why: `there is no ${absent}` })
-  if ((await findTool('perl')) === undefined && (await findTool('python3')) === undefined) {
+  if (findTool('perl') === undefined && findTool('python3') === undefined) {
     t.skip('this machine has neither perl nor python3')
     return
   }

@@ -70,7 +70,7 @@ test('emulators: only registrations that are switched on, and can be understood,
     'proc/sys/fs/binfmt_misc/e': '',
     'proc/sys/fs/binfmt_misc/f': 'enabled\ninterpreter /y\nflags: \noffset 0\nmagic cafebabe\n',
   })
-  const found = (await readRegistered(root.path)) ?? []
+  const found = readRegistered(root.path) ?? []
   assert.deepEqual(
     found.map(({ name, interpreter, flags }) => [name, interpreter, flags]),
     [
@@ -83,7 +83,7 @@ test('emulators: only registrations that are switched on, and can be understood,
     'proc/sys/fs/binfmt_misc/status': 'disabled\n',
     'proc/sys/fs/binfmt_misc/a': entry('enabled'),
   })
-  assert.deepEqual(await readRegistered(off.path), [])
+  assert.deepEqual(readRegistered(off.path), [])
   await using none = await makeRoot()
-  assert.equal(await readRegistered(none.path), undefined)
+  assert.equal(readRegistered(none.path), undefined)
 })

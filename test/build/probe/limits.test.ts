@@ -71,17 +71,17 @@ for (const { what, files, cpus, memory } of CASES)
       source: 'probed',
       how,
     })
-    assert.deepEqual(await cpusOf(root.path), known(cpus))
-    assert.deepEqual(await memoryBytesOf(root.path), known(memory))
+    assert.deepEqual(cpusOf(root.path), known(cpus))
+    assert.deepEqual(memoryBytesOf(root.path), known(memory))
   })
 
 test('limits: a machine without /proc/meminfo has no swap, and says why', async () => {
   await using root = await makeRoot()
-  assert.deepEqual(await swapBytesOf(root.path), {
+  assert.deepEqual(swapBytesOf(root.path), {
     value: 0,
     source: 'probed',
     how: '/proc/meminfo does not tell',
   })
   await using other = await makeRoot({ 'proc/meminfo': 'MemTotal: 9 kB\nSwapTotal:   2048 kB\n' })
-  assert.equal((await swapBytesOf(other.path)).value, 2_097_152)
+  assert.equal(swapBytesOf(other.path).value, 2_097_152)
 })

@@ -46,7 +46,7 @@ const FOREIGN = systemOfKernel() === 's390x-linux' ? 'aarch64-linux' : 's390x-li
 const EMULATOR = FOREIGN === 's390x-linux' ? 'qemu-s390x-static' : 'qemu-aarch64-static'
 
 test('systems: an emulator that is installed runs foreign programs without a registration for all', async (t) => {
-  const [emulator, unshare] = [await findTool(EMULATOR), await findTool('unshare')]
+  const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
   if (emulator === undefined || unshare === undefined) {
     t.skip(`this machine has no ${emulator === undefined ? EMULATOR : 'unshare'}`)
     return
@@ -103,7 +103,7 @@ mask ${'ff'.repeat(20)}
 })
 
 test('systems: a program that ends as a trial should but runs none of it is no emulator', async (t) => {
-  if ((await findTool('unshare')) === undefined) {
+  if (findTool('unshare') === undefined) {
     t.skip('this machine has no unshare')
     return
   }
@@ -118,7 +118,7 @@ test('systems: a program that ends as a trial should but runs none of it is no e
 })
 
 test('systems: where user namespaces are forbidden nothing foreign is claimed', async (t) => {
-  const unshare = await findTool('unshare')
+  const unshare = findTool('unshare')
   if (unshare === undefined) {
     t.skip('this machine has no unshare')
     return
@@ -153,7 +153,7 @@ shift
 exec "$@"`
 
 test('systems: what the kernel has registered counts where it is found from inside of any root', async (t) => {
-  const [emulator, unshare] = [await findTool(EMULATOR), await findTool('unshare')]
+  const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
   if (emulator === undefined || unshare === undefined) {
     t.skip(`this machine has no ${emulator === undefined ? EMULATOR : 'unshare'}`)
     return

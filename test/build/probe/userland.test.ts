@@ -67,7 +67,7 @@ const CASES: readonly {
 for (const { what, files, system, label } of CASES)
   test(`userland: ${what}`, async () => {
     await using root = await makeRoot(files)
-    const found = await readUserland(root.path)
+    const found = readUserland(root.path)
     assert.equal(found.system, system)
     assert.equal(found.platform.label, label)
   })
@@ -78,9 +78,9 @@ test('userland: no link leads out of the root', async () => {
     'a/up': { link: '../../..' },
     'etc/hosts': 'x',
   })
-  assert.equal(await resolveIn(root.path, '/bin/sh'), undefined)
-  assert.equal(await resolveIn(root.path, '/a/up/etc/hosts'), '/etc/hosts')
-  assert.equal((await readUserland(root.path)).system, undefined)
+  assert.equal(resolveIn(root.path, '/bin/sh'), undefined)
+  assert.equal(resolveIn(root.path, '/a/up/etc/hosts'), '/etc/hosts')
+  assert.equal(readUserland(root.path).system, undefined)
 })
 
 test('userland: os-release is read with and without quotes', () => {

@@ -20,9 +20,8 @@ export async function lookAtMachine(
     readonly machineRoot: string
   },
 ): Promise<Machine> {
-  const [cpus, memory, { signs, hasBattery }, systems, disk] = await Promise.all([
-    cpusOf(),
-    memoryBytesOf(),
+  const [cpus, memory] = [cpusOf(), memoryBytesOf()]
+  const [{ signs, hasBattery }, systems, disk] = await Promise.all([
     findOwnerSigns(options.machineRoot),
     probeSystems(),
     lookAtDisk(directory, options),

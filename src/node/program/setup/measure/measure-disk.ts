@@ -73,7 +73,7 @@ async function readBulk(
   path: string,
   { bytes, signal }: { readonly bytes: number; readonly signal: AbortSignal },
 ): Promise<Pick<DiskSpeed, 'readBytesPerS' | 'isReadCached'>> {
-  const dd = await findTool('dd')
+  const dd = findTool('dd')
   if (dd !== undefined) {
     const startMs = clock.nowMs()
     const isRead = await promisify(execFile)(

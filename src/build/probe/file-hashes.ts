@@ -1,0 +1,79 @@
+/** sha256 of programs of the host, remembered in a file by path, size, time and inode: hashing them all takes a second. */
+import { createHash } from 'node:crypto'
+import {
+  createReadStream,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
+import { z } from 'zod'
+import { ifThere } from '../../files/if-there.ts'
+import { DigestHex, digestFromBytes, type Digest } from '../../wire/digest.ts'
+
+/** Files whose digests are kept; when full, it starts anew. */
+const CACHE_ENTRIES_MAX = 4096
+/** Each piece takes a turn of the event loop. */
+const PIECE_BYTES = 512 * 1024
+
+const CacheFile = z.object({
+  v: z.literal(1),
+  entries: z.array(z.tuple([z.string(), z.string(), DigestHex])).max(CACHE_ENTRIES_MAX),
+})
+
+export class FileHashes {
+  readonly #path: string
+  readonly #entries = new Map<string, { readonly stamp: string; readonly digest: Digest }>()
+  #isChanged = false
+
+  constructor(path: string) {
+    this.#path = path
+    for (const [file, stamp, digest] of readEntries(path))
+      this.#entries.set(file, { stamp, digest })
+  }
+
+  /** Null in the place of each file that is undefined. */
+  async digestsOf(files: readonly (string | undefined)[]): Promise<(Digest | null)[]> {
+    const digests = await Promise.all(
+      files.map(async (file) => (file === undefined ? null : this.#digestOf(file))),
+    )
+    if (this.#isChanged) this.#save()
+    return digests
+  }
+
+  async #digestOf(file: string): Promise<Digest> {
+    const path = realpathSync.native(file)
+    const { size, mtimeNs, ctimeNs, ino } = statSync(path, { bigint: true })
+    const stamp = `${size}-${mtimeNs}-${ctimeNs}-${ino}`
+    const known = this.#entries.get(path)
+    if (known?.stamp === stamp) return known.digest
+    const hash = createHash('sha256')
+    for await (const piece of createReadStream(path, { highWaterMark: PIECE_BYTES }))
+      hash.update(piece)
+    const digest = digestFromBytes(hash.digest())
+    if (this.#entries.size >= CACHE_ENTRIES_MAX) this.#entries.clear()
+    this.#entries.set(path, { stamp, digest })
+    this.#isChanged = true
+    return digest
+  }
+
+  #save(): void {
+    this.#isChanged = false
+    const entries = [...this.#entries].map(([path, { stamp, digest }]) => [path, stamp, digest])
+    const draft = `${this.#path}-${process.pid}`
+    writeFileSync(draft, JSON.stringify({ v: 1, entries }), { mode: 0o600 })
+    renameSync(draft, this.#path)
+  }
+}
+
+/** A file that a crash has cut short is as good as none. */
+function readEntries(path: string): z.infer<typeof CacheFile>['entries'] {
+  const text = ifThere(() => readFileSync(path, 'utf8'))
+  if (text === undefined) return []
+  try {
+    return CacheFile.parse(JSON.parse(text)).entries
+  } catch {
+    return []
+  }
+}
