@@ -6,6 +6,7 @@ import {
   chmodSync,
   chownSync,
   constants,
+  existsSync,
   lchownSync,
   lstatSync,
   mkdirSync,
@@ -25,7 +26,7 @@ const BATCH = 500
 /** Below this no tree can be stored (wire/tree.ts), so nobody reads it. */
 const OWNED_DEPTH_MAX = 128
 
-/** Makes the writable directories, owned by whom the build runs as. Synchronous: eight calls of microseconds. */
+/** Makes the writable directories that are not there yet. Synchronous: a few calls of microseconds. */
 export function makeAttemptDirectory(
   spec: BuildSpec,
   owner: { uid: number; gid: number } | undefined,
@@ -34,11 +35,16 @@ export function makeAttemptDirectory(
     mkdirSync(join(spec.directory, CHANGES), { mode: 0o700 })
   for (const name of WRITABLE) {
     const path = join(spec.directory, name)
-    mkdirSync(path, { mode: 0o700 })
-    if (owner !== undefined && owner.uid !== process.geteuid?.())
-      chownSync(path, owner.uid, owner.gid)
+    if (!existsSync(path)) makeWritable(path, owner)
   }
   if (spec.store !== undefined) writeFiles(spec, spec.store, owner)
+}
+
+/** Makes a directory that belongs to `owner`, whom the build runs as. */
+export function makeWritable(path: string, owner: { uid: number; gid: number } | undefined): void {
+  mkdirSync(path, { mode: 0o700 })
+  if (owner !== undefined && owner.uid !== process.geteuid?.())
+    chownSync(path, owner.uid, owner.gid)
 }
 
 /** Writes the files that a builder of Nix or Guix begins with, and lets all users write in its /tmp, as machines do. */

@@ -94,7 +94,10 @@ export interface StorePlace {
 export interface BuildSpec {
   readonly attempt: string
   readonly isolation: Isolation
-  /** Exists, empty, owned by the caller, on the store's file system; the executor makes work, out, home, tmp and log in it. */
+  /**
+   * Exists, owned by the caller, on the store's file system. The executor makes the log in it, and those of work, out, home
+   * and tmp that are not there; any that are there are empty, and belong to whom the build runs as.
+   */
   readonly directory: string
   /** `argv[0]` is absolute, relative to `cwd` with a slash, or a bare name looked up in the PATH of `env` inside the sandbox. */
   readonly argv: readonly string[]
@@ -244,9 +247,13 @@ const Spec: z.ZodType<BuildSpec> = z
     'an image and the isolation "image" belong together',
   )
 
+/** Compiled at its first use: the plain schema takes 0.15 ms for each build. */
+let compiledSpec: typeof Spec | undefined
+
 /** What is wrong with a specification; checked before it is sent, so that a bad one costs nobody else's builds. */
 function findProblem(spec: BuildSpec): string | undefined {
-  const issue = Spec.safeParse(spec).error?.issues[0]
+  compiledSpec ??= z.compile(Spec, { strict: true })
+  const issue = compiledSpec.safeParse(spec).error?.issues[0]
   if (issue === undefined) return undefined
   return [issue.path.map(String).join('.'), issue.message].filter(Boolean).join(': ')
 }

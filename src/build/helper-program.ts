@@ -20,7 +20,9 @@ export const HELPER_SOURCE = join(SOURCE_DIRECTORY, 'mesh-sandbox.c')
 /** The helper, and what is included in it. */
 const SOURCES = [
   HELPER_SOURCE,
-  ...['mesh-filter.c', 'build-log.c', 'spawner.c'].map((name) => join(SOURCE_DIRECTORY, name)),
+  ...['mesh-filter.c', 'spare-networks.c', 'build-log.c', 'spawner.c'].map((name) =>
+    join(SOURCE_DIRECTORY, name),
+  ),
 ]
 
 /** The program of this machine: from the package, or from `directory`, where it is compiled if need be. */

@@ -5,7 +5,6 @@
  * It is told what should be (`take`) and tells what is (`sync`), level-triggered: a lost message of either
  * kind is made up for by the next one.
  */
-import { mkdirSync } from 'node:fs'
 import { mkdir, readdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Timer } from '../base/clock.ts'
@@ -29,12 +28,12 @@ import type { AcceptanceChecks } from './acceptance-checks.ts'
 import type { AttemptRecords } from './attempt-records.ts'
 import { Attempt, type LiveLog } from './attempt/attempt.ts'
 import { credentialsFor, type GiveCredentials } from './attempt/credentials.ts'
+import { AttemptDirectories } from './attempt/directories.ts'
 import { isWell, measuredOf, outcomeOfEnd, outcomeOfError, refusalOf } from './attempt/ends.ts'
 import { ExpectedInputs } from './attempt/expected-inputs.ts'
 import { entriesOfAction, layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
 import { KnownClosures } from './attempt/known-closures.ts'
 import { KeptLogs, type KeptLogsDeps } from './attempt/kept-logs.ts'
-import { removeAttempt } from './removals.ts'
 import { signedResult, storeOutputs, type Outputs } from './attempt/results.ts'
 import { InputMeter } from './attempt/input-meter.ts'
 import { obtainSource } from './attempt/source.ts'
@@ -124,6 +123,7 @@ export class Worker {
   readonly #closures: KnownClosures
   readonly #keptLogs: KeptLogs
   readonly #expected: ExpectedInputs
+  readonly #directories: AttemptDirectories
   readonly #running = new Map<string, Attempt>()
   readonly #finished = new Map<string, FinishedAttempt>()
   readonly #tasks = new Set<Promise<void>>()
@@ -139,6 +139,9 @@ export class Worker {
     this.#keptLogs = new KeptLogs(deps)
     this.#closures = new KnownClosures(deps.store)
     this.#expected = new ExpectedInputs({ ...deps, closures: this.#closures })
+    const onError = (err: unknown): void =>
+      deps.log.warn({ err }, 'a spare directory was not removed')
+    this.#directories = new AttemptDirectories({ ...deps, onError }, options.directory)
   }
 
   /** Removes what attempts of an earlier process left behind, but for their logs. */
@@ -255,6 +258,7 @@ export class Worker {
       abort.abort(new MeshError('MESH0108', 'the node is stopping'))
     await this.#expected.stop()
     await this.idle()
+    await this.#directories[Symbol.asyncDispose]()
   }
 
   #changed(): void {
@@ -314,7 +318,7 @@ export class Worker {
     this.#changed()
     // Nobody waits for this.
     try {
-      await removeAttempt(this.#deps, attempt.directory, measured?.diskBytes)
+      await this.#directories.clear(attempt.directory, measured?.diskBytes)
     } catch (error) {
       log.warn({ err: error, attempt: attemptId }, 'directory of an attempt could not be removed')
     }
@@ -324,7 +328,7 @@ export class Worker {
     const { directory, lease, signal } = attempt
     if (this.#finished.size >= FINISHED_MAX)
       throw new MeshError('MESH0505', `${FINISHED_MAX} outcomes wait for their owner already`)
-    mkdirSync(directory, { mode: 0o711 })
+    this.#directories.make(directory, { isSealed: lease.isolation !== 'host' })
     const refused = await this.#deps.checks?.ask(lease, action, { directory, signal })
     if (refused !== undefined) return ended(refused)
     if (lease.urls.length === 0 && action.fetch === undefined) return this.#build(attempt, action)

@@ -66,8 +66,8 @@ export class Builds implements AsyncDisposable {
     more: Partial<BuildSpec> = {},
   ): Promise<{ build: Build; directory: string }> {
     const attempt = `a-${process.pid}x${this.#count++}`
-    const directory = join(this.directory, attempt)
-    await mkdir(directory)
+    const directory = more.directory ?? join(this.directory, attempt)
+    if (more.directory === undefined) await mkdir(directory)
     const build = this.executor.start({
       attempt,
       isolation: this.sandbox.method === 'none' ? 'host' : 'namespace',

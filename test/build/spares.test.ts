@@ -1,6 +1,10 @@
 /** Parts that serve one build after the other: a build cannot tell them from new ones. */
 import assert from 'node:assert/strict'
+import { readdirSync, readlinkSync, statSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
+import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
 import { Spares } from '../../src/build/spares.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { Builds } from './builds.ts'
@@ -63,4 +67,61 @@ test('spares: control groups serve a build with equal limits, unless one was rea
   const forks = await builds.run('for i in $(seq 30); do sleep 1000 & done', limits)
   assert.deepEqual(forks.outcome.end, { kind: 'limit', limit: 'processes', value: 20 })
   assert.notEqual(await groupsOf(), second)
+})
+
+test('spares: a network serves the next build unless a packet was sent in it', async (context) => {
+  await using builds = await Builds.open()
+  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  const counts = `awk '$1 == "lo:" { print $3 }' /proc/net/dev; awk '$1 == "Ip:" { n = $13 } END { print n }' /proc/net/snmp`
+  /** Packets and sends without a route so far, before the build sends to the address. */
+  const sendTo = (address: string): Promise<string> =>
+    builds.output(`${counts}; perl -MSocket -e 'socket(S, AF_INET, SOCK_DGRAM, 0);
+      send(S, "x", 0, sockaddr_in(9, inet_aton("${address}")))'`)
+  assert.equal(await sendTo('192.0.2.1'), '0\n0\n')
+  assert.equal(await sendTo('127.0.0.1'), '0\n1\n')
+  assert.equal(await sendTo('192.0.2.1'), '0\n0\n')
+  const own = `${readlinkSync('/proc/self/ns/net')}\n`
+  assert.equal(await builds.output('readlink /proc/self/ns/net', { network: true }), own)
+  assert.notEqual(await builds.output('readlink /proc/self/ns/net'), own)
+})
+
+test('spares: a directory serves the next build only as it was made', async (context) => {
+  await using builds = await Builds.open()
+  if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
+  const clock = new ManualClock()
+  const directories = new AttemptDirectories({ clock, onError: assert.ifError }, builds.directory)
+  let count = 0
+  /** When work, home and tmp were changed last, as the build finds them. */
+  const run = async (script: string): Promise<string[]> => {
+    const directory = join(builds.directory, `attempt-${count++}`)
+    directories.make(directory, { isSealed: true })
+    const look = `cd /build; [ -z "$(find work home tmp out ! -perm 700 -o ! -user build)" ] || exit 1
+      [ -z "$(find work home tmp out -mindepth 1)" ] || exit 2; stat -c %z work home tmp`
+    const times = await builds.output(`${look}; ${script}`, { directory })
+    const clearing = directories.clear(directory, 0)
+    clock.step(100)
+    await clearing
+    // The clock of the file system has to advance as well.
+    await delay(25)
+    clock.step(25)
+    return times.trim().split('\n')
+  }
+  await run(': > out/file')
+  const marks = ['', ': > tmp/x', 'mkdir tmp/x; rmdir tmp/x', 'chmod 755 tmp', 'touch -d @5 tmp']
+  let before = await run('')
+  for (const mark of marks) {
+    await run(mark)
+    const after = await run('')
+    const same = after.map((time, at) => time === before[at])
+    assert.deepEqual(same, [true, true, mark === ''], mark)
+    before = after
+  }
+  const plain = join(builds.directory, 'plain')
+  directories.make(plain, { isSealed: false })
+  assert.deepEqual([readdirSync(plain), statSync(plain).mode & 0o777], [[], 0o711])
+  await directories[Symbol.asyncDispose]()
+  assert.deepEqual(
+    readdirSync(builds.directory).filter((name) => /^(?:spare|attempt)-/.test(name)),
+    [],
+  )
 })

@@ -24,11 +24,11 @@ const UNITS_BYTES: Readonly<Record<string, number>> = {
 /** By name: the path of each file with such a constant, and the expression that it is given. */
 const constants = new Map<string, { path: string; expression: string }[]>()
 for (const entry of readdirSync(join(root, 'src'), { recursive: true, withFileTypes: true })) {
-  if (!entry.isFile() || !/\.tsx?$/.test(entry.name)) continue
+  if (!entry.isFile() || !/\.(?:tsx?|c)$/.test(entry.name)) continue
   const path = join(entry.parentPath, entry.name)
   const text = readFileSync(path, 'utf8')
   for (const [, name = '', expression = ''] of text.matchAll(
-    /^(?:export )?const ([A-Z][A-Z0-9_]*)(?:: [^=\n]+)? =\s+(.+)$/gm,
+    /^(?:(?:export )?const|#define) ([A-Z][A-Z0-9_]*)(?:(?:: [^=\n]+)? =\s+| (?=\d+$))(.+)$/gm,
   ))
     constants.set(name, [...(constants.get(name) ?? []), { path, expression }])
 }

@@ -49,7 +49,7 @@ test(
     assert.match(ran.stderr, /Read-only file system/)
     const builds = join(node.directory, 'build')
     await until('its directory to be cleared away', async () =>
-      readdirSync(builds).length === 0 ? true : undefined,
+      readdirSync(builds).every((name) => name.startsWith('spare-')) ? true : undefined,
     )
 
     const noTerminal = await desk.mesh('shell', 'second')
@@ -87,7 +87,7 @@ test('shell: a client that is killed leaves nothing behind', { timeout: 120_000 
   await ended
   const builds = join(node.directory, 'build')
   await until('its directory to be cleared away', async () =>
-    readdirSync(builds).length === 0 ? true : undefined,
+    readdirSync(builds).every((name) => name.startsWith('spare-')) ? true : undefined,
   )
   await until('its processes to be gone', async () => {
     const lines = await new Promise<string>((resolve) => {

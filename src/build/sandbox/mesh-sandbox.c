@@ -33,7 +33,7 @@
  *   end
  *
  * The report is lines: `failed STEP`, `builder MESSAGE` (could not be executed), `exited CODE`,
- * `signalled NUMBER`, and at last `usage CPU_MS RSS_BYTES`.
+ * `signalled NUMBER`, at the end `usage CPU_MS RSS_BYTES`, and to the spawner perhaps `network` (spare-networks.c).
  *
  * Three processes: the monitor (host's pid namespace) waits and reports usage; the init is process 1 of
  * the build's pid namespace, makes the mounts, gives up all rights, and reaps; the build. When the
@@ -125,6 +125,7 @@ struct spec {
 	/* Of builds that the spawner starts. */
 	const char *groups[GROUPS_MAX];
 	int group_count, plain;
+	int offers_network, has_network; /* see spare-networks.c; the second: this process is in a spare one */
 	int id_map; /* as root: the user namespace through which layers are seen */
 	char **argv, **env;
 };
@@ -775,6 +776,8 @@ __attribute__((noreturn)) static void run_init(const struct spec *spec, int as_r
 	_exit(0);
 }
 
+#include "spare-networks.c"
+
 /* Runs the build behind its walls, and waits for it. */
 static int wall_in(struct spec *spec)
 {
@@ -782,7 +785,7 @@ static int wall_in(struct spec *spec)
 	if (syscall(SYS_keyctl, 1 /* join a session keyring */, NULL) < 0 && errno != ENOSYS) fail_errno("leave the session keyring (a container needs seccomp=unconfined)");
 
 	int as_root = spec->uid != geteuid();
-	int namespaces = CLONE_NEWNS | CLONE_NEWPID | CLONE_NEWIPC | CLONE_NEWUTS | (spec->network ? 0 : CLONE_NEWNET);
+	int namespaces = CLONE_NEWNS | CLONE_NEWPID | CLONE_NEWIPC | CLONE_NEWUTS | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
 	/* While our children's ids are those of /proc. */
 	if (as_root && spec->layer_count > 0) spec->id_map = open_id_map(spec);
 	if (as_root) check(unshare(namespaces), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
@@ -790,6 +793,7 @@ static int wall_in(struct spec *spec)
 	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
 	if (getppid() != spec->parent) fail("the executor %d is gone", spec->parent);
 
+	struct network network = spec->offers_network ? watch_network() : (struct network){-1, -1, -1};
 	int lifeline[2];
 	check(pipe2(lifeline, O_CLOEXEC), "make a pipe");
 	pid_t init = fork();
@@ -805,6 +809,7 @@ static int wall_in(struct spec *spec)
 	if (spec->terminal) tcsetpgrp(STDIN_FILENO, getpgrp());
 	long long cpu_us = 1000000LL * (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) + usage.ru_utime.tv_usec + usage.ru_stime.tv_usec;
 	tell("usage", "%lld %lld", cpu_us / 1000, 1024LL * usage.ru_maxrss);
+	if (spec->offers_network) offer_network(network);
 	return 0;
 }
 

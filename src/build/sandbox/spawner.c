@@ -141,7 +141,7 @@ __attribute__((noreturn)) static void run_plain(const struct spec *spec)
 	run_build(spec);
 }
 
-__attribute__((noreturn)) static void become_build(char *words, size_t size, int report, const int *pipes, pid_t parent)
+__attribute__((noreturn)) static void become_build(char *words, size_t size, int report, const int *pipes, pid_t parent, int network)
 {
 	check(dup2(report, STATUS_FD), "place the report");
 	struct spec spec = {.bytes = words, .size = size, .id_map = -1, .parent = parent};
@@ -150,6 +150,8 @@ __attribute__((noreturn)) static void become_build(char *words, size_t size, int
 	sigprocmask(SIG_SETMASK, &none, NULL);
 	parse_spec(&spec);
 	enter_groups(&spec);
+	spec.offers_network = !spec.plain && !spec.network && spec.uid != geteuid();
+	spec.has_network = spec.offers_network && network >= 0 && setns(network, CLONE_NEWNET) == 0;
 	connect_output(pipes[0], STDOUT_FILENO, &spec);
 	connect_output(pipes[1], STDERR_FILENO, &spec);
 	check(syscall(NR_CLOSE_RANGE, STATUS_FD + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
@@ -183,11 +185,12 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 {
 	int report[2] = {-1, -1}, pipes[STREAMS][2] = {{-1, -1}, {-1, -1}};
 	pid_t parent = getpid(), pid = -1;
+	int network = take_network();
 	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && open_output(outputs[0], pipes[0]) >= 0 && open_output(outputs[1], pipes[1]) >= 0)
 		pid = fork();
 	if (pid == 0) {
 		const int theirs[] = {pipes[0][1], pipes[1][1]};
-		become_build(words, size, report[1], theirs, parent);
+		become_build(words, size, report[1], theirs, parent, network);
 	}
 	if (pid < 0) {
 		build->how = "failed";
@@ -196,6 +199,7 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 		build->pid = pid;
 		answer("started %s %d", build->name, pid);
 	}
+	if (network >= 0) close(network);
 	int is_heard = 1;
 	if (report[0] >= 0) {
 		build->report = report[0];
@@ -331,7 +335,7 @@ static int hear_writes(void)
 static void hear_report(struct build *build)
 {
 	while (build->report >= 0) {
-		ssize_t count = read(build->report, build->told + build->told_size, sizeof build->told - build->told_size);
+		ssize_t count = read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size);
 		if (count < 0 && (errno == EAGAIN || errno == EINTR)) return;
 		if (count > 0) build->told_size += (size_t)count;
 		char *line = build->told, *end;

@@ -24,8 +24,7 @@ const UNLINKS_PER_TURN = 64
 export function* removeTreeJob(path: string): Generator<undefined, void> {
   try {
     if (!lstatSync(path).isDirectory()) return unlinkSync(path)
-    yield* empty(Buffer.from(path), path, 0)
-    // Deep directories were moved up here while it was read: once more for each time.
+    // Deep directories are moved up here while it is emptied, and need another round.
     while (!tryRmdir(path)) yield* empty(Buffer.from(path), path, 0)
   } catch (error) {
     if (!hasCode(error, 'ENOENT')) throw error
