@@ -77,9 +77,12 @@ test('scheduler: two steps of one request that are one job share its run', () =>
   const node = world.node('n1')
   const twins = ['a', 'b'].map((name) => derivation(name, { args: ['same'] }))
   const request = world.submit('r', [...twins, derivation('c', { after: ['a', 'b'] })])
-  world.buildAll()
+  node.take()
+  for (const wallMs of [700, 50])
+    node.build(undefined, undefined, { usage: { wallMs, cpuMs: 0, maxRssBytes: 0 } })
   assert.equal(request.state, 'done')
   assert.equal(world.grantCount, 2)
+  assert.equal(requestView(world.scheduler, request, 'owner', world.moment).serialMs, 750)
   assert.equal(node.entry.allocated.cpus, 0)
 })
 

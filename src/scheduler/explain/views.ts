@@ -165,6 +165,8 @@ export function requestView(
     running: 0,
     waiting: 0,
   }
+  /** Equal derivations share one attempt. */
+  const timed = new Set<string>()
   let serialMs = 0
   let ranLocally = 0
   const failures = []
@@ -175,7 +177,8 @@ export function requestView(
         counts[step.cached ? 'cached' : 'built'] += 1
         const attempt = step.job?.attempts.findLast((candidate) => candidate.state === 'done')
         if (step.cached || attempt === undefined) break
-        serialMs += attempt.usage?.wallMs ?? 0
+        if (!timed.has(attempt.id)) serialMs += attempt.usage?.wallMs ?? 0
+        timed.add(attempt.id)
         if (runnerOf(attempt).peerId === request.wire.entry.peerId) ranLocally += 1
         break
       }
