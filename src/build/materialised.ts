@@ -34,6 +34,8 @@ const DIRECTORIES_PER_JOB = 32
 const LISTING_BYTES_PER_JOB = 128 * 1024
 /** Listings of about a hundred names: linking them on this thread costs less than the messages to another one. */
 const LINKED_HERE_BYTES_MAX = 8 * 1024
+/** A name has some 70 bytes of a listing, and takes as long to link as 8 KiB to hash. */
+const BYTES_PER_LISTING_BYTE = 128
 /** Of one tree: while one asks for paths, each thread has another. */
 const JOBS_AT_ONCE = 4
 /** Like the store's files: a build must not see when its inputs came. */
@@ -235,7 +237,8 @@ class Trees implements MaterialisedTrees {
     const listingBytes = batch.reduce((sum, { ref }) => sum + ref.size, 0)
     const isFew = how === 'link' && listingBytes <= LINKED_HERE_BYTES_MAX
     const workers = isFew ? inlineFileWorkers() : this.#workers
-    const job = workers.start('lay-directories', { directories, how, timeSeconds })
+    const workBytes = how === 'link' ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
+    const job = workers.start('lay-directories', { directories, how, timeSeconds }, workBytes)
     try {
       let step = await job.next()
       while (step.kind === 'part')

@@ -105,7 +105,7 @@ test('files/workers: the main thread neither hashes nor writes what is big', asy
   }
   writeFileSync(join(output, 'big'), Buffer.alloc(8 * MIB, 'big'), { mode: 0o755 })
   writeFileSync(join(directory, 'file'), '')
-  truncateSync(join(directory, 'file'), 16 * MIB)
+  truncateSync(join(directory, 'file'), 40 * MIB)
 
   const seen = watchCalls(context)
   const stream = async function* (): AsyncGenerator<Uint8Array> {

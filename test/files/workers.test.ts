@@ -284,6 +284,24 @@ test('files/workers: a thread that was idle for a while ends, and the next job h
   assert.deepEqual(warnings, [])
 })
 
+test('files/workers: no thread is started for a few megabytes, but one for more of them', async () => {
+  const stepped = new StepClock()
+  await using workers = openFileWorkers({ clock: stepped, log })
+  let startCount = 0
+  const count = (): void => void (startCount += 1)
+  process.on('worker', count)
+  const startsAfter = async (mebibytes: number): Promise<number> => {
+    const { ref } = await runJob(workers, 'hash-file', import.meta.filename, mebibytes * 2 ** 20)
+    assert.equal(ref.digest, sha256(readFileSync(import.meta.filename)))
+    await turnOver()
+    return startCount
+  }
+  assert.deepEqual([await startsAfter(20), await startsAfter(12)], [0, 0])
+  stepped.step(15_000)
+  assert.deepEqual([await startsAfter(20), await startsAfter(13), await startsAfter(99)], [0, 1, 1])
+  process.off('worker', count)
+})
+
 test('files/workers: idle threads keep no process alive', () => {
   const module = join(import.meta.dirname, '../../src/files/workers/file-workers.ts')
   const clockModule = join(import.meta.dirname, '../../src/base/clock.ts')

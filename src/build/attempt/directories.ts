@@ -17,7 +17,7 @@ import { Spares } from '../spares.ts'
 
 /** Small directories wait for so long, so that others are told of the result first. */
 const LATER_MS = 100
-/** A directory with more than this is removed at once, by a thread: the next build may need the room. */
+/** A directory with more than this is removed at once: the next build may need the room. */
 const SMALL_BYTES_MAX = 1024 * 1024
 /** Times of files advance in ticks of up to 10 ms. A change within the tick in which a directory was made does not show. */
 const SETTLED_MS = 25
@@ -75,13 +75,12 @@ export class AttemptDirectories implements AsyncDisposable {
 
   /**
    * To be called when no process of the attempt is alive. Resolves when nothing is at `path` any more. `diskBytes` is what
-   * the directory takes, where that is known. A small one is cleared on this thread: another thread costs more to start
-   * than a thousand of them to remove.
+   * the directory takes, where that is known.
    */
   async clear(path: string, diskBytes = Number.POSITIVE_INFINITY): Promise<void> {
     const prepared = this.#inUse.get(path)
     this.#inUse.delete(path)
-    if (diskBytes > SMALL_BYTES_MAX) return runJob(this.#workers, 'remove-tree', path)
+    if (diskBytes > SMALL_BYTES_MAX) return runJob(this.#workers, 'remove-tree', path, diskBytes)
     await sleep(this.#clock, LATER_MS)
     if (prepared === undefined) return removeTree(path)
     try {

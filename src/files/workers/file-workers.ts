@@ -3,7 +3,7 @@
  * thread never does: such a call costs a third of an awaited one, and a gigabyte takes a second of hashing.
  *
  * Threads start when they are needed, end when they have been idle, and keep no process alive that has nothing
- * else to do. When one dies its jobs fail, and the next job starts another.
+ * else to do. Starting one takes 0.2 s of processor time, so none is started for a few megabytes. When one dies its jobs fail, and the next job starts another.
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
@@ -32,6 +32,8 @@ import {
 const THREADS = 2
 /** A thread without a job for so long ends, and gives its memory back: 30 MiB, and twice as much after a big tree. */
 const IDLE_MS = 15_000
+/** Within IDLE_MS, jobs for so many bytes run on the calling thread rather than start another: they take about as long. */
+const INLINE_BYTES_MAX = 32 * 1024 * 1024
 /** Jobs at once of one pool: they take turns. One more is refused with MESH0505. */
 const JOBS_MAX = 4096
 
@@ -46,7 +48,8 @@ export interface RunningJob<N extends JobName> {
 }
 
 export interface FileWorkers extends AsyncDisposable {
-  start<N extends JobName>(name: N, input: Input<N>): RunningJob<N>
+  /** `sizeBytes` is how much the job reads or writes, where that is known. */
+  start<N extends JobName>(name: N, input: Input<N>, sizeBytes?: number): RunningJob<N>
 }
 
 /** The jobs that tell nothing before their end. */
@@ -54,11 +57,12 @@ type PlainJobName = { [N in JobName]: [Part<N>] extends [never] ? N : never }[Jo
 
 /** Does one job to its end. */
 export async function runJob<N extends PlainJobName>(
-  workers: FileWorkers,
+  workers: Pick<FileWorkers, 'start'>,
   name: N,
   input: Input<N>,
+  sizeBytes?: number,
 ): Promise<Result<N>> {
-  const step = await workers.start(name, input).next()
+  const step = await workers.start(name, input, sizeBytes).next()
   if (step.kind === 'result') return step.result
   throw new Error(`the job ${name} has no parts`)
 }
@@ -149,6 +153,8 @@ class ThreadPool implements FileWorkers {
   readonly #clock: Clock
   readonly #options: PoolOptions
   readonly #threads = new Set<Thread>()
+  readonly #here = inlineFileWorkers()
+  #inline = { sinceMs: Number.NEGATIVE_INFINITY, bytes: 0 }
   #timer: Timer | undefined
   #isClosed = false
 
@@ -161,9 +167,23 @@ class ThreadPool implements FileWorkers {
     this.#options = options
   }
 
-  start<N extends JobName>(name: N, input: Input<N>): RunningJob<N> {
+  start<N extends JobName>(name: N, input: Input<N>, sizeBytes = Infinity): RunningJob<N> {
     if (this.#isClosed) throw new MeshError('MESH0108', 'the node is stopping')
-    return this.#pick().start(name, input)
+    const isNewThread =
+      this.#threads.size < this.#options.threads &&
+      [...this.#threads].every(({ jobCount }) => jobCount > 0)
+    return (isNewThread && this.#takeInline(sizeBytes) ? this.#here : this.#pick()).start(
+      name,
+      input,
+    )
+  }
+
+  #takeInline(sizeBytes: number): boolean {
+    const nowMs = this.#clock.nowMs()
+    if (nowMs - this.#inline.sinceMs >= IDLE_MS) this.#inline = { sinceMs: nowMs, bytes: 0 }
+    if (this.#inline.bytes + sizeBytes > INLINE_BYTES_MAX) return false
+    this.#inline.bytes += sizeBytes
+    return true
   }
 
   /** The one with the fewest jobs, or a new one rather than one that is busy. */

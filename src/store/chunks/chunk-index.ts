@@ -141,7 +141,7 @@ class StoreChunkIndex implements ChunkIndex {
 
   async #chunksOf(blob: Digest): Promise<readonly Chunk[] | undefined> {
     const path = await this.#store.pathOf(blob, false)
-    if (path !== undefined) return this.#chunkFile(path)
+    if (path !== undefined) return this.#chunkFile(path, await this.#store.sizeOf(blob))
     await using reader = await this.#store.open(blob)
     if (reader === undefined) return undefined
     const chunker = new Chunker()
@@ -149,8 +149,8 @@ class StoreChunkIndex implements ChunkIndex {
     return chunker.finish()
   }
 
-  async #chunkFile(path: string): Promise<readonly Chunk[]> {
-    const job = this.#workers.start('chunk-file', path)
+  async #chunkFile(path: string, sizeBytes: number | undefined): Promise<readonly Chunk[]> {
+    const job = this.#workers.start('chunk-file', path, sizeBytes)
     const stop = (): void => void job.stop()
     this.#closing.signal.addEventListener('abort', stop, { once: true })
     try {

@@ -127,11 +127,15 @@ class Writing {
 
   async #send({ isLast }: { readonly isLast: boolean }): Promise<void> {
     if (this.#job === undefined) {
-      this.#job = this.#workers.start('write-file', {
-        path: this.#path,
-        mode: BLOB_MODE,
-        timeSeconds: FILE_TIME_SECONDS,
-      })
+      this.#job = this.#workers.start(
+        'write-file',
+        {
+          path: this.#path,
+          mode: BLOB_MODE,
+          timeSeconds: FILE_TIME_SECONDS,
+        },
+        this.#expected?.size,
+      )
       this.#expect(this.#job.next())
     }
     while (this.#steps.length >= PIECES_AHEAD) {

@@ -15,7 +15,7 @@ import { EMPTY_DIGEST, type BlobRef } from '../../wire/digest.ts'
 import type { Entry } from '../../wire/tree.ts'
 import { BLOB_MODE, FILE_TIME_SECONDS, UNTHREADED_BYTES_MAX } from './file-writer.ts'
 
-/** So few files are taken in here, if they are small together. */
+/** The size of a directory with more files is not looked for. */
 const FEW_FILES = 16
 /** Other work gets its turn after this many renames: about 2 ms. */
 const COMMITS_PER_TURN = 64
@@ -34,8 +34,8 @@ export interface IntakeDeps {
   readonly commit: (path: string, ref: BlobRef) => Promise<void>
 }
 
-/** Looks at a few files at most. What cannot be read is told by whoever takes it in. */
-function isSmall(path: string): boolean {
+/** Infinity for more than a few files, and for what cannot be read: whoever takes it in tells of that. */
+function sizeBelow(path: string): number {
   const open = [path]
   let bytes = 0
   try {
@@ -44,13 +44,12 @@ function isSmall(path: string): boolean {
       if (stat.isDirectory()) {
         using directory = opendirSync(each)
         for (let next = directory.readSync(); next !== null; next = directory.readSync())
-          if (open.push(join(each, next.name)) > FEW_FILES) return false
+          if (open.push(join(each, next.name)) > FEW_FILES) return Infinity
       } else bytes += stat.size
-      if (bytes > UNTHREADED_BYTES_MAX) return false
     }
-    return true
+    return bytes
   } catch {
-    return false
+    return Infinity
   }
 }
 
@@ -122,8 +121,10 @@ export class Intake {
     }
   }
 
-  #workersFor(path: string): FileWorkers {
-    return isSmall(path) ? this.#here : this.#deps.workers
+  #workersFor(path: string): Pick<FileWorkers, 'start'> {
+    const sizeBytes = sizeBelow(path)
+    const workers = sizeBytes <= UNTHREADED_BYTES_MAX ? this.#here : this.#deps.workers
+    return { start: (name, input) => workers.start(name, input, sizeBytes) }
   }
 
   async #commitAll(files: readonly TakenFile[]): Promise<void> {

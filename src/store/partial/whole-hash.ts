@@ -89,7 +89,7 @@ export class WholeHash {
     await (this.#reading = this.#readOn())
     if (this.#endBytes === list.size) return this.#hasher.digest()
     const ranges = [{ offset: 0, length: list.size }]
-    const [digest] = await runJob(this.#workers, 'hash-ranges', { path, ranges })
+    const [digest] = await runJob(this.#workers, 'hash-ranges', { path, ranges }, list.size)
     return digest
   }
 }
