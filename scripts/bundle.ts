@@ -126,6 +126,7 @@ const importsOfScript = (text: string): string =>
 /**
  * Undici and node:http are loaded when something of them is used first. Undici takes 50 ms, which most daemons need only
  * later and most commands never; an `import` of node:http loads Node's own copy of it for three names that nobody uses here.
+ * So is node:http2 for Fastify, which never uses it.
  */
 function lateModules(root: string): Plugin {
   const load = createRequire(join(root, 'package.json'))
@@ -134,6 +135,9 @@ function lateModules(root: string): Plugin {
     setup(hooks) {
       hooks.onResolve({ filter: /^(?:undici|node:http)$/ }, ({ path, kind }) =>
         kind === 'import-statement' ? { path, namespace: 'late' } : undefined,
+      )
+      hooks.onResolve({ filter: /^node:http2$/ }, ({ path, importer }) =>
+        importer.includes('/fastify/') ? { path, namespace: 'late' } : undefined,
       )
       hooks.onLoad({ filter: /./, namespace: 'late' }, ({ path }) => {
         const names = Object.keys(Object.getOwnPropertyDescriptors(load(path)))

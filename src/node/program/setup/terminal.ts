@@ -1,5 +1,4 @@
 /** The person at the terminal: gets questions, gives lines. */
-import { createInterface } from 'node:readline'
 import type { ReadStream, WriteStream } from 'node:tty'
 
 export interface Terminal extends Disposable {
@@ -16,6 +15,8 @@ const LINES_AHEAD_MAX = 64
 /** Undefined where one of the two is no terminal. The caller disposes of it: until then ^C gives no signal. */
 export function openTerminal(input: ReadStream, output: WriteStream): Terminal | undefined {
   if (!input.isTTY || !output.isTTY) return undefined
+  // A daemon starts without this module.
+  const { createInterface } = process.getBuiltinModule('node:readline')
   const lines = createInterface({ input, output, historySize: 0 })
   const ahead: string[] = []
   let waiting: ((line: string | undefined) => void) | undefined
