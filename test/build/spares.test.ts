@@ -1,6 +1,6 @@
 /** Parts that serve one build after the other: a build cannot tell them from new ones. */
 import assert from 'node:assert/strict'
-import { readdirSync, readlinkSync, statSync } from 'node:fs'
+import { readdirSync, readlinkSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -116,6 +116,9 @@ test('spares: a directory serves the next build only as it was made', async (con
     assert.deepEqual(same, [true, true, mark === ''], mark)
     before = after
   }
+  for (const name of readdirSync(builds.directory))
+    if (name.startsWith('spare-')) rmSync(join(builds.directory, name), { recursive: true })
+  await run('')
   const plain = join(builds.directory, 'plain')
   directories.make(plain, { isSealed: false })
   assert.deepEqual([readdirSync(plain), statSync(plain).mode & 0o777], [[], 0o711])

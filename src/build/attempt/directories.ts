@@ -6,7 +6,7 @@
  * changed. Their ctime tells that: the kernel sets it at every change of content, mode, times or flags, and no process
  * can set it back.
  */
-import { lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
+import { existsSync, lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
 import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/workers/file-workers.ts'
@@ -68,9 +68,11 @@ export class AttemptDirectories implements AsyncDisposable {
     const spare = isSealed
       ? this.#spares.take(({ settledAtMs }) => settledAtMs <= nowMs)
       : undefined
-    if (spare === undefined) mkdirSync(path, { mode: 0o711 })
-    else renameSync(spare.path, path)
-    if (isSealed) this.#inUse.set(path, spare?.prepared ?? [])
+    // An operator may have removed it to make room.
+    const isMoved = spare !== undefined && existsSync(spare.path)
+    if (isMoved) renameSync(spare.path, path)
+    else mkdirSync(path, { mode: 0o711 })
+    if (isSealed) this.#inUse.set(path, isMoved ? spare.prepared : [])
   }
 
   /**
