@@ -126,7 +126,7 @@ const importsOfScript = (text: string): string =>
 /**
  * Undici and node:http are loaded when something of them is used first. Undici takes 50 ms, which most daemons need only
  * later and most commands never; an `import` of node:http loads Node's own copy of it for three names that nobody uses here.
- * So is node:http2 for Fastify, which never uses it.
+ * Fastify gets node:http2 in the same way, and never uses it here.
  */
 function lateModules(root: string): Plugin {
   const load = createRequire(join(root, 'package.json'))

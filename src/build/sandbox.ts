@@ -74,7 +74,7 @@ export async function probeSandbox(
       const choice = { method, program, reasons }
       const trial = { ...deps, pipes, sandbox: choice, layout }
       const trials = [tryOut(trial, directory), problemOfImages(trial, directory)] as const
-      // Neither runs any more when its pipes go.
+      // Both trials have to end before their pipes are removed, also where one fails.
       await Promise.allSettled(trials)
       const [isFiltered, imageProblem] = await Promise.all(trials)
       return { ...choice, isFiltered, imageProblem }

@@ -1,8 +1,9 @@
 /** What the machine is made of, for people and for choosing among nodes: processor and disk. */
-import { readFile } from 'node:fs/promises'
+import { readFileSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { dirname, join } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
+import { ifThere } from '../../files/if-there.ts'
 import { diskSpace, type DiskSpace } from '../../store/disk.ts'
 import { oneLine, probed, type Known } from './known.ts'
 
@@ -16,8 +17,8 @@ export interface Processor {
 }
 
 /** `root` is another root directory, for tests. */
-export async function readProcessor(root = '/'): Promise<Processor> {
-  const text = await readFile(join(root, 'proc/cpuinfo'), 'utf8').catch(ignoreAbsent)
+export function readProcessor(root = '/'): Processor {
+  const text = ifThere(() => readFileSync(join(root, 'proc/cpuinfo'), 'utf8'))
   const wordsOf = (key: string): string | undefined =>
     new RegExp(`^(?:${key})\\s*:\\s*(.*)$`, 'm').exec(text ?? '')?.[1]
   const model = wordsOf('model name|cpu model|Processor') ?? (root === '/' ? cpus()[0]?.model : '')
@@ -43,8 +44,4 @@ export async function readDisk(directory: string): Promise<Known<DiskSpace>> {
       if (!hasCode(error, 'ENOENT') || path === dirname(path)) throw error
     }
   }
-}
-
-function ignoreAbsent(error: unknown): undefined {
-  if (!hasCode(error, 'ENOENT', 'EACCES')) throw error
 }

@@ -94,13 +94,13 @@ export async function probeMachine(
 ): Promise<MachineFacts> {
   const { method, reasons } = options.sandbox
   const place = options.directory === undefined ? {} : { directory: options.directory }
-  const [offer, abilities, cgroups, processor, engines] = await Promise.all([
+  const [offer, abilities, cgroups, engines] = await Promise.all([
     probeOffer(options),
     probeAbilities(place),
     probeCgroups(),
-    readProcessor(),
     probeEngines(),
   ])
+  const processor = readProcessor()
   return {
     v: 1,
     ...offer,

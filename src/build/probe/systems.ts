@@ -213,9 +213,9 @@ class Trials {
         why: isRefused ? 'the kernel does not run programs of it' : problemOf(tried),
       }
     }
+    const isKernelAsked = this.#registered !== undefined || this.#unregistered.has(system)
     // The kernel has nothing that would run it.
-    const isKnown = this.#registered !== undefined || this.#unregistered.has(system)
-    if (isKnown && entry === undefined) return this.#emulated(system, root)
+    if (isKernelAsked && entry === undefined) return this.#emulated(system, root)
     const tried = await this.#inOwnRoot(root)
     if (isRight(tried)) return registeredForAll(system, entry)
     const emulated = await this.#emulated(system, root)

@@ -125,7 +125,8 @@ struct spec {
 	/* Of builds that the spawner starts. */
 	const char *groups[GROUPS_MAX];
 	int group_count, plain;
-	int offers_network, has_network; /* see spare-networks.c; the second: this process is in a spare one */
+	int offers_network; /* its network namespace may serve a later build: spare-networks.c */
+	int has_network; /* this process has entered the namespace of an earlier build */
 	int id_map; /* as root: the user namespace through which layers are seen */
 	char **argv, **env;
 };

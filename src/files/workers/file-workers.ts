@@ -1,9 +1,10 @@
 /**
  * A few threads that read, hash, write, link and remove files with calls that block, so that the main
- * thread never does: such a call costs a third of an awaited one, and a gigabyte takes a second of hashing.
+ * thread need not: such a call costs a third of an awaited one, and a gigabyte takes a second of hashing.
  *
  * Threads start when they are needed, end when they have been idle, and keep no process alive that has nothing
- * else to do. Starting one takes 0.2 s of processor time, so none is started for a few megabytes. When one dies its jobs fail, and the next job starts another.
+ * else to do. Starting one takes 0.2 s of processor time, so none is started for a few megabytes. When one dies its jobs
+ * fail, and the next job starts another.
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
@@ -169,13 +170,14 @@ class ThreadPool implements FileWorkers {
 
   start<N extends JobName>(name: N, input: Input<N>, sizeBytes = Infinity): RunningJob<N> {
     if (this.#isClosed) throw new MeshError('MESH0108', 'the node is stopping')
-    const isNewThread =
-      this.#threads.size < this.#options.threads &&
-      [...this.#threads].every(({ jobCount }) => jobCount > 0)
-    return (isNewThread && this.#takeInline(sizeBytes) ? this.#here : this.#pick()).start(
-      name,
-      input,
-    )
+    const isInline = this.#needsNewThread && this.#takeInline(sizeBytes)
+    return (isInline ? this.#here : this.#pick()).start(name, input)
+  }
+
+  /** All threads are busy, and there may be another. */
+  get #needsNewThread(): boolean {
+    const threads = [...this.#threads]
+    return threads.length < this.#options.threads && threads.every(({ jobCount }) => jobCount > 0)
   }
 
   #takeInline(sizeBytes: number): boolean {
@@ -194,11 +196,10 @@ class ThreadPool implements FileWorkers {
       jobCount += thread.jobCount
       if (idlest === undefined || thread.jobCount < idlest.jobCount) idlest = thread
     }
-    const { threads, jobsMax, program } = this.#options
+    const { jobsMax, program } = this.#options
     if (jobCount >= jobsMax)
       throw new MeshError('MESH0505', `${jobCount} jobs with files are under way already`)
-    if (idlest !== undefined && (idlest.jobCount === 0 || this.#threads.size >= threads))
-      return idlest
+    if (idlest !== undefined && !this.#needsNewThread) return idlest
     const thread = new Thread(program, (cause) => {
       const isUnexpected = this.#threads.delete(thread)
       if (isUnexpected && !this.#isClosed)

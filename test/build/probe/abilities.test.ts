@@ -136,7 +136,7 @@ test('hardware: processors of different makers, and a disk whose directory is no
   ] as const
   for (const [text, model, flags] of cases) {
     await using root = await makeRoot({ 'proc/cpuinfo': text })
-    const found = await readProcessor(root.path)
+    const found = readProcessor(root.path)
     assert.equal(found.model.value, model)
     assert.deepEqual(found.flags.value, flags)
   }
