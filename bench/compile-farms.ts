@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { run, until, type Cluster, type Daemon } from '../scripts/cluster.ts'
 import { openStar } from '../test/support/netns.ts'
 import { MESH } from '../test/support/programs.ts'
-import { processesOf } from './processes.ts'
+import { WarmClient } from './warm-client.ts'
 
 export interface Farm {
   /** The words before the compiler. */
@@ -35,16 +35,14 @@ export async function make(
   if (code !== 0) throw new Error(`make ended with ${code}: ${stderr}`)
 }
 
-export function meshFarm({ directory }: Cluster, dev: Daemon): Farm & Disposable {
+export function meshFarm(cluster: Cluster, dev: Daemon): Farm & Disposable {
+  const warm = new WarmClient(cluster)
   return {
     launcher: `${MESH} cc `,
     jobs: JOBS,
-    env: { MESH_SOCKET: dev.file.socket, XDG_RUNTIME_DIR: directory, MESH_WARM: '1' },
+    env: { MESH_SOCKET: dev.file.socket, ...warm.env },
     within: [],
-    [Symbol.dispose]() {
-      // Processes that stay ready for the next command of `mesh`.
-      for (const pid of processesOf(`${directory}/mesh/`)) process.kill(pid)
-    },
+    [Symbol.dispose]: () => warm[Symbol.dispose](),
   }
 }
 

@@ -2,7 +2,7 @@
 import { lstatSync, readdirSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
-import { hasCode } from '../base/errors.ts'
+import { ifThere } from '../files/if-there.ts'
 import { CHANGES, WRITABLE } from './sandbox-layout.ts'
 
 /** Entries between two turns of the event loop. */
@@ -60,20 +60,10 @@ export async function readDiskUse(directory: string, isOver = () => false): Prom
 
 /** What is gone by now, or closed to us by its mode, is not counted. */
 function look(path: Buffer): Stats | undefined {
-  try {
-    return lstatSync(path, { throwIfNoEntry: false })
-  } catch (error) {
-    if (!hasCode(error, 'EACCES', 'ENAMETOOLONG', 'ENOTDIR', 'ELOOP')) throw error
-    return undefined
-  }
+  return ifThere(() => lstatSync(path, { throwIfNoEntry: false }), 'ENAMETOOLONG')
 }
 
 /** Names are bytes: a build may leave some that are not UTF-8. */
 function namesIn(path: Buffer): Buffer[] {
-  try {
-    return readdirSync(path, { encoding: 'buffer' })
-  } catch (error) {
-    if (!hasCode(error, 'ENOENT', 'EACCES', 'ENAMETOOLONG', 'ENOTDIR', 'ELOOP')) throw error
-    return []
-  }
+  return ifThere(() => readdirSync(path, { encoding: 'buffer' }), 'ENAMETOOLONG') ?? []
 }

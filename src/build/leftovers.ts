@@ -1,8 +1,8 @@
 /** Finds and kills the processes of a build that neither a process group nor a pid namespace holds together. */
-import { readdirSync, readFileSync, readlinkSync } from 'node:fs'
+import { readFileSync, readlinkSync } from 'node:fs'
 import { basename } from 'node:path'
 import { sleep, type Clock } from '../base/clock.ts'
-import { readProcess } from '../proc/process-stat.ts'
+import { allPids, readProcess } from '../proc/process-stat.ts'
 import { killProcess } from '../proc/signal-processes.ts'
 
 /** Rounds of killing, 10 ms apart: processes that start others faster than that are reported as left. */
@@ -41,8 +41,7 @@ function matching(mark: string, mounted: string | undefined): number[] {
     mounted !== undefined &&
     readlinkSync(`/proc/${pid}/ns/mnt`) !== own &&
     readFileSync(`/proc/${pid}/mountinfo`, 'utf8').includes(mounted)
-  return readdirSync('/proc')
-    .map(Number)
-    .filter((pid) => Number.isInteger(pid) && pid !== process.pid)
+  return allPids()
+    .filter((pid) => pid !== process.pid)
     .filter((pid) => [isMarked, hasMount].some((isOurs) => readProcess(() => isOurs(pid))))
 }

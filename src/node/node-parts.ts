@@ -277,7 +277,7 @@ async function openTogether<T extends readonly AsyncDisposable[]>(
 
 // ---- builds
 
-/** Of a node with the role `worker`. */
+/** The parts of a worker that are still opening while the other stages of its start run. */
 interface OpeningMachine {
   readonly executor: Promise<Executor>
   readonly firstLook: FirstLook

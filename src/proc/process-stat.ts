@@ -36,12 +36,13 @@ export function bootId(): string {
   return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
 }
 
+/** The numbers of all processes that this user may see. */
+export const allPids = (proc = '/proc'): number[] =>
+  readdirSync(proc).map(Number).filter(Number.isInteger)
+
 /** All processes that this user may see. */
 export function allProcesses(proc = '/proc'): ProcessStat[] {
-  return readdirSync(proc).flatMap((name) => {
-    const pid = Number(name)
-    return (Number.isInteger(pid) ? statOf(pid, proc) : undefined) ?? []
-  })
+  return allPids(proc).flatMap((pid) => statOf(pid, proc) ?? [])
 }
 
 function parseStat(pid: number, text: string): ProcessStat {

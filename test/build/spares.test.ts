@@ -1,13 +1,12 @@
 /** Parts that serve one build after the other: a build cannot tell them from new ones. */
 import assert from 'node:assert/strict'
-import { readdirSync, readlinkSync, rmSync, statSync } from 'node:fs'
+import { readdirSync, readlinkSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { setTimeout as delay } from 'node:timers/promises'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
 import { Spares } from '../../src/build/spares.ts'
 import { ManualClock } from '../node/manual-clock.ts'
-import { Builds } from './builds.ts'
+import { Builds, until } from './builds.ts'
 
 const MIB = 1024 * 1024
 
@@ -91,6 +90,10 @@ test('spares: a directory serves the next build only as it was made', async (con
   const clock = new ManualClock()
   const directories = new AttemptDirectories({ clock, onError: assert.ifError }, builds.directory)
   let count = 0
+  const fileTimeMs = (): number => {
+    writeFileSync(join(builds.directory, 'now'), 'now')
+    return statSync(join(builds.directory, 'now')).ctimeMs
+  }
   /** When work, home and tmp were changed last, as the build finds them. */
   const run = async (script: string): Promise<string[]> => {
     const directory = join(builds.directory, `attempt-${count++}`)
@@ -101,8 +104,8 @@ test('spares: a directory serves the next build only as it was made', async (con
     const clearing = directories.clear(directory, 0)
     clock.step(100)
     await clearing
-    // The clock of the file system has to advance as well.
-    await delay(25)
+    const clearedAtMs = fileTimeMs()
+    await until('the clock of the file system has advanced', () => fileTimeMs() > clearedAtMs)
     clock.step(25)
     return times.trim().split('\n')
   }

@@ -50,7 +50,7 @@ export class AttemptDirectories implements AsyncDisposable {
   readonly #directory: string
   readonly #owner = outerIds()
   readonly #spares: Spares<Spare>
-  /** What sealed attempts began with, by their paths. */
+  /** The prepared directories that each sealed attempt began with, by the path of the attempt. */
   readonly #inUse = new Map<string, readonly Prepared[]>()
   #keptCount = 0
 
@@ -93,7 +93,7 @@ export class AttemptDirectories implements AsyncDisposable {
     }
   }
 
-  /** Once every `clear` has resolved. */
+  /** Removes the spare directories. To be called once every `clear` has resolved. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.#spares[Symbol.asyncDispose]()
   }

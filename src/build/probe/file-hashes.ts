@@ -1,5 +1,4 @@
 /** sha256 of programs of the host, remembered in a file by path, size, time and inode: hashing them all takes a second. */
-import { createHash } from 'node:crypto'
 import {
   createReadStream,
   readFileSync,
@@ -9,13 +8,12 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { z } from 'zod'
+import { PIECE_BYTES } from '../../files/file-io.ts'
 import { ifThere } from '../../files/if-there.ts'
-import { DigestHex, digestFromBytes, type Digest } from '../../wire/digest.ts'
+import { DigestHex, Hasher, type Digest } from '../../wire/digest.ts'
 
 /** Files whose digests are kept; when full, it starts anew. */
 const CACHE_ENTRIES_MAX = 4096
-/** Each piece takes a turn of the event loop. */
-const PIECE_BYTES = 512 * 1024
 
 const CacheFile = z.object({
   v: z.literal(1),
@@ -48,10 +46,10 @@ export class FileHashes {
     const stamp = `${size}-${mtimeNs}-${ctimeNs}-${ino}`
     const known = this.#entries.get(path)
     if (known?.stamp === stamp) return known.digest
-    const hash = createHash('sha256')
+    const hasher = new Hasher()
     for await (const piece of createReadStream(path, { highWaterMark: PIECE_BYTES }))
-      hash.update(piece)
-    const digest = digestFromBytes(hash.digest())
+      hasher.update(piece)
+    const digest = hasher.digest()
     if (this.#entries.size >= CACHE_ENTRIES_MAX) this.#entries.clear()
     this.#entries.set(path, { stamp, digest })
     this.#isChanged = true

@@ -47,7 +47,7 @@ export async function probeRoot(root: string, directory = tmpdir()): Promise<Roo
   const found = runnable.find((candidate) => candidate.system === system)
   if (found === undefined)
     return no(others.find((other) => other.system === system)?.why ?? `no probe knows ${system}`)
-  const shell = await firstOf(root, SHELLS)
+  const shell = SHELLS.find((path) => resolveIn(root, path) !== undefined)
   if (shell === undefined)
     return {
       ...facts,
@@ -75,9 +75,4 @@ export async function probeRoot(root: string, directory = tmpdir()): Promise<Roo
   } finally {
     await removeTree(own)
   }
-}
-
-async function firstOf(root: string, paths: readonly string[]): Promise<string | undefined> {
-  for (const path of paths) if (resolveIn(root, path) !== undefined) return path
-  return undefined
 }

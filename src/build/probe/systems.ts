@@ -142,7 +142,7 @@ class Trials {
   /** Those that the processor may run of itself. */
   readonly #own: ReadonlySet<string>
   readonly #native = new Set<string>()
-  /** Those that did not run in a root of their own with what the kernel has. */
+  /** Systems whose programs did not run in a root of their own with what the kernel has. */
   readonly #unregistered = new Set<string>()
 
   constructor(

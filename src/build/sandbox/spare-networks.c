@@ -1,12 +1,12 @@
 /*
  * Network namespaces that serve one sealed build after the other; part of mesh-sandbox.c.
  *
- * A namespace takes a fifth of the time of a small build to make and remove, much of it under locks of the whole
+ * A namespace takes a tenth of the time of a small build to make and remove, much of it under locks of the whole
  * kernel. As root it belongs to the host, so a build can do nothing in it but use sockets. The monitor of a build that
  * has sent no packet and left no socket hands its namespace to the spawner, which gives it to the next build.
  */
 
-/* A further one is closed. */
+/* The number of namespaces that are kept; a further one is closed. */
 #define SPARE_NETWORKS_MAX 64
 
 /* ---- in the monitor ---- */

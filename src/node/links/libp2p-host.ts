@@ -12,6 +12,7 @@ import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { connectReason } from '../../base/connect-reason.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { forgetOldest } from '../../base/oldest.ts'
+import { allPids } from '../../proc/process-stat.ts'
 import type { FrameChannel } from '../../wire/frame-channel.ts'
 import { publicKeyBytes, signerOfSeed } from '../../wire/signature.ts'
 import { needsInterface } from '../config/config-values.ts'
@@ -605,11 +606,11 @@ export function findListener(port: number): number | undefined {
     }
   }
   if (inodes.size === 0) return undefined
-  for (const pid of readdirSync('/proc').filter((name) => /^\d+$/.test(name))) {
+  for (const pid of allPids()) {
     try {
       const directory = `/proc/${pid}/fd`
       if (readdirSync(directory).some((fd) => inodes.has(linkAt(`${directory}/${fd}`) ?? '')))
-        return Number(pid)
+        return pid
     } catch (error) {
       // Processes end, and those of other users do not show their descriptors.
       if (!hasCode(error, 'ENOENT', 'EACCES', 'EPERM', 'ESRCH')) throw error

@@ -39,7 +39,7 @@ export interface MachineDeps {
   readonly executor: Executor
 }
 
-/** What the first look at a machine finds. */
+/** The results of the first look at a machine, which begins before the worker opens. */
 export interface FirstLook {
   readonly facts: Promise<OfferFacts>
   readonly userland: Promise<OwnUserland>
@@ -57,7 +57,7 @@ export function beginLook({ data, systems }: Config, executor: Promise<Executor>
 export interface MachineOptions {
   /** The data directory. */
   readonly data: string
-  /** Where it has begun already. */
+  /** Without it `Machine.open` looks at the machine itself. */
   readonly firstLook?: FirstLook | undefined
   readonly declared: Declared
   /** Programs of the operator that print facts about the machine. */
