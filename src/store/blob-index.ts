@@ -27,6 +27,8 @@ import { CACHE, isDamage, openLevel, syncLogs, type Database } from './open-leve
 const PENDING_MAX = 10_000
 const BATCH_MAX = 1_000
 const SCAN_BATCH = 1_000
+/** Records that are kept as they are in the database: a job asks for each input several times, and so does the next. */
+const RECENT_MAX = 4_096
 
 /** Part of the index, by digest; without `firstByte` all. */
 export interface ScanRange {
@@ -53,6 +55,7 @@ export class BlobIndex {
   readonly #healer: LevelHealer
   readonly #log: Logger
   readonly #pending = new Map<Digest, Change>()
+  readonly #recent = new Map<Digest, BlobRecord>()
   #writing: Promise<number> | undefined
   #isDraining = false
   #stats: StoreStats
@@ -86,8 +89,14 @@ export class BlobIndex {
 
   #read(digest: Digest): BlobRecord | undefined {
     this.#healer.check()
+    const known = this.#recent.get(digest)
+    if (known !== undefined) return known
     const value = this.#db.getSync(keyOf(BLOB, digest))
-    return value === undefined ? undefined : decodeRecord(value)
+    if (value === undefined) return undefined
+    const record = decodeRecord(value)
+    if (this.#recent.size >= RECENT_MAX) this.#recent.clear()
+    this.#recent.set(digest, record)
+    return record
   }
 
   /** With undefined: removes. */
@@ -147,6 +156,7 @@ export class BlobIndex {
     this.#written = stats
     let lastCount = 0
     for (const [digest, change] of changes) {
+      this.#recent.delete(digest)
       const pending = this.#pending.get(digest)
       if (pending === undefined) continue
       pending.base = change.record

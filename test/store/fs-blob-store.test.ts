@@ -382,3 +382,35 @@ test('fs-blob-store: poured bytes stay as they are until they were taken', async
     /left/,
   )
 })
+
+test('fs-blob-store: an empty output keeps its mode, and leaves the empty blob as it is', async () => {
+  using directory = temporaryDirectory()
+  await using store = await open(join(directory.path, 'store'))
+  const path = join(directory.path, 'stamp')
+  const inodes = new Set<number>()
+  for (const mode of [0o644, 0o700, 0o400]) {
+    writeFileSync(path, '', { mode })
+    const ref = refOf(text(''))
+    assert.deepEqual(await store.putTree(path), {
+      kind: 'file',
+      ...ref,
+      executable: mode === 0o700,
+    })
+    assert.equal(existsSync(path), false)
+    inodes.add(statSync(pathIn(join(directory.path, 'store'), ref.digest)).ino)
+  }
+  assert.equal(inodes.size, 1)
+})
+
+test('fs-blob-store: the index gives a record that it has read before as it was written last', async () => {
+  using directory = temporaryDirectory()
+  const { index } = await openBlobIndex({ log }, { directory: directory.path })
+  const { digest } = refOf(text('a'))
+  const record = { sizeBytes: 1, usedAtMs: 1000, checkedAtMs: 1000, isSynced: false }
+  for (const next of [record, { ...record, isSynced: true }, undefined]) {
+    index.set(digest, next)
+    await index.flush()
+    assert.deepEqual([index.find(digest), index.find(digest)], [next, next])
+  }
+  await index.close()
+})

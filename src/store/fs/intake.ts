@@ -2,10 +2,11 @@
  * Files that are on this machine already, on their way into the store: workers hash them and make them what
  * a blob is, here they get their names.
  */
-import { existsSync, lstatSync, opendirSync, rmSync, unlinkSync } from 'node:fs'
+import { existsSync, lstatSync, opendirSync, rmSync, unlinkSync, type Stats } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDiskFull } from '../../base/errors.ts'
+import { ifThere } from '../../files/if-there.ts'
 import { identityOf } from '../../files/ingest.ts'
 import { nextTurn } from '../../files/map-limited.ts'
 import { changed } from '../../files/refusal.ts'
@@ -69,12 +70,8 @@ export class Intake {
       if (await has(ref)) return ref
     }
     const stat = lstatSync(path, { throwIfNoEntry: false })
+    if (move && (await this.#dropIfEmpty(path, stat))) return EMPTY
     const sizeBytes = stat?.size ?? 0
-    // The log of most builds.
-    if (move && sizeBytes === 0 && stat?.isFile() === true && (await has(EMPTY))) {
-      unlinkSync(path)
-      return EMPTY
-    }
     using reservation = await reserve(sizeBytes)
     try {
       return await this.#takeFile(path, move, reservation)
@@ -83,6 +80,13 @@ export class Intake {
       await makeRoom(sizeBytes)
       return this.#takeFile(path, move, reservation)
     }
+  }
+
+  /** The log of most builds is empty, and so are stamps and the warnings of most compiles: the store has that blob. */
+  async #dropIfEmpty(path: string, stat: Stats | undefined): Promise<boolean> {
+    if (stat?.isFile() !== true || stat.size > 0 || !(await this.#deps.has(EMPTY))) return false
+    unlinkSync(path)
+    return true
   }
 
   async #takeFile(path: string, move: boolean, reservation: Disposable): Promise<BlobRef> {
@@ -104,6 +108,9 @@ export class Intake {
 
   /** What `BlobStore.putTree` says. */
   async tree(path: string): Promise<Entry> {
+    const stat = ifThere(() => lstatSync(path))
+    if (stat !== undefined && (await this.#dropIfEmpty(path, stat)))
+      return { kind: 'file', ...EMPTY, executable: (stat.mode & 0o111) !== 0 }
     const options = this.#options(true)
     const job = this.#workersFor(path).start('take-tree', { path, ...options })
     try {
