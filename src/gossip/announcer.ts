@@ -26,6 +26,8 @@ import type { BlobDirectory } from './directory.ts'
 export const ANNOUNCE_BYTES_MIN = 64 * 1024
 /** Between two announcements to one index node. */
 export const ANNOUNCE_PACE_MS = 250
+/** The same after one that left nothing untold: a worker gets a few blobs with each job, and the owner knows its outputs. */
+export const ANNOUNCE_GATHER_MS = 1_000
 const RENEW_MS = ANNOUNCED_MS / 4
 /** `known` waits no longer for the index nodes: one of them may be away. */
 const KNOWN_MS_MAX = 2_000
@@ -47,7 +49,8 @@ interface AnnouncerDeps {
 /** One index node. */
 interface Session {
   readonly set: AnnouncedSet
-  sentAtMs: number
+  /** Nothing is sent before. */
+  pacedUntilMs: number
   renewAtMs: number
   /** In a row. */
   failures: number
@@ -89,6 +92,8 @@ export class Announcer implements Disposable {
     if (this.#isKnown) return
     const { promise, resolve } = Promise.withResolvers<void>()
     this.#waiting.push(resolve)
+    for (const session of this.#sessions.values()) session.pacedUntilMs = 0
+    this.#arm()
     const limit = this.#deps.clock.setTimer(KNOWN_MS_MAX, resolve)
     await promise
     limit.cancel()
@@ -131,6 +136,10 @@ export class Announcer implements Disposable {
     session.failures = 0
     session.retryAtMs = 0
     session.renewAtMs = 0
+    session.pacedUntilMs = Math.min(
+      session.pacedUntilMs,
+      this.#deps.clock.nowMs() + ANNOUNCE_PACE_MS,
+    )
     this.#arm()
   }
 
@@ -154,7 +163,7 @@ export class Announcer implements Disposable {
   #session(indexNode: string): Session {
     const session = this.#sessions.get(indexNode) ?? {
       set: new AnnouncedSet(),
-      sentAtMs: Number.NEGATIVE_INFINITY,
+      pacedUntilMs: 0,
       renewAtMs: 0,
       failures: 0,
       retryAtMs: 0,
@@ -167,7 +176,7 @@ export class Announcer implements Disposable {
   #dueAtMs(session: Session): number {
     if (session.isSending) return Number.POSITIVE_INFINITY
     const dueAtMs = session.set.hasNews ? 0 : session.renewAtMs
-    return Math.max(dueAtMs, session.retryAtMs, session.sentAtMs + ANNOUNCE_PACE_MS)
+    return Math.max(dueAtMs, session.retryAtMs, session.pacedUntilMs)
   }
 
   #arm(): void {
@@ -190,7 +199,8 @@ export class Announcer implements Disposable {
     const { clock, random, log, send } = this.#deps
     const announcement = session.set.next()
     session.isSending = true
-    session.sentAtMs = clock.nowMs()
+    const sentAtMs = clock.nowMs()
+    session.pacedUntilMs = sentAtMs + ANNOUNCE_PACE_MS
     this.counts.messages += 1
     this.counts.digests += announcement.added.length + announcement.gone.length
     using limit = deadline(
@@ -204,6 +214,8 @@ export class Announcer implements Disposable {
       const { held } = await send(indexNode, announcement, limit.signal)
       isGood = session.set.answered(held)
       session.renewAtMs = clock.nowMs() + RENEW_MS
+      if (announcement.added.length > 0 && !session.set.hasNews)
+        session.pacedUntilMs = sentAtMs + ANNOUNCE_GATHER_MS
     } catch (error) {
       log.debug({ err: error, peer: indexNode }, 'blobs were not announced')
     } finally {

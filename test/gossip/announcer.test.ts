@@ -1,7 +1,12 @@
 /** What a node tells its index, over time: paced, bounded, and next to nothing when nothing changed. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { ANNOUNCE_BYTES_MIN, ANNOUNCE_PACE_MS, Announcer } from '../../src/gossip/announcer.ts'
+import {
+  ANNOUNCE_BYTES_MIN,
+  ANNOUNCE_GATHER_MS,
+  ANNOUNCE_PACE_MS,
+  Announcer,
+} from '../../src/gossip/announcer.ts'
 import { singleIndex, type BlobDirectory } from '../../src/gossip/directory.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import {
@@ -255,4 +260,25 @@ test('announcer: who has added something may wait until the index knows it, but 
   world.away.add('parent')
   assert.equal(await isKnown(2), false)
   await world.pass(120_000)
+})
+
+test('announcer: a blob now and then is told once a second, and at once for a caller that waits', async () => {
+  using world = new World()
+  world.use(singleIndex('p'))
+  await world.pass(1_000)
+  const from = world.sent.length
+  for (let at = 0; at < 16; at++) {
+    world.announcer.add(numbered(at), BIG, 'root')
+    await world.pass(250)
+  }
+  const times = world.sent.slice(from).map(({ atMs }) => atMs)
+  assert.deepEqual(
+    times.slice(1).map((atMs, at) => atMs - (times[at] ?? 0)),
+    [ANNOUNCE_GATHER_MS, ANNOUNCE_GATHER_MS, ANNOUNCE_GATHER_MS],
+  )
+  assert.equal(world.has('p', numbered(15)), false)
+  const known = world.announcer.known()
+  await world.pass(1)
+  await known
+  assert.equal(world.has('p', numbered(15)), true)
 })
