@@ -11,6 +11,8 @@ import { TokenTaker } from './token-taker.ts'
 
 /** Idle in two looks, a token is lent: well within half a second. */
 const SAMPLE_MS = 200
+/** Lending takes two builds and a token. Without them a look only drops tokens that a client has made up. */
+const SAMPLE_WITHOUT_LENDING_MS = 2_000
 
 export interface PooledBuild {
   /** Tokens granted. */
@@ -32,7 +34,7 @@ export class TokenPool implements AsyncDisposable {
   readonly #members = new Map<string, Member>()
   readonly #taker: TokenTaker
   readonly #onError: (error: Error) => void
-  #timer: Timer | undefined
+  #next: { readonly timer: Timer; readonly afterMs: number } | undefined
 
   /** `onError` hears of a thread that failed; builds then keep what they owe until they end. */
   constructor(clock: Clock, onError: (error: Error) => void) {
@@ -54,12 +56,13 @@ export class TokenPool implements AsyncDisposable {
     this.#members.set(id, { fifo, busy })
     this.#ledger.open(id, tokens, most)
     this.#settle()
-    this.#timer ??= this.#clock.setTimer(SAMPLE_MS, () => this.#sample())
+    this.#arm()
   }
 
   grant(id: string, tokens: number): void {
     this.#ledger.grant(id, tokens)
     this.#settle()
+    this.#arm()
   }
 
   /** The build is over: all that it had goes to others. Resolves when nobody uses its FIFO any more. */
@@ -73,7 +76,7 @@ export class TokenPool implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#timer?.cancel()
+    this.#next?.timer.cancel()
     for (const id of [...this.#members.keys()]) await this.close(id)
     await this.#taker.close()
   }
@@ -99,10 +102,18 @@ export class TokenPool implements AsyncDisposable {
     }
   }
 
+  #arm(): void {
+    const mayLend = this.#members.size > 1 && this.#ledger.grantedCount > 0
+    const afterMs = mayLend ? SAMPLE_MS : SAMPLE_WITHOUT_LENDING_MS
+    if (this.#next !== undefined && this.#next.afterMs <= afterMs) return
+    this.#next?.timer.cancel()
+    this.#next = { timer: this.#clock.setTimer(afterMs, () => this.#sample()), afterMs }
+  }
+
   #sample(): void {
-    this.#timer = undefined
+    this.#next = undefined
     if (this.#members.size === 0) return
-    this.#timer = this.#clock.setTimer(SAMPLE_MS, () => this.#sample())
+    this.#arm()
     this.#ledger.sampled(this.#look())
     this.#settle()
   }

@@ -6,6 +6,7 @@ import { test } from 'node:test'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
 import { Spares } from '../../src/build/spares.ts'
 import { ManualClock } from '../node/manual-clock.ts'
+import { temporaryDirectory, turnOver } from '../store/support.ts'
 import { Builds, until } from './builds.ts'
 
 const MIB = 1024 * 1024
@@ -130,4 +131,27 @@ test('spares: a directory serves the next build only as it was made', async (con
     readdirSync(builds.directory).filter((name) => /^(?:spare|attempt)-/.test(name)),
     [],
   )
+})
+
+test('spares: directories are cleared together, when the next attempt begins or after 100 ms', async () => {
+  using place = temporaryDirectory()
+  const clock = new ManualClock()
+  await using directories = new AttemptDirectories({ clock, onError: assert.ifError }, place.path)
+  const begin = (name: string): void =>
+    directories.make(join(place.path, name), { isSealed: false })
+  const end = (name: string): Promise<void> => directories.clear(join(place.path, name), 0)
+  begin('a')
+  const first = end('a')
+  begin('b')
+  await first
+  // So soon after that, the next ones wait for each other.
+  const later = [end('b')]
+  clock.step(50)
+  begin('c')
+  later.push(end('c'))
+  await turnOver()
+  assert.deepEqual(readdirSync(place.path), ['b', 'c'])
+  clock.step(50)
+  await Promise.all(later)
+  assert.deepEqual(readdirSync(place.path), [])
 })

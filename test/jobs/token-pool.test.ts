@@ -129,7 +129,7 @@ test('pool: tokens that a client made up are dropped', async () => {
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 3 })
   fifo.put(140)
-  // Another look takes them away at once; the pool's own comes five times a second.
+  // Another look takes them away at once; the pool's own comes every two seconds.
   await until('they are gone', () => {
     const free = fifo.take(1000)
     fifo.put(free)

@@ -8,14 +8,14 @@
  */
 import { existsSync, lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
 import { join } from 'node:path'
-import { sleep, type Clock } from '../../base/clock.ts'
+import type { Clock, Timer } from '../../base/clock.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/workers/file-workers.ts'
 import { removeTree } from '../../files/workers/remove-job.ts'
 import { makeWritable } from '../attempt-directory.ts'
 import { outerIds, WRITABLE } from '../sandbox-layout.ts'
 import { Spares } from '../spares.ts'
 
-/** Small directories wait for so long, so that others are told of the result first. */
+/** Small directories wait for so long at most, so that others are told of the result first. */
 const LATER_MS = 100
 /** A directory with more than this is removed at once: the next build may need the room. */
 const SMALL_BYTES_MAX = 1024 * 1024
@@ -53,6 +53,9 @@ export class AttemptDirectories implements AsyncDisposable {
   /** The prepared directories that each sealed attempt began with, by the path of the attempt. */
   readonly #inUse = new Map<string, readonly Prepared[]>()
   #keptCount = 0
+  /** The small directories that wait are cleared together. */
+  #later: { readonly due: PromiseWithResolvers<void>; readonly timer: Timer } | undefined
+  #clearedAtMs = Number.NEGATIVE_INFINITY
 
   /** Spare directories wait in `directory`, beside those of the attempts. */
   constructor(deps: AttemptDirectoriesDeps, directory: string) {
@@ -73,6 +76,9 @@ export class AttemptDirectories implements AsyncDisposable {
     if (isMoved) renameSync(spare.path, path)
     else mkdirSync(path, { mode: 0o711 })
     if (isSealed) this.#inUse.set(path, isMoved ? spare.prepared : [])
+    // The process is awake anyway, and has started this build by the next turn.
+    if (this.#later !== undefined && nowMs - this.#clearedAtMs >= LATER_MS)
+      setImmediate(() => this.#clearWaiting())
   }
 
   /**
@@ -83,7 +89,11 @@ export class AttemptDirectories implements AsyncDisposable {
     const prepared = this.#inUse.get(path)
     this.#inUse.delete(path)
     if (diskBytes > SMALL_BYTES_MAX) return runJob(this.#workers, 'remove-tree', path, diskBytes)
-    await sleep(this.#clock, LATER_MS)
+    this.#later ??= {
+      due: Promise.withResolvers(),
+      timer: this.#clock.setTimer(LATER_MS, () => this.#clearWaiting()),
+    }
+    await this.#later.due.promise
     if (prepared === undefined) return removeTree(path)
     try {
       this.#spares.keep(await this.#renew(path, prepared))
@@ -96,6 +106,13 @@ export class AttemptDirectories implements AsyncDisposable {
   /** Removes the spare directories. To be called once every `clear` has resolved. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.#spares[Symbol.asyncDispose]()
+  }
+
+  #clearWaiting(): void {
+    this.#clearedAtMs = this.#clock.nowMs()
+    this.#later?.timer.cancel()
+    this.#later?.due.resolve()
+    this.#later = undefined
   }
 
   async #renew(path: string, before: readonly Prepared[]): Promise<Spare> {

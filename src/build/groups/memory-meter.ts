@@ -24,7 +24,9 @@ export interface MemoryUse {
 /** The time between two readings doubles from the first value, for short builds, to the second one. */
 const SAMPLE_FIRST_MS = 20
 const SAMPLE_MS = 500
-/** The same for a build that may soon have too much, of which the kernel would not tell. */
+/** In a control group the kernel holds the limit, and the readings are only for estimates. */
+const SAMPLE_FIRST_IN_GROUP_MS = 80
+/** The time between two readings of a build that may soon have too much, of which the kernel would not tell. */
 const SAMPLE_NEAR_MS = 100
 /** Reading takes at most this part of the time, however many processes there are. */
 const SAMPLE_SHARE = 0.1
@@ -45,7 +47,7 @@ export class MemoryMeter {
   readonly #isGroup: boolean
   #pid: number | undefined
   #peakBytes = 0
-  #delayMs = SAMPLE_FIRST_MS
+  #delayMs: number
   #timer: Timer | undefined
   #isOver = false
   #hasExceeded = false
@@ -56,6 +58,7 @@ export class MemoryMeter {
     this.#clock = clock
     this.#group = group
     this.#isGroup = group.has('memory')
+    this.#delayMs = this.#isGroup ? SAMPLE_FIRST_IN_GROUP_MS : SAMPLE_FIRST_MS
     this.#killsBefore = this.#isGroup ? 0 : countKills()
   }
 
