@@ -225,9 +225,10 @@ export class Worker {
     this.#share()
     for (const id of orders.cancel)
       this.#running.get(id)?.abort.abort(new MeshError('MESH0304', 'nobody needs it any more'))
-    let hasChanged = orders.grants.length > 0
-    for (const id of orders.ack) hasChanged = this.#finished.delete(id) || hasChanged
-    if (hasChanged) this.#changedSoon()
+    const ackedCount = orders.ack.filter((id) => this.#finished.delete(id)).length
+    // The next word of an attempt that runs also tells that outcomes are gone.
+    if (orders.grants.length > 0 || (ackedCount > 0 && this.#running.size === 0))
+      this.#changedSoon()
     return true
   }
 
@@ -259,6 +260,11 @@ export class Worker {
     await this.#expected.stop()
     await this.idle()
     await this.#directories[Symbol.asyncDispose]()
+  }
+
+  /** Tells of a change of phase that waits to be told. */
+  tellNow(): void {
+    if (this.#telling !== undefined) this.#changed()
   }
 
   #changed(): void {

@@ -107,7 +107,7 @@ LOOPBACK.addAddress('::1', 'ipv6')
 export function isLoopback(host: string): boolean {
   if (host === 'localhost') return true
   const family = isIP(host)
-  return family !== 0 && LOOPBACK.check(host, family === 4 ? 'ipv4' : 'ipv6')
+  return family === 4 ? host.startsWith('127.') : family === 6 && LOOPBACK.check(host, 'ipv6')
 }
 
 /**

@@ -6,7 +6,7 @@ import { jobView, requestView } from '../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../wire/api.ts'
 import type { Owner } from './owner.ts'
 
-/** Changes within this time are told together, each job once. */
+/** Changes within this time after a message are told together, each job once. */
 const GATHER_MS = 100
 /** The counts of a request that goes on are told at most this often. */
 const REQUEST_MS = 200
@@ -158,6 +158,7 @@ export async function* eventsOf(
       if (isLast) await owner.synced()
       isChanged = false
       const news = told.news(isLast)
+      const nextAtMs = clock.nowMs() + (isBrief ? REQUEST_MS : GATHER_MS)
       for (let at = 0; at < news.length; at += TOGETHER_MAX) yield news.slice(at, at + TOGETHER_MAX)
       if (isLast) return
       if (!isChanged && !signal.aborted) {
@@ -169,9 +170,10 @@ export async function* eventsOf(
         wake = undefined
       }
       // Changes are gathered for a moment; the end of the request is told at once.
-      if (request.state === 'active')
+      const gatherMs = nextAtMs - clock.nowMs()
+      if (request.state === 'active' && gatherMs > 0)
         await new Promise<void>((resolve) => {
-          const timer = clock.setTimer(GATHER_MS, resolve)
+          const timer = clock.setTimer(gatherMs, resolve)
           endGathering = () => {
             timer.cancel()
             resolve()

@@ -531,6 +531,10 @@ class LocalAuthority implements Authority {
     if (leasesAhead.length > 0) this.#deps.ownNode.expect(leasesAhead)
   }
 
+  catchUp(): void {
+    this.#deps.ownNode.catchUp()
+  }
+
   start(self: PeerRecord): void {
     attachOwnNode(
       {

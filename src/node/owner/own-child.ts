@@ -1,4 +1,5 @@
 /** Makes this node a node of its own scheduler; messages cross on the next turn of the event loop. */
+import { OncePerTurn } from '../../files/once-per-turn.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import type { DesiredMessage } from '../../wire/work-messages.ts'
 import { withTags } from '../trust/link-rules.ts'
@@ -24,25 +25,10 @@ export function attachOwnNode(
   { mesh, protocols, boot }: OwnHello,
 ): void {
   let seq = 0
-  const requestDesired = oncePerTurn(() => {
+  const telling = new OncePerTurn(() => {
     const message = desired(self.peerId, (seq += 1))
     if (message !== undefined) ownNode.take(message)
   })
-  owner.attach(self, { mesh, protocols }, boot, { requestDesired })
-  ownNode.connect(oncePerTurn((make) => owner.sync(self.peerId, withTags(make(), tags()))))
-}
-
-/** Runs it on the next turn, once for all calls until then, with what the first one gave. */
-function oncePerTurn<T extends readonly unknown[]>(
-  run: (...given: T) => void,
-): (...given: T) => void {
-  let isAsked = false
-  return (...given) => {
-    if (isAsked) return
-    isAsked = true
-    setImmediate(() => {
-      isAsked = false
-      run(...given)
-    })
-  }
+  owner.attach(self, { mesh, protocols }, boot, { requestDesired: () => telling.ask() })
+  ownNode.connect((message) => owner.sync(self.peerId, withTags(message, tags())))
 }

@@ -431,6 +431,7 @@ export class Owner {
 
   #release(effects: readonly Effect[]): void {
     const desired = new Set<string>()
+    let isToTellParent = false
     for (const effect of effects) {
       switch (effect.type) {
         case 'fact':
@@ -449,7 +450,7 @@ export class Owner {
           desired.add(effect.peerId)
           break
         case 'uplink':
-          this.#deps.onUplink()
+          isToTellParent = true
           break
         case 'copy':
           this.#deps.onCopy(effect.copy)
@@ -470,6 +471,8 @@ export class Owner {
       }
     }
     for (const peerId of desired) this.#ports.get(peerId)?.requestDesired()
+    // Last, so that the message can say that the worker of this node has begun its next lease.
+    if (isToTellParent) this.#deps.onUplink()
   }
 
   async #lookUp(job: string, key: Parameters<ActionCache['actionsOf']>[0]): Promise<void> {

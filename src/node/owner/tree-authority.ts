@@ -141,6 +141,7 @@ class TreeAuthority implements Authority {
           local.owner.apply(event)
           if (event.type === 'orders') local.expectLeases()
         },
+        catchUp: () => local.catchUp(),
         connect: deps.connect,
         serve: (call, options) => this.#serveParent(call, options),
         onWay: (parent) => deps.blobs.index.reached(parent),

@@ -19,6 +19,10 @@ import {
 export const BUNDLE_PACE_MS = 20
 /** A machine with leases that wait there says at most this often what has ended. */
 const AHEAD_PACE_MS = 100
+/** How long a machine may keep it to itself that an attempt has come, or has gone on to its next phase. */
+const PROGRESS_MS = 100
+/** The same while leases wait there: its jobs are short, and the next outcome takes the progress along. */
+const AHEAD_PROGRESS_MS = 1_000
 /** How long changes of the nodes below gather before the parent is told. */
 export const BELOW_PACE_MS = 250
 /** Without a parent for so long the node answers for what is submitted at and below it. */
@@ -56,15 +60,21 @@ export function objection(
     : undefined
 }
 
-/** All of a message but its numbers, outcomes, and what is told only now and then. */
-function wordsOf({
-  seq: _seq,
-  ackSeq: _ackSeq,
-  finished: _finished,
-  facts: _facts,
-  ...words
-}: SyncMessage): string {
-  return JSON.stringify(words)
+/** What a message tells, in a form that can be compared. */
+interface Words {
+  /** The state of the node and its room, without what is told only now and then. */
+  readonly state: string
+  readonly running: string
+  readonly outcomes: readonly string[]
+}
+
+function wordsOf(message: SyncMessage): Words {
+  const { seq: _seq, ackSeq: _ackSeq, facts: _facts, running, finished, ...state } = message
+  return {
+    state: JSON.stringify(state),
+    running: JSON.stringify(running),
+    outcomes: finished.map(({ attempt, outcome }) => `${attempt} ${outcome.kind}`),
+  }
 }
 
 export class UplinkSession {
@@ -80,8 +90,12 @@ export class UplinkSession {
   readonly #facts = new FactsTeller()
   /** Those above, as last said. */
   #way = ''
-  /** What the parent was told last; empty when it is to be told in any case. */
-  #said = ''
+  /** What the parent was told last; undefined when it is to be told in any case. */
+  #said: Words | undefined
+  /** When `sync` was called last. */
+  #askedAtMs = Number.NEGATIVE_INFINITY
+  /** Since when there is progress that the parent has not been told of. */
+  #progressAtMs: number | undefined
   /** This node spoke for a subtree when it spoke last. */
   #isSubtree = false
 
@@ -92,27 +106,49 @@ export class UplinkSession {
   }
 
   /**
-   * The time between two messages. A single machine says at once what it has, unless leases wait there, which keep it
-   * busy; what a subtree could take changes all the time.
+   * How long the next call of `sync` should wait; Infinity while there is nothing to tell. A single machine tells its
+   * outcomes and its room at once, unless leases wait there, which keep it busy. What a subtree could take changes all
+   * the time.
    */
-  get paceMs(): number {
-    if (this.#isSubtree) return BUNDLE_PACE_MS
-    return this.#scheduler.leasesAhead.length > 0 ? AHEAD_PACE_MS : 0
+  waitMs(nowMs: number): number {
+    if (this.#isSubtree) return this.#askedAtMs + BUNDLE_PACE_MS - nowMs
+    const isAhead = this.#scheduler.leasesAhead.length > 0
+    const news = this.#news(nowMs)
+    if (news === 'none') return Number.POSITIVE_INFINITY
+    if (news === 'urgent') return this.#askedAtMs + (isAhead ? AHEAD_PACE_MS : 0) - nowMs
+    this.#progressAtMs ??= nowMs
+    return this.#progressAtMs + (isAhead ? AHEAD_PROGRESS_MS : PROGRESS_MS) - nowMs
+  }
+
+  #news(nowMs: number): 'none' | 'progress' | 'urgent' {
+    const said = this.#said
+    if (said === undefined) return 'urgent'
+    const message = this.#scheduler.syncUp(this.#seq + 1, nowMs)
+    if (message === undefined) return 'none'
+    const { state, running, outcomes } = wordsOf(message)
+    if (state === said.state && new Set(outcomes).isSubsetOf(new Set(said.outcomes)))
+      return running === said.running ? 'none' : 'progress'
+    // Further changes until the message is due need no comparison.
+    this.#said = undefined
+    return 'urgent'
   }
 
   /** The parent is to hear what is, whether it has changed or not. */
   beat(): void {
-    this.#said = ''
+    this.#said = undefined
   }
 
   /** The next message to the parent, which is sent now; undefined when it would tell nothing new. */
   sync(nowMs: number): SyncMessage | undefined {
+    this.#askedAtMs = nowMs
+    this.#progressAtMs = undefined
     const message = this.#scheduler.syncUp(this.#seq + 1, nowMs)
     if (message === undefined) return undefined
     this.#isSubtree = message.bundle !== undefined
     const said = wordsOf(message)
+    const isSame = said.state === this.#said?.state && said.running === this.#said.running
     // Outcomes are repeated until they are acknowledged.
-    if (said === this.#said && message.finished.length === 0) return undefined
+    if (isSame && said.outcomes.length === 0) return undefined
     this.#said = said
     this.#seq += 1
     this.#sentAtMs.set(this.#seq, nowMs)

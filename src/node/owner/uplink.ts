@@ -28,6 +28,8 @@ export interface UplinkDeps {
   readonly self: () => PeerRecord
   readonly scheduler: Scheduler
   readonly apply: (event: Event) => void
+  /** Has the scheduler hear now what the worker of this node would tell it later. */
+  readonly catchUp: () => void
   /** Opens a link to a parent at one address. */
   readonly connect: (
     address: string,
@@ -54,7 +56,6 @@ export class Uplink implements AsyncDisposable {
   readonly #parents: Parents
   #session: Session | undefined
   #lostAtMs: number
-  #lastSyncMs = Number.NEGATIVE_INFINITY
   #paced: Timer | undefined
   #belowTimer: Timer | undefined
   #isStopped = false
@@ -164,25 +165,20 @@ export class Uplink implements AsyncDisposable {
   request(): void {
     const session = this.#session
     if (session === undefined) return
-    const waitMs = this.#lastSyncMs + session.state.paceMs - this.#deps.clock.nowMs()
-    if (waitMs <= 0) {
-      this.#paced?.cancel()
-      this.#paced = undefined
-      this.#sync(session)
-      return
-    }
-    this.#paced ??= this.#deps.clock.setTimer(waitMs, () => {
-      this.#paced = undefined
-      if (this.#session !== undefined) this.#sync(this.#session)
-    })
+    const { clock } = this.#deps
+    const waitMs = session.state.waitMs(clock.nowMs())
+    this.#paced?.cancel()
+    if (waitMs <= 0) this.#sync(session)
+    else if (Number.isFinite(waitMs))
+      this.#paced = clock.setTimer(waitMs, () => this.#sync(session))
   }
 
   #sync(session: Session): void {
     const { clock } = this.#deps
     session.link.requestSync(() => {
       if (this.#session !== session) return undefined
+      this.#deps.catchUp()
       const message = session.state.sync(clock.nowMs())
-      this.#lastSyncMs = clock.nowMs()
       if (message === undefined) return undefined
       const known = inKnownWords(message, session.link.remote.features)
       if (!this.#isStopped) return known

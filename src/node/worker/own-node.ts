@@ -3,6 +3,7 @@
  * say what is here, `desired` messages what should be. A node without a worker says only that it is there.
  */
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
+import { OncePerTurn } from '../../files/once-per-turn.ts'
 import type { DesiredMessage, Lease, SyncMessage } from '../../wire/work-messages.ts'
 import { FactsTeller } from './facts-teller.ts'
 import type { NodeWorker } from './node-worker.ts'
@@ -28,8 +29,8 @@ export interface OwnNodeDeps {
 export class OwnNode {
   readonly #deps: OwnNodeDeps
   readonly #facts = new FactsTeller()
-  /** Asks for a sync to be sent; undefined until the scheduler is there. */
-  #request: ((make: () => SyncMessage) => void) | undefined
+  /** Sends a sync; undefined until the scheduler is there. */
+  #telling: OncePerTurn | undefined
   #seq = 0
   #ackSeq = 0
 
@@ -39,15 +40,21 @@ export class OwnNode {
     deps.room.follow(() => this.changed())
   }
 
-  /** `request` is called after each change, and calls `make` when the message can be taken in. */
-  connect(request: (make: () => SyncMessage) => void): void {
-    this.#request = request
+  /** `send` is called on the turn after a change. */
+  connect(send: (message: SyncMessage) => void): void {
+    this.#telling = new OncePerTurn(() => send(this.#make()))
     this.changed()
   }
 
   /** Sends a sync; also called at each heartbeat, to make up for lost messages. */
   changed(): void {
-    this.#request?.(() => this.#make())
+    this.#telling?.ask()
+  }
+
+  /** Sends at once what would be sent later. */
+  catchUp(): void {
+    this.#deps.worker?.builds.tellNow()
+    this.#telling?.hurry()
   }
 
   #make(): SyncMessage {
@@ -89,7 +96,7 @@ export class OwnNode {
   /** Resolves when the outcomes of all builds that have ended here are acknowledged, or `signal` ends. */
   async untilTaken(signal: AbortSignal): Promise<void> {
     const { clock, worker } = this.#deps
-    if (worker === undefined || this.#request === undefined) return
+    if (worker === undefined || this.#telling === undefined) return
     while (worker.builds.finished.length > 0 && !signal.aborted) await sleep(clock, HAND_IN_STEP_MS)
   }
 

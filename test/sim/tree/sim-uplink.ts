@@ -43,7 +43,6 @@ export class SimUplink {
   readonly #errors = new Map<string, string>()
   #session: Session | undefined
   #lostAtMs: number
-  #lastSyncMs = Number.NEGATIVE_INFINITY
   #paced: Timer | undefined
   #belowTimer: Timer | undefined
 
@@ -146,17 +145,12 @@ export class SimUplink {
   request(): void {
     const session = this.#session
     if (session === undefined) return
-    const waitMs = this.#lastSyncMs + session.state.paceMs - this.#world.clock.nowMs()
-    if (waitMs <= 0) {
-      this.#paced?.cancel()
-      this.#paced = undefined
-      this.#sync(session)
-      return
-    }
-    this.#paced ??= this.#world.clock.setTimer(waitMs, () => {
-      this.#paced = undefined
-      if (this.#session !== undefined) this.#sync(this.#session)
-    })
+    const { clock } = this.#world
+    const waitMs = session.state.waitMs(clock.nowMs())
+    this.#paced?.cancel()
+    if (waitMs <= 0) this.#sync(session)
+    else if (Number.isFinite(waitMs))
+      this.#paced = clock.setTimer(waitMs, () => this.#sync(session))
   }
 
   /** At the end of this turn, however often it is asked for in it. */
@@ -168,7 +162,6 @@ export class SimUplink {
       session.isSyncAsked = false
       if (!this.#driver.isAlive || this.#session !== session) return
       const message = session.state.sync(clock.nowMs())
-      this.#lastSyncMs = clock.nowMs()
       if (message === undefined) return
       session.end.send(overWire(this.#world, this.#liar?.say(message) ?? message))
     })
