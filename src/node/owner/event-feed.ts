@@ -8,7 +8,7 @@ import type { Owner } from './owner.ts'
 
 /** Changes within this time after a message are told together, each job once. */
 const GATHER_MS = 100
-/** The counts of a request that goes on are told at most this often. */
+/** The counts of a request with several jobs are told at most this often while it goes on. */
 const REQUEST_MS = 200
 
 /** How often it is looked at again why jobs wait or are paused, and of how many of each. */
@@ -78,7 +78,7 @@ class Told {
     const moment = this.#owner.moment()
     const at = new Date(moment.wallMs).toISOString()
     const events: Event[] = []
-    this.#areCountsOwed = !hasEnded && moment.nowMs < this.#requestMs + REQUEST_MS
+    this.#areCountsOwed = !hasEnded && request.steps.size > 1 && moment.nowMs < this.#requestMs + REQUEST_MS
     if (!this.#areCountsOwed) {
       this.#requestMs = moment.nowMs
       const view = counts(requestView(this.#owner.scheduler, request, this.#ownerName, moment))

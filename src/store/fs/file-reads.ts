@@ -13,15 +13,19 @@ export function openToRead(path: string): Promise<number | undefined> {
   })
 }
 
-/** Undefined when the file is not there or has another size. */
-export function readSmall(path: string, sizeBytes: number): Uint8Array | undefined {
-  let file: number
+function openNow(path: string): number | undefined {
   try {
-    file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
+    return openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
   } catch (error) {
     if (hasCode(error, 'ENOENT')) return undefined
     throw error
   }
+}
+
+/** Undefined when the file is not there or has another size. */
+export function readSmall(path: string, sizeBytes: number): Uint8Array | undefined {
+  const file = openNow(path)
+  if (file === undefined) return undefined
   try {
     // One byte more than there should be, to see that there is none.
     const bytes = Buffer.allocUnsafeSlow(sizeBytes + 1)
@@ -49,7 +53,7 @@ export async function* readWhole(path: string): AsyncGenerator<Uint8Array> {
 }
 
 export async function syncFile(path: string): Promise<void> {
-  const file = await openToRead(path)
+  const file = openNow(path)
   if (file === undefined) return // deleted meanwhile
   try {
     await new Promise<void>((resolve, reject) => {
