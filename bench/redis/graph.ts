@@ -10,6 +10,8 @@ import { defineGraph, files, path } from '@buildmesh/mesh/api'
 import { mapLimited } from '../../src/files/map-limited.ts'
 
 const TOP = process.env['REDIS'] ?? 'redis'
+const SOURCE = /\S+\.c\s*$/
+const SCANNED_TOGETHER = 8
 
 /** Paths are those below the sources. */
 interface Step {
@@ -50,21 +52,38 @@ async function readSteps(): Promise<Step[]> {
   return [...steps.values()]
 }
 
-async function readBy({ command, directory }: Step): Promise<string[]> {
-  const [, ...read] = (await shell(`${command} -MM`, directory)).split(/[\s\\]+/)
-  return read.filter(Boolean).map((file) => join(directory, file))
+/** The files that each unit reads, by its object. Units with equal options share a run of the compiler. */
+async function scan(units: readonly Step[]): Promise<Map<string, string[]>> {
+  const groups = Map.groupBy(
+    units,
+    ({ directory, command }, at) =>
+      `${Math.floor(at / SCANNED_TOGETHER)} ${directory} ${command.replace(SOURCE, '')}`,
+  )
+  const reads = new Map<string, string[]>()
+  await mapLimited([...groups.values()], availableParallelism(), async (group) => {
+    const { directory = '', command = '' } = group[0] ?? {}
+    const sources = group.map((unit) => SOURCE.exec(unit.command)?.[0]).join(' ')
+    const said = await shell(`${command.replace(SOURCE, '')} -MM ${sources}`, directory)
+    const rules = said.replaceAll('\\\n', ' ').split('\n')
+    for (const [at, { output }] of group.entries()) {
+      const [, ...read] = (rules[at] ?? '').split(' ').filter(Boolean)
+      reads.set(
+        output,
+        read.map((file) => join(directory, file)),
+      )
+    }
+  })
+  return reads
 }
 
 const nameOf = (output: string): string => output.replaceAll('/', '_')
 
 export default defineGraph(async (graph) => {
   const steps = await readSteps()
-  const reads = await mapLimited(steps, availableParallelism(), async (step) =>
-    step.isUnit ? readBy(step) : [],
-  )
-  for (const [at, { directory, command, output, isUnit }] of steps.entries()) {
+  const reads = await scan(steps.filter(({ isUnit }) => isUnit))
+  for (const { directory, command, output, isUnit } of steps) {
     const writing = command.startsWith('ar ') ? command : `${command} -o "$out"`
-    const sources = (reads[at] ?? []).map((file) => [file, path(join(TOP, file))])
+    const sources = (reads.get(output) ?? []).map((file) => [file, path(join(TOP, file))])
     const parts = [...new Set(command.match(/\S+\.[oa](?=\s|$)/g))].map((part) =>
       join(directory, part),
     )
