@@ -19,8 +19,9 @@ const FILES_EACH = 200
 const JOBS = 300
 const ROUNDS = 8
 const UNCHANGED_ROUNDS = 2
-/** How long a node has to give memory back. */
-const REST_MS = 45_000
+/** How long a node has to give memory back: its store syncs new files within a minute, which takes memory once more. */
+const REST_MS = 100_000
+const FIRST_REST_MS = 25_000
 const LOOK_MS = 100
 const MIB = 1024 * 1024
 
@@ -45,12 +46,13 @@ class Side {
     this.#before = new Map(this.#measured.map((one) => [one, ownResidentBytes(one.pid)]))
   }
 
-  /** A mesh that has built something already. */
+  /** A mesh that has built something already, and has given back the memory of that. */
   static async start(cluster: Cluster): Promise<Side> {
     const mesh = await startSmallMesh(cluster, { workerCount: 1 })
     const file = join(cluster.directory, 'cached.json')
     writeFileSync(file, independentGraph(JOBS, 'echo "$SALT" > "$out"', 'cached'))
     await submit(cluster, mesh.dev, file)
+    await delay(FIRST_REST_MS)
     return new Side(cluster, mesh)
   }
 
@@ -158,7 +160,7 @@ export const subject: Subject = {
     }
     for (const which of ['root', 'worker'] as const) {
       figures[`memory more for it, ${which}`] = both('MiB', (side) => side.grown(which).most)
-      figures[`memory more 45 s later, ${which}`] = both('MiB', (side) => side.grown(which).left)
+      figures[`memory more 100 s later, ${which}`] = both('MiB', (side) => side.grown(which).left)
     }
     return {
       ...figures,

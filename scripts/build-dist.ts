@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileHelper } from '../src/build/helper-program.ts'
 import { bundle } from './bundle.ts'
-import { compileClient } from './compile-client.ts'
+import { compileSmallParts } from './compile-small.ts'
 
 /** By the machine that their programs run on. A compiler that is not there leaves the helper to the users' machines. */
 const COMPILERS = { x64: 'x86_64-linux-gnu-gcc', arm64: 'aarch64-linux-gnu-gcc' }
@@ -18,7 +18,7 @@ export async function buildDist(root: string): Promise<Disposable & { readonly p
   try {
     await bundle(root, scratch)
     for (const [arch, compiler] of Object.entries(COMPILERS)) {
-      compileClient(dist.path, arch, compiler)
+      compileSmallParts(dist.path, arch, compiler)
       const made = compileHelper(join(dist.path, 'build/sandbox'), { arch, compilers: [compiler] })
       await made.catch((error: unknown) =>
         console.warn(`no sandbox helper for ${arch}: ${String(error)}`),

@@ -10,6 +10,9 @@ import { Level } from 'level'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 
+/** Of unpacked blocks, which a database keeps for as long as it is open. The kernel caches the files anyway. */
+const CACHE_BYTES = 1024 * 1024
+
 /** A database with bytes as keys and values. */
 export type Database = Level<Uint8Array, Uint8Array>
 
@@ -35,6 +38,7 @@ export async function openLevel(place: LevelPlace): Promise<Database> {
   const db = new Level<Uint8Array, Uint8Array>(directory, {
     keyEncoding: 'view',
     valueEncoding: 'view',
+    cacheSize: CACHE_BYTES,
   })
   try {
     await db.open()

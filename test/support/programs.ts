@@ -8,7 +8,7 @@ import { createHash } from 'node:crypto'
 import { existsSync, globSync, mkdtempSync, readdirSync, readFileSync, renameSync } from 'node:fs'
 import { cpSync, mkdirSync, rmSync, statSync, symlinkSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
-import { compileClient } from '../../scripts/compile-client.ts'
+import { compileSmallParts } from '../../scripts/compile-small.ts'
 import { hasCode } from '../../src/base/errors.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
@@ -19,7 +19,7 @@ const SOURCES = [
   'src/**',
   'bin/*',
   'scripts/bundle.ts',
-  'scripts/compile-client.ts',
+  'scripts/compile-small.ts',
   HOST,
   'test/cli/silent-output.ts',
   'package.json',
@@ -75,7 +75,7 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   const { compileHelper } = await import('../../src/build/helper-program.ts')
   // Without a compiler each daemon finds out by itself that it has no helper, as on any such machine.
   await compileHelper(join(directory, 'dist/build/sandbox')).catch(() => undefined)
-  compileClient(join(directory, 'dist'), process.arch, 'cc')
+  compileSmallParts(join(directory, 'dist'), process.arch, 'cc')
   symlinkSync(join(ROOT, 'node_modules'), join(directory, 'node_modules'))
 })
 

@@ -78,7 +78,8 @@ class Told {
     const moment = this.#owner.moment()
     const at = new Date(moment.wallMs).toISOString()
     const events: Event[] = []
-    this.#areCountsOwed = !hasEnded && request.steps.size > 1 && moment.nowMs < this.#requestMs + REQUEST_MS
+    this.#areCountsOwed =
+      !hasEnded && request.steps.size > 1 && moment.nowMs < this.#requestMs + REQUEST_MS
     if (!this.#areCountsOwed) {
       this.#requestMs = moment.nowMs
       const view = counts(requestView(this.#owner.scheduler, request, this.#ownerName, moment))

@@ -2,6 +2,7 @@
  * Gives memory back that a burst of work has taken. V8 collects when it allocates: what a daemon needed for a directory
  * of a hundred thousand files would stay with it for as long as it has nothing else to do.
  */
+import { join } from 'node:path'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import type { Clock, Timer } from '../../base/clock.ts'
@@ -11,6 +12,8 @@ const LOOK_MS = 10_000
 const BUSY_SHARE_MAX = 0.01
 /** Less is not worth it. */
 const MORE_BYTES_MIN = 12 * 1024 * 1024
+/** Looks at which the C heap is trimmed, from a collection on: idle threads end later, and free their part then. */
+const TRIMS = 3
 
 export interface Memory {
   /** What the heap, and buffers beside it, have of the process. */
@@ -18,17 +21,25 @@ export interface Memory {
   /** Since the last call, from 0 to 1. */
   readonly busyShare: () => number
   readonly collect: () => void
+  /** Gives back the free pages of the C heap, which holds buffers and what LevelDB has. */
+  readonly trim: () => void
 }
 
 /** Looks at it until it is disposed of. */
 export function giveMemoryBack(clock: Clock, memory: Memory = ownMemory()): Disposable {
   let leftBytes = 0
+  let trimsLeft = 0
   let timer: Timer
   const look = (): void => {
     const isBusy = memory.busyShare() > BUSY_SHARE_MAX
     if (!isBusy && memory.takenBytes() - leftBytes >= MORE_BYTES_MIN) {
       memory.collect()
       leftBytes = memory.takenBytes()
+      trimsLeft = TRIMS
+    }
+    if (!isBusy && trimsLeft > 0) {
+      trimsLeft -= 1
+      memory.trim()
     }
     timer = clock.setTimer(LOOK_MS, look)
   }
@@ -36,8 +47,9 @@ export function giveMemoryBack(clock: Clock, memory: Memory = ownMemory()): Disp
   return { [Symbol.dispose]: () => timer.cancel() }
 }
 
-/** That of this process. */
-export function ownMemory(): Memory {
+/** That of this process. `directory` has trim.c compiled in a package, and not in a checkout. */
+export function ownMemory(directory = import.meta.dirname): Memory {
+  let trim: (() => void) | undefined
   let last = performance.eventLoopUtilization()
   return {
     takenBytes() {
@@ -57,5 +69,19 @@ export function ownMemory(): Memory {
       // Threads start more slowly with it: see heap-flags.ts.
       setFlagsFromString('--no-expose-gc')
     },
+    trim() {
+      trim ??= loadTrim(join(directory, `trim-${process.arch}.node`))
+      trim()
+    },
   }
+}
+
+function loadTrim(path: string): () => void {
+  const addon = { exports: (): void => undefined }
+  try {
+    process.dlopen(addon, path)
+  } catch {
+    // The file is absent, or is for another C library: the pages stay with the process.
+  }
+  return addon.exports
 }

@@ -1,14 +1,18 @@
 /** Memory that a burst of work took is given back once the node has little to do. */
 import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import { giveMemoryBack, ownMemory } from '../../../src/node/process/give-back.ts'
 import { StepClock } from '../../store/support.ts'
+import { DIST } from '../../support/programs.ts'
 
 const MIB = 1024 * 1024
 
 test('give back: what a burst left is collected when the node is idle, once', () => {
   const clock = new StepClock()
-  let [takenBytes, busyShare, count] = [60 * MIB, 0, 0]
+  let [takenBytes, busyShare, count, trims] = [60 * MIB, 0, 0, 0]
   const giving = giveMemoryBack(clock, {
     takenBytes: () => takenBytes,
     busyShare: () => busyShare,
@@ -16,6 +20,7 @@ test('give back: what a burst left is collected when the node is idle, once', ()
       count++
       takenBytes = 50 * MIB
     },
+    trim: () => void trims++,
   })
   const countAfter = (bytes: number, share: number): number => {
     ;[takenBytes, busyShare] = [bytes, share]
@@ -25,8 +30,10 @@ test('give back: what a burst left is collected when the node is idle, once', ()
   assert.equal(countAfter(60 * MIB, 0), 1)
   assert.equal(countAfter(50 * MIB, 0), 1)
   assert.equal(countAfter(61 * MIB, 0), 1)
+  assert.deepEqual([countAfter(61 * MIB, 0), trims], [1, 3])
   assert.equal(countAfter(200 * MIB, 0.5), 1)
   assert.equal(countAfter(200 * MIB, 0.01), 2)
+  assert.deepEqual([countAfter(50 * MIB, 0.5), trims], [2, 4])
   giving[Symbol.dispose]()
   assert.equal(countAfter(200 * MIB, 0), 2)
 })
@@ -38,4 +45,21 @@ test('give back: a collection leaves less than there was', () => {
   garbage.clear()
   memory.collect()
   assert(memory.takenBytes() < before - 10 * MIB)
+})
+
+test('give back: pages of freed buffers between living ones go back, where the addon is there', (context) => {
+  const compiled = join(DIST, 'node/process')
+  if (!existsSync(join(compiled, `trim-${process.arch}.node`))) return context.skip('no C compiler')
+  const module = join(import.meta.dirname, '../../../src/node/process/give-back.ts')
+  const script = `const memory = require(process.argv[1]).ownMemory(process.argv[2])
+    let buffers = Array.from({ length: 1000 }, () => Buffer.alloc(64 * 1024, 1))
+    buffers = buffers.filter((_, at) => at % 10 === 9)
+    memory.collect()
+    const before = process.memoryUsage.rss()
+    memory.trim()
+    console.log(before - process.memoryUsage.rss(), buffers.length)`
+  const givenBytes = (directory: string): number =>
+    Number.parseInt(execFileSync(process.execPath, ['-e', script, module, directory]).toString())
+  assert(givenBytes(compiled) > 40 * MIB)
+  assert(givenBytes(import.meta.dirname) < 10 * MIB)
 })
