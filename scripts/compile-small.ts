@@ -7,7 +7,11 @@ const PARTS = [
   { name: 'cli/warm/mesh-client', ending: '', options: ['-static'] },
   { name: 'cli/warm/mesh-serve', ending: '', options: ['-static'] },
   // Without it a daemon keeps more of the memory of a burst.
-  { name: 'node/process/trim', ending: '.node', options: ['-shared', '-fPIC', '-s'] },
+  {
+    name: 'node/process/trim',
+    ending: '.node',
+    options: ['-shared', '-fPIC', '-s', '-Wl,--no-as-needed'],
+  },
 ]
 
 /** Into `dist`, for machines of `arch`. */
