@@ -226,7 +226,7 @@ export class Worker {
     for (const id of orders.cancel)
       this.#running.get(id)?.abort.abort(new MeshError('MESH0304', 'nobody needs it any more'))
     const ackedCount = orders.ack.filter((id) => this.#finished.delete(id)).length
-    // The next word of an attempt that runs also tells that outcomes are gone.
+    // While an attempt runs, the message about its next change also tells that outcomes are gone.
     if (orders.grants.length > 0 || (ackedCount > 0 && this.#running.size === 0))
       this.#changedSoon()
     return true

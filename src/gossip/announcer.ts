@@ -26,7 +26,7 @@ import type { BlobDirectory } from './directory.ts'
 export const ANNOUNCE_BYTES_MIN = 64 * 1024
 /** Between two announcements to one index node. */
 export const ANNOUNCE_PACE_MS = 250
-/** The same after one that left nothing untold: a worker gets a few blobs with each job, and the owner knows its outputs. */
+/** After an announcement that left nothing untold: a worker gets a few blobs with each job, and the owner knows its outputs. */
 export const ANNOUNCE_GATHER_MS = 1_000
 const RENEW_MS = ANNOUNCED_MS / 4
 /** `known` waits no longer for the index nodes: one of them may be away. */
@@ -49,7 +49,7 @@ interface AnnouncerDeps {
 /** One index node. */
 interface Session {
   readonly set: AnnouncedSet
-  /** Nothing is sent before. */
+  /** No announcement is sent before this time. */
   pacedUntilMs: number
   renewAtMs: number
   /** In a row. */

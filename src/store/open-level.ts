@@ -10,7 +10,7 @@ import { Level } from 'level'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 
-/** Of unpacked blocks, which a database keeps for as long as it is open. The kernel caches the files anyway. */
+/** A database keeps so many bytes of unpacked blocks for as long as it is open. The kernel caches the files anyway. */
 const CACHE_BYTES = 1024 * 1024
 
 /** A database with bytes as keys and values. */

@@ -19,7 +19,7 @@ import {
 export const BUNDLE_PACE_MS = 20
 /** A machine with leases that wait there says at most this often what has ended. */
 const AHEAD_PACE_MS = 100
-/** How long a machine may keep it to itself that an attempt has come, or has gone on to its next phase. */
+/** How long a machine may wait before it tells of a new lease, or of the next phase of an attempt. */
 const PROGRESS_MS = 100
 /** The same while leases wait there: its jobs are short, and the next outcome takes the progress along. */
 const AHEAD_PROGRESS_MS = 1_000

@@ -12,7 +12,7 @@ const LOOK_MS = 10_000
 const BUSY_SHARE_MAX = 0.01
 /** Less is not worth it. */
 const MORE_BYTES_MIN = 12 * 1024 * 1024
-/** Looks at which the C heap is trimmed, from a collection on: idle threads end later, and free their part then. */
+/** The C heap is trimmed at so many looks from a collection on: idle threads end later, and free their part then. */
 const TRIMS = 3
 
 export interface Memory {
