@@ -109,7 +109,7 @@ function* listing(path: string, entries: readonly TreeEntry[]): Walk {
   return { kind: 'dir', ...ref }
 }
 
-function fileEntry(ref: BlobRef | undefined, stat: BigIntStats): Entry {
+export function fileEntry(ref: BlobRef | undefined, stat: BigIntStats): Entry {
   if (ref === undefined) throw new Error('a step of a walk was not answered')
   const { digest, size } = ref
   return { kind: 'file', digest, size, executable: (stat.mode & 0o111n) !== 0n }

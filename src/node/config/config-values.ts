@@ -107,6 +107,7 @@ LOOPBACK.addAddress('::1', 'ipv6')
 export function isLoopback(host: string): boolean {
   if (host === 'localhost') return true
   const family = isIP(host)
+  // Each message asks this, and the list is slow. It is needed for the spellings of IPv6, such as ::ffff:127.0.0.1.
   return family === 4 ? host.startsWith('127.') : family === 6 && LOOPBACK.check(host, 'ipv6')
 }
 

@@ -60,7 +60,7 @@ export function objection(
     : undefined
 }
 
-/** What a message tells, in a form that can be compared. */
+/** The contents of a sync message as strings, so that two messages can be compared. */
 interface Words {
   /** The state of the node and its room, without what is told only now and then. */
   readonly state: string
@@ -90,7 +90,7 @@ export class UplinkSession {
   readonly #facts = new FactsTeller()
   /** Those above, as last said. */
   #way = ''
-  /** What the parent was told last; undefined when it is to be told in any case. */
+  /** The last sync message to the parent; undefined when the next one is to be sent in any case. */
   #said: Words | undefined
   /** When `sync` was called last. */
   #askedAtMs = Number.NEGATIVE_INFINITY

@@ -2,7 +2,15 @@
  * Files that are on this machine already, on their way into the store: workers hash them and make them what
  * a blob is, here they get their names.
  */
-import { existsSync, lstatSync, opendirSync, rmSync, unlinkSync, type Stats } from 'node:fs'
+import {
+  existsSync,
+  lstatSync,
+  opendirSync,
+  rmSync,
+  unlinkSync,
+  type BigIntStats,
+  type Stats,
+} from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDiskFull } from '../../base/errors.ts'
@@ -10,6 +18,7 @@ import { ifThere } from '../../files/if-there.ts'
 import { identityOf } from '../../files/ingest.ts'
 import { nextTurn } from '../../files/map-limited.ts'
 import { changed } from '../../files/refusal.ts'
+import { fileEntry } from '../../files/walk.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/workers/file-workers.ts'
 import type { TakenFile, TakeOptions } from '../../files/workers/write-jobs.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/digest.ts'
@@ -83,7 +92,7 @@ export class Intake {
   }
 
   /** The log of most builds is empty, and so are stamps and the warnings of most compiles: the store has that blob. */
-  async #dropIfEmpty(path: string, stat: Stats | undefined): Promise<boolean> {
+  async #dropIfEmpty(path: string, stat: Stats | BigIntStats | undefined): Promise<boolean> {
     if (stat?.isFile() !== true || stat.size > 0 || !(await this.#deps.has(EMPTY))) return false
     unlinkSync(path)
     return true
@@ -108,9 +117,8 @@ export class Intake {
 
   /** What `BlobStore.putTree` says. */
   async tree(path: string): Promise<Entry> {
-    const stat = ifThere(() => lstatSync(path))
-    if (stat !== undefined && (await this.#dropIfEmpty(path, stat)))
-      return { kind: 'file', ...EMPTY, executable: (stat.mode & 0o111) !== 0 }
+    const stat = ifThere(() => lstatSync(path, { bigint: true }))
+    if (stat !== undefined && (await this.#dropIfEmpty(path, stat))) return fileEntry(EMPTY, stat)
     const options = this.#options(true)
     const job = this.#workersFor(path).start('take-tree', { path, ...options })
     try {
