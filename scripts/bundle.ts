@@ -10,9 +10,10 @@ import { createRequire } from 'node:module'
 import { dirname, join, relative } from 'node:path'
 import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
+import { withLateSchemas } from './late-schemas.ts'
 
-/** Native code, and a package that is loaded only where a person reads the log. */
-export const OUTSIDE = ['level', 'pino-pretty']
+/** It is loaded only where a person reads the log. */
+const EXTERNAL = ['pino-pretty']
 
 const FOR_NODE = {
   bundle: true,
@@ -54,7 +55,7 @@ export async function bundle(
 ): Promise<void> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  const plugins = [lateModules(root), oneLanguage]
+  const plugins = [lateModules(root), oneLanguage, levelBinding]
   await build({
     ...FOR_NODE,
     entryPoints: {
@@ -67,7 +68,7 @@ export async function bundle(
     chunkNames: '[name]-[hash]',
     splitting: true,
     format: 'esm',
-    external: OUTSIDE,
+    external: EXTERNAL,
     banner: { js: MODULE_BANNER },
     plugins: [...plugins, placesOfModules(src)],
   })
@@ -105,7 +106,7 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
     entryPoints: [main],
     outfile: script,
     format: 'cjs',
-    external: OUTSIDE,
+    external: EXTERNAL,
     supported: { 'dynamic-import': false },
     banner: { js: SCRIPT_BANNER },
     footer: { js: '})' },
@@ -165,6 +166,18 @@ const oneLanguage: Plugin = {
   },
 }
 
+/** The module that loads the native code of Level looks for it beside itself, so it stays in its package. */
+const levelBinding: Plugin = {
+  name: 'level binding',
+  setup(hooks) {
+    hooks.onResolve({ filter: /^\.\/binding$/ }, ({ importer }) =>
+      importer.includes('/classic-level/')
+        ? { path: 'classic-level/binding.js', external: true }
+        : undefined,
+    )
+  },
+}
+
 function placesOfModules(src: string, change = (text: string): string => text): Plugin {
   return {
     name: 'places of modules',
@@ -172,7 +185,8 @@ function placesOfModules(src: string, change = (text: string): string => text): 
       hooks.onLoad({ filter: /\.ts$/ }, async ({ path }) => {
         if (!path.startsWith(`${src}/`)) return undefined
         const place = relative(src, path).replace(/\.ts$/, '.js')
-        const text = change(await readFile(path, 'utf8'))
+        const source = await readFile(path, 'utf8')
+        const text = change(place.startsWith('wire/') ? withLateSchemas(source) : source)
         return {
           contents: text.replaceAll('import.meta.', `$place(${JSON.stringify(place)}).`),
           loader: 'ts',

@@ -12,8 +12,8 @@ export const NODE_PROGRAMS = {
 } as const
 export type Arch = keyof typeof NODE_PROGRAMS
 
-/** Packages that are not joined to the programs. */
-const OUTSIDE = ['level', 'pino-pretty']
+/** Packages that the programs of a bundle load from outside it. */
+export const OUTSIDE = ['classic-level', 'pino-pretty']
 /** In those: sources, types, and addons for other machines. */
 const UNUSED =
   /\.(?:musl\.node|d\.ts|map|md|markdown|ts|gyp|gypi|cc|h)$|\/(?:test|tests|example|examples|benchmark|benchmarks|docs|deps|\.github)\//

@@ -1,0 +1,22 @@
+/**
+ * In a bundle, the compound schemas of `src/wire` are made when they are used first. All of them take a tenth of the start
+ * of a daemon, which needs few to get ready and many never; a command or a thread needs fewer still.
+ */
+import { join } from 'node:path'
+
+const COMPOUND = String.raw`z\s*\.(?:object|strictObject|discriminatedUnion|array)\(`
+const DERIVED = String.raw`[A-Z]\w*\s*\.(?:extend|pick|omit)\(`
+/** The formatter begins each further line of a statement with a blank or a closing bracket. */
+const REST = String.raw`.*(?:\n[ )\]}].*)*`
+const DEFINITION = new RegExp(
+  `^((?:export )?const \\w+ = )((?:${COMPOUND}|${DERIVED})${REST})`,
+  'gm',
+)
+
+const STAND_IN = JSON.stringify(join(import.meta.dirname, 'late-schema.ts'))
+
+/** Rewrites the source text of a module. The bundler drops a schema that nothing names. */
+export function withLateSchemas(source: string): string {
+  const text = source.replaceAll(DEFINITION, '$1/* @__PURE__ */ lateSchema(() => $2\n)')
+  return `${text}import { lateSchema } from ${STAND_IN}\n`
+}
