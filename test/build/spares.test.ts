@@ -1,13 +1,15 @@
 /** Parts that serve one build after the other: a build cannot tell them from new ones. */
 import assert from 'node:assert/strict'
-import { readdirSync, readlinkSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { execFileSync } from 'node:child_process'
+import { mkdirSync, readdirSync, readlinkSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
 import { Spares } from '../../src/build/spares.ts'
+import { ifThere } from '../../src/files/if-there.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../store/support.ts'
-import { Builds, until } from './builds.ts'
+import { Builds, spawnerOf, until } from './builds.ts'
 
 const MIB = 1024 * 1024
 
@@ -83,6 +85,54 @@ test('spares: a network serves the next build unless a packet was sent in it', a
   const own = `${readlinkSync('/proc/self/ns/net')}\n`
   assert.equal(await builds.output('readlink /proc/self/ns/net', { network: true }), own)
   assert.notEqual(await builds.output('readlink /proc/self/ns/net'), own)
+})
+
+test('spares: builds share a root for a while, and the spawner lets go of it', async (context) => {
+  await using builds = await Builds.open()
+  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  const madeAt = (more = {}): Promise<string> => builds.output('stat -c %z /etc/passwd', more)
+  let shared = ''
+  await until('two builds have one root', async () => {
+    shared = await madeAt()
+    const withNetwork = await madeAt({ network: true })
+    return withNetwork !== shared && (await madeAt()) === shared
+  })
+  const descriptors = `/proc/${spawnerOf(builds.directory)}/fd`
+  const isRoot = (fd: string) =>
+    ifThere(() => readlinkSync(join(descriptors, fd)))?.startsWith('mnt:')
+  await until('the spawner holds no root', () => !readdirSync(descriptors).some(isRoot))
+  assert.notEqual(await madeAt(), shared)
+})
+
+test('spares: a shared root looks as one that is made for a single build', async (context) => {
+  await using sharing = await Builds.open()
+  if (!sharing.executor.controls.isSecure) return context.skip('needs root')
+  await using plain = await Builds.open([], 'process')
+  const look = `find / /etc /dev /var /build /build/in /tmp -maxdepth 1 -printf '%p %y %m %u %l\\n' | sort
+    awk '$5 != "/build" { print $5, $6 }' /proc/self/mountinfo | sort
+    for at in / /etc /dev /build /build/in /tmp /dev/shm; do touch $at/mark 2>&1; done; :`
+  const source = { kind: 'file', hostPath: import.meta.filename } as const
+  const named = (name: string) => ({ inputs: [{ path: `/build/in/${name}`, source }] })
+  await sharing.output(look, named('earlier'))
+  const seen = await sharing.output(look, named('own'))
+  assert.equal(seen, await plain.output(look, named('own')))
+  assert.equal(seen.match(/Read-only file system/g)?.length, 5)
+})
+
+test('spares: a build gets an input from a file system that was mounted a moment ago', async (context) => {
+  await using builds = await Builds.open()
+  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  const hostPath = join(builds.directory, 'mounted')
+  mkdirSync(hostPath)
+  const inputs = [{ path: '/build/in/it', source: { kind: 'dir', hostPath } }] as const
+  assert.equal(await builds.output('ls /build/in/it', { inputs }), '')
+  execFileSync('mount', ['-t', 'tmpfs', 'new', hostPath])
+  try {
+    writeFileSync(join(hostPath, 'file'), '')
+    assert.equal(await builds.output('ls /build/in/it', { inputs }), 'file\n')
+  } finally {
+    execFileSync('umount', ['-l', hostPath])
+  }
 })
 
 test('spares: a directory serves the next build only as it was made', async (context) => {

@@ -3,8 +3,8 @@ import type { Clock } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor-protocol.ts'
 import { plainBuildOf, programOf } from '../plain-command.ts'
 import { signalName } from '../sandbox-command.ts'
-import { placesOf, type HostLayout } from '../sandbox-layout.ts'
-import { commandWords, helperWords } from '../sandbox/helper-command.ts'
+import { placesOf, type HostLayout, type SandboxMount } from '../sandbox-layout.ts'
+import { commandWords, helperWords, placeWords } from '../sandbox/helper-command.ts'
 import type { SpawnedBuild, SpawnedEnd, Spawner } from '../spawner/spawner.ts'
 import type { OutputListener } from './build-output.ts'
 import type { BuildLaunch, BuildProcess, StartOptions } from './build-process.ts'
@@ -129,12 +129,20 @@ function sealedWords(
   layout: HostLayout,
   control: StartOptions['control'],
 ): string[] {
-  return helperWords(
-    layout,
-    { ...spec, env: { ...control?.env, ...spec.env } },
-    { places: placesOf(layout, spec), inherited: control?.inherited },
-  )
+  const env = { ...control?.env, ...spec.env }
+  const wordsWith = (places: readonly SandboxMount[]): string[] =>
+    helperWords(layout, { ...spec, env }, { places, inherited: control?.inherited })
+  const places = placesOf(layout, spec)
+  if (!hasUsualRoot(spec)) return wordsWith(places)
+  const shared = placeWords(places.filter((place) => !isOwn(place)))
+  return shared.concat('shared', wordsWith(places.filter(isOwn)))
 }
+
+/** All such builds have the same places but for their own ones, so the spawner may put those together once. */
+const hasUsualRoot = ({ store, image, network, devices = [] }: BuildSpec): boolean =>
+  store === undefined && image === undefined && !network && devices.length === 0
+
+const isOwn = ({ at }: SandboxMount): boolean => at === '/tmp' || at.startsWith('/build/')
 
 function plainWords(spec: BuildSpec, control: StartOptions['control']): string[] {
   const plain = plainBuildOf(spec, control?.env)

@@ -4,7 +4,7 @@
  */
 import { basename, join } from 'node:path'
 import type { BuildSpec, ImageRoot } from '../executor-protocol.ts'
-import { CHANGES, STORE_GROUPS, type HostLayout } from '../sandbox-layout.ts'
+import { CHANGES, STORE_GROUPS, type HostLayout, type SandboxMount } from '../sandbox-layout.ts'
 import type { Inside, SandboxCommand } from './started-sandbox.ts'
 
 export function helperCommand(
@@ -26,12 +26,11 @@ export function helperWords(
   spec: BuildSpec,
   { places, inherited }: Inside,
 ): string[] {
-  const words = ['uid', `${layout.uid}`, 'gid', `${layout.gid}`, 'root', layout.root]
-  words.push('cwd', spec.cwd)
+  const words = placeWords(places)
+  words.push('uid', `${layout.uid}`, 'gid', `${layout.gid}`, 'root', layout.root, 'cwd', spec.cwd)
   if (spec.network) words.push('network')
   if (inherited !== undefined) words.push('jobserver', inherited)
   if (spec.image !== undefined) words.push(...imageWords(spec, spec.image))
-  for (const { kind, from, at } of places) words.push(kind, from, at)
   for (const { name, value } of spec.credentials ?? [])
     words.push('credential', `${name}=${Buffer.from(value, 'base64').toString('hex')}`)
   if (spec.store !== undefined) {
@@ -47,6 +46,12 @@ export function helperWords(
     )
   }
   words.push(...commandWords(namedArguments(spec), spec.env), 'end')
+  return words
+}
+
+export function placeWords(places: readonly SandboxMount[]): string[] {
+  const words: string[] = []
+  for (const { kind, from, at } of places) words.push(kind, from, at)
   return words
 }
 

@@ -29,11 +29,13 @@
  *   credential NAME=HEX   bytes that the build, and nobody else, can read at /build/credentials/NAME
  *   arg STRING, env NAME=VALUE
  *   group DIR             a control group for all of its processes (of builds that the spawner starts, see spawner.c)
+ *   shared                all builds with this word have the same places before it, and after it only /tmp and places below /build
  *   plain                 no walls: of the words above only cwd, jobserver, arg, env and group
  *   end
  *
  * The report is lines: `failed STEP`, `builder MESSAGE` (could not be executed), `exited CODE`,
- * `signalled NUMBER`, at the end `usage CPU_MS RSS_BYTES`, and to the spawner perhaps `network` (spare-networks.c).
+ * `signalled NUMBER`, at the end `usage CPU_MS RSS_BYTES`, and to the spawner perhaps `network` or `root`
+ * with a namespace (spare-namespaces.c).
  *
  * Three processes: the monitor (host's pid namespace) waits and reports usage; the init is process 1 of
  * the build's pid namespace, makes the mounts, gives up all rights, and reaps; the build. When the
@@ -106,6 +108,7 @@ struct attributes {
 #define CREDENTIALS_MAX 16
 #define GROUPS_MAX 8
 #define OPEN_FILES_SOFT 1024u
+#define ROOT_OPTIONS "mode=0755,size=64m"
 /* Far from those that scripts use themselves; src/build/jobs/build-jobs.ts tells tools of the same. */
 static const int JOBSERVER_FDS[] = {198, 199};
 
@@ -125,7 +128,9 @@ struct spec {
 	/* Of builds that the spawner starts. */
 	const char *groups[GROUPS_MAX];
 	int group_count, plain;
-	int offers_network; /* its network namespace may serve a later build: spare-networks.c */
+	size_t shared_size; /* of the words up to `shared`; 0 where all places are made for this build alone */
+	int has_root; /* this process has entered a mount namespace that has those places */
+	int offers_network; /* its network namespace may serve a later build: spare-namespaces.c */
 	int has_network; /* this process has entered the namespace of an earlier build */
 	int id_map; /* as root: the user namespace through which layers are seen */
 	char **argv, **env;
@@ -228,7 +233,7 @@ static int is_mount(const char *key)
 static int is_flag(const char *key)
 {
 	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") ||
-		!strcmp(key, "terminal") || !strcmp(key, "plain");
+		!strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared");
 }
 
 static void add_layer(struct spec *spec, const char *path)
@@ -285,6 +290,7 @@ static void parse_spec(struct spec *spec)
 			else if (!strcmp(key, "linux32")) spec->linux32 = 1;
 			else if (!strcmp(key, "fixed-addresses")) spec->fixed_addresses = 1;
 			else if (!strcmp(key, "plain")) spec->plain = 1;
+			else if (!strcmp(key, "shared")) spec->shared_size = at;
 			else spec->terminal = 1;
 			continue;
 		}
@@ -314,6 +320,8 @@ static void parse_spec(struct spec *spec)
 		fail("the specification is not complete");
 	if ((spec->layer_count > 0) != (spec->changes != NULL) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL))
 		fail("the specification has only some of the words that belong together");
+	/* Only root can enter the mount namespace of another build. */
+	if (spec->uid == geteuid()) spec->shared_size = 0;
 }
 
 /* ---- the new root ---- */
@@ -322,6 +330,9 @@ static void parse_spec(struct spec *spec)
 static uid_t root_uid = (uid_t)-1;
 static gid_t root_gid = (gid_t)-1;
 
+/* What open_parent() has opened last. */
+static int last_fd = -1;
+
 /*
  * Opens the directory that holds `path` below `root`, making what is missing; `*name` becomes the last
  * segment. Follows no link. Keeps the last one open: sorted inputs mostly share theirs.
@@ -329,7 +340,6 @@ static gid_t root_gid = (gid_t)-1;
 static int open_parent(int root, const char *path, const char **name)
 {
 	static char last[PATH_BYTES_MAX];
-	static int last_fd = -1;
 	size_t length = (size_t)(strrchr(path, '/') - path);
 	*name = path + length + 1;
 	if (last_fd >= 0 && strlen(last) == length && memcmp(last, path, length) == 0) return last_fd;
@@ -418,12 +428,12 @@ static void copy_file(int root, const char *host, const char *path, int is_defau
 	close(to);
 }
 
-/* Calls for each mount or link of the specification, links in a second round. */
-static void place_all(const struct spec *spec, int root, int links)
+/* Makes the mounts, or else the links, of the words from byte `at` on: up to `shared` where that counts, or to the end. */
+static void place_all(const struct spec *spec, size_t at, int root, int links)
 {
-	for (size_t at = 0;;) {
+	for (;;) {
 		const char *key = next_string(spec, &at);
-		if (!strcmp(key, "end")) return;
+		if (!strcmp(key, "end") || at == spec->shared_size) return;
 		if (is_flag(key)) continue;
 		const char *host = next_string(spec, &at);
 		if (!is_mount(key)) continue;
@@ -570,23 +580,70 @@ static void make_directory(const char *path, mode_t mode)
 	if (mkdir(path, mode) < 0 && errno != EEXIST) fail_errno("make /%s", path);
 }
 
-static void make_root(const struct spec *spec, int as_root)
+static void make_read_only(const char *path)
+{
+	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV};
+	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, path, 0u, &attributes, sizeof attributes), "make the root read-only");
+}
+
+static int open_root(void)
+{
+	int root = open(".", O_PATH | O_DIRECTORY | O_CLOEXEC);
+	check(root, "open the new root");
+	return root;
+}
+
+/* No descriptor of it stays open: one would lead into the namespace in which it was opened. */
+static void close_root(int root)
+{
+	close(root);
+	if (last_fd >= 0) close(last_fd);
+	last_fd = -1;
+}
+
+/* Makes the root with the first mounts of the specification, and leaves this process in it. */
+static void begin_root(const struct spec *spec, int as_root)
 {
 	umask(0);
 	check(mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL), "make the mounts private (a container needs apparmor=unconfined)");
-	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, "mode=0755,size=64m"), "mount a tmpfs at %s", spec->root);
+	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount a tmpfs at %s", spec->root);
 	check(chdir(spec->root), "chdir %s", spec->root);
 	if (spec->layer_count > 0) {
 		mount_layers(spec);
 		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
 	}
-	int root = open(".", O_PATH | O_DIRECTORY | O_CLOEXEC);
-	check(root, "open %s", spec->root);
-	place_all(spec, root, 0);
-	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
+	int root = open_root();
+	place_all(spec, 0, root, 0);
 	make_directory("proc", 0555);
 	make_directory("dev", 0755);
 	make_directory("dev/shm", 0755);
+	close_root(root);
+}
+
+/* Makes all of a root that builds can share. It is read-only from then on. */
+static void make_shared_root(const struct spec *spec)
+{
+	begin_root(spec, 1);
+	make_directory("dev/pts", 0755);
+	make_directory("build", 0755);
+	make_directory("tmp", 0755);
+	int root = open_root();
+	place_all(spec, 0, root, 1);
+	close_root(root);
+	make_read_only(".");
+}
+
+static void make_root(const struct spec *spec, int as_root)
+{
+	if (spec->shared_size == 0) begin_root(spec, as_root);
+	else {
+		umask(0);
+		check(chdir(spec->root), "chdir %s", spec->root);
+		check(mount("mesh", "build", "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount /build");
+	}
+	int root = open_root();
+	if (spec->shared_size > 0) place_all(spec, spec->shared_size, root, 0);
+	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
 	/* Before the old root goes: the kernel allows a new proc only where one is in full view already. */
 	check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
 	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
@@ -594,13 +651,12 @@ static void make_root(const struct spec *spec, int as_root)
 	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */
 	if (mount("devpts", "dev/pts", "devpts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620") < 0 && errno != ENODEV)
 		fail_errno("mount /dev/pts");
-	place_all(spec, root, 1);
+	place_all(spec, spec->shared_size, root, 1);
 	check(syscall(SYS_pivot_root, ".", "."), "pivot_root (a container needs seccomp=unconfined)");
 	check(umount2(".", MNT_DETACH), "detach the old root");
 	check(chdir("/"), "chdir /");
 	if (spec->layer_count > 0) return; /* what is written there goes with the build */
-	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV};
-	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, "/", 0u, &attributes, sizeof attributes), "make the root read-only");
+	make_read_only(spec->shared_size == 0 ? "/" : "/build");
 }
 
 static void loopback_up(void)
@@ -777,7 +833,8 @@ __attribute__((noreturn)) static void run_init(const struct spec *spec, int as_r
 	_exit(0);
 }
 
-#include "spare-networks.c"
+#include "build-log.c"
+#include "spare-namespaces.c"
 
 /* Runs the build behind its walls, and waits for it. */
 static int wall_in(struct spec *spec)
@@ -789,6 +846,7 @@ static int wall_in(struct spec *spec)
 	int namespaces = CLONE_NEWNS | CLONE_NEWPID | CLONE_NEWIPC | CLONE_NEWUTS | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
 	/* While our children's ids are those of /proc. */
 	if (as_root && spec->layer_count > 0) spec->id_map = open_id_map(spec);
+	if (spec->shared_size > 0 && !spec->has_root) offer_root(spec);
 	if (as_root) check(unshare(namespaces), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
 	else enter_user_namespace(0, 0, spec->uid, spec->gid, namespaces); /* mounting devpts needs a root user in the namespace */
 	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
@@ -814,7 +872,6 @@ static int wall_in(struct spec *spec)
 	return 0;
 }
 
-#include "build-log.c"
 #include "spawner.c"
 
 int main(void)

@@ -50,6 +50,7 @@ struct build {
 	char name[NAME_BYTES_MAX];
 	pid_t pid; /* 0 before its start, and when it was waited for */
 	int report; /* what its sandbox tells; -1 at its end */
+	unsigned mounts_version; /* at its start */
 	char told[TOLD_BYTES_MAX];
 	size_t told_size;
 	const char *how; /* it ended; NULL before */
@@ -152,6 +153,7 @@ __attribute__((noreturn)) static void become_build(char *words, size_t size, int
 	enter_groups(&spec);
 	spec.offers_network = !spec.plain && !spec.network && spec.uid != geteuid();
 	spec.has_network = spec.offers_network && network >= 0 && setns(network, CLONE_NEWNET) == 0;
+	spec.has_root = spec.shared_size > 0 && shared_root >= 0 && setns(shared_root, CLONE_NEWNS) == 0;
 	connect_output(pipes[0], STDOUT_FILENO, &spec);
 	connect_output(pipes[1], STDERR_FILENO, &spec);
 	check(syscall(NR_CLOSE_RANGE, STATUS_FD + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
@@ -186,6 +188,7 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 	int report[2] = {-1, -1}, pipes[STREAMS][2] = {{-1, -1}, {-1, -1}};
 	pid_t parent = getpid(), pid = -1;
 	int network = take_network();
+	build->mounts_version = look_at_mounts();
 	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && open_output(outputs[0], pipes[0]) >= 0 && open_output(outputs[1], pipes[1]) >= 0)
 		pid = fork();
 	if (pid == 0) {
@@ -335,7 +338,7 @@ static int hear_writes(void)
 static void hear_report(struct build *build)
 {
 	while (build->report >= 0) {
-		ssize_t count = read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size);
+		ssize_t count = read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size, build->mounts_version);
 		if (count < 0 && (errno == EAGAIN || errno == EINTR)) return;
 		if (count > 0) build->told_size += (size_t)count;
 		char *line = build->told, *end;
@@ -406,7 +409,7 @@ static int tell_news(struct build *build)
 /* Tells what is new, forgets the builds that are over, and returns when to look again. */
 static int settle(void)
 {
-	int due_in = -1;
+	int due_in = expire_root();
 	for (struct build **at = &spawner.builds; *at != NULL;) {
 		struct build *build = *at;
 		int due = tell_news(build);
