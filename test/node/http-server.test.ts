@@ -6,7 +6,8 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import { Agent, request } from 'undici'
 import { systemClock } from '../../src/base/clock.ts'
-import { openApi, type ApiDoor } from '../../src/node/doors/http-server.ts'
+import type { ApiDoor } from '../../src/node/doors/http-server.ts'
+import { lateApi } from '../../src/node/doors/late-api.ts'
 import { listenOnSocket } from '../../src/node/doors/unix-socket.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { BATCH_CONTENT_TYPE, Problem } from '../../src/wire/api.ts'
@@ -50,7 +51,7 @@ async function openNode(parts: Partial<ApiDoor> = {}) {
     cas: unasked,
     ...parts,
   }
-  const api = stack.use(await openApi(door))
+  const api = stack.use(lateApi(door))
   const path = join(directory.path, 'socket')
   stack.use(await listenOnSocket(api.own, { path }))
   const dispatcher = new Agent({ connect: { socketPath: path } })

@@ -134,10 +134,10 @@ function noCompiler(): never {
   throw new MeshError('MESH0001', 'a route has a JSON schema')
 }
 
-/** Gives a listener for each door: whoever opens that one sees to it that nobody else comes in by it. */
-export async function openApi(
-  door: ApiDoor,
-): Promise<AsyncDisposable & Readonly<Record<DoorName, RequestListener>>> {
+/** A listener for each door: whoever opens that one sees to it that nobody else comes in by it. */
+export type Api = AsyncDisposable & Readonly<Record<DoorName, RequestListener>>
+
+export async function openApi(door: ApiDoor): Promise<Api> {
   const app = fastify({
     bodyLimit: API_BODY_BYTES_MAX,
     exposeHeadRoutes: false,

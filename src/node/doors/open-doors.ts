@@ -12,7 +12,7 @@ import { isLoopback } from '../config/config-values.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
 import type { Members } from '../trust/open-members.ts'
 import { apiDoorOf, type ApiParts } from './api-door.ts'
-import { openApi } from './http-server.ts'
+import { lateApi } from './late-api.ts'
 import { openPublic, urlOf, type PublicDoor, type PublicServer } from './public-server.ts'
 import { listenOnSocket } from './unix-socket.ts'
 import { openWebAccess } from './web/access.ts'
@@ -115,7 +115,7 @@ export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors>
     async open(parts, socket) {
       opened = parts
       const door = apiDoorOf({ ...parts, config, web: access, sessions, http: url })
-      const api = closing.use(await openApi(door))
+      const api = closing.use(lateApi(door))
       let loaded: ReturnType<NonNullable<typeof reapi>> | undefined
       reapi = () => (loaded ??= import('./reapi.ts').then(({ openReapi }) => openReapi(door)))
       web.api = api.tcp

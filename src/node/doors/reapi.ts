@@ -1,7 +1,7 @@
 /** The door for clients of the Remote Execution API: HTTP/2 on the port of this node, for programs of this machine. */
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
-import { z } from 'zod'
+import * as z from 'zod'
 import { openGrpc, type Call } from '../../gateway/grpc/server.ts'
 import { GrpcError, STATUS } from '../../gateway/grpc/status.ts'
 import { reapiMethods } from '../../gateway/reapi/reapi.ts'

@@ -1,5 +1,5 @@
 /** `mesh status`: what this node knows of itself, and what the owner counts. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { formatDuration, plural } from '../../base/units.ts'

@@ -164,6 +164,8 @@ function openTls(
     // Shown by other nodes; tokens are bound to it, so that who signed it does not matter.
     requestCert: true,
     rejectUnauthorized: false,
+    // Node would load all authorities of the web.
+    ca: [],
     minVersion: 'TLSv1.3',
     // The cheapest first.
     ciphers: 'TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256',

@@ -93,7 +93,9 @@ test('api-access: every route has a rule, and is in the table of this test', asy
   }
   subscribe('fastify.initialization', listener)
   t.after(() => unsubscribe('fastify.initialization', listener))
-  await startNode(t, 'root')
+  const root = await startNode(t, 'root')
+  assert.deepEqual(found, [], 'the first request opens the API')
+  await ask(`${root.https}/api/status`)
   assert.equal(found.length, operationsOf.length)
   assert.deepEqual(new Map(found), new Map(operationsOf))
 })

@@ -2,7 +2,7 @@
  * One question of the API that somebody watches: it is asked again while there is a watcher, and all watchers share
  * what it gives.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { sleep, type Clock, type Timer } from '../../../base/clock.ts'
 import { rowsOf } from '../../../views/rows.ts'
 import { RequestView } from '../../../wire/api.ts'

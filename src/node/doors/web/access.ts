@@ -5,7 +5,7 @@
 import { timingSafeEqual } from 'node:crypto'
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../../base/errors.ts'
 import type { Random } from '../../../base/random.ts'
 import { parseWith } from '../../../wire/cbor.ts'
