@@ -55,7 +55,7 @@ export async function bundle(
 ): Promise<void> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  const plugins = [lateModules(root), oneLanguage, levelBinding]
+  const plugins = [lateModules(root), oneLanguage, noCollation, levelBinding]
   await build({
     ...FOR_NODE,
     entryPoints: {
@@ -163,6 +163,22 @@ const oneLanguage: Plugin = {
       namespace: 'languages',
     }))
     hooks.onLoad({ filter: /./, namespace: 'languages' }, () => ({ contents: 'export {}' }))
+  },
+}
+
+/** The peer store of libp2p sorts by language where any fixed order serves, and Node takes 10 ms to load its collations. */
+const noCollation: Plugin = {
+  name: 'no collation',
+  setup(hooks) {
+    hooks.onLoad(
+      { filter: /\/@libp2p\/peer-store\/.*\/(?:to-peer-pb|dedupe-addresses)\.js$/ },
+      async ({ path }) => ({
+        contents: (await readFile(path, 'utf8')).replaceAll(
+          /return (.+)\.localeCompare\((.+)\);/g,
+          'return ($1 > $2) - ($1 < $2);',
+        ),
+      }),
+    )
   },
 }
 

@@ -14,7 +14,14 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   base: { folders: [], packages: ['node:assert/strict', 'node:crypto', 'node:util'] },
   wire: {
     folders: ['base'],
-    packages: ['node:assert/strict', 'node:crypto', 'zod', 'multiformats/*', '@ipld/dag-cbor'],
+    packages: [
+      'node:assert/strict',
+      'node:crypto',
+      'zod',
+      'zod/v4/core',
+      'multiformats/*',
+      '@ipld/dag-cbor',
+    ],
   },
   files: {
     folders: ['wire', 'base'],

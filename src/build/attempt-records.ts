@@ -10,7 +10,7 @@
 import { appendFileSync } from 'node:fs'
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import type { Clock } from '../base/clock.ts'
 import { hasCode } from '../base/errors.ts'
 import { diskSpace } from '../store/disk.ts'

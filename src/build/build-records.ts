@@ -4,7 +4,7 @@
  */
 import { mkdirSync, readdirSync, readFileSync, unlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hasCode } from '../base/errors.ts'
 import type { GroupPaths } from './groups/build-group.ts'
 import { CONTROLS } from './groups/group-places.ts'

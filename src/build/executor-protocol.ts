@@ -4,7 +4,7 @@
  * The daemon states builds to start, cancel and limit; the executor process tells how logs grow and how
  * builds ended. When the daemon's end of the pipe closes, the executor process kills all builds.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { parseWith } from '../wire/cbor.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX, LAYERS_MAX } from '../wire/derivation.ts'
 import { STORES, type StoreDirectory } from '../nix/store-path.ts'

@@ -8,7 +8,7 @@
 import { existsSync } from 'node:fs'
 import { chmod, lstat, open, readdir, readFile, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import type { Clock } from '../base/clock.ts'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../base/errors.ts'
 import { randomId } from '../base/random.ts'

@@ -5,7 +5,7 @@
 import { constants, lstatSync, statSync } from 'node:fs'
 import { access, readFile, realpath, rename, rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import type { Clock } from '../base/clock.ts'
 import { hasCode, MeshError } from '../base/errors.ts'
 import { lockDirectory } from '../files/directory-lock.ts'

@@ -1,5 +1,5 @@
 /** Which job a person means: an id or a prefix of one, an attempt, a request, REQUEST/NAME, or the name of either. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { JobView } from '../wire/api.ts'
 import type { Client } from './client.ts'

@@ -1,5 +1,5 @@
 /** Why a job was cancelled: by a person, or since another job of its request failed. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { RequestView, type Why } from '../wire/api.ts'
 import { Deed, DEEDS_MAX } from '../wire/deeds.ts'

@@ -1,7 +1,7 @@
 /** Lists the files that mesh needs on a machine, and no others: for packages of all kinds. */
 import { glob, readFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hasCode } from '../base/errors.ts'
 import type { TarFile } from './tar-writer.ts'
 

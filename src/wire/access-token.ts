@@ -4,7 +4,7 @@
  * A token names the certificate of its holder, who shows that one in the TLS handshake (RFC 8705): whoever
  * else gets hold of a token cannot use it.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { DigestBytes } from './digest.ts'
 import { PeerId } from './names.ts'

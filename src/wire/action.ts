@@ -5,7 +5,7 @@
  * All paths are those that a sealed build sees; a worker without a sandbox maps `/build` to a directory
  * of its own (and its results are keyed as unsealed).
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { decodeCanonical, encodeBriefly, encodeCbor, encodeObject } from './cbor.ts'
 import { DigestBytes, digestBytes, sha256, type Digest } from './digest.ts'
 import {

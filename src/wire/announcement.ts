@@ -3,7 +3,7 @@
  * fingerprint. A change names the set that it starts from and the one that it leads to, so repeating it is
  * harmless, and a renewal is a change of nothing.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { DigestBytes, digestBytes, digestFromBytes, DigestHex } from './digest.ts'
 
 /** Digests in one announcement: `added` and `gone` together, as senders make them. */

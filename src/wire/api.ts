@@ -40,7 +40,7 @@
  *
  * ID is a full id or any unique prefix of one. Errors are RFC 9457 problem documents with a MESH code.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { BlobRefJson, DigestHex } from './digest.ts'
 import { GraphJson, RunLimits } from './derivation.ts'
 import { EnvironmentJson } from './environment.ts'

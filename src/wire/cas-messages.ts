@@ -4,7 +4,7 @@
  * A frame is one type byte and a body: dag-cbor, but for DATA, which has fixed binary heads. The asker
  * names byte ranges and never has more bytes under way than it has room for, so no end keeps a window.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { decodeObject, encodeObject, OBJECT_BYTES_MAX } from './cbor.ts'
 import { CHUNKS_MAX } from './chunk-list.ts'

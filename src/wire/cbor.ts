@@ -5,7 +5,7 @@
  * proves that the bytes were canonical.
  */
 import * as dagCbor from '@ipld/dag-cbor'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { shortened } from '../base/shortened.ts'
 import { CborWriter } from './cbor-writer.ts'

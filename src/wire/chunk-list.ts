@@ -5,7 +5,7 @@
  * fetched as its differences and parts be had from many. A hint, never an identity: what was put together
  * after a list counts only when the sha256 of the whole is right.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { decodeCanonical, encodeObject } from './cbor.ts'
 import { digestBytes, DigestBytes, digestFromBytes, type BlobRef, type Digest } from './digest.ts'
 

@@ -1,5 +1,5 @@
 /** What people see of builds that were compared: the answers of GET /api/jobs/ID/diff and GET /api/audits. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { EntryJson } from './tree.ts'
 
 const count = z.int().min(0)

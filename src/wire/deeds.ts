@@ -1,5 +1,5 @@
 /** Who did what: `GET /api/deeds` with `user`, `since` and `limit` gives Deed[], the newest first. */
-import { z } from 'zod'
+import * as z from 'zod'
 
 export const DEEDS_MAX = 10_000
 

@@ -4,7 +4,7 @@
  * A derivation names its inputs; some are outputs of other derivations of the same graph. Once all of
  * them are known as digests it is *resolved*: two resolved derivations with equal bytes are one job.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { encodeObject } from './cbor.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from './digest.ts'
 import {

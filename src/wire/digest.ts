@@ -8,7 +8,7 @@ import assert from 'node:assert/strict'
 import { createHash, hash } from 'node:crypto'
 import { CID } from 'multiformats/cid'
 import * as multihash from 'multiformats/hashes/digest'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 
 /** 64 lower-case hex digits. */

@@ -3,7 +3,7 @@
  * built while it may have used the blob. The owner forgets those results: their jobs are built again when a request
  * needs them.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 
 /** Milliseconds since the epoch, by the worker's clock. */
 export const Doubt = z.object({

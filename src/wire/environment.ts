@@ -1,5 +1,5 @@
 /** Environments: where an action runs on a node, and the fingerprint that keys a host's own toolchain. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { forgetOldest } from '../base/oldest.ts'
 import { encodeCbor } from './cbor.ts'
 import { DigestBytes, DigestHex, digestBytes, sha256, type Digest } from './digest.ts'

@@ -4,7 +4,7 @@
  *
  * Wall-clock fields are for display. A fact about a request or job that is no longer known is ignored.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { Failure, Priority, WaitLimitMs } from './api.ts'
 import { decodeObject, encodeObject } from './cbor.ts'
 import { BlobRefWire, DigestBytes, sha256, type Digest } from './digest.ts'

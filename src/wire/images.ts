@@ -10,7 +10,7 @@
  * | POST /api/images/NAME | ImageOrder → ImageView, once the name is durable |
  * | POST /api/images/NAME/remove | → ImageView, the one that was removed |
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { DigestBytes, DigestHex, Size, type Digest } from './digest.ts'
 import { ImageName, NodeName, PeerId, System, text } from './names.ts'
 

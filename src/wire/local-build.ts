@@ -4,7 +4,7 @@
  * `POST /api/local-builds` with a LocalBuild is answered by lines of JSON, each a LocalShare, for as long as
  * the connection lasts. Its end gives the processors back, however it comes.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 
 /** As many as any derivation can ask for. */
 export const LOCAL_CPUS_MAX = 4096

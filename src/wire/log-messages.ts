@@ -1,5 +1,5 @@
 /** What travels about the log of an attempt: the answer of the owner, and the first frame of `/mesh/log/1`. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { BlobRefJson } from './digest.ts'
 import { LogView } from './log-view.ts'
 import { AttemptId, PeerId } from './names.ts'

@@ -2,7 +2,7 @@
  * A part of a log that somebody wants to see: chosen by the node that has the log, so that only that
  * part travels. The offset at which reading begins comes first, then each of these in this order.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { text } from './names.ts'
 
 export const TAIL_LINES_MAX = 100_000

@@ -2,7 +2,7 @@
  * What a node tells people of its machine, with where it comes from. No job's place hangs on it; `mac` tells which of the
  * machines that are switched it is.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { text } from './names.ts'
 
 /** Of one node. */

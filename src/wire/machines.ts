@@ -16,7 +16,7 @@
  * | POST /api/power | PowerOrder → PowerView[] |
  * | POST /api/power-work | PowerReport → PowerWork: what the node beside a machine asks |
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { parseHours } from '../base/week-hours.ts'
 import { CredentialName, ImageName, NodeName, text } from './names.ts'
 import { EntryJson, EntryWire, type Entry } from './tree.ts'

@@ -6,7 +6,7 @@
  * | GET /api/mirrors | → MirrorView[], in the order in which they are asked |
  * | POST /api/mirrors/test | MirrorTestQuery → MirrorTest[] |
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { DigestHex, Size } from './digest.ts'
 
 const count = z.int().min(0)

@@ -1,5 +1,5 @@
 /** The forms of the names that people choose: bounded, printable, safe in paths and in a shell. */
-import { z } from 'zod'
+import * as z from 'zod'
 
 /** Any string that travels: no NUL, since it would end a C string early. */
 export const text = (lengthMax: number) =>

@@ -1,5 +1,5 @@
 /** `DIR/node.json`: how scripts and the client find a running daemon. Part of the public interface. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { NodeName, PeerId } from './names.ts'
 
 export const NODE_FILE = 'node.json'

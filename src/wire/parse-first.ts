@@ -5,7 +5,7 @@
  * them took 80 s and 3 GB. `abortEarly` is how zod's own `validate` stops, but only where a type is wrong; here
  * lists also stop where an element breaks a rule. test/wire/cbor.test.ts counts.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 
 const FIRST = { jitless: false, abortEarly: true }
 

@@ -2,7 +2,7 @@
  * What a node says of itself to the whole mesh: where its blobs can be had, and by which certificate its
  * HTTPS side is known. Signed by its own key, for records travel through other nodes.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { CertificateBytes } from './trust/certificate.ts'
 import { Role } from './trust/roles.ts'

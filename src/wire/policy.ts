@@ -1,5 +1,5 @@
 /** How much of a machine is for builds now, and why: as nodes tell it, and as people see it. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { text } from './names.ts'
 
 const count = z.int().min(0)

@@ -2,7 +2,7 @@
  * Action results: the claim "this action gave these outputs", signed by its builder and countersigned by
  * the owner that granted the attempt. A blob cannot lie; this can, so a reader checks both signatures.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { decodeCanonical, decodeObject, encodeObject } from './cbor.ts'
 import { BlobRefJson, BlobRefWire, DigestBytes, DigestHex, type Digest } from './digest.ts'

@@ -1,8 +1,8 @@
 /** The checks of a schema beyond its kind, such as bounds and patterns, as JavaScript for schema-coder.ts. */
-import { z } from 'zod'
+import * as core from 'zod/v4/core'
 import type { CoderSource } from './coder-source.ts'
 
-type Schema = z.core.$ZodType
+type Schema = core.$ZodType
 
 /** Statements that throw ODD unless the variable `v` passes; undefined where a check is not known here. */
 export function checksOf(source: CoderSource, schema: Schema): string | undefined {
@@ -17,22 +17,22 @@ export function checksOf(source: CoderSource, schema: Schema): string | undefine
 }
 
 /** Undefined for a check that may change the value, or is not always made. */
-function conditionOf(source: CoderSource, check: z.core.$ZodCheck | Schema): string | undefined {
-  if (check instanceof z.core.$ZodCustom && defOf(check).when === undefined)
+function conditionOf(source: CoderSource, check: core.$ZodCheck | Schema): string | undefined {
+  if (check instanceof core.$ZodCustom && defOf(check).when === undefined)
     return `${source.name(defOf(check).fn)}(v)`
-  if (check instanceof z.core.$ZodCheckRegex) {
+  if (check instanceof core.$ZodCheckRegex) {
     const { pattern } = defOf(check)
     if (pattern.global || pattern.sticky) return undefined
     return `${source.name(pattern)}.test(v)`
   }
-  if (check instanceof z.core.$ZodCheckMaxLength) return `v.length <= ${defOf(check).maximum}`
-  if (check instanceof z.core.$ZodCheckMinLength) return `v.length >= ${defOf(check).minimum}`
-  if (check instanceof z.core.$ZodCheckLengthEquals) return `v.length === ${defOf(check).length}`
-  if (check instanceof z.core.$ZodCheckNumberFormat)
+  if (check instanceof core.$ZodCheckMaxLength) return `v.length <= ${defOf(check).maximum}`
+  if (check instanceof core.$ZodCheckMinLength) return `v.length >= ${defOf(check).minimum}`
+  if (check instanceof core.$ZodCheckLengthEquals) return `v.length === ${defOf(check).length}`
+  if (check instanceof core.$ZodCheckNumberFormat)
     return defOf(check).format === 'safeint' ? 'Number.isSafeInteger(v)' : undefined
-  if (check instanceof z.core.$ZodCheckLessThan)
+  if (check instanceof core.$ZodCheckLessThan)
     return `v ${defOf(check).inclusive ? '<=' : '<'} ${Number(defOf(check).value)}`
-  if (check instanceof z.core.$ZodCheckGreaterThan)
+  if (check instanceof core.$ZodCheckGreaterThan)
     return `v ${defOf(check).inclusive ? '>=' : '>'} ${Number(defOf(check).value)}`
   return undefined
 }

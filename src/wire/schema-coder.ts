@@ -3,7 +3,7 @@
  * which cbor.ts falls back on. Each schema is compiled into two functions when they are first used, so that V8 sees
  * one kind of object at each place in the code.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import type { CborReader } from './cbor-reader.ts'
 import { compareKeys, isRecord, keyOf, ODD, type CborWriter } from './cbor-writer.ts'
 import { CoderSource } from './coder-source.ts'

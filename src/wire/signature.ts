@@ -4,7 +4,7 @@
  */
 import { createPrivateKey, createPublicKey, sign, verify, type KeyObject } from 'node:crypto'
 import { base58btc } from 'multiformats/bases/base58'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { forgetOldest } from '../base/oldest.ts'
 import { PeerId } from './names.ts'

@@ -7,7 +7,7 @@
  * | POST /api/nodes/slots | SlotsOrder → SlotsView of that selector: also of nodes that come later |
  * | POST /api/jobs/ID/slots | JobSlotsOrder → JobView |
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { PeerId, text } from './names.ts'
 
 /** The most processors that anybody can be said to have. */

@@ -11,7 +11,7 @@
  *
  * All of it is about the node that is asked.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { DigestHex, Size } from './digest.ts'
 
 const count = z.int().min(0)

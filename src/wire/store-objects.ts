@@ -1,5 +1,5 @@
 /** Where objects of Nix and Guix stores are, as nodes ask their owner. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { BlobRefJson } from './digest.ts'
 import { PeerId, text } from './names.ts'
 

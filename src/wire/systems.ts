@@ -4,7 +4,7 @@
  * The first name of each architecture is the one that is sent to other nodes and is part of job keys, so it never
  * changes. `System` in names.ts checks the form of that name; this module reads what people write.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { System } from './names.ts'
 
 /** Architectures that Linux runs on, with other names of each. */

@@ -6,7 +6,7 @@
  * | GET /api/timeline?after=CURSOR | Timeline: attempts that changed after an earlier answer, or all that are remembered |
  * | GET /api/history?minutes=N | History: how busy the mesh was, in at most 360 steps |
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { AttemptState } from './api.ts'
 import { Phases } from './facts.ts'
 

@@ -1,5 +1,5 @@
 /** Traces as in W3C Trace Context: by which trace a request is known elsewhere, and which span a build is in it. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { sha256 } from './digest.ts'
 
 /** Version 0, and what later versions may add. */

@@ -5,7 +5,7 @@
  * bit, no time, owner or other mode. The rules are checked at every decode, so no `..`, absolute or
  * duplicate name ever reaches a file system.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { decodeCanonical, encodeObject } from './cbor.ts'
 import { DigestBytes, DigestHex, Size, type BlobRef, type Digest } from './digest.ts'
 import { text } from './names.ts'

@@ -4,7 +4,7 @@
  * The child says what is (`sync`), the parent answers what should be (`desired`); both are idempotent and
  * may be repeated. What needs an answer is a `call`; its answers carry the same id, the last one `done`.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { TOKEN_TEXT_MAX } from './access-token.ts'
 import { Announcement, Fingerprint } from './announcement.ts'
 import { BlobRefWire, DigestBytes, Size } from './digest.ts'

@@ -7,7 +7,7 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs'
-import { z } from 'zod'
+import * as z from 'zod'
 import { PIECE_BYTES } from '../../files/file-io.ts'
 import { ifThere } from '../../files/if-there.ts'
 import { DigestHex, Hasher, type Digest } from '../../wire/digest.ts'

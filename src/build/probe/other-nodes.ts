@@ -4,7 +4,7 @@
  */
 import { existsSync, readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { allProcesses, readProcess, type ProcessStat } from '../../proc/process-stat.ts'
 import { LOCK_FILE } from '../../wire/node-file.ts'
 

@@ -1,5 +1,5 @@
 /** `mesh audit`: who did what; and what builds of the same on other nodes have shown. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { formatDuration, plural } from '../../base/units.ts'
 import { MeshError } from '../../base/errors.ts'
 import { deedNote } from '../../views/deed-note.ts'

@@ -1,7 +1,7 @@
 /** `mesh graph`: the derivations of a file, without a daemon, or of a request, and their edges. */
 import { existsSync } from 'node:fs'
 import { resolve } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { GraphJson, type InputRef } from '../../wire/derivation.ts'
 import { openClient } from '../client.ts'

@@ -1,7 +1,7 @@
 /** `mesh image`: root file systems that builds run in: put, ls, show, rm, and capture, which makes one of this machine's tools. */
 import { existsSync, statSync } from 'node:fs'
 import { join, resolve } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { parseCid } from '../../wire/digest.ts'

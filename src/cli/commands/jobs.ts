@@ -1,5 +1,5 @@
 /** `mesh jobs` and `mesh requests`: lists with filters, one job in full, and the levers under their other names. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobState, JobView, RequestView } from '../../wire/api.ts'
 import { openClient } from '../client.ts'

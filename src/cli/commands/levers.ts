@@ -1,5 +1,5 @@
 /** What changes the course of things: `drain`, `undrain`, `boost`, `hold`, `release`, `retry`, `cancel`. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import {
   DrainView,

@@ -1,5 +1,5 @@
 /** `mesh machine`: what the mesh can switch on and off. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { formatDuration, listSome } from '../../base/units.ts'
 import { macOf, MachineView, PowerView, type MachineOrder } from '../../wire/machines.ts'

@@ -1,5 +1,5 @@
 /** `mesh members` and `mesh whoami`: who belongs to the mesh, and what they may do. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MemberView, WhoAmI } from '../../wire/trust/members.ts'
 import { openClient } from '../client.ts'
 import type { Arguments } from '../command.ts'

@@ -1,6 +1,6 @@
 /** `mesh mirror`: writes a static mirror, lists the mirrors of a node, tries them. */
 import { resolve } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'

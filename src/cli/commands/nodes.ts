@@ -1,5 +1,5 @@
 /** `mesh nodes`: all nodes as a table, or one of them in full. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { Forgotten, JobView, NodeView, type ForgetOrder } from '../../wire/api.ts'

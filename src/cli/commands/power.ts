@@ -1,5 +1,5 @@
 /** `mesh power`: switches machines on and off, and waits until they obey. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { PowerAction, PowerView } from '../../wire/machines.ts'

@@ -1,5 +1,5 @@
 /** `mesh report`: a finished request as one page, to attach to a ticket. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { formatSize } from '../../base/units.ts'
 import { readDashboard } from '../../files/dashboard-files.ts'
 import { needsOf } from '../../views/needs.ts'

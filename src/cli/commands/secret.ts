@@ -1,5 +1,5 @@
 /** `mesh secret`: what builds are given that is in no derivation and in no store. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readText } from '../../base/text.ts'
 import { collectBytes } from '../../files/collect-bytes.ts'

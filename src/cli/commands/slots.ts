@@ -1,5 +1,5 @@
 /** `mesh slots`: how many processors nodes give builds and jobs have, as people want it. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobView, NodeView } from '../../wire/api.ts'
 import { SLOTS_MAX, SlotsView, type SlotsOrder } from '../../wire/slots.ts'

@@ -1,5 +1,5 @@
 /** The commands on the disk of this node: du, gc, pin, unpin. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize, parseSize } from '../../base/units.ts'
 import { cidOf, parseCid } from '../../wire/digest.ts'

@@ -1,5 +1,5 @@
 /** `mesh token`: words that let machines and people into the mesh. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
 import { ephemeralTag, Tag } from '../../wire/trust/certificate.ts'

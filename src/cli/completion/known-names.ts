@@ -1,5 +1,5 @@
 /** Ids and names of what the mesh has, each with what it stands for, by the placeholders of usage lines. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { JobView, NodeView, RequestView } from '../../wire/api.ts'
 import type { Client } from '../client.ts'
 import { jobStateWord, requestStateWord } from '../query-views.ts'

@@ -2,7 +2,7 @@
  * The derivation file as people write it: the strict schema of `*.mesh.toml`, of its JSON twin, and of
  * what `defineGraph` makes. docs/derivations.md describes it.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import {
   ARGS_MAX,
   ARG_BYTES_MAX,

@@ -1,5 +1,5 @@
 /** `needs.image` as people write it: one layer, or a list of them with the uppermost first. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { LAYERS_MAX } from '../../wire/derivation.ts'
 import { parseCid } from '../../wire/digest.ts'
 import { ImageName, text } from '../../wire/names.ts'

@@ -2,7 +2,7 @@
  * Images in layers: as `docker save` writes them (manifest.json), and as the layout of the Open Container Initiative
  * (index.json, https://github.com/opencontainers/image-spec).
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../files/collect-bytes.ts'
 import { parseWith } from '../../wire/cbor.ts'

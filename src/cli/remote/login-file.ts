@@ -5,7 +5,7 @@
 import { rm } from 'node:fs/promises'
 import { homedir } from 'node:os'
 import { isAbsolute, join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { openPrivateDirectory, readPrivate, writePrivate } from '../../files/private-file.ts'
 import { decodeObject, encodeObject } from '../../wire/cbor.ts'
 import { SEED_BYTES } from '../../wire/signature.ts'

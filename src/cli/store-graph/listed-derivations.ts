@@ -1,5 +1,5 @@
 /** Derivations that another program lists on standard input: by their paths, or as `nix-eval-jobs` does. */
-import { z } from 'zod'
+import * as z from 'zod'
 import type { GraphSource } from '../graph-source.ts'
 
 const Line = z.union([

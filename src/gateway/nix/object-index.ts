@@ -4,7 +4,7 @@
  * It is a cache. What it lacks is built or substituted again, and what it says is proved by the closure.
  */
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hashIn } from '../../nix/store-path.ts'
 import { isDamage, condemnCache, openCache, type Database } from '../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../wire/cbor.ts'

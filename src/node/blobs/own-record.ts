@@ -3,7 +3,7 @@
  * a start with a clock that has lost the time: the last number used is kept in `identity/record-seq`.
  */
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { signRecord, type PeerFacts, type PeerRecord } from '../../wire/peer-record.ts'
 import type { Signer } from '../../wire/signature.ts'

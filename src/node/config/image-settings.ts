@@ -1,6 +1,6 @@
 /** `[[worker.image]]`: root file systems of this machine that builds may have. */
 import { isAbsolute } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { ImageName } from '../../wire/names.ts'
 import { KnownSystem } from '../../wire/systems.ts'
 

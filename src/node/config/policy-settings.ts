@@ -1,5 +1,5 @@
 /** How much of a machine is for builds, as `[worker]`, `[worker.owner]` and `[[worker.window]]` say it. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { formatDuration, parseDuration, parseSize, writeSize } from '../../base/units.ts'
 import { POLICIES, type PolicySettings, type PolicyWindow } from './policy.ts'
 import {

@@ -38,10 +38,13 @@ export interface Resolution {
 export const isSaid = ({ settings }: Pick<Resolution, 'settings'>, name: string): boolean =>
   settings.some(({ section, key, source }) => `${section}.${key}` === name && source !== 'default')
 
+/** zod would compile a parser for each table, which takes longer than all parsing. */
+const ONCE = { jitless: true }
+
 /** All settings with their sources, and all problems. Throws MESH0201, and MESH0104 when the file cannot be read. */
 export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): Resolution {
   const file = readConfigFile(flags, env, io)
-  const fromFile = Settings.safeParse(withLists(withHome(file?.value ?? {}, io.home)))
+  const fromFile = Settings.safeParse(withLists(withHome(file?.value ?? {}, io.home)), ONCE)
   const problems =
     file === undefined || fromFile.success
       ? []
@@ -58,7 +61,7 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
   }
   // With a broken file the rest is checked on top of the defaults.
   const base = fromFile.success ? fromFile.data : Settings.parse({})
-  const parsed = Settings.safeParse(merge(base, overrides))
+  const parsed = Settings.safeParse(merge(base, overrides), ONCE)
   for (const issue of parsed.error?.issues ?? []) {
     const override = overrides.get(issue.path.slice(0, 2).join('.'))
     problems.push(

@@ -5,7 +5,7 @@
  */
 import { isIPv4 } from 'node:net'
 import { isAbsolute } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { ROLES, Role } from '../../wire/trust/roles.ts'
 import { Feature, NodeName, PeerId } from '../../wire/names.ts'

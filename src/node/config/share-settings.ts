@@ -1,5 +1,5 @@
 /** The section `[shares]` of the configuration: how an owner divides its nodes among users. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 
 const GROUPS_MAX = 256

@@ -33,16 +33,15 @@ export interface Network {
 
 /** The usable addresses: IPv4 before IPv6, and in each family those of the default route first. Pure. */
 export function hostsOf({ interfaces, defaults }: Network): string[] {
-  const rankOf = (name: string): number => defaults.indexOf(name) + 1 || Infinity
+  const rankOf = (name: string): number => defaults.indexOf(name) + 1 || defaults.length + 1
   const found = Object.entries(interfaces).flatMap(([name, addresses = []]) =>
     addresses
       .filter(({ internal, address }) => !internal && isForOthers(address))
       .map(({ address, family }) => ({ address, family, rank: rankOf(name) })),
   )
-  return found
-    .toSorted(
-      (a, b) =>
-        a.family.localeCompare(b.family) || (a.rank < b.rank ? -1 : a.rank > b.rank ? 1 : 0),
+  return ['IPv4', 'IPv6']
+    .flatMap((one) =>
+      found.filter(({ family }) => family === one).toSorted((a, b) => a.rank - b.rank),
     )
     .map(({ address }) => address)
 }

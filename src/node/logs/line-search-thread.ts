@@ -1,7 +1,7 @@
 /** The thread of line-search.ts: answers each list of lines with one byte per line, 1 where it matches. */
 import { stripVTControlCharacters } from 'node:util'
 import { parentPort, workerData } from 'node:worker_threads'
-import { z } from 'zod'
+import * as z from 'zod'
 
 const { source, flags } = z.object({ source: z.string(), flags: z.string() }).parse(workerData)
 const pattern = new RegExp(source, flags)

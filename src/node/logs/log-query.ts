@@ -1,5 +1,5 @@
 /** The query of `GET /api/jobs/ID/log`, checked. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { LogView, PATTERN_CHARS_MAX, patternProblem, TAIL_LINES_MAX } from '../../wire/log-view.ts'
 import { AttemptId } from '../../wire/names.ts'

@@ -1,5 +1,5 @@
 /** Lists of requests and jobs that come from two owners. */
-import { z } from 'zod'
+import * as z from 'zod'
 import type { ApiAnswer } from '../../wire/work-messages.ts'
 import { urlOfPath } from './api-path.ts'
 import { limitOf } from './lists.ts'

@@ -5,7 +5,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hasCode } from '../../base/errors.ts'
 import type { Seen } from '../../scheduler/state/events.ts'
 import type { Scheduler } from '../../scheduler/scheduler.ts'

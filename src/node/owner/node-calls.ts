@@ -1,6 +1,6 @@
 /** Calls of the owner to a node at or below this one; this node itself is one of them. */
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeCbor } from '../../wire/cbor.ts'

@@ -2,7 +2,7 @@
  * What this node cannot say by itself of the nodes below its children: each child that speaks for a subtree
  * is asked, with a deadline. Who does not answer in time is named as unknown.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../files/map-limited.ts'

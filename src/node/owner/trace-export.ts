@@ -4,7 +4,7 @@
  */
 import type { Logger } from 'pino'
 import { request as send, type Dispatcher } from 'undici'
-import { z } from 'zod'
+import * as z from 'zod'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { remember } from '../../base/oldest.ts'

@@ -1,7 +1,7 @@
 /** Machines with a Redfish service (DSP0266): over HTTPS, as JSON. */
 import { connect } from 'node:tls'
 import { Agent, buildConnector, request, type Dispatcher } from 'undici'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { certificateFault } from '../../files/pinned-tls.ts'
 import { openOutward } from '../../store/outward.ts'

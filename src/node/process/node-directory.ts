@@ -21,7 +21,7 @@ import {
   type FileHandle,
 } from 'node:fs/promises'
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { quoted } from '../../base/quote.ts'
 import { statOf } from '../../proc/process-stat.ts'

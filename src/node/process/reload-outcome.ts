@@ -1,7 +1,7 @@
 /** `DIR/reloaded.json`: how the last reload of the daemon has ended, for `mesh-node reload`. A signal has no answer. */
 import { readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 
 const FILE = 'reloaded.json'
 

@@ -4,7 +4,7 @@
  */
 import { copyFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { decodeObject, encodeObject } from '../../wire/cbor.ts'

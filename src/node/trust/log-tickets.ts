@@ -2,7 +2,7 @@
  * Whoever answers for a job says who may read its log: the node that runs it knows no users. A ticket is good for
  * one attempt, for some minutes; where the log is a blob by then, its digest is what one has to know.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
 import { AttemptId, PeerId, text } from '../../wire/names.ts'

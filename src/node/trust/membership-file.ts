@@ -1,7 +1,7 @@
 /** What a node was given when it joined: `identity/membership`. The root has an authority instead. */
 import { rename } from 'node:fs/promises'
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../../wire/cbor.ts'
 import { PeerId, text } from '../../wire/names.ts'

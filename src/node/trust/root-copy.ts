@@ -6,7 +6,7 @@
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'

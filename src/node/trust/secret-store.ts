@@ -3,7 +3,7 @@
  * node's user can read.
  */
 import { join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { PrivateFile, readPrivateObject } from '../../files/private-file.ts'

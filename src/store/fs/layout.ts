@@ -8,7 +8,7 @@
 import { chmodSync, mkdirSync, readFileSync, renameSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import { z } from 'zod'
+import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/digest.ts'
 import { replaceFile, replaceFileLater } from '../disk.ts'

@@ -5,7 +5,7 @@
  */
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../../wire/cbor.ts'

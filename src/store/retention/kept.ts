@@ -1,5 +1,5 @@
 /** What can be kept from eviction: a file, or a directory with everything in it. */
-import { z } from 'zod'
+import * as z from 'zod'
 import { DigestHex, Size } from '../../wire/digest.ts'
 
 export const KeptEntry = z.object({

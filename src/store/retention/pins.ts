@@ -5,7 +5,7 @@
 import { mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { isDigest, type Digest } from '../../wire/digest.ts'
 import { replaceFile, syncDirectory } from '../disk.ts'

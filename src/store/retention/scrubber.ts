@@ -5,7 +5,7 @@
  */
 import { readFileSync } from 'node:fs'
 import type { Logger } from 'pino'
-import { z } from 'zod'
+import * as z from 'zod'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { DigestHex, type Digest } from '../../wire/digest.ts'

@@ -4,7 +4,7 @@
  * Nodes and people have the same kind. The holder proves the key itself: in the handshake of a connection, or
  * under what it asks (proof.ts).
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { NodeName, PeerId } from '../names.ts'
 import type { Signer } from '../signature.ts'
 import { formatLimit, parseDuration } from '../../base/units.ts'

@@ -4,7 +4,7 @@
  *
  * These forms hold for every version of the protocol: they are how two versions find out about each other.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { isErrorCode, MeshError } from '../../base/errors.ts'
 import { NodeName, text } from '../names.ts'
 import { CertificateBytes, WallMs } from './certificate.ts'

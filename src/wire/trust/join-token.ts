@@ -6,7 +6,7 @@
  * those who look for secrets in places where they do not belong.
  */
 import { base58btc } from 'multiformats/bases/base58'
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeCanonical, encodeObject } from '../cbor.ts'
 import { sha256 } from '../digest.ts'

@@ -10,7 +10,7 @@
  * | GET /api/members | → MemberView[], by name |
  * | POST /api/members/NAME/revoke | RevokeOrder → Revoked, once it is durable |
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { RequestState } from '../api.ts'
 import { DigestBytes } from '../digest.ts'
 import { NodeName, PeerId, text } from '../names.ts'

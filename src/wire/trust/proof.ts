@@ -5,7 +5,7 @@
  * One that names no subject is good for whatever its holder may do, until it ends: what scripts and browsers
  * show instead of a key of their own.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { DigestBytes, sha256, type Digest } from '../digest.ts'
 import { PeerId, text } from '../names.ts'
 import type { Signer } from '../signature.ts'

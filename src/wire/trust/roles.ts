@@ -4,7 +4,7 @@
  * A certificate gives roles. An operation is open to those with one of the roles in its row; what is in no row
  * is open to nobody.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 
 export const ROLES = ['root', 'relay', 'worker', 'store', 'mirror', 'client', 'operator'] as const
 export const Role = z.enum(ROLES)

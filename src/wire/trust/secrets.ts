@@ -8,7 +8,7 @@
  * | POST /api/secrets/NAME/remove | → SecretView |
  * | POST /api/releases | ReleaseOrder → Released: what a worker asks before a build begins |
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../derivation.ts'
 import { AttemptId, CredentialName, text } from '../names.ts'
 import { Tag, WallMs } from './certificate.ts'

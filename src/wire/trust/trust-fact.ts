@@ -2,7 +2,7 @@
  * What the authority of a mesh says to all of its members: who follows it, who is revoked, and whose results
  * count. Signed, so that it may travel through anybody; rare, so that everybody may know all of it.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { NodeName, PeerId, text } from '../names.ts'
 import type { Signer } from '../signature.ts'
 import {

@@ -5,7 +5,7 @@
  * `POST /greeting`, dag-cbor in both directions. A client that wants to join first says nothing of itself: the
  * refusal that it gets is signed, and so proves whom it talks to.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../cbor.ts'
 import { digestBytes, sha256, type Digest } from '../digest.ts'

@@ -2,7 +2,7 @@
  * The configuration that is being put together: what was said, by flags, environment or answers, and the
  * proposals for the rest. Pure; the schema of the configuration judges it, nothing here does.
  */
-import { z } from 'zod'
+import * as z from 'zod'
 import { parseSize } from '../../../../base/units.ts'
 import { Role } from '../../../../wire/trust/roles.ts'
 import type { CommandLine } from '../../../config/command-line.ts'

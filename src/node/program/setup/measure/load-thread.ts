@@ -3,7 +3,7 @@
  * posts how much it did.
  */
 import { parentPort, workerData } from 'node:worker_threads'
-import { z } from 'zod'
+import * as z from 'zod'
 import { systemClock } from '../../../../base/clock.ts'
 
 const { gate, windowMs } = z
