@@ -14,6 +14,11 @@ const BUSY_SHARE_MAX = 0.01
 const MORE_BYTES_MIN = 12 * 1024 * 1024
 /** The C heap is trimmed at so many looks from a collection on: idle threads end later, and free their part then. */
 const TRIMS = 3
+/**
+ * A collection may come while the work only waits, as a request does for its builds. So one that leaves much more than the
+ * least ever left is repeated after so many idle looks, and then after twice as many each time.
+ */
+const AGAIN_LOOKS = 4
 
 export interface Memory {
   /** What the heap, and buffers beside it, have of the process. */
@@ -28,19 +33,26 @@ export interface Memory {
 /** Looks at it until it is disposed of. */
 export function giveMemoryBack(clock: Clock, memory: Memory = ownMemory()): Disposable {
   let leftBytes = 0
-  let trimsLeft = 0
+  let leastBytes = Number.POSITIVE_INFINITY
+  /** Idle looks since the last collection. */
+  let looks = 0
+  let againLooks = AGAIN_LOOKS
   let timer: Timer
-  const look = (): void => {
-    const isBusy = memory.busyShare() > BUSY_SHARE_MAX
-    if (!isBusy && memory.takenBytes() - leftBytes >= MORE_BYTES_MIN) {
+  const lookIdle = (): void => {
+    const takenBytes = memory.takenBytes()
+    const hasGrown = takenBytes - leftBytes >= MORE_BYTES_MIN
+    looks += 1
+    if (hasGrown || (looks >= againLooks && takenBytes - leastBytes >= MORE_BYTES_MIN)) {
       memory.collect()
       leftBytes = memory.takenBytes()
-      trimsLeft = TRIMS
+      leastBytes = Math.min(leastBytes, leftBytes)
+      looks = 0
+      againLooks = hasGrown ? AGAIN_LOOKS : 2 * againLooks
     }
-    if (!isBusy && trimsLeft > 0) {
-      trimsLeft -= 1
-      memory.trim()
-    }
+    if (looks < TRIMS) memory.trim()
+  }
+  const look = (): void => {
+    if (memory.busyShare() <= BUSY_SHARE_MAX) lookIdle()
     timer = clock.setTimer(LOOK_MS, look)
   }
   timer = clock.setTimer(LOOK_MS, look)

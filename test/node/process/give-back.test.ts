@@ -38,6 +38,29 @@ test('give back: what a burst left is collected when the node is idle, once', ()
   assert.equal(countAfter(200 * MIB, 0), 2)
 })
 
+test('give back: a collection that left much is repeated, less and less often, until that is gone', () => {
+  const clock = new StepClock()
+  let [takenBytes, liveBytes] = [60 * MIB, 50 * MIB]
+  const atLooks: number[] = []
+  let looks = 0
+  using giving = giveMemoryBack(clock, {
+    takenBytes: () => takenBytes,
+    busyShare: () => 0,
+    collect() {
+      atLooks.push(looks)
+      takenBytes = liveBytes
+    },
+    trim() {},
+  })
+  void giving
+  for (looks = 1; looks <= 200; looks++) {
+    if (looks === 10) [takenBytes, liveBytes] = [90 * MIB, 80 * MIB]
+    if (looks === 30) liveBytes = 55 * MIB
+    clock.step(10_000)
+  }
+  assert.deepEqual([atLooks, takenBytes], [[1, 10, 14, 22, 38], 55 * MIB])
+})
+
 test('give back: a collection leaves less than there was', () => {
   const memory = ownMemory()
   const garbage = new Map(Array.from({ length: 400_000 }, (_, at) => [at, { at }]))
