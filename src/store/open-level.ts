@@ -12,6 +12,8 @@ import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 
 /** A database keeps so many bytes of unpacked blocks for as long as it is open. The kernel caches the files anyway. */
 const CACHE_BYTES = 1024 * 1024
+/** A database keeps so many bytes of new entries until it writes a table, and as many again while it does. */
+const WRITE_BUFFER_BYTES = 4 * 1024 * 1024
 
 /** A database with bytes as keys and values. */
 export type Database = Level<Uint8Array, Uint8Array>
@@ -22,10 +24,11 @@ export interface LevelPlace {
   readonly holds: string
   /** What happens to the node if the operator moves the directory away. */
   readonly without: string
+  readonly writeBufferBytes?: number
 }
 
-/** For caches, whose damage is never reported. */
-export const CACHE = { holds: 'a cache', without: 'it is made anew' }
+/** For caches, whose damage is never reported. A node has several, and their entries are small. */
+export const CACHE = { holds: 'a cache', without: 'it is made anew', writeBufferBytes: 1024 * 1024 }
 
 /**
  * Opens or makes a database. Throws MESH0105 when another process has it open, MESH0109 when it is damaged,
@@ -39,6 +42,7 @@ export async function openLevel(place: LevelPlace): Promise<Database> {
     keyEncoding: 'view',
     valueEncoding: 'view',
     cacheSize: CACHE_BYTES,
+    writeBufferSize: place.writeBufferBytes ?? WRITE_BUFFER_BYTES,
   })
   try {
     await db.open()
