@@ -19,6 +19,8 @@ export interface Aim {
   readonly agent: Agent
   readonly host?: string
   readonly socketPath?: string
+  /** Without it Node compiles its pattern of IPv6 addresses to find one, which takes 5 ms. */
+  readonly servername?: ''
   readonly headers: Readonly<Record<string, string>>
 }
 
@@ -50,7 +52,12 @@ export class SocketRoute implements Route {
   }
 
   async aim(): Promise<Aim> {
-    return { agent: this.#agent, socketPath: this.#path, headers: { host: 'localhost' } }
+    return {
+      agent: this.#agent,
+      socketPath: this.#path,
+      servername: '',
+      headers: { host: 'localhost' },
+    }
   }
 
   pass(): undefined {
