@@ -20,7 +20,7 @@ export const HELPER_SOURCE = join(SOURCE_DIRECTORY, 'mesh-sandbox.c')
 /** The helper, and what is included in it. */
 const SOURCES = [
   HELPER_SOURCE,
-  ...['mesh-filter.c', 'spare-namespaces.c', 'build-log.c', 'spawner.c'].map((name) =>
+  ...['new-root.c', 'mesh-filter.c', 'spare-namespaces.c', 'build-log.c', 'spawner.c'].map((name) =>
     join(SOURCE_DIRECTORY, name),
   ),
 ]

@@ -7,7 +7,7 @@
  * and left no socket serves the next one.
  *
  * The tools, devices and files of /etc that most builds see take a fifth of that time. They are put together once, in a
- * mount namespace in which no build runs and no mount can be written; each build gets a copy of it.
+ * read-only root. No build runs in the mount namespace that has it: each gets a copy.
  */
 #include <linux/nsfs.h>
 

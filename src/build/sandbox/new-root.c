@@ -1,0 +1,336 @@
+/* The root directory of a build: the places of its specification, in a tmpfs or over layers; part of mesh-sandbox.c. */
+
+#define ROOT_OPTIONS "mode=0755,size=64m"
+
+/* The owner of what is made in the root; in an image that is the build. Without one, whoever makes it. */
+static uid_t root_uid = (uid_t)-1;
+static gid_t root_gid = (gid_t)-1;
+
+/* What open_parent() has opened last. */
+static int last_fd = -1;
+
+/*
+ * Opens the directory that holds `path` below `root`, making what is missing; `*name` becomes the last
+ * segment. Follows no link. Keeps the last one open: sorted inputs mostly share theirs.
+ */
+static int open_parent(int root, const char *path, const char **name)
+{
+	static char last[PATH_BYTES_MAX];
+	size_t length = (size_t)(strrchr(path, '/') - path);
+	*name = path + length + 1;
+	if (last_fd >= 0 && strlen(last) == length && memcmp(last, path, length) == 0) return last_fd;
+	int at = fcntl(root, F_DUPFD_CLOEXEC, 10);
+	check(at, "duplicate a descriptor");
+	memcpy(last, path, length);
+	last[length] = 0;
+	char walk[PATH_BYTES_MAX], *rest;
+	strcpy(walk, last);
+	for (char *segment = strtok_r(walk, "/", &rest); segment != NULL; segment = strtok_r(NULL, "/", &rest)) {
+		if (mkdirat(at, segment, 0755) == 0) check(fchownat(at, segment, root_uid, root_gid, AT_SYMLINK_NOFOLLOW), "chown the directory of %s", path);
+		else if (errno != EEXIST) fail_errno("make the directory of %s", path);
+		int next = openat(at, segment, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+		check(next, "open the directory of %s", path);
+		close(at);
+		at = next;
+	}
+	if (last_fd >= 0) close(last_fd);
+	return last_fd = at;
+}
+
+/* A layer may have anything where something is to be mounted: what is of another kind makes room. */
+static int make_room(int parent, const char *name, const char *path, mode_t type)
+{
+	struct stat stat;
+	if (fstatat(parent, name, &stat, AT_SYMLINK_NOFOLLOW) < 0) {
+		if (errno != ENOENT) fail_errno("stat %s", path);
+		return 0;
+	}
+	if ((stat.st_mode & S_IFMT) == type) return 1;
+	if (type != S_IFDIR && S_ISREG(stat.st_mode)) return 1;
+	if (S_ISDIR(stat.st_mode)) fail("the image has a directory at %s, where something else is needed", path);
+	check(unlinkat(parent, name, 0), "make room at %s", path);
+	return 0;
+}
+
+/* Mounts `tree`, which is closed, upon what is made for it. */
+static void mount_at(int root, int tree, const char *path, mode_t type)
+{
+	const char *name;
+	int parent = open_parent(root, path, &name);
+	if (make_room(parent, name, path, type)) {
+		/* It is mounted upon. */
+	} else if (type == S_IFDIR) {
+		if (mkdirat(parent, name, 0755) < 0 && errno != EEXIST) fail_errno("mkdir %s", path);
+	} else {
+		int fd = openat(parent, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0444);
+		if (fd < 0 && errno != EEXIST) fail_errno("make %s", path);
+		if (fd >= 0) close(fd);
+	}
+	check(syscall(NR_MOVE_MOUNT, tree, "", parent, name, MOVE_FROM_EMPTY_PATH), "mount at %s", path);
+	close(tree);
+}
+
+static void attach(int root, const char *host, const char *path, mode_t type, uint64_t flags)
+{
+	int tree = (int)syscall(NR_OPEN_TREE, AT_FDCWD, host, TREE_CLONE | TREE_CLOEXEC | TREE_RECURSIVE | TREE_NOFOLLOW);
+	check(tree, "open_tree %s", host);
+	struct stat stat;
+	check(fstat(tree, &stat), "stat %s", host);
+	if ((stat.st_mode & S_IFMT) != type) fail("%s has file type %o, expected %o", host, stat.st_mode & S_IFMT, type);
+	struct attributes attributes = {.set = flags, .propagation = MS_PRIVATE};
+	check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH | TREE_RECURSIVE, &attributes, sizeof attributes),
+		"mount_setattr %s (needs Linux 5.12)", host);
+	mount_at(root, tree, path, type);
+}
+
+/* No mount: a file that is mounted upon can be neither replaced nor removed. */
+static void copy_file(int root, const char *host, const char *path, int is_default)
+{
+	const char *name;
+	int parent = open_parent(root, path, &name);
+	if (!is_default && make_room(parent, name, path, S_IFLNK)) check(unlinkat(parent, name, 0), "make room at %s", path);
+	int to = openat(parent, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0644);
+	if (to < 0 && errno == EEXIST && is_default) return;
+	check(to, "make %s", path);
+	int from = open(host, O_RDONLY | O_CLOEXEC);
+	check(from, "open %s", host);
+	char bytes[16 * 1024];
+	ssize_t count;
+	while ((count = read(from, bytes, sizeof bytes)) > 0)
+		if (write(to, bytes, (size_t)count) != count) fail_errno("write %s", path);
+	check(count, "read %s", host);
+	check(fchown(to, root_uid, root_gid), "chown %s", path);
+	close(from);
+	close(to);
+}
+
+/* Makes the mounts, or else the links, of the words from byte `at` on: up to `shared` where that counts, or to the end. */
+static void place_all(const struct spec *spec, size_t at, int root, int links)
+{
+	for (;;) {
+		const char *key = next_string(spec, &at);
+		if (!strcmp(key, "end") || at == spec->shared_size) return;
+		if (is_flag(key)) continue;
+		const char *host = next_string(spec, &at);
+		if (!is_mount(key)) continue;
+		const char *path = next_string(spec, &at);
+		if (!strcmp(key, "link")) {
+			if (!links) continue;
+			const char *name;
+			int parent = open_parent(root, path, &name);
+			if (make_room(parent, name, path, S_IFLNK)) check(unlinkat(parent, name, 0), "make room at %s", path);
+			check(symlinkat(host, parent, name), "link %s", path);
+		} else if (!links) {
+			if (!strcmp(key, "dir")) attach(root, host, path, S_IFDIR, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV);
+			else if (!strcmp(key, "file")) attach(root, host, path, S_IFREG, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV);
+			else if (!strcmp(key, "copy")) copy_file(root, host, path, 0);
+			else if (!strcmp(key, "default")) copy_file(root, host, path, 1);
+			else if (!strcmp(key, "rw")) attach(root, host, path, S_IFDIR, ATTR_NOSUID | ATTR_NODEV);
+			else attach(root, host, path, S_IFCHR, ATTR_NOSUID | ATTR_NOEXEC);
+		}
+	}
+}
+
+static unsigned digit_of(char letter)
+{
+	return (unsigned)(letter <= '9' ? letter - '0' : letter - 'a' + 10);
+}
+
+/* `text` is NAME=HEX. */
+static void write_credential(int directory, const char *text, uid_t uid, gid_t gid)
+{
+	char name[256], bytes[4096];
+	size_t length = strcspn(text, "=");
+	const char *hex = text + length + 1;
+	if (text[length] == 0 || length >= sizeof name || memchr(text, '/', length) != NULL || strlen(hex) % 2 != 0 || hex[strspn(hex, "0123456789abcdef")] != 0)
+		fail("a credential in the specification is malformed");
+	memcpy(name, text, length);
+	name[length] = 0;
+	int fd = openat(directory, name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0400);
+	check(fd, "make the credential %s", name);
+	while (*hex != 0) {
+		size_t count = 0;
+		for (; count < sizeof bytes && *hex != 0; hex += 2) bytes[count++] = (char)(digit_of(hex[0]) << 4 | digit_of(hex[1]));
+		if (write(fd, bytes, count) != (ssize_t)count) fail_errno("write the credential %s", name);
+	}
+	check(fchown(fd, uid, gid), "chown the credential %s", name);
+	close(fd);
+}
+
+/* In memory, at no path of the host, and gone with the mounts of the build. */
+static void place_credentials(const struct spec *spec, int root, int as_root)
+{
+	int fs = (int)syscall(NR_FSOPEN, "tmpfs", FS_CLOEXEC);
+	check(fs, "open a tmpfs for the credentials");
+	check(syscall(NR_FSCONFIG, fs, FS_SET_STRING, "mode", "0500", 0), "set the mode of the credentials");
+	syscall(NR_FSCONFIG, fs, FS_SET_FLAG, "noswap", NULL, 0); /* where it can be had: as root, from Linux 6.4 on */
+	check(syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0), "make a tmpfs for the credentials");
+	int tree = (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, (unsigned)(ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC));
+	check(tree, "mount a tmpfs for the credentials");
+	close(fs);
+	uid_t uid = as_root ? spec->uid : (uid_t)-1; /* else what is ours is the build's */
+	gid_t gid = as_root ? spec->gid : (gid_t)-1;
+	for (int i = 0; i < spec->credential_count; i++) write_credential(tree, spec->credentials[i], uid, gid);
+	check(fchownat(tree, "", uid, gid, AT_EMPTY_PATH), "chown the credentials");
+	struct attributes attributes = {.set = ATTR_RDONLY};
+	check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes), "make the credentials read-only");
+	mount_at(root, tree, "/build/credentials", S_IFDIR);
+}
+
+/*
+ * A user namespace in which the files of whom we are belong to the build: as root, layers are seen through
+ * it, for their files are root's, and the build is somebody else.
+ */
+static int open_id_map(const struct spec *spec)
+{
+	int go[2];
+	char path[64], map[64];
+	check(pipe2(go, O_CLOEXEC), "make a pipe");
+	pid_t pid = fork();
+	check(pid, "fork");
+	if (pid == 0) {
+		prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
+		if (unshare(CLONE_NEWUSER) < 0 || write(go[1], "", 1) != 1) _exit(1);
+		for (;;) pause();
+	}
+	close(go[1]);
+	char ready;
+	if (read(go[0], &ready, 1) != 1) fail("a user namespace to map the owner of an image cannot be made");
+	close(go[0]);
+	snprintf(path, sizeof path, "/proc/%d/uid_map", pid);
+	snprintf(map, sizeof map, "%u %u 1", geteuid(), spec->uid);
+	write_file(path, map);
+	snprintf(path, sizeof path, "/proc/%d/gid_map", pid);
+	snprintf(map, sizeof map, "%u %u 1", getegid(), spec->gid);
+	write_file(path, map);
+	snprintf(path, sizeof path, "/proc/%d/ns/user", pid);
+	int fd = open(path, O_RDONLY | O_CLOEXEC);
+	check(fd, "open %s", path);
+	kill(pid, SIGKILL);
+	waitpid(pid, NULL, 0);
+	return fd;
+}
+
+/*
+ * Puts the layers on top of each other at `merged` below the working directory. What the build changes goes
+ * to `changes` and nowhere else; all that is in a layer is the build's own.
+ */
+static void mount_layers(const struct spec *spec)
+{
+	char options[256] = "lowerdir=";
+	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, .propagation = MS_PRIVATE};
+	int as_root = spec->id_map >= 0;
+	if (as_root) {
+		attributes.set |= ATTR_IDMAP;
+		attributes.userns = (uint64_t)spec->id_map;
+	}
+	for (int i = 0; i < spec->layer_count; i++) {
+		char name[8];
+		snprintf(name, sizeof name, "%d", i);
+		check(mkdir(name, 0755), "mkdir for a layer");
+		int tree = (int)syscall(NR_OPEN_TREE, AT_FDCWD, spec->layers[i], TREE_CLONE | TREE_CLOEXEC | TREE_NOFOLLOW);
+		check(tree, "open_tree %s", spec->layers[i]);
+		check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes), "mount_setattr %s (an image needs Linux 5.19 and a file system that maps owners)", spec->layers[i]);
+		check(syscall(NR_MOVE_MOUNT, tree, "", AT_FDCWD, name, MOVE_FROM_EMPTY_PATH), "mount the layer %s", spec->layers[i]);
+		close(tree);
+		if (i > 0) strcat(options, ":");
+		strcat(options, name);
+	}
+	check(mkdir("changes", 0755), "mkdir for the changes");
+	check(mount(spec->changes, "changes", NULL, MS_BIND, NULL), "mount %s", spec->changes);
+	for (int i = 0; i < 2; i++) {
+		const char *name = i == 0 ? "changes/upper" : "changes/work";
+		check(mkdir(name, 0755), "mkdir %s/%s", spec->changes, name + 8);
+		if (as_root) check(chown(name, spec->uid, spec->gid), "chown %s", name);
+	}
+	strcat(options, ",upperdir=changes/upper,workdir=changes/work");
+	if (!as_root) strcat(options, ",userxattr");
+	check(mkdir("merged", 0755), "mkdir for the image");
+	check(mount("image", "merged", "overlay", MS_NOSUID | MS_NODEV, options), "mount the image (overlay, %s)", options);
+	check(chdir("merged"), "chdir to the image");
+}
+
+/* Makes `/dev`, `/proc` or a directory below them, which an image may already have. */
+static void make_directory(const char *path, mode_t mode)
+{
+	if (mkdir(path, mode) < 0 && errno != EEXIST) fail_errno("make /%s", path);
+}
+
+static void make_read_only(const char *path)
+{
+	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV};
+	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, path, 0u, &attributes, sizeof attributes), "make the root read-only");
+}
+
+static int open_root(void)
+{
+	int root = open(".", O_PATH | O_DIRECTORY | O_CLOEXEC);
+	check(root, "open the new root");
+	return root;
+}
+
+/* No descriptor of it stays open: one would lead into the namespace in which it was opened. */
+static void close_root(int root)
+{
+	close(root);
+	if (last_fd >= 0) close(last_fd);
+	last_fd = -1;
+}
+
+/* Makes the root with the first mounts of the specification, and leaves this process in it. */
+static void begin_root(const struct spec *spec, int as_root)
+{
+	umask(0);
+	check(mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL), "make the mounts private (a container needs apparmor=unconfined)");
+	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount a tmpfs at %s", spec->root);
+	check(chdir(spec->root), "chdir %s", spec->root);
+	if (spec->layer_count > 0) {
+		mount_layers(spec);
+		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
+	}
+	int root = open_root();
+	place_all(spec, 0, root, 0);
+	make_directory("proc", 0555);
+	make_directory("dev", 0755);
+	make_directory("dev/shm", 0755);
+	close_root(root);
+}
+
+/* Makes all of a root that builds can share. It is read-only from then on. */
+static void make_shared_root(const struct spec *spec)
+{
+	begin_root(spec, 1);
+	make_directory("dev/pts", 0755);
+	make_directory("build", 0755);
+	make_directory("tmp", 0755);
+	int root = open_root();
+	place_all(spec, 0, root, 1);
+	close_root(root);
+	make_read_only(".");
+}
+
+static void make_root(const struct spec *spec, int as_root)
+{
+	if (spec->shared_size == 0) begin_root(spec, as_root);
+	else {
+		umask(0);
+		check(chdir(spec->root), "chdir %s", spec->root);
+		check(mount("mesh", "build", "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount /build");
+	}
+	int root = open_root();
+	if (spec->shared_size > 0) place_all(spec, spec->shared_size, root, 0);
+	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
+	/* Before the old root goes: the kernel allows a new proc only where one is in full view already. */
+	check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
+	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
+	make_directory("dev/pts", 0755);
+	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */
+	if (mount("devpts", "dev/pts", "devpts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620") < 0 && errno != ENODEV)
+		fail_errno("mount /dev/pts");
+	place_all(spec, spec->shared_size, root, 1);
+	check(syscall(SYS_pivot_root, ".", "."), "pivot_root (a container needs seccomp=unconfined)");
+	check(umount2(".", MNT_DETACH), "detach the old root");
+	check(chdir("/"), "chdir /");
+	if (spec->layer_count > 0) return; /* what is written there goes with the build */
+	make_read_only(spec->shared_size == 0 ? "/" : "/build");
+}
