@@ -113,9 +113,14 @@ test('spares: a shared root looks as one that is made for a single build', async
     for at in / /etc /dev /build /build/in /tmp /dev/shm; do touch $at/mark 2>&1; done; :`
   const source = { kind: 'file', hostPath: import.meta.filename } as const
   const named = (name: string) => ({ inputs: [{ path: `/build/in/${name}`, source }] })
-  await sharing.output(look, named('earlier'))
-  const seen = await sharing.output(look, named('own'))
-  assert.equal(seen, await plain.output(look, named('own')))
+  const isShared = '[ "$(stat -c %d /)" != "$(stat -c %d /build)" ] && echo shared; '
+  let seen = ''
+  await until('a build has a shared root', async () => {
+    await sharing.output(look, named('earlier'))
+    seen = await sharing.output(isShared + look, named('own'))
+    return seen.startsWith('shared\n')
+  })
+  assert.equal(seen, `shared\n${await plain.output(isShared + look, named('own'))}`)
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
 })
 

@@ -76,7 +76,7 @@ static void offer_root(const struct spec *spec)
 static int spare_networks[SPARE_NETWORKS_MAX], spare_network_count;
 /* -1 where there is none. */
 static int shared_root = -1;
-static int64_t shared_root_until_ms;
+static int64_t shared_root_until_ms, last_start_ms;
 /* Counts the changes of the host's mounts. A shared root has a copy of them, through which builds get their directories. */
 static unsigned mounts_version;
 
@@ -103,6 +103,14 @@ static ssize_t read_report(int report, char *bytes, size_t size, unsigned versio
 static int take_network(void)
 {
 	return spare_network_count == 0 ? -1 : spare_networks[--spare_network_count];
+}
+
+/* Of the new process. Making a root to share costs more than making one's own, so a build after a pause shares none. */
+static void choose_root(struct spec *spec)
+{
+	if (spec->shared_size == 0) return;
+	if (shared_root >= 0) spec->has_root = setns(shared_root, CLONE_NEWNS) == 0;
+	else if (now_ms() - last_start_ms >= SHARED_ROOT_MS) spec->shared_size = 0;
 }
 
 static void drop_root(void)

@@ -153,7 +153,7 @@ __attribute__((noreturn)) static void become_build(char *words, size_t size, int
 	enter_groups(&spec);
 	spec.offers_network = !spec.plain && !spec.network && spec.uid != geteuid();
 	spec.has_network = spec.offers_network && network >= 0 && setns(network, CLONE_NEWNET) == 0;
-	spec.has_root = spec.shared_size > 0 && shared_root >= 0 && setns(shared_root, CLONE_NEWNS) == 0;
+	choose_root(&spec);
 	connect_output(pipes[0], STDOUT_FILENO, &spec);
 	connect_output(pipes[1], STDERR_FILENO, &spec);
 	check(syscall(NR_CLOSE_RANGE, STATUS_FD + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
@@ -202,6 +202,7 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 		build->pid = pid;
 		answer("started %s %d", build->name, pid);
 	}
+	last_start_ms = now_ms();
 	if (network >= 0) close(network);
 	int is_heard = 1;
 	if (report[0] >= 0) {
