@@ -55,7 +55,7 @@ export async function bundle(
 ): Promise<void> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  const plugins = [lateModules(root), oneLanguage, noCollation, levelBinding]
+  const plugins = [lateModules(root), noCollation, levelBinding]
   await build({
     ...FOR_NODE,
     entryPoints: {
@@ -152,18 +152,6 @@ function lateModules(root: string): Plugin {
       })
     },
   }
-}
-
-/** zod has its messages in fifty languages, each a module that every process and thread would run at its start. */
-const oneLanguage: Plugin = {
-  name: 'one language',
-  setup(hooks) {
-    hooks.onResolve({ filter: /\/locales\/index\.js$/ }, ({ path }) => ({
-      path,
-      namespace: 'languages',
-    }))
-    hooks.onLoad({ filter: /./, namespace: 'languages' }, () => ({ contents: 'export {}' }))
-  },
 }
 
 /** The peer store of libp2p sorts by language where any fixed order serves, and Node takes 10 ms to load its collations. */

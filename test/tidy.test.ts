@@ -103,6 +103,7 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
     /^(?:node|cli|build)\/(?:.*-)?main\.ts$/,
     'return, and let main end the process',
   ],
+  [/^import \{ z \}/m, /^$/, 'import * as z, or the bundle gets all fifty languages of zod'],
   [/\bTODO\b|\bFIXME\b|\bXXX\b/, /^$/, 'resolve it, or file an issue'],
   [/@ts-(?:ignore|nocheck|expect-error)\b/, /^$/, 'say it in types'],
 ]

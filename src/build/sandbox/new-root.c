@@ -293,6 +293,7 @@ static void begin_root(const struct spec *spec, int as_root)
 	make_directory("proc", 0555);
 	make_directory("dev", 0755);
 	make_directory("dev/shm", 0755);
+	make_directory("dev/pts", 0755);
 	close_root(root);
 }
 
@@ -300,7 +301,6 @@ static void begin_root(const struct spec *spec, int as_root)
 static void make_shared_root(const struct spec *spec)
 {
 	begin_root(spec, 1);
-	make_directory("dev/pts", 0755);
 	make_directory("build", 0755);
 	make_directory("tmp", 0755);
 	int root = open_root();
@@ -323,7 +323,6 @@ static void make_root(const struct spec *spec, int as_root)
 	/* Before the old root goes: the kernel allows a new proc only where one is in full view already. */
 	check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
 	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
-	make_directory("dev/pts", 0755);
 	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */
 	if (mount("devpts", "dev/pts", "devpts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620") < 0 && errno != ENODEV)
 		fail_errno("mount /dev/pts");
