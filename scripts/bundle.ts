@@ -11,6 +11,7 @@ import { dirname, join, relative } from 'node:path'
 import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
 import { withLateSchemas } from './late-schemas.ts'
+import { packagePatches } from './package-patches.ts'
 
 /** It is loaded only where a person reads the log. */
 const EXTERNAL = ['pino-pretty']
@@ -55,7 +56,7 @@ export async function bundle(
 ): Promise<void> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  const plugins = [lateModules(root), noCollation, levelBinding]
+  const plugins = [lateModules(root), packagePatches, levelBinding]
   await build({
     ...FOR_NODE,
     entryPoints: {
@@ -117,8 +118,14 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
     /[^\0-\x7F]/g,
     (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
   )
-  writeFileSync(script, ascii)
+  writeFileSync(script, ascii.replaceAll(NAMED_MODULE, '$1({module('))
 }
+
+/**
+ * The bundler wraps each module in an object whose one method is named by the path. V8 makes a shape for each such name,
+ * and two thousand of them take a hundredth of a start.
+ */
+const NAMED_MODULE = /\b(__esm|__commonJS)\(\{"[^"]+"\(/g
 
 /** A module whose name is known only when the program runs, such as a generator, is no part of the script. */
 const importsOfScript = (text: string): string =>
@@ -152,22 +159,6 @@ function lateModules(root: string): Plugin {
       })
     },
   }
-}
-
-/** The peer store of libp2p sorts by language where any fixed order serves, and Node takes 10 ms to load its collations. */
-const noCollation: Plugin = {
-  name: 'no collation',
-  setup(hooks) {
-    hooks.onLoad(
-      { filter: /\/@libp2p\/peer-store\/.*\/(?:to-peer-pb|dedupe-addresses)\.js$/ },
-      async ({ path }) => ({
-        contents: (await readFile(path, 'utf8')).replaceAll(
-          /return (.+)\.localeCompare\((.+)\);/g,
-          'return ($1 > $2) - ($1 < $2);',
-        ),
-      }),
-    )
-  },
 }
 
 /** The module that loads the native code of Level looks for it beside itself, so it stays in its package. */

@@ -1,6 +1,7 @@
 /** sha256 of programs of the host, remembered in a file by path, size, time and inode: hashing them all takes a second. */
 import {
-  createReadStream,
+  closeSync,
+  openSync,
   readFileSync,
   realpathSync,
   renameSync,
@@ -8,12 +9,15 @@ import {
   writeFileSync,
 } from 'node:fs'
 import * as z from 'zod'
-import { PIECE_BYTES } from '../../files/file-io.ts'
+import { readAt } from '../../files/file-io.ts'
 import { ifThere } from '../../files/if-there.ts'
 import { DigestHex, Hasher, type Digest } from '../../wire/digest.ts'
 
 /** Files whose digests are kept; when full, it starts anew. */
 const CACHE_ENTRIES_MAX = 4096
+
+/** Several files are read at once, each through a buffer of this size. */
+const PIECE_BYTES = 256 * 1024
 
 const CacheFile = z.object({
   v: z.literal(1),
@@ -46,10 +50,7 @@ export class FileHashes {
     const stamp = `${size}-${mtimeNs}-${ctimeNs}-${ino}`
     const known = this.#entries.get(path)
     if (known?.stamp === stamp) return known.digest
-    const hasher = new Hasher()
-    for await (const piece of createReadStream(path, { highWaterMark: PIECE_BYTES }))
-      hasher.update(piece)
-    const digest = hasher.digest()
+    const digest = await hashFile(path)
     if (this.#entries.size >= CACHE_ENTRIES_MAX) this.#entries.clear()
     this.#entries.set(path, { stamp, digest })
     this.#isChanged = true
@@ -62,6 +63,19 @@ export class FileHashes {
     const draft = `${this.#path}-${process.pid}`
     writeFileSync(draft, JSON.stringify({ v: 1, entries }), { mode: 0o600 })
     renameSync(draft, this.#path)
+  }
+}
+
+async function hashFile(path: string): Promise<Digest> {
+  const file = openSync(path, 'r')
+  try {
+    const hasher = new Hasher()
+    const piece = Buffer.allocUnsafe(PIECE_BYTES)
+    for (let at = 0, count; (count = await readAt(file, piece, at)) > 0; at += count)
+      hasher.update(piece.subarray(0, count))
+    return hasher.digest()
+  } finally {
+    closeSync(file)
   }
 }
 
