@@ -48,7 +48,7 @@ export async function openGround(clock: Clock, options: GroundOptions): Promise<
     pipes,
     owner: layout,
     runTrial: trialRunner(walls, directory),
-    spareDirectory: pipes.directory,
+    directory: pipes.directory,
     onError,
   })
   const of: Partial<Record<Control, 1 | 2>> = {}

@@ -8,6 +8,7 @@
 import { constants } from 'node:os'
 import { quote } from '../base/quote.ts'
 import type { BuildEnd, BuildSpec, SandboxChoice } from './executor-protocol.ts'
+import type { StartControl } from './jobs/build-jobs.ts'
 import { placesOf, type HostLayout } from './sandbox-layout.ts'
 import { bwrapCommand } from './sandbox/bwrap-command.ts'
 import { helperCommand } from './sandbox/helper-command.ts'
@@ -19,17 +20,19 @@ export function sandboxCommand(
   sandbox: SandboxChoice,
   layout: HostLayout,
   spec: BuildSpec,
-  /** A FIFO in the sandbox to be open in the build at descriptors that its tools are told of. */
-  inherited?: string,
+  control?: Omit<StartControl, 'env'>,
 ): SandboxCommand {
-  const places = placesOf(layout, spec)
+  const inside = {
+    places: placesOf(layout, spec, control?.directory),
+    inherited: control?.inherited,
+  }
   switch (sandbox.method) {
     case 'helper':
-      return helperCommand(sandbox.program, layout, spec, { places, inherited })
+      return helperCommand(sandbox.program, layout, spec, inside)
     case 'bwrap':
-      return bwrapCommand(sandbox.program, layout, spec, { places, inherited })
+      return bwrapCommand(sandbox.program, layout, spec, inside)
     case 'unshare':
-      return unshareCommand(sandbox.program, layout, spec, { places, inherited })
+      return unshareCommand(sandbox.program, layout, spec, inside)
     case 'none':
       throw new Error('there is no sandbox on this machine')
   }

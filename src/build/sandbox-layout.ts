@@ -109,7 +109,7 @@ const STORE_ETC: Readonly<Record<StoreDirectory, Readonly<Record<string, string>
     hosts: STORE_HOSTS,
   },
 }
-/** Directory of an attempt in which its build is told things while it runs. */
+/** The directory in which a build is told things while it runs. Without a jobserver it is that of the attempt. */
 export const CONTROL = 'control'
 /** Directories of an attempt that its build may write. */
 export const WRITABLE = ['work', 'out', 'home', 'tmp'] as const
@@ -157,8 +157,13 @@ function writeEtc(
   })
 }
 
-/** Every place of one build, in order. */
-export function placesOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
+/** Every place of one build, in order. `control` is its control directory, where that is not in its attempt. */
+export function placesOf(layout: HostLayout, spec: BuildSpec, control?: string): SandboxMount[] {
+  return linksLast([...commonPlacesOf(layout, spec), ...ownPlacesOf(spec, control)])
+}
+
+/** The places that a build has in common with others of its kind, in order. */
+export function commonPlacesOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
   const places: SandboxMount[] = []
   if (spec.store !== undefined) {
     places.push(...layout.storeEtc[spec.store.directory], deviceAt('/dev/tty'))
@@ -168,15 +173,6 @@ export function placesOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
   places.push(...layout.devices)
   for (const path of spec.devices ?? []) places.push(deviceAt(path))
   if (spec.network) places.push(...layout.network)
-  places.push(...writablePlaces(spec))
-  if (spec.jobs !== undefined && spec.store === undefined)
-    places.push({ kind: 'dir', from: join(spec.directory, CONTROL), at: `/build/${CONTROL}` })
-  for (const { path, source } of spec.inputs)
-    places.push(
-      source.kind === 'symlink'
-        ? { kind: 'link', from: source.target, at: path }
-        : { kind: source.kind, from: source.hostPath, at: path },
-    )
   places.push(
     ...(spec.image === undefined ? [VAR_TMP] : []),
     { kind: 'link', from: 'pts/ptmx', at: '/dev/ptmx' },
@@ -185,16 +181,36 @@ export function placesOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
     { kind: 'link', from: '/proc/self/fd/1', at: '/dev/stdout' },
     { kind: 'link', from: '/proc/self/fd/2', at: '/dev/stderr' },
   )
-  return [
-    ...places.filter((place) => place.kind !== 'link'),
-    ...places.filter((place) => place.kind === 'link'),
-  ]
+  return linksLast(places)
 }
+
+/** The directories and inputs of one build, in order. */
+export function ownPlacesOf(spec: BuildSpec, control: string | undefined): SandboxMount[] {
+  const places = writablePlaces(spec)
+  if (spec.jobs !== undefined && spec.store === undefined)
+    places.push({
+      kind: 'dir',
+      from: control ?? join(spec.directory, CONTROL),
+      at: `/build/${CONTROL}`,
+    })
+  for (const { path, source } of spec.inputs)
+    places.push(
+      source.kind === 'symlink'
+        ? { kind: 'link', from: source.target, at: path }
+        : { kind: source.kind, from: source.hostPath, at: path },
+    )
+  return linksLast(places)
+}
+
+const linksLast = (places: readonly SandboxMount[]): SandboxMount[] => [
+  ...places.filter((place) => place.kind !== 'link'),
+  ...places.filter((place) => place.kind === 'link'),
+]
 
 function writablePlaces({ cwd, directory, store }: BuildSpec): SandboxMount[] {
   const place = (name: (typeof WRITABLE)[number], at: string): SandboxMount => ({
     kind: 'rw',
-    from: join(directory, name),
+    from: `${directory}/${name}`,
     at,
   })
   return store === undefined

@@ -2,9 +2,8 @@
  * Job control of the builds of one executor: each gets a jobserver in the directory where it is told things,
  * one pool moves tokens between them, and one that takes more than it has is told of in its log.
  *
- * A sealed build cannot write to that directory, so the directory and its jobserver move on to the next sealed build.
+ * A sealed build cannot write to that directory, so the directory and its jobserver serve the next sealed build as well.
  */
-import { renameSync } from 'node:fs'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -40,8 +39,8 @@ export interface BuildJobsDeps {
   /** Whom sealed builds run as. */
   readonly owner: { readonly uid: number; readonly gid: number }
   readonly runTrial: RunTrial
-  /** On the file system of the attempts; control directories wait there between two builds. */
-  readonly spareDirectory: string
+  /** Has the control directories of sealed builds. */
+  readonly directory: string
   readonly onError: (error: unknown) => void
 }
 
@@ -55,8 +54,10 @@ interface Spare {
 /** The jobserver of a build that runs. `end` is given the number that the build was told last. */
 interface Served {
   readonly server: Jobserver
-  /** The directory of the jobserver, as the build sees it. */
+  /** The control directory, on the host. */
   readonly directory: string
+  /** The directory of the jobserver, as the build sees it. */
+  readonly seenAt: string
   readonly end: (jobs: number) => Promise<void>
 }
 
@@ -65,13 +66,16 @@ export class BuildJobs implements AsyncDisposable {
   readonly #pool: TokenPool
   readonly #probe: MakeProbe
   readonly #spares: Spares<Spare>
-  #keptCount = 0
+  /** Whom sealed builds run as, where that is not who we are. */
+  readonly #owner: BuildJobsDeps['owner'] | undefined
+  #madeCount = 0
 
   constructor(deps: BuildJobsDeps) {
     this.#deps = deps
     this.#pool = new TokenPool(deps.clock, deps.onError)
     this.#probe = new MakeProbe(deps.runTrial)
-    this.#spares = new Spares(deps, discard)
+    this.#spares = new Spares<Spare>(deps, discard)
+    this.#owner = deps.owner.uid === process.geteuid?.() ? undefined : deps.owner
   }
 
   /**
@@ -85,20 +89,16 @@ export class BuildJobs implements AsyncDisposable {
   ): Promise<JobControl> {
     const style = await this.#probe.styleFor(spec)
     let control: JobControl | undefined
-    const build: ServedBuild = {
-      id: spec.attempt,
-      directory: plainPath(spec, CONTROL_AT),
-      jobs,
-      jobsMost: spec.jobsMost,
-      busy: () => control?.busy(),
-    }
-    const served = await (spec.isolation === 'host' ? this.#plain(build) : this.#sealed(build))
-    const { server, directory } = served
+    const build = { id: spec.attempt, jobs, jobsMost: spec.jobsMost, busy: () => control?.busy() }
+    const served = await (spec.isolation === 'host'
+      ? this.#plain({ ...build, directory: plainPath(spec, CONTROL_AT) })
+      : this.#sealed(build))
+    const { server, seenAt } = served
     control = new JobControl(this.#deps.clock, {
       served,
       jobs,
-      env: server.variables(style, { directory, descriptors }),
-      inherited: style === 'descriptors' ? `${directory}/${FIFO_NAME}` : undefined,
+      env: server.variables(style, { directory: seenAt, descriptors }),
+      inherited: style === 'descriptors' ? `${seenAt}/${FIFO_NAME}` : undefined,
     })
     return control
   }
@@ -122,21 +122,29 @@ export class BuildJobs implements AsyncDisposable {
     if (!isFit) stack.defer(() => rm(directory, { recursive: true, force: true }))
     const server = stack.use(await this.#openServer({ ...build, directory }))
     const parts = stack.move()
-    return { server, directory, end: () => parts.disposeAsync() }
-  }
-
-  async #sealed(build: ServedBuild): Promise<Served> {
-    const { owner } = this.#deps
-    const spare = this.#spares.take()
-    let server: Jobserver
-    if (spare === undefined) {
-      writeJobsFile(build.directory, build.jobs)
-      server = await this.#openServer(build, owner.uid === process.geteuid?.() ? undefined : owner)
-    } else server = await moveIn(spare, build)
     return {
       server,
-      directory: CONTROL_AT,
-      end: (jobs) => this.#keep(server, build.directory, jobs),
+      directory: build.directory,
+      seenAt: directory,
+      end: () => parts.disposeAsync(),
+    }
+  }
+
+  async #sealed(build: Omit<ServedBuild, 'directory'>): Promise<Served> {
+    const spare = this.#spares.take()
+    const directory = spare?.directory ?? join(this.#deps.directory, `control-${this.#madeCount++}`)
+    try {
+      if (spare?.jobs !== build.jobs) writeJobsFile(directory, build.jobs)
+      spare?.server.serve({ ...build, directory })
+      const server = spare?.server ?? (await this.#openServer({ ...build, directory }, this.#owner))
+      const end = async (jobs: number): Promise<void> => {
+        await server.release()
+        this.#spares.keep({ server, directory, jobs })
+      }
+      return { server, directory, seenAt: CONTROL_AT, end }
+    } catch (error) {
+      await discard({ server: spare?.server, directory })
+      throw error
     }
   }
 
@@ -145,37 +153,21 @@ export class BuildJobs implements AsyncDisposable {
     const makeFifo = (path: string): Promise<void> => pipes.name(path)
     return Jobserver.open({ clock, random, pool: this.#pool, makeFifo }, build, owner)
   }
-
-  async #keep(server: Jobserver, from: string, jobs: number): Promise<void> {
-    await server.release()
-    const directory = join(this.#deps.spareDirectory, `control-${this.#keptCount++}`)
-    try {
-      renameSync(from, directory)
-    } catch {
-      // As on a full disk: the directory goes with its attempt.
-      await server[Symbol.asyncDispose]()
-      return
-    }
-    this.#spares.keep({ server, directory, jobs })
-  }
 }
 
-async function moveIn(spare: Spare, build: ServedBuild): Promise<Jobserver> {
-  try {
-    renameSync(spare.directory, build.directory)
-    if (spare.jobs !== build.jobs) writeJobsFile(build.directory, build.jobs)
-    spare.server.serve(build)
-    return spare.server
-  } catch (error) {
-    await discard(spare)
-    throw error
-  }
-}
-
-async function discard({ server, directory }: Spare): Promise<void> {
-  await server[Symbol.asyncDispose]()
+async function discard({
+  server,
+  directory,
+}: {
+  readonly server: Jobserver | undefined
+  readonly directory: string
+}): Promise<void> {
+  await server?.[Symbol.asyncDispose]()
   await rm(directory, { recursive: true, force: true })
 }
+
+/** What the start of a build needs of its job control. */
+export type StartControl = Pick<JobControl, 'directory' | 'env' | 'inherited'>
 
 /** Of one build, from before its start until no process of it is alive. */
 export class JobControl {
@@ -205,6 +197,11 @@ export class JobControl {
     // Its name in nixpkgs and Guix: what their builders begin with. It does not change later.
     this.env = { ...parts.env, NIX_BUILD_CORES: String(parts.jobs) }
     this.inherited = parts.inherited
+  }
+
+  /** The control directory, on the host. */
+  get directory(): string {
+    return this.#served.directory
   }
 
   setJobs(jobs: number): void {

@@ -7,7 +7,7 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Usage } from '../../wire/result.ts'
 import type { BuildEnd, BuildSpec } from '../executor-protocol.ts'
 import type { BuildGroup } from '../groups/build-group.ts'
-import type { JobControl } from '../jobs/build-jobs.ts'
+import type { StartControl } from '../jobs/build-jobs.ts'
 
 /** How a build went, and what it used of what its own process can tell. */
 export interface BuildRun {
@@ -38,7 +38,7 @@ export interface BuildProcess {
 }
 
 export interface StartOptions {
-  readonly control: Pick<JobControl, 'env' | 'inherited'> | undefined
+  readonly control: StartControl | undefined
   readonly group: BuildGroup | undefined
 }
 

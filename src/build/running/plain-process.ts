@@ -5,7 +5,7 @@
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'
 import type { BuildSpec } from '../executor-protocol.ts'
-import { DESCRIPTORS, type JobControl } from '../jobs/build-jobs.ts'
+import { DESCRIPTORS, type StartControl } from '../jobs/build-jobs.ts'
 import { gatedCommand, plainBuildOf } from '../plain-command.ts'
 import { endOf, NO_USAGE, type BuildProcess } from './build-process.ts'
 
@@ -15,7 +15,7 @@ export function startPlain(
   options: {
     /** Descriptors for stdout and stderr; the caller closes them. */
     readonly output: readonly [number, number]
-    readonly control: Pick<JobControl, 'env' | 'inherited'> | undefined
+    readonly control: StartControl | undefined
   },
 ): BuildProcess {
   const { output, control } = options

@@ -12,6 +12,7 @@ import {
   SCRIPT_DESCRIPTORS,
   type BuildJobs,
   type JobControl,
+  type StartControl,
 } from '../jobs/build-jobs.ts'
 import { CONTROL } from '../sandbox-layout.ts'
 
@@ -31,7 +32,7 @@ export class Processors {
   }
 
   /** What its tools are told of the jobserver; undefined where it has none. */
-  get control(): Pick<JobControl, 'env' | 'inherited'> | undefined {
+  get control(): StartControl | undefined {
     return this.#control
   }
 
@@ -75,7 +76,7 @@ export class Processors {
   /** Tells it the number that it does not know yet. Throws what the disk says. */
   tell(): void {
     if (this.#told === this.#jobs) return
-    writeJobsFile(join(this.#directory, CONTROL), this.#jobs)
+    writeJobsFile(this.#control?.directory ?? join(this.#directory, CONTROL), this.#jobs)
     this.#control?.setJobs(this.#jobs)
     this.#told = this.#jobs
   }

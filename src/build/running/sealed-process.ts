@@ -7,7 +7,7 @@ import { closeSync, openSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import type { BuildEnd, BuildSpec, SandboxChoice } from '../executor-protocol.ts'
-import type { JobControl } from '../jobs/build-jobs.ts'
+import type { StartControl } from '../jobs/build-jobs.ts'
 import { parseReport, sandboxCommand } from '../sandbox-command.ts'
 import type { HostLayout } from '../sandbox-layout.ts'
 import { SEARCH_PATH } from '../tool-path.ts'
@@ -22,7 +22,7 @@ export async function startSealed(
   options: {
     /** Descriptors for stdout and stderr; the caller closes them. */
     readonly output: readonly [number, number]
-    readonly control: Pick<JobControl, 'env' | 'inherited'> | undefined
+    readonly control: StartControl | undefined
   },
 ): Promise<BuildProcess> {
   const { output, control } = options
@@ -30,7 +30,7 @@ export async function startSealed(
     sandbox,
     layout,
     { ...spec, env: { ...control?.env, ...spec.env } },
-    control?.inherited,
+    control,
   )
   const descriptors: (number | 'ignore')[] = []
   try {

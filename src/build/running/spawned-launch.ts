@@ -3,7 +3,13 @@ import type { Clock } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor-protocol.ts'
 import { plainBuildOf, programOf } from '../plain-command.ts'
 import { signalName } from '../sandbox-command.ts'
-import { placesOf, type HostLayout, type SandboxMount } from '../sandbox-layout.ts'
+import {
+  commonPlacesOf,
+  ownPlacesOf,
+  placesOf,
+  type HostLayout,
+  type SandboxMount,
+} from '../sandbox-layout.ts'
 import { commandWords, helperWords, placeWords } from '../sandbox/helper-command.ts'
 import type { SpawnedBuild, SpawnedEnd, Spawner } from '../spawner/spawner.ts'
 import type { OutputListener } from './build-output.ts'
@@ -132,17 +138,18 @@ function sealedWords(
   const env = { ...control?.env, ...spec.env }
   const wordsWith = (places: readonly SandboxMount[]): string[] =>
     helperWords(layout, { ...spec, env }, { places, inherited: control?.inherited })
-  const places = placesOf(layout, spec)
-  if (!hasUsualRoot(spec)) return wordsWith(places)
-  const shared = placeWords(places.filter((place) => !isOwn(place)))
-  return shared.concat('shared', wordsWith(places.filter(isOwn)))
+  if (!hasUsualRoot(spec)) return wordsWith(placesOf(layout, spec, control?.directory))
+  const shared = usualRoots.get(layout) ?? placeWords(commonPlacesOf(layout, spec)).join('\0')
+  usualRoots.set(layout, shared)
+  return [shared, 'shared', ...wordsWith(ownPlacesOf(spec, control?.directory))]
 }
 
-/** All such builds have the same places but for their own ones, so the spawner may put those together once. */
+/** All such builds have the same common places, so the spawner may put those together once. */
 const hasUsualRoot = ({ store, image, network, devices = [] }: BuildSpec): boolean =>
   store === undefined && image === undefined && !network && devices.length === 0
 
-const isOwn = ({ at }: SandboxMount): boolean => at === '/tmp' || at.startsWith('/build/')
+/** The words of those places, joined as the spawner is sent them. */
+const usualRoots = new WeakMap<HostLayout, string>()
 
 function plainWords(spec: BuildSpec, control: StartOptions['control']): string[] {
   const plain = plainBuildOf(spec, control?.env)
