@@ -18,7 +18,7 @@ export function resetHeapFlags(set = setFlagsFromString): void {
   set('--heap-growing-percent=0')
 }
 
-/** Has garbage collected when the heap has grown by half. Returns what is to be called when a thread is started. */
+/** Has garbage collected when the heap has grown by a quarter. Returns what is to be called when a thread is started. */
 export function keepHeapSmall(clock: Clock, set = setFlagsFromString): () => void {
   let untilMs = 0
   let timer: Timer | undefined
@@ -26,7 +26,7 @@ export function keepHeapSmall(clock: Clock, set = setFlagsFromString): () => voi
     resetHeapFlags(set)
     untilMs = Math.max(untilMs, clock.nowMs() + forMs)
     timer?.cancel()
-    timer = clock.setTimer(untilMs - clock.nowMs(), () => set('--heap-growing-percent=50'))
+    timer = clock.setTimer(untilMs - clock.nowMs(), () => set('--heap-growing-percent=25'))
   }
   pause(PROCESS_START_MS)
   return () => pause(THREAD_START_MS)
