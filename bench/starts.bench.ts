@@ -7,7 +7,7 @@ import { compared, median, timed, type Figure, type Subject } from './subject.ts
 import { WarmClient } from './warm-client.ts'
 
 const NODE = { name: 'alone', role: 'root,worker,store' }
-const NODE_ROUNDS = 5
+const NODE_ROUNDS = 11
 const COMMAND_ROUNDS = 15
 /** Rounds before those, in which code is compiled and kept, and the warm process starts. */
 const FIRST_ROUNDS = 6

@@ -20,8 +20,8 @@ const PATCHES: readonly Patch[] = [
   // The curves try whether there are random numbers. Node has them, and takes 4 ms to load its Web Crypto.
   {
     file: /\/@noble\/curves\/abstract\/curve\.js$/,
-    from: /\bprobeRandomBytes\(randomBytes, BLIND_BYTES\)/g,
-    to: 'randomBytes',
+    from: /\bfunction probeRandomBytes\(randomBytes, length\) \{/g,
+    to: '$& return randomBytes;',
   },
 ]
 

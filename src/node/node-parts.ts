@@ -11,7 +11,7 @@ import { randomId, type Random } from '../base/random.ts'
 import { openExecutor } from '../build/open-executor.ts'
 import type { Executor } from '../build/executor.ts'
 import { openFileWorkers, type FileWorkers } from '../files/workers/file-workers.ts'
-import { openActionCache } from '../store/action-cache.ts'
+import { openActionCache, type ActionCache } from '../store/action-cache.ts'
 import { openFsBlobStore, type FsBlobStore } from '../store/fs-blob-store.ts'
 import { casRoutes } from '../store/http-routes.ts'
 import type { PeerRecord } from '../wire/peer-record.ts'
@@ -89,8 +89,9 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
     }),
   )
   const opening = config.roles.includes('worker') ? beginMachine(ground) : undefined
-  const self = await openSelf(ground, directory)
-  const base = await openBase(ground, self)
+  // Each waits for a dozen synced writes in a new directory.
+  const [self, stores] = await allEnded([openSelf(ground, directory), openStores(ground)])
+  const base = await openBase(ground, self, stores)
   const { plane: peers, port: index } = self
   const blobs = await openBlobs({ ...ground, ...base, peers, index }, config, stack)
   const work = await openWork(ground, self, base, { ...blobs, machine: opening })
@@ -205,24 +206,50 @@ async function openSelf(
 
 // ---- what everything else stands on
 
-interface Base {
+interface Stores {
+  readonly workers: FileWorkers
+  readonly store: FsBlobStore
+  readonly results: ActionCache
+}
+
+async function openStores({ clock, log, config, stack }: Ground): Promise<Stores> {
+  const workers = stack.use(openFileWorkers({ clock, log: log.child({ component: 'files' }) }))
+  const [store, results] = await allEnded([
+    openFsBlobStore(
+      { clock, log: log.child({ component: 'store' }), workers },
+      {
+        directory: join(config.data, 'store'),
+        quotaBytes: config.quotaBytes,
+        floorBytes: config.floorBytes,
+        floorShare: config.floorShare,
+        recentMs: config.roles.includes('mirror') ? MIRROR_RECENT_MS : undefined,
+      },
+    ).then((opened) => stack.use(opened)),
+    openActionCache({ log }, { directory: join(config.data, 'actions') }).then((opened) =>
+      stack.use(opened),
+    ),
+  ])
+  return { workers, store, results }
+}
+
+interface Base extends Omit<Stores, 'results'> {
   /** Addresses of this machine that other machines can use now. */
   readonly ownHosts: () => readonly string[]
-  readonly workers: FileWorkers
   readonly host: Host
-  readonly store: FsBlobStore
   readonly actions: TrustedResults
   readonly objects: ObjectIndex
   /** Ends when the node stops, before any part closes that is opened later. */
   readonly signal: AbortSignal
 }
 
-async function openBase(ground: Ground, { seed, members }: Self): Promise<Base> {
-  const { clock, log, config, stack } = ground
+async function openBase(
+  { clock, log, config, stack }: Ground,
+  { seed, members }: Self,
+  { workers, store, results }: Stores,
+): Promise<Base> {
   const { trust, doorkeeper } = members
-  const workers = stack.use(openFileWorkers({ clock, log: log.child({ component: 'files' }) }))
-  const [host, store, results] = await openTogether(stack, [
-    openHost(
+  const host = stack.use(
+    await openHost(
       { log: log.child({ component: 'libp2p' }), clock },
       {
         privateKeySeed: seed,
@@ -234,18 +261,7 @@ async function openBase(ground: Ground, { seed, members }: Self): Promise<Base> 
           may(doorkeeper.standingOf(peer)?.roles ?? [], 'relay') ? RELAY_WEIGHT : 1,
       },
     ),
-    openFsBlobStore(
-      { clock, log: log.child({ component: 'store' }), workers },
-      {
-        directory: join(config.data, 'store'),
-        quotaBytes: config.quotaBytes,
-        floorBytes: config.floorBytes,
-        floorShare: config.floorShare,
-        recentMs: config.roles.includes('mirror') ? MIRROR_RECENT_MS : undefined,
-      },
-    ),
-    openActionCache({ log }, { directory: join(config.data, 'actions') }),
-  ])
+  )
   const lifetime = new AbortController()
   stack.defer(() => lifetime.abort(new MeshError('MESH0108', 'the node is stopping')))
   const actions = new TrustedResults(results, trust.book)
@@ -265,13 +281,11 @@ async function openBase(ground: Ground, { seed, members }: Self): Promise<Base> 
   }
 }
 
-/** Waits for all of them; the stack closes those that opened, also when another one failed. */
-async function openTogether<T extends readonly AsyncDisposable[]>(
-  stack: AsyncDisposableStack,
-  opening: { readonly [K in keyof T]: Promise<T[K]> },
-): Promise<T> {
-  const results = await Promise.allSettled(opening)
-  for (const result of results) if (result.status === 'fulfilled') stack.use(result.value)
+/** Like `Promise.all`, but a failure waits for the others: the stack can close only what has been opened. */
+async function allEnded<T extends readonly unknown[] | []>(
+  opening: T,
+): Promise<{ -readonly [K in keyof T]: Awaited<T[K]> }> {
+  await Promise.allSettled(opening)
   return await Promise.all(opening)
 }
 

@@ -32,16 +32,23 @@ export async function probeBuildPlace(data: string): Promise<Ability> {
   }
   try {
     const { code, why } = await tryProgram('/bin/sh', ['-c', TRIAL, 'sh', own])
-    const place = shown(dirname(own))
-    if (code === 0) return { ok: true, why: `a program ran in ${place}` }
+    if (code === 0) return ranIn(dirname(own))
     // A trial that could not be started, or took too long, says nothing about the file system.
     if (code !== NOT_EXECUTABLE) return { ok: true, why: `not tried: ${why}` }
     // The shell prints the file name before the reason.
-    return { ok: false, why: `programs do not run in ${place}: ${why.split(': ').at(-1)}` }
+    return {
+      ok: false,
+      why: `programs do not run in ${shown(dirname(own))}: ${why.split(': ').at(-1)}`,
+    }
   } finally {
     await removeTree(own)
   }
 }
+
+export const ranIn = (place: string): Ability => ({
+  ok: true,
+  why: `a program ran in ${shown(place)}`,
+})
 
 const shown = (path: string): string => oneLine(path, PLACE_CHARS_MAX)
 

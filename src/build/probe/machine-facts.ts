@@ -10,7 +10,7 @@ import type { DiskSpace } from '../../store/disk.ts'
 import type { SandboxChoice } from '../executor-protocol.ts'
 import { outerIds } from '../sandbox-layout.ts'
 import { probeAbilities, probeKvm, type Abilities } from './abilities.ts'
-import { probeBuildPlace } from './build-place.ts'
+import { probeBuildPlace, ranIn } from './build-place.ts'
 import { probeCgroups, type Cgroups } from './cgroups.ts'
 import { probeEngines, type Engine } from './engines.ts'
 import { readDisk, readProcessor } from './hardware.ts'
@@ -67,12 +67,13 @@ export interface ProbeOptions {
 export async function probeOffer({ data, directory, systems }: ProbeOptions): Promise<OfferFacts> {
   const place = directory === undefined ? {} : { directory }
   const kernel = { system: systemOfKernel(machine()), release: release() }
-  const [{ runnable, others }, disk, buildPlace, kvm] = await Promise.all([
+  const [{ runnable, others }, disk, kvm] = await Promise.all([
     probeAllSystems({ ...place, systems }),
     readDisk(data),
-    probeBuildPlace(data),
     probeBothKvm(),
   ])
+  const hasRunThere = directory === data && runnable.some(({ how }) => how === 'native')
+  const buildPlace = hasRunThere ? ranIn(data) : await probeBuildPlace(data)
   const userland = readUserland()
   return {
     kernel,

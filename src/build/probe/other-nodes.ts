@@ -5,7 +5,7 @@
 import { existsSync, readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import * as z from 'zod'
-import { allProcesses, readProcess, type ProcessStat } from '../../proc/process-stat.ts'
+import { allPids, readProcess, statOf, type ProcessStat } from '../../proc/process-stat.ts'
 import { LOCK_FILE } from '../../wire/node-file.ts'
 
 const SPAWNER = 'mesh-sandbox'
@@ -20,16 +20,17 @@ const Options = z.object({ directory: z.string() })
  */
 export function otherNodes(data: string, proc = '/proc'): string[] {
   const lines = new Map(
-    allProcesses(proc).map((stat) => {
-      const line = readProcess(() => readFileSync(`${proc}/${stat.pid}/cmdline`, 'utf8')) ?? ''
-      return [stat.pid, { stat, words: line.split('\0') }]
+    allPids(proc).map((pid) => {
+      const line = readProcess(() => readFileSync(`${proc}/${pid}/cmdline`, 'utf8')) ?? ''
+      return [pid, line.split('\0', 3)]
     }),
   )
-  const isSpawner = (pid: number): boolean => lines.get(pid)?.words[0] === SPAWNER
-  const directories = [...lines.values()].flatMap(({ stat, words }) => {
-    if (!isSpawner(stat.pid)) return directoryOf(words) ?? []
+  const isSpawner = (pid: number): boolean => lines.get(pid)?.[0] === SPAWNER
+  const directories = [...lines].flatMap(([pid, words]) => {
+    if (!isSpawner(pid)) return directoryOf(words) ?? []
+    const stat = statOf(pid, proc)
     // Processes below a spawner are builds.
-    return isSpawner(stat.parent) ? [] : (homeOf(stat, proc) ?? [])
+    return stat === undefined || isSpawner(stat.parent) ? [] : (homeOf(stat, proc) ?? [])
   })
   const own = readProcess(() => realpathSync(data)) ?? data
   return [...new Set(directories)].filter(
