@@ -1,8 +1,18 @@
 /** Positioned reads and writes of open descriptors: what `node:fs` has, without its short counts. */
-import { read, writev } from 'node:fs'
+import { closeSync, openSync, read, writev } from 'node:fs'
 
 /** Pieces in which files are read and written: one trip to the thread pool each. */
 export const PIECE_BYTES = 512 * 1024
+
+/** A descriptor for one block. It is opened and closed at once, which takes less than a trip to the thread pool. */
+export function openFile(
+  path: string,
+  flags: string,
+  mode?: number,
+): Disposable & { readonly fd: number } {
+  const fd = openSync(path, flags, mode)
+  return { fd, [Symbol.dispose]: () => closeSync(fd) }
+}
 
 /** Up to `buffer.byteLength` bytes from `positionBytes`; 0 at the end of the file. */
 export function readAt(file: number, buffer: Buffer, positionBytes: number): Promise<number> {

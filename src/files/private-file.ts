@@ -1,28 +1,28 @@
 /** Small files that are for their owner alone, such as keys: read with suspicion, written whole or not at all. */
-import { open, rename, stat, type FileHandle } from 'node:fs/promises'
+import { fstatSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 import { decodeObject } from '../wire/cbor.ts'
+import { openFile } from './file-io.ts'
 import { makeDirectories } from './make-directories.ts'
+import { replaceFileLater } from './replace-file.ts'
 
 /** Makes a directory for such files. Throws MESH0104 when others have access to it. */
 export async function openPrivateDirectory(path: string): Promise<void> {
   await makeDirectories(path, 0o700)
-  refuseOthers(path, await stat(path), '700')
+  refuseOthers(path, statSync(path), '700')
 }
 
 /** Undefined when there is none. Throws MESH0104 when others have access to it. */
-export async function readPrivate(path: string): Promise<Buffer | undefined> {
-  let file: FileHandle
+export function readPrivate(path: string): Buffer | undefined {
   try {
-    file = await open(path, 'r')
+    using file = openFile(path, 'r')
+    refuseOthers(path, fstatSync(file.fd), '600')
+    return readFileSync(file.fd)
   } catch (error) {
     if (hasCode(error, 'ENOENT')) return undefined
     throw error
   }
-  await using _ = file
-  refuseOthers(path, await file.stat(), '600')
-  return await file.readFile()
 }
 
 /**
@@ -34,7 +34,7 @@ export async function readPrivateObject<T>(
   path: string,
   { holds, without }: { readonly holds: string; readonly without: string },
 ): Promise<T | undefined> {
-  const bytes = await readPrivate(path)
+  const bytes = readPrivate(path)
   if (bytes === undefined) return undefined
   try {
     return decodeObject(schema, bytes, holds)
@@ -51,21 +51,11 @@ export async function readPrivateObject<T>(
 }
 
 /** After a crash at any moment there is the whole file, or what was there before. */
-export async function writePrivate(
+export const writePrivate = (
   directory: string,
   name: string,
   bytes: Uint8Array | string,
-): Promise<void> {
-  const draft = join(directory, `${name}.new`)
-  {
-    await using file = await open(draft, 'w', 0o600)
-    await file.writeFile(bytes)
-    await file.sync()
-  }
-  await rename(draft, join(directory, name))
-  await using parent = await open(directory, 'r')
-  await parent.sync()
-}
+): Promise<void> => replaceFileLater(join(directory, name), bytes, 0o600)
 
 /** A private file that is written whole whenever what it holds has changed: one write at a time. */
 export class PrivateFile {

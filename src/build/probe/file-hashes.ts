@@ -1,15 +1,7 @@
 /** sha256 of programs of the host, remembered in a file by path, size, time and inode: hashing them all takes a second. */
-import {
-  closeSync,
-  openSync,
-  readFileSync,
-  realpathSync,
-  renameSync,
-  statSync,
-  writeFileSync,
-} from 'node:fs'
+import { readFileSync, realpathSync, renameSync, statSync, writeFileSync } from 'node:fs'
 import * as z from 'zod'
-import { readAt } from '../../files/file-io.ts'
+import { openFile, readAt } from '../../files/file-io.ts'
 import { ifThere } from '../../files/if-there.ts'
 import { DigestHex, Hasher, type Digest } from '../../wire/digest.ts'
 
@@ -67,16 +59,12 @@ export class FileHashes {
 }
 
 async function hashFile(path: string): Promise<Digest> {
-  const file = openSync(path, 'r')
-  try {
-    const hasher = new Hasher()
-    const piece = Buffer.allocUnsafe(PIECE_BYTES)
-    for (let at = 0, count; (count = await readAt(file, piece, at)) > 0; at += count)
-      hasher.update(piece.subarray(0, count))
-    return hasher.digest()
-  } finally {
-    closeSync(file)
-  }
+  using file = openFile(path, 'r')
+  const hasher = new Hasher()
+  const piece = Buffer.allocUnsafe(PIECE_BYTES)
+  for (let at = 0, count; (count = await readAt(file.fd, piece, at)) > 0; at += count)
+    hasher.update(piece.subarray(0, count))
+  return hasher.digest()
 }
 
 /** A file that a crash has cut short is as good as none. */

@@ -26,7 +26,7 @@ export type Login = z.infer<typeof Login>
 
 /** Throws MESH0104 where others may read it, MESH0210 for a damaged one. */
 export async function readLogin(env: Context['env']): Promise<Login | undefined> {
-  const bytes = await readPrivate(loginPath(env))
+  const bytes = readPrivate(loginPath(env))
   return bytes && decodeObject(Login, bytes, `the login in ${loginPath(env)}`)
 }
 

@@ -21,7 +21,7 @@ export async function openRecordSigner(
   deps: { readonly clock: Clock; readonly signer: Signer },
   options: { readonly directory: string },
 ): Promise<(facts: PeerFacts) => PeerRecord> {
-  const last = LastSeq.parse((await readPrivate(join(options.directory, FILE)))?.toString())
+  const last = LastSeq.parse(readPrivate(join(options.directory, FILE))?.toString())
   let seq = Math.max(deps.clock.wallMs(), last + SEQS_PER_START)
   await writePrivate(options.directory, FILE, `${seq}\n`)
   let said = ''

@@ -36,7 +36,7 @@ export async function openTlsIdentity(
 ): Promise<TlsIdentity> {
   const { directory, peerId } = options
   const wallMs = deps.clock.wallMs()
-  const kept = await readPrivate(join(directory, FILE))
+  const kept = readPrivate(join(directory, FILE))
   const usable = kept === undefined ? undefined : parse(kept.toString(), wallMs)
   if (usable !== undefined) return usable
   const keys = await promisify(generateKeyPair)('ec', { namedCurve: 'P-256' })

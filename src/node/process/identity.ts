@@ -70,7 +70,7 @@ export function identityOf(seed: Uint8Array): Identity {
 
 /** Undefined when there is none yet. */
 async function readSeed(path: string): Promise<Uint8Array | undefined> {
-  const seed = await readPrivate(path)
+  const seed = readPrivate(path)
   if (seed !== undefined && seed.byteLength !== SEED_BYTES)
     throw new MeshError(
       'MESH0104',

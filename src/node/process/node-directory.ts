@@ -9,17 +9,16 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import {
-  chmod,
-  lstat,
-  mkdir,
-  mkdtemp,
-  open,
-  readFile,
-  rename,
-  rm,
-  writeFile,
-  type FileHandle,
-} from 'node:fs/promises'
+  chmodSync,
+  closeSync,
+  ftruncateSync,
+  openSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
+import { lstat, mkdir, mkdtemp, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as z from 'zod'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
@@ -71,28 +70,29 @@ export async function openNodeDirectory(options: {
   const nodeFile = join(path, NODE_FILE)
   let socketPath: string
   try {
-    await rm(nodeFile, { force: true })
+    rmSync(nodeFile, { force: true })
     socketPath = await placeSocket(path, options.temporary)
   } catch (error) {
-    await lock.close()
+    closeSync(lock)
     throw error
   }
-  let disposed: Promise<void> | undefined
-  const dispose = async (): Promise<void> => {
-    await rm(nodeFile, { force: true })
-    await rm(socketPath, { force: true })
-    await lock.truncate(0)
-    await lock.close()
-  }
+  let isDisposed = false
   return {
     path,
     socketPath,
     async publish(file) {
       const draft = `${nodeFile}.new`
-      await writeFile(draft, `${JSON.stringify(file)}\n`, { mode: 0o644 })
-      await rename(draft, nodeFile)
+      writeFileSync(draft, `${JSON.stringify(file)}\n`, { mode: 0o644 })
+      renameSync(draft, nodeFile)
     },
-    [Symbol.asyncDispose]: () => (disposed ??= dispose()),
+    async [Symbol.asyncDispose]() {
+      if (isDisposed) return
+      isDisposed = true
+      rmSync(nodeFile, { force: true })
+      rmSync(socketPath, { force: true })
+      ftruncateSync(lock)
+      closeSync(lock)
+    },
   }
 }
 
@@ -100,7 +100,7 @@ async function makePrivate(path: string): Promise<void> {
   try {
     await makeDirectories(path, 0o700)
     // It may have been there, and wider: so does systemd make them.
-    await chmod(path, 0o700)
+    chmodSync(path, 0o700)
   } catch (error) {
     if (isDiskFull(error))
       throw new MeshError('MESH0503', messageOf(error), { where: path, cause: error })
@@ -125,29 +125,29 @@ async function takeLock(
     adviceWhenTaken,
     onTaken,
   }: Omit<Parameters<typeof openNodeDirectory>[0], 'path'>,
-): Promise<FileHandle> {
-  const file = await open(join(directory, LOCK_FILE), 'a+', 0o600)
+): Promise<number> {
+  const file = openSync(join(directory, LOCK_FILE), 'a+', 0o600)
   try {
     const wasFree = await tryFlock(file, flock)
     // Read after that: what a killed daemon wrote is replaced once the lock is held.
-    const holder = parseHolder(await file.readFile('utf8'))
+    const holder = parseHolder(readFileSync(file, 'utf8'))
     if (wasFree === false || (wasFree === undefined && isRunning(holder)))
       throw heldBy(holder, directory, adviceWhenTaken)
     await onTaken?.()
-    await file.truncate(0)
+    ftruncateSync(file)
     const self: Holder = { pid: process.pid, startTicks: startTicks(process.pid) ?? '' }
-    await file.write(`${JSON.stringify(self)}\n`)
+    writeFileSync(file, `${JSON.stringify(self)}\n`)
     return file
   } catch (error) {
-    await file.close()
+    closeSync(file)
     throw error
   }
 }
 
 /** Whether the lock was free; undefined where there is no way to lock. */
-async function tryFlock(file: FileHandle, flock: string): Promise<boolean | undefined> {
+async function tryFlock(file: number, flock: string): Promise<boolean | undefined> {
   const child = spawn(flock, ['--exclusive', '--nonblock', '3'], {
-    stdio: ['ignore', 'ignore', 'ignore', file.fd],
+    stdio: ['ignore', 'ignore', 'ignore', file],
   })
   try {
     const [code]: unknown[] = await once(child, 'close')
@@ -215,7 +215,7 @@ async function placeSocket(directory: string, temporary: string): Promise<string
         hints: ['choose a shorter one: --data DIR, or set TMPDIR'],
       },
     )
-  await rm(path, { force: true })
+  rmSync(path, { force: true })
   return path
 }
 

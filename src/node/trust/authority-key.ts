@@ -118,7 +118,7 @@ async function makeWay(
   next: AuthorityFile,
   leave: () => Promise<void>,
 ): Promise<void> {
-  const bytes = await readPrivate(path)
+  const bytes = readPrivate(path)
   if (bytes === undefined) return
   let there: AuthorityFile
   try {
@@ -148,7 +148,7 @@ function keyOf({ mesh, seed, successions }: AuthorityFile): AuthorityKey {
 
 async function readFile(directory: string): Promise<AuthorityFile | undefined> {
   const path = join(directory, FILE)
-  const bytes = await readPrivate(path)
+  const bytes = readPrivate(path)
   if (bytes === undefined) return undefined
   try {
     return decodeObject(AuthorityFile, bytes, 'the authority of this mesh')

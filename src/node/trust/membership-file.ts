@@ -36,7 +36,7 @@ export async function readMembership(directory: string): Promise<Membership | un
 
 async function readFile(directory: string, file: string): Promise<Membership | undefined> {
   const path = join(directory, file)
-  const bytes = await readPrivate(path)
+  const bytes = readPrivate(path)
   if (bytes === undefined) return undefined
   try {
     return decodeObject(Membership, bytes, 'the membership of this node')

@@ -61,7 +61,7 @@ export class Sessions {
   static async open(deps: SessionsDeps, directory: string): Promise<Sessions> {
     const sessions = new Sessions(deps, directory)
     try {
-      const bytes = await readPrivate(join(directory, FILE))
+      const bytes = readPrivate(join(directory, FILE))
       if (bytes !== undefined) sessions.#recall(Kept.parse(JSON.parse(bytes.toString())))
     } catch (error) {
       deps.log.warn({ err: error }, 'browsers have to log in again: their logins cannot be read')
