@@ -100,3 +100,25 @@ test('http-server: a client that leaves is no error in the log of the node', asy
   await left.promise
   assert.deepEqual(lines, [])
 })
+
+test('http-server: a route hears of a client that left while it was admitted', async () => {
+  const admitting = Promise.withResolvers<void>()
+  const hasLeft = Promise.withResolvers<boolean>()
+  await using node = await openNode({
+    async admit({ request: { socket } }) {
+      admitting.resolve()
+      await once(socket, 'close')
+    },
+    obtain: async (_digest, _options, signal) => hasLeft.resolve(signal.aborted),
+    cas: async () => true,
+  })
+  const leaving = new AbortController()
+  const answer = request(`http://mesh/cas/${sha256('')}?fetch=1`, {
+    dispatcher: node.dispatcher,
+    signal: leaving.signal,
+  })
+  await admitting.promise
+  leaving.abort()
+  await assert.rejects(answer)
+  assert.equal(await hasLeft.promise, true)
+})

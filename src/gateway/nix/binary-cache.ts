@@ -8,6 +8,7 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
+import { whenClientLeaves } from '../../files/client-left.ts'
 import { drained } from '../../files/drained.ts'
 import type { StoreObject } from '../../nix/closure.ts'
 import { pourNar } from '../../nix/nar.ts'
@@ -42,13 +43,11 @@ export function binaryCache(
     const cache = CACHES.find(([prefix]) => path.startsWith(prefix))
     if (cache === undefined) return false
     const [prefix, store] = cache
-    const gone = new AbortController()
-    response.once('close', () => gone.abort(new Error('the client left')))
     try {
       await answer(deps, request, response, {
         name: path.slice(prefix.length),
         store,
-        signal: gone.signal,
+        signal: whenClientLeaves(response),
       })
     } catch (error) {
       const isAbsent = error instanceof MeshError && ['MESH0501', 'MESH0504'].includes(error.code)

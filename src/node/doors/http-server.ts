@@ -5,6 +5,7 @@ import fastify, { type FastifyReply, type FastifyRequest } from 'fastify'
 import type { Logger } from 'pino'
 import type { z } from 'zod'
 import { MeshError, hasCode } from '../../base/errors.ts'
+import { whenClientLeaves } from '../../files/client-left.ts'
 import { drained } from '../../files/drained.ts'
 import type { IndexedObject } from '../../gateway/nix/object-index.ts'
 import type { Requests } from '../../gateway/requests.ts'
@@ -195,7 +196,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
   )
 
   app.get('/api/status', needs('look'), (request) => door.status(askerOf(request)))
-  addStorageRoutes(app, door.storage, abortedWith)
+  addStorageRoutes(app, door.storage)
   addLocalBuildRoutes(app, () => door.takers())
   addNixRoutes(
     app,
@@ -212,7 +213,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
   app.post('/api/mirrors/test', needs('tend'), async (request, reply) =>
     door.testMirrors(
       parseWith(MirrorTestQuery, request.body, 'mirror test'),
-      abortedWith(reply.raw),
+      whenClientLeaves(reply.raw),
     ),
   )
   app.get('/ac/:hex', needs('readResults'), async (request, reply) => {
@@ -228,7 +229,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
   )
   app.post('/api/blobs/fetch', needs('readBlobs'), async (request, reply) => {
     const entries = parseWith(Entries, request.body, 'entries')
-    await door.obtainAll(entries, abortedWith(reply.raw))
+    await door.obtainAll(entries, whenClientLeaves(reply.raw))
     return { fetched: entries.length }
   })
   app.post(
@@ -285,7 +286,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
             isTree: tree === '1',
             within: within !== undefined && isDigest(within) ? within : undefined,
           },
-          abortedWith(request.raw),
+          whenClientLeaves(reply.raw),
         )
       }
       reply.hijack()
@@ -301,7 +302,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
     },
   )
   app.get<{ Params: { id: string } }>('/api/jobs/:id/shell', needs('machine'), (request, reply) => {
-    const signal = abortedWith(reply.raw)
+    const signal = whenClientLeaves(reply.raw)
     const answer = door.shell(request.params.id, request.query, askerOf(request), signal)
     void streamTo(reply, 'application/x-ndjson', lines(answer), door.log)
   })
@@ -309,7 +310,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
     '/api/requests/:id/events',
     needs('owner'),
     (request, reply) => {
-      const signal = abortedWith(reply.raw)
+      const signal = whenClientLeaves(reply.raw)
       const isBrief = request.headers['prefer'] === PREFER_BRIEF
       const events = door.events(request.params.id, askerOf(request), signal, isBrief)
       void streamTo(reply, 'application/x-ndjson', lines(events), door.log)
@@ -325,7 +326,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
         [watch].flat(),
         askerOf(request),
         typeof last === 'string' ? last : after,
-        abortedWith(reply.raw),
+        whenClientLeaves(reply.raw),
       )
       void streamTo(reply, 'text/event-stream', events, door.log)
     },
@@ -334,7 +335,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
     Params: { id: string }
   }>('/api/jobs/:id/log', needs('owner'), (request, reply) => {
     const question = parseLogQuery(request.query)
-    const signal = abortedWith(reply.raw)
+    const signal = whenClientLeaves(reply.raw)
     const bytes = door.readLog(request.params.id, {
       ...question,
       by: askerOf(request),
@@ -343,7 +344,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
     void streamTo(reply, 'application/octet-stream', bytes, door.log)
   })
   app.get<{ Params: { id: string } }>(`${LOG_PAGES}:id`, needs('owner'), (request, reply) => {
-    const signal = abortedWith(reply.raw)
+    const signal = whenClientLeaves(reply.raw)
     const by = askerOf(request)
     const { attempt } = parseLogQuery(request.query)
     const log = door.readLog(request.params.id, {
@@ -408,13 +409,6 @@ function rangeOf(
   if (Number(last) === sizeBytes - 1 && startBytes + lengthBytes === sizeBytes)
     return { startBytes, sizeBytes }
   throw new MeshError('MESH0210', `the range ${JSON.stringify(header)} is not the rest of a blob`)
-}
-
-/** A signal that aborts when the other side has gone, which is no fault of this node. */
-function abortedWith(stream: IncomingMessage | ServerResponse): AbortSignal {
-  const controller = new AbortController()
-  stream.once('close', () => controller.abort(new MeshError('MESH0304', 'the client left')))
-  return controller.signal
 }
 
 async function* lines(events: AsyncIterable<string>): AsyncIterable<Uint8Array> {

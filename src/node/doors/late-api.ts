@@ -10,7 +10,7 @@ export function lateApi(door: ApiDoor): Api {
       opening ??= import('./http-server.ts').then(({ openApi }) => openApi(door))
       opening.then(
         (api) => {
-          // A route would not hear that its client has left meanwhile, and go on for ever.
+          // The body of a client that has left meanwhile would never end.
           if (!response.destroyed) api[name](request, response)
         },
         (error: unknown) => {

@@ -2,6 +2,7 @@
 import { randomId, type Random } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
+import { whenClientLeaves } from '../../files/client-left.ts'
 import { sent } from '../../files/drained.ts'
 import { serveNix, type ServeDeps } from '../../gateway/nix/serve-session.ts'
 import type { IndexedObject } from '../../gateway/nix/object-index.ts'
@@ -36,9 +37,7 @@ export function addNixRoutes(
 ): void {
   app.post('/api/nix/objects', needs('submit'), async (request, reply): Promise<FoundObjects> => {
     const { paths } = parseWith(PathsQuery, request.body, 'question for store objects')
-    const gone = new AbortController()
-    reply.raw.once('close', () => gone.abort(new MeshError('MESH0304', 'the client left')))
-    const found = await door().objects.locate(paths, gone.signal)
+    const found = await door().objects.locate(paths, whenClientLeaves(reply.raw))
     return {
       objects: [...found.values()].map((object) =>
         object.kind === 'cache'
@@ -65,8 +64,7 @@ export function addNixRoutes(
       throw new MeshError('MESH0210', 'POST /api/nix/serve takes application/octet-stream')
     reply.hijack()
     const response = reply.raw
-    const gone = new AbortController()
-    response.once('close', () => gone.abort(new MeshError('MESH0304', 'the client left')))
+    const gone = whenClientLeaves(response)
     // Its frames alone, until the connection ends.
     response.removeHeader('transfer-encoding')
     response.writeHead(200, { connection: 'close', 'content-type': 'application/octet-stream' })
@@ -87,7 +85,7 @@ export function addNixRoutes(
         return sent(response, bytes)
       },
       tell,
-      signal: gone.signal,
+      signal: gone,
     }
     const { clock, random, store, objects } = door()
     const requests = requestsOf(request)
@@ -95,7 +93,7 @@ export function addNixRoutes(
     const announce = (object: IndexedObject): Promise<unknown> => requests.announce([object])
     serveNix({ clock, store, objects, build, announce }, client)
       .catch((error: unknown) => {
-        if (!gone.signal.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))
+        if (!gone.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))
       })
       .finally(() => response.end())
   })

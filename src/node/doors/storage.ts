@@ -1,8 +1,8 @@
 /** The routes of wire/storage.ts: this node's disk, for people. */
-import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
+import { whenClientLeaves } from '../../files/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Space as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/cbor.ts'
@@ -32,18 +32,14 @@ export interface StorageDeps {
   ): Promise<BlobRef | undefined>
 }
 
-export function addStorageRoutes(
-  app: FastifyInstance,
-  deps: StorageDeps,
-  signalOf: (response: ServerResponse) => AbortSignal,
-): void {
+export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void {
   app.get('/api/storage', needs('look'), () => storageOf(deps))
   app.post('/api/gc', needs('tend'), (request) =>
     collect(deps, parseWith(GcRequest, request.body ?? {}, 'gc request')),
   )
   app.get('/api/pins', needs('look'), async () => pinsOf(deps))
   app.post('/api/pins', needs('tend'), (request, reply) =>
-    pin(deps, parseWith(PinRequest, request.body, 'pin'), signalOf(reply.raw)),
+    pin(deps, parseWith(PinRequest, request.body, 'pin'), whenClientLeaves(reply.raw)),
   )
   app.post('/api/pins/remove', needs('tend'), async (request): Promise<Pin> => {
     const { digest } = parseWith(UnpinRequest, request.body, 'unpin')
