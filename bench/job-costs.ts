@@ -9,7 +9,7 @@ import { JobView } from '../src/wire/api.ts'
 import { releasedPrograms } from '../test/compat/released.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { cpuSecondsBelow, ownCpuSeconds } from './processes.ts'
-import { compared, median, timed, type Context, type Figure, type Figures } from './subject.ts'
+import { compared, median, type Context, type Figure, type Figures } from './subject.ts'
 
 const ROUNDS = 3
 
@@ -34,6 +34,8 @@ class Side {
   readonly cpuMs = new Map<string, number[]>()
   readonly stepMs = new Map<string, number[]>()
   readonly wallMs: number[] = []
+  /** From the request's arrival to its end: without the start and the end of the client. */
+  readonly requestMs: number[] = []
 
   constructor(cluster: Cluster, mesh: SmallMesh) {
     this.#cluster = cluster
@@ -44,12 +46,14 @@ class Side {
     const { dev } = this.#mesh
     const file = await write(this.#cluster.directory, round)
     const before = this.#spent()
-    let request = ''
-    const wallMs = await timed(async () => ({ request } = await submit(this.#cluster, dev, file)))
+    const beganMs = performance.now()
+    const { request, wallMs: requestMs } = await submit(this.#cluster, dev, file)
+    const wallMs = performance.now() - beganMs
     const after = this.#spent()
     // The first round compiles the code of the daemons.
     if (round === 0) return
     this.wallMs.push(wallMs)
+    this.requestMs.push(requestMs)
     for (const name of PROCESSES)
       add(this.cpuMs, name, ((after[name] - before[name]) * 1000) / jobCount)
     const jobs = z
@@ -107,6 +111,11 @@ export async function jobCosts(workload: Workload, { signal, log }: Context): Pr
       : {
           'jobs per second (peer: the sandbox alone)': compared(
             perSecond(now.wallMs),
+            '/s',
+            perSecond(bareMs),
+          ),
+          'jobs per second, the request alone (peer: the sandbox alone)': compared(
+            perSecond(now.requestMs),
             '/s',
             perSecond(bareMs),
           ),
