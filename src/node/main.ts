@@ -6,7 +6,7 @@ import { textOf } from '../base/text.ts'
 import { collectBytes } from '../files/collect-bytes.ts'
 import { systemConfigIo, takeEnvironment } from './config/config-io.ts'
 import { giveMemoryBack } from './process/give-back.ts'
-import { keepHeapSmall } from './process/heap-flags.ts'
+import { tuneV8 } from './process/v8-flags.ts'
 import { createLogger } from './process/logging.ts'
 import { hasTerminal } from './process/reload.ts'
 import { runNode } from './program/run-node.ts'
@@ -20,7 +20,7 @@ process.stdout.on('error', (error) => {
 process.stderr.on('error', () => undefined)
 
 const clock = systemClock()
-process.on('worker', keepHeapSmall(clock))
+process.on('worker', tuneV8(clock))
 giveMemoryBack(clock)
 const env = takeEnvironment()
 const hadTerminal = process.stderr.isTTY && hasTerminal()

@@ -78,7 +78,7 @@ export function ownMemory(directory = import.meta.dirname): Memory {
       setFlagsFromString('--expose-gc')
       // Only a collection of this kind gives free pages back.
       runInNewContext("gc({ type: 'major', execution: 'sync', flavor: 'last-resort' })")
-      // Threads start more slowly with it: see heap-flags.ts.
+      // Threads start more slowly with it: see v8-flags.ts.
       setFlagsFromString('--no-expose-gc')
     },
     trim() {
