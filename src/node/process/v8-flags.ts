@@ -13,7 +13,8 @@ const PROCESS_START_MS = 10_000
 const THREAD_START_MS = 1_000
 
 const FLAGS = [
-  { name: 'heap-growing-percent', usual: 0, tuned: 25 },
+  // With a quarter, blobs over libp2p come a third more slowly.
+  { name: 'heap-growing-percent', usual: 0, tuned: 50 },
   // A job runs through much code, and through each function a few times. To optimize that takes as much processor time
   // as it saves in a thousand jobs. Long loops have thresholds of their own.
   { name: 'invocation-count-for-maglev', usual: 400, tuned: 1_500 },

@@ -9,7 +9,7 @@ import { StepClock } from '../../store/support.ts'
 
 const ROOT = join(import.meta.dirname, '../../..')
 
-test('v8-flags: the heap grows by a quarter, but not while the process or a thread starts', () => {
+test('v8-flags: the heap grows by half, but not while the process or a thread starts', () => {
   const clock = new StepClock()
   const flags = new Map<string, string>()
   const onThread = tuneV8(clock, (flag) => {
@@ -21,9 +21,9 @@ test('v8-flags: the heap grows by a quarter, but not while the process or a thre
     return flags.get('--heap-growing-percent')
   }
   onThread()
-  assert.deepEqual([growthAfter(9_999), growthAfter(1)], ['0', '25'])
+  assert.deepEqual([growthAfter(9_999), growthAfter(1)], ['0', '50'])
   onThread()
-  assert.deepEqual([growthAfter(999), growthAfter(1)], ['0', '25'])
+  assert.deepEqual([growthAfter(999), growthAfter(1)], ['0', '50'])
 })
 
 test('v8-flags: with the flags of the launcher V8 takes the compiled modules of Node, once they are reset', () => {
