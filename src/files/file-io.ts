@@ -4,7 +4,7 @@ import { closeSync, openSync, read, writev } from 'node:fs'
 /** Pieces in which files are read and written: one trip to the thread pool each. */
 export const PIECE_BYTES = 512 * 1024
 
-/** A descriptor for one block. It is opened and closed at once, which takes less than a trip to the thread pool. */
+/** Opens a file for a `using` block. It opens and closes synchronously, which takes less than a trip to the thread pool. */
 export function openFile(
   path: string,
   flags: string,

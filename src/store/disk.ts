@@ -1,4 +1,4 @@
-/** What the parts of the store share about disks: the error of a full one, and free space. */
+/** Helpers of the store for disks: the error of a full disk, and its free space. */
 import { statfsSync, type StatsFs } from 'node:fs'
 import { statfs } from 'node:fs/promises'
 import { isDiskFull, MeshError, messageOf } from '../base/errors.ts'

@@ -115,7 +115,7 @@ test('job control: nothing of the environment of the daemon reaches a build', as
   }
 })
 
-test('job control: what a killed build had is the other one’s', async () => {
+test('job control: what a killed build had is the other one’s, and nothing of it stays', async () => {
   await using builds = await Builds.open()
   const hog = parallelWork('make', { jobs: 50, seconds: 1000 })
   const first = await builds.start(hog.script, { jobs: 6 })
@@ -128,6 +128,8 @@ test('job control: what a killed build had is the other one’s', async () => {
   assert.equal(mostAtOnce(work.read()), 2)
   first.build.cancel()
   await first.build.outcome
+  assert(!existsSync(join(first.directory, 'control', 'buildsocket')))
+  assert(!existsSync(join(first.directory, 'control', 'jobserver')))
   // What the dead one was granted is the node's to grant again.
   second.build.setJobs(8)
   await until('it runs eight at once', () => work.running === 8)

@@ -166,7 +166,7 @@ async function discard({
   await rm(directory, { recursive: true, force: true })
 }
 
-/** What the start of a build needs of its job control. */
+/** The parts of a `JobControl` that are needed to start the process of a build. */
 export type StartControl = Pick<JobControl, 'directory' | 'env' | 'inherited'>
 
 /** Of one build, from before its start until no process of it is alive. */
