@@ -118,14 +118,17 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
     /[^\0-\x7F]/g,
     (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
   )
-  writeFileSync(script, ascii.replaceAll(NAMED_MODULE, '$1({module('))
+  writeFileSync(script, withPlainWrappers(ascii))
 }
 
 /**
- * The bundler wraps each module in an object whose one method is named by the path. V8 makes a shape for each such name,
- * and two thousand of them take a hundredth of a start.
+ * The bundler wraps each module in an object whose one method is named by the path. V8 takes a hundredth of a start to make
+ * two thousand such objects, so a function that returns the method stands in their place.
  */
-const NAMED_MODULE = /\b(__esm|__commonJS)\(\{"[^"]+"\(/g
+const withPlainWrappers = (script: string): string =>
+  script
+    .replaceAll(/\b(__esm|__commonJS)\(\{"[^"]+"\(/g, '$1(()=>{return function(')
+    .replaceAll(/\(0,(fn|cb)\[__getOwnPropNames\(\1\)\[0\]\]\)/g, '$1()')
 
 /** A module whose name is known only when the program runs, such as a generator, is no part of the script. */
 const importsOfScript = (text: string): string =>

@@ -44,12 +44,15 @@ function compile(url: URL, name: string): Compiled {
   return { script, keep: isKept ? undefined : keepCode.bind(undefined, script, path, sourceSum) }
 }
 
-/** V8 verifies neither that the code is whole nor that it is of this source, so a sum of both stands before it. */
+/**
+ * V8 verifies neither that the code is whole nor that it is of this source, so a sum of both follows it. Code that does
+ * not begin the buffer would be copied by V8.
+ */
 function readCode(path: string, sourceSum: number): Buffer | undefined {
   try {
     const bytes = readFileSync(path)
-    const code = bytes.subarray(SUM_BYTES)
-    return bytes.readUInt32LE() === crc32(code, sourceSum) ? code : undefined
+    const code = bytes.subarray(0, -SUM_BYTES)
+    return bytes.readUInt32LE(code.length) === crc32(code, sourceSum) ? code : undefined
   } catch {
     // None is kept yet.
     return undefined
@@ -61,7 +64,7 @@ function keepCode(script: Compiled['script'], path: string, sourceSum: number): 
   const sum = Buffer.alloc(SUM_BYTES)
   sum.writeUInt32LE(crc32(code, sourceSum))
   try {
-    writeFileSync(`${path}.new`, Buffer.concat([sum, code]), { mode: 0o600 })
+    writeFileSync(`${path}.new`, Buffer.concat([code, sum]), { mode: 0o600 })
     renameSync(`${path}.new`, path)
   } catch {
     // The next start compiles again.

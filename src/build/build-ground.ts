@@ -36,10 +36,10 @@ export async function openGround(clock: Clock, options: GroundOptions): Promise<
   const groups = openGroups(data)
   await groups.endLeft(clock)
   await removeStale(data)
-  const sandbox = await probeSandbox({ clock, spawner }, { directory: data, forbid })
   const directory = sandboxDirectory(data)
   const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout, spawner)
+  const sandbox = await probeSandbox({ clock, spawner, layout, pipes }, { directory, forbid })
   const spareGroups = new Spares<BuildGroup>({ clock, onError }, (group) => group.remove(clock))
   const walls = { clock, pipes, sandbox, layout, spawner }
   const jobs = new BuildJobs({

@@ -18,9 +18,7 @@ import {
 import { HELPER_SOURCE, helperProgram } from './helper-program.ts'
 import { systemOfKernel } from './probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from './probe/trial-program.ts'
-import { PipePool } from './pipe-pool.ts'
 import { RunningBuild, type BuildDeps } from './running-build.ts'
-import { readHostLayout } from './sandbox-layout.ts'
 import { BUILD_PATH, findTool } from './tool-path.ts'
 
 const TRIAL_MS = 20_000
@@ -52,16 +50,14 @@ export async function removeStale(dataDirectory: string): Promise<void> {
     if (/^(?:pipes|trial|compile|etc)-/.test(name)) await removeTree(join(directory, name))
 }
 
+/** `directory` is that of the sandbox. */
 export async function probeSandbox(
-  deps: Pick<BuildDeps, 'clock' | 'spawner'>,
-  options: { readonly directory: string; readonly forbid?: SandboxForbid },
+  deps: Omit<TrialDeps, 'sandbox'>,
+  { directory, forbid }: { readonly directory: string; readonly forbid?: SandboxForbid },
 ): Promise<SandboxChoice> {
-  const directory = await prepareDirectory(options.directory)
-  const layout = readHostLayout(directory)
-  await using pipes = await PipePool.open(directory, layout, deps.spawner)
   const reasons: string[] = []
   for (const method of ['helper', 'bwrap', 'unshare'] as const) {
-    if (options.forbid?.includes(method)) {
+    if (forbid?.includes(method)) {
       reasons.push(`${method}: ${FORBIDDEN}`)
       continue
     }
@@ -72,7 +68,7 @@ export async function probeSandbox(
         continue
       }
       const choice = { method, program, reasons }
-      const trial = { ...deps, pipes, sandbox: choice, layout }
+      const trial = { ...deps, sandbox: choice }
       const trials = [tryOut(trial, directory), problemOfImages(trial, directory)] as const
       // Both trials have to end before their pipes are removed, also where one fails.
       await Promise.allSettled(trials)

@@ -5,7 +5,7 @@
  * The gear table, the masks and the bounds are part of version 1 of the chunk list; another choice would
  * make another list. Runs in worker threads as well: imports nothing but wire.
  */
-import { createHash } from 'node:crypto'
+import { hash as hashOf } from 'node:crypto'
 import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../wire/chunk-list.ts'
 import { Hasher } from '../wire/digest.ts'
 
@@ -17,7 +17,7 @@ const LOOSE_MASK = 0xffff0000
 
 /** What each byte adds: the first 32 bits, big-endian, of sha256("mesh gear v1 <byte>"). */
 export const GEAR = Int32Array.from({ length: 256 }, (_, byte) =>
-  createHash('sha256').update(`mesh gear v1 ${byte}`).digest().readInt32BE(),
+  Number.parseInt(hashOf('sha256', `mesh gear v1 ${byte}`).slice(0, 8), 16),
 )
 
 /** Finds the cuts of one stream, fed in pieces of any size. */

@@ -9,7 +9,7 @@ import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { PipePool } from '../../src/build/pipe-pool.ts'
 import { RunningBuild } from '../../src/build/running-build.ts'
 import { readHostLayout } from '../../src/build/sandbox-layout.ts'
-import { probeSandbox, sandboxDirectory } from '../../src/build/sandbox.ts'
+import { prepareDirectory, probeSandbox, sandboxDirectory } from '../../src/build/sandbox.ts'
 import { placeHelper } from '../support/programs.ts'
 import { readRun } from './builds.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
@@ -45,10 +45,13 @@ async function trial(
   try {
     placeHelper(data)
     const forbid = isolation === 'host' ? (['helper', 'bwrap', 'unshare'] as const) : []
-    const sandbox = await probeSandbox({ clock }, { directory: data, forbid: [...forbid] })
-    if (isolation === 'namespace' && sandbox.method === 'none') return 'no sandbox'
-    const layout = readHostLayout(sandboxDirectory(data))
+    const layout = readHostLayout(await prepareDirectory(data))
     await using pipes = await PipePool.open(sandboxDirectory(data), layout)
+    const sandbox = await probeSandbox(
+      { clock, layout, pipes },
+      { directory: sandboxDirectory(data), forbid: [...forbid] },
+    )
+    if (isolation === 'namespace' && sandbox.method === 'none') return 'no sandbox'
     const directory = join(data, ATTEMPT)
     await mkdir(directory)
     const build = new RunningBuild(

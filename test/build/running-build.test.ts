@@ -12,7 +12,7 @@ import type { ExecutorGroups } from '../../src/build/groups/executor-groups.ts'
 import { PipePool } from '../../src/build/pipe-pool.ts'
 import { RunningBuild } from '../../src/build/running-build.ts'
 import { readHostLayout } from '../../src/build/sandbox-layout.ts'
-import { probeSandbox, sandboxDirectory } from '../../src/build/sandbox.ts'
+import { prepareDirectory, probeSandbox } from '../../src/build/sandbox.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
 import { placeHelper } from '../support/programs.ts'
 
@@ -37,11 +37,12 @@ for (const isolation of ['host', 'namespace'] as const)
       try {
         placeHelper(data)
         const clock = systemClock()
-        const sandbox = await probeSandbox({ clock }, { directory: data })
+        const own = await prepareDirectory(data)
+        const layout = readHostLayout(own)
+        await using pipes = await PipePool.open(own, layout)
+        const sandbox = await probeSandbox({ clock, layout, pipes }, { directory: own })
         if (isolation === 'namespace' && sandbox.method === 'none')
           return t.skip('needs a sandbox: install bubblewrap or gcc')
-        const layout = readHostLayout(sandboxDirectory(data))
-        await using pipes = await PipePool.open(sandboxDirectory(data), layout)
         const directory = join(data, ATTEMPT)
         await mkdir(directory)
         const dataDirectory = join(data, 'file')

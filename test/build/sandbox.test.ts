@@ -9,24 +9,34 @@ import { after, before, test } from 'node:test'
 import fc from 'fast-check'
 import { systemClock } from '../../src/base/clock.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
-import { LineDecoder, type SandboxChoice } from '../../src/build/executor-protocol.ts'
+import {
+  LineDecoder,
+  type SandboxChoice,
+  type SandboxForbid,
+} from '../../src/build/executor-protocol.ts'
 import { parseReport } from '../../src/build/sandbox-command.ts'
-import { probeSandbox } from '../../src/build/sandbox.ts'
+import { PipePool } from '../../src/build/pipe-pool.ts'
+import { readHostLayout } from '../../src/build/sandbox-layout.ts'
+import { prepareDirectory, probeSandbox } from '../../src/build/sandbox.ts'
 import { findTool } from '../../src/build/tool-path.ts'
+
+async function probe(data: string, forbid: SandboxForbid = []) {
+  const own = await prepareDirectory(data)
+  const layout = readHostLayout(own)
+  await using pipes = await PipePool.open(own, layout)
+  return await probeSandbox({ clock: systemClock(), layout, pipes }, { directory: own, forbid })
+}
 
 let directory: string
 let choice: SandboxChoice
 before(async () => {
   directory = await mkdtemp(join(tmpdir(), 'mesh-sandbox-'))
-  choice = await probeSandbox({ clock: systemClock() }, { directory })
+  choice = await probe(directory)
 })
 after(() => removeTree(directory))
 
 test('sandbox: each method that was not taken has its reason, and nothing is left behind', async () => {
-  const none = await probeSandbox(
-    { clock: systemClock() },
-    { directory, forbid: ['helper', 'bwrap', 'unshare'] },
-  )
+  const none = await probe(directory, ['helper', 'bwrap', 'unshare'])
   assert.deepEqual(none, {
     method: 'none',
     program: '',
@@ -39,10 +49,7 @@ test('sandbox: each method that was not taken has its reason, and nothing is lef
 
 test('sandbox: two that probe at once take the same helper', async () => {
   const fresh = join(directory, 'fresh')
-  const [one, two] = await Promise.all([
-    probeSandbox({ clock: systemClock() }, { directory: fresh }),
-    probeSandbox({ clock: systemClock() }, { directory: fresh }),
-  ])
+  const [one, two] = await Promise.all([probe(fresh), probe(fresh)])
   assert.deepEqual(one, two)
 })
 

@@ -69,11 +69,14 @@ export async function openDoor(
   const { limits } = options
   const http = openHttp(deps, limits)
   const halfOpen = new HalfOpen(deps.clock, limits)
-  const tls = openTls(options.tls, limits)
-  tls.on('secureConnection', (socket) => {
-    halfOpen.delete(socket)
-    http.emit('connection', socket)
-  })
+  let tls: TlsServer | undefined
+  const shakeHands = (raw: Socket): void => {
+    tls ??= openTls(options.tls, limits).on('secureConnection', (socket) => {
+      halfOpen.delete(socket)
+      http.emit('connection', socket)
+    })
+    tls.emit('connection', raw)
+  }
   const sockets = new Set<Socket>()
   /** Connections of each address. */
   const counts = new Map<string, number>()
@@ -102,7 +105,7 @@ export async function openDoor(
     socket.once('data', (first) => {
       socket.pause()
       socket.unshift(first)
-      if (first[0] === TLS_HANDSHAKE) tls.emit('connection', socket)
+      if (first[0] === TLS_HANDSHAKE) shakeHands(socket)
       else if (deps.http2 !== undefined && first.toString('latin1', 0, HTTP2.length) === HTTP2) {
         halfOpen.delete(socket)
         deps.http2(socket)
