@@ -20,8 +20,9 @@ test('v8-flags: the heap grows by half, but not while the process or a thread st
     clock.step(ms)
     return flags.get('--heap-growing-percent')
   }
+  assert.deepEqual([growthAfter(999), growthAfter(1)], ['0', '50'])
   onThread()
-  assert.deepEqual([growthAfter(9_999), growthAfter(1)], ['0', '50'])
+  clock.step(500)
   onThread()
   assert.deepEqual([growthAfter(999), growthAfter(1)], ['0', '50'])
 })
@@ -36,5 +37,5 @@ test('v8-flags: with the flags of the launcher V8 takes the compiled modules of 
   }
   const plain = tagAfter([], '')
   assert.notEqual(tagAfter(flags, ''), plain)
-  assert.equal(tagAfter(flags, `require(${JSON.stringify(module)}).resetV8Flags()`), plain)
+  assert.equal(tagAfter(flags, `require(${JSON.stringify(module)}).setV8Flags('usual')`), plain)
 })
