@@ -135,16 +135,16 @@ const importsOfScript = (text: string): string =>
   text.replaceAll(/\bawait import\((?!\s*')/g, 'await $$import(')
 
 /**
- * Undici and node:http are loaded when something of them is used first. Undici takes 50 ms, which most daemons need only
+ * Undici, node:http and node:tls are loaded when something of them is used first. Undici takes 50 ms, which most daemons need only
  * later and most commands never; an `import` of node:http loads Node's own copy of it for three names that nobody uses here.
- * Fastify gets node:http2 in the same way, and never uses it here.
+ * With node:tls a thread begins to read all authorities of the web. Fastify gets node:http2 in the same way, and never uses it here.
  */
 function lateModules(root: string): Plugin {
   const load = createRequire(join(root, 'package.json'))
   return {
     name: 'late modules',
     setup(hooks) {
-      hooks.onResolve({ filter: /^(?:undici|node:http)$/ }, ({ path, kind }) =>
+      hooks.onResolve({ filter: /^(?:undici|node:http|node:tls)$/ }, ({ path, kind }) =>
         kind === 'import-statement' ? { path, namespace: 'late' } : undefined,
       )
       hooks.onResolve({ filter: /^node:http2$/ }, ({ path, importer }) =>

@@ -1,5 +1,5 @@
 /**
- * Runs the script of a program in a bundle with the code that an earlier process compiled.
+ * Loads the script of a program in a bundle with the code that an earlier process compiled.
  *
  * What Node keeps of a module by itself are the functions that run while it is loaded. The code that is kept here comes
  * from a process that has done its work, so it has the functions that each start calls.
@@ -13,24 +13,25 @@ const { crc32 } = process.getBuiltinModule('node:zlib')
 
 const SUM_BYTES = 4
 
-/**
- * `name` names the file with the compiled code. If no such file fits the script, this returns a function that writes one:
- * the caller knows when the process has compiled enough.
- */
-export function runScript(url: URL, name: string): (() => void) | undefined {
-  const { script, keep } = compile(url, name)
-  // A script's own import() is an experimental feature of Node, which would say so to the user.
-  script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
-  return keep
-}
-
-interface Compiled {
-  readonly script: InstanceType<typeof Script>
+export interface Compiled {
+  readonly run: () => void
+  /** Writes the file with the compiled code, where none fits the script. The caller knows when the process has compiled enough. */
   readonly keep: (() => void) | undefined
 }
 
+/** `name` names the file with the compiled code. */
+export function loadScript(url: URL, name: string): Compiled {
+  const { script, keep } = compile(url, name)
+  // A script's own import() is an experimental feature of Node, which would say so to the user.
+  const run = (): void =>
+    script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
+  return { run, keep }
+}
+
+type Script = InstanceType<typeof Script>
+
 /** The text and the code are garbage when it returns: each takes 4 MiB of a daemon. */
-function compile(url: URL, name: string): Compiled {
+function compile(url: URL, name: string): Pick<Compiled, 'keep'> & { readonly script: Script } {
   const source = readFileSync(url)
   const directory = getCompileCacheDir()
   const path = directory === undefined ? undefined : `${directory}/${name}`
@@ -59,7 +60,7 @@ function readCode(path: string, sourceSum: number): Buffer | undefined {
   }
 }
 
-function keepCode(script: Compiled['script'], path: string, sourceSum: number): void {
+function keepCode(script: Script, path: string, sourceSum: number): void {
   const code = script.createCachedData()
   const sum = Buffer.alloc(SUM_BYTES)
   sum.writeUInt32LE(crc32(code, sourceSum))

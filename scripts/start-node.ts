@@ -1,19 +1,28 @@
 /** Starts `mesh-node` of a bundle: the script `main.cjs` beside this module. */
 import { setV8Flags } from '../src/node/process/v8-flags.ts'
-import { runScript } from './kept-code.ts'
+import { loadScript } from './kept-code.ts'
 
 /** A daemon is ready by then. */
 const KEEP_AFTER_MS = 5_000
+/** The modules of Node that a daemon needs to get ready. */
+const MODULES =
+  `assert child_process cluster crypto dns dns/promises fs/promises http net os perf_hooks timers/promises
+  tty worker_threads`.split(/\s+/)
 
-// V8 takes compiled code only where its flags are those with which the code was kept.
-setV8Flags('usual')
-keepLater(runScript(new URL('main.cjs', import.meta.url), 'mesh-node'))
+start()
 
-function keepLater(keep: (() => void) | undefined): void {
-  if (keep === undefined) return
-  setTimeout(() => {
-    setV8Flags('usual')
-    keep()
-    setV8Flags('tuned')
-  }, KEEP_AFTER_MS).unref()
+function start(): void {
+  // V8 takes compiled code, Node's own as well, only where its flags are those with which the code was kept.
+  setV8Flags('usual')
+  const { run, keep } = loadScript(new URL('main.cjs', import.meta.url), 'mesh-node')
+  for (const name of MODULES) process.getBuiltinModule(name)
+  setV8Flags('tuned')
+  run()
+  if (keep !== undefined) setTimeout(keepAsUsual, KEEP_AFTER_MS, keep).unref()
+}
+
+function keepAsUsual(keep: () => void): void {
+  setV8Flags('usual')
+  keep()
+  setV8Flags('tuned')
 }

@@ -3,12 +3,12 @@
  *
  * Node has its own modules compiled already, and V8 takes that code only while these flags have their defaults.
  * Otherwise the process and each of its threads compile them anew, which takes a thread half as long again to start. So
- * the flags are taken back while the process or a thread starts.
+ * the flags are set once the modules of a start are loaded, and taken back while a thread starts.
  */
 import { setFlagsFromString } from 'node:v8'
 import type { Clock, Timer } from '../../base/clock.ts'
 
-const START_MS = 1_000
+const THREAD_START_MS = 1_000
 
 const FLAGS = [
   // With a quarter, blobs over libp2p come a third more slowly.
@@ -17,6 +17,8 @@ const FLAGS = [
   // as it saves in a thousand jobs. A function keeps the threshold that was set at its first calls.
   { name: 'invocation-count-for-maglev', usual: 400, tuned: 3_000 },
   { name: 'invocation-count-for-turbofan', usual: 10_000, tuned: 60_000 },
+  // Node takes 5 ms to compile its pattern of IPv6 addresses, which a start uses a few times.
+  { name: 'regexp-tier-up-ticks', usual: 1, tuned: 50 },
 ] as const
 
 export function setV8Flags(values: 'usual' | 'tuned', set = setFlagsFromString): void {
@@ -25,14 +27,13 @@ export function setV8Flags(values: 'usual' | 'tuned', set = setFlagsFromString):
   for (const flag of FLAGS) set(`--${flag.name}=${flag[values]}`)
 }
 
-/** Sets the flags once the process has started. Returns what is to be called when a thread is started. */
+/** Sets the flags. Returns what is to be called when a thread is started. */
 export function tuneV8(clock: Clock, set = setFlagsFromString): () => void {
   let timer: Timer | undefined
-  const pause = (): void => {
+  setV8Flags('tuned', set)
+  return () => {
     setV8Flags('usual', set)
     timer?.cancel()
-    timer = clock.setTimer(START_MS, () => setV8Flags('tuned', set))
+    timer = clock.setTimer(THREAD_START_MS, () => setV8Flags('tuned', set))
   }
-  pause()
-  return pause
 }

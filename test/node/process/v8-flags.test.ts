@@ -9,7 +9,7 @@ import { StepClock } from '../../store/support.ts'
 
 const ROOT = join(import.meta.dirname, '../../..')
 
-test('v8-flags: the heap grows by half, but not while the process or a thread starts', () => {
+test('v8-flags: the heap grows by half, but not while a thread starts', () => {
   const clock = new StepClock()
   const flags = new Map<string, string>()
   const onThread = tuneV8(clock, (flag) => {
@@ -20,7 +20,7 @@ test('v8-flags: the heap grows by half, but not while the process or a thread st
     clock.step(ms)
     return flags.get('--heap-growing-percent')
   }
-  assert.deepEqual([growthAfter(999), growthAfter(1)], ['0', '50'])
+  assert.equal(growthAfter(0), '50')
   onThread()
   clock.step(500)
   onThread()
