@@ -46,12 +46,13 @@ class Side {
     this.#before = new Map(this.#measured.map((one) => [one, ownResidentBytes(one.pid)]))
   }
 
-  /** A mesh that has built something already, and has given back the memory of that. */
+  /** A mesh that has built something already, whose root has loaded the code of its API, and which has rested since. */
   static async start(cluster: Cluster): Promise<Side> {
     const mesh = await startSmallMesh(cluster, { workerCount: 1 })
     const file = join(cluster.directory, 'cached.json')
     writeFileSync(file, independentGraph(JOBS, 'echo "$SALT" > "$out"', 'cached'))
     await submit(cluster, mesh.dev, file)
+    await submit(cluster, mesh.root, writeTreeGraph(cluster, import.meta.dirname))
     await delay(FIRST_REST_MS)
     return new Side(cluster, mesh)
   }
@@ -62,10 +63,7 @@ class Side {
 
   /** Submits the directory at the root, which has nothing of it. */
   async tree(path: string): Promise<void> {
-    const file = join(this.#cluster.directory, 'tree.json')
-    const args = ['-euc', 'find "$SRC" -type f | wc -l > "$out"']
-    const big = { builder: '/bin/sh', args, inputs: { SRC: { path } }, sealed: false }
-    writeFileSync(file, JSON.stringify({ mesh: 1, derivation: { big } }))
+    const file = writeTreeGraph(this.#cluster, path)
     const timer = setInterval(() => this.#look(), LOOK_MS)
     try {
       this.newMs.push(await timed(() => submit(this.#cluster, this.#mesh.root, file)))
@@ -112,6 +110,15 @@ class Side {
   }
 }
 
+/** Returns the file of a graph whose one job has the directory `path` as its input. */
+function writeTreeGraph({ directory }: Cluster, path: string): string {
+  const file = join(directory, 'tree.json')
+  const args = ['-euc', 'find "$SRC" -type f | wc -l > "$out"']
+  const big = { builder: '/bin/sh', args, inputs: { SRC: { path } }, sealed: false }
+  writeFileSync(file, JSON.stringify({ mesh: 1, derivation: { big } }))
+  return file
+}
+
 function makeTree(directory: string): string {
   const root = join(directory, 'files')
   for (let at = 0; at < DIRECTORIES; at++) {
@@ -142,8 +149,9 @@ export const subject: Subject = {
         await side.tree(path)
         log(`${DIRECTORIES * FILES_EACH} files in ${side.newMs.map(Math.round).join()} ms`)
       }
-      for (let round = 0; round < ROUNDS; round++) for (const side of sides) await side.cached()
       for (const side of sides) await side.rest()
+      // A root remembers each request, which is no memory of the directory.
+      for (let round = 0; round < ROUNDS; round++) for (const side of sides) await side.cached()
       // By now no node has files to sync.
       for (let round = 0; round < UNCHANGED_ROUNDS; round++)
         for (const side of sides) await side.treeAgain()
