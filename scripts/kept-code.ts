@@ -6,12 +6,15 @@
  */
 
 // An `import` of these would load all that they load on demand, such as the streams of node:fs.
-const { readFileSync, renameSync, writeFileSync } = process.getBuiltinModule('node:fs')
+const { closeSync, openSync, readSync, renameSync, writeFileSync } =
+  process.getBuiltinModule('node:fs')
 const { createRequire, getCompileCacheDir } = process.getBuiltinModule('node:module')
 const { Script } = process.getBuiltinModule('node:vm')
 const { crc32 } = process.getBuiltinModule('node:zlib')
 
 const SUM_BYTES = 4
+/** One buffer takes the text and then the code, since new pages cost more than reading. Only what is read takes memory. */
+const FILE_BYTES_MAX = 12 * 1024 * 1024
 
 export interface Compiled {
   readonly run: () => void
@@ -32,12 +35,14 @@ type Script = InstanceType<typeof Script>
 
 /** The text and the code are garbage when it returns: each takes 4 MiB of a daemon. */
 function compile(url: URL, name: string): Pick<Compiled, 'keep'> & { readonly script: Script } {
-  const source = readFileSync(url)
   const directory = getCompileCacheDir()
   const path = directory === undefined ? undefined : `${directory}/${name}`
+  const room = Buffer.allocUnsafeSlow(FILE_BYTES_MAX)
+  const source = readInto(room, url)
   const sourceSum = crc32(source)
-  const cachedData = path === undefined ? undefined : readCode(path, sourceSum)
-  const script = new Script(source.toString('latin1'), {
+  const text = source.toString('latin1')
+  const cachedData = path === undefined ? undefined : readCode(room, path, sourceSum)
+  const script = new Script(text, {
     filename: url.href,
     ...(cachedData === undefined ? {} : { cachedData }),
   })
@@ -45,13 +50,21 @@ function compile(url: URL, name: string): Pick<Compiled, 'keep'> & { readonly sc
   return { script, keep: isKept ? undefined : keepCode.bind(undefined, script, path, sourceSum) }
 }
 
+function readInto(room: Buffer, path: URL | string): Buffer {
+  const file = openSync(path, 'r')
+  let size = 0
+  for (let count; (count = readSync(file, room, { offset: size })) > 0;) size += count
+  closeSync(file)
+  return room.subarray(0, size)
+}
+
 /**
  * V8 verifies neither that the code is whole nor that it is of this source, so a sum of both follows it. Code that does
  * not begin the buffer would be copied by V8.
  */
-function readCode(path: string, sourceSum: number): Buffer | undefined {
+function readCode(room: Buffer, path: string, sourceSum: number): Buffer | undefined {
   try {
-    const bytes = readFileSync(path)
+    const bytes = readInto(room, path)
     const code = bytes.subarray(0, -SUM_BYTES)
     return bytes.readUInt32LE(code.length) === crc32(code, sourceSum) ? code : undefined
   } catch {

@@ -23,6 +23,18 @@ const PATCHES: readonly Patch[] = [
     from: /\bfunction probeRandomBytes\(randomBytes, length\) \{/g,
     to: '$& return randomBytes;',
   },
+  // Noise hashes with Node, and would still start a second hash in WebAssembly.
+  {
+    file: /\/libp2p-noise\/dist\/src\/crypto\/index\.js$/,
+    from: /^import \{ digest \} from '@chainsafe\/as-sha256';/gm,
+    to: 'const digest = (data) => nodeCrypto.hashSHA256(data);',
+  },
+  // Fastify gets no JSON schemas here, and no injected requests. Their packages are a tenth of the script.
+  {
+    file: /\/fastify\/(?:fastify|lib\/schema-controller)\.js$/,
+    from: /\brequire\('(?:@fastify\/[\w-]+-compiler|light-my-request)'\)/g,
+    to: 'undefined',
+  },
 ]
 
 /** The bundle fails where a new version of a package no longer has the text. */

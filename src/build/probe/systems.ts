@@ -102,11 +102,10 @@ export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promis
       )
     })
     const wanted = kinds.map(([system, kind]) => trials.prepare(system, kind))
-    const ran: Runnable[] = []
-    // Systems of this machine are tried one after the other, wide ones first.
-    for (const trial of wanted) ran.push(...(await trials.attemptDirectly(trial)))
+    const ran = await trials.attemptAtOnce(wanted)
     const isLeft = ({ system }: Trial): boolean => ran.every((answer) => answer.system !== system)
-    ran.push(...(await trials.attemptAtOnce(wanted.filter(isLeft))))
+    // Without user namespaces, the systems of this machine are tried one after the other, wide ones first.
+    for (const trial of wanted.filter(isLeft)) ran.push(...(await trials.attemptDirectly(trial)))
     // A system that did not run is tried again by itself, to learn why.
     const others = await Promise.all(wanted.filter(isLeft).map((trial) => trials.attempt(trial)))
     const answers = [...ran, ...others]
@@ -167,11 +166,15 @@ class Trials {
     return { system, root, entry: registeredFor(this.#registered ?? [], program) }
   }
 
+  /** Whether the processor may run it of itself. A registration comes before that, also for the machine's own programs. */
+  #isOwn({ system, entry }: Trial): boolean {
+    return this.#own.has(system) && entry === undefined
+  }
+
   /** Starts a program of a system that the processor may run of itself. */
-  async attemptDirectly({ system, root, entry }: Trial): Promise<Runnable[]> {
-    // A registration comes before the kernel's own ability, also for the machine's own programs.
-    if (!this.#own.has(system) || entry !== undefined) return []
-    return isRight(await tryProgram(join(root, 'trial'), [])) ? [this.#ran(system)] : []
+  async attemptDirectly(trial: Trial): Promise<Runnable[]> {
+    if (!this.#isOwn(trial)) return []
+    return isRight(await tryProgram(join(trial.root, 'trial'), [])) ? [this.#ran(trial.system)] : []
   }
 
   /** Tries systems with what the kernel has and by their emulators, all below one child process. Answers for those that ran. */
@@ -179,11 +182,12 @@ class Trials {
     const [flags] = EMULATOR_FLAGS
     const trials = all
       .map((trial) => {
-        const path = findEmulator(trial.system, this.#searchPath)
+        const isOwn = this.#isOwn(trial)
+        const path = isOwn ? undefined : findEmulator(trial.system, this.#searchPath)
         const line = path === undefined ? '' : registrationOf(trial.system, { path, flags })
-        return { ...trial, path, line }
+        return { ...trial, isOwn, path, line }
       })
-      .filter(({ path }) => path !== undefined || this.#registered === undefined)
+      .filter(({ isOwn, path }) => isOwn || path !== undefined || this.#registered === undefined)
     if (trials.length === 0) return []
     // An emulator that hangs ends with the namespace of its process.
     const unshare = ['--user', '--map-root-user', '--mount', '--pid', '--kill-child']
@@ -192,16 +196,18 @@ class Trials {
       ...[this.#binfmt, ...trials.flatMap(({ root, line }) => [root, line])],
     ])
     const codes = stdout.split('\n').slice(0, -1).map(Number)
-    return trials.flatMap(({ system, path, line, entry }, at) => {
-      if (codes[at] === TRIAL_EXIT) return [registeredForAll(system, entry)]
+    return trials.flatMap(({ system, isOwn, path, line, entry }, at) => {
+      if (codes[at] === TRIAL_EXIT)
+        return [isOwn ? this.#ran(system) : registeredForAll(system, entry)]
       if (at < codes.length) this.#unregistered.add(system)
       const isRun = path !== undefined && codes[trials.length + at] === TRIAL_EXIT
       return isRun ? [registeredHere(system, path, line)] : []
     })
   }
 
-  async attempt({ system, root, entry }: Trial): Promise<Runnable | NotRunnable> {
-    if (this.#own.has(system) && entry === undefined) {
+  async attempt(trial: Trial): Promise<Runnable | NotRunnable> {
+    const { system, root, entry } = trial
+    if (this.#isOwn(trial)) {
       const tried = await tryProgram(join(root, 'trial'), [])
       if (isRight(tried)) return this.#ran(system)
       const emulated = await this.#emulated(system, root)
