@@ -183,8 +183,7 @@ function placesOfModules(src: string, change = (text: string): string => text): 
       hooks.onLoad({ filter: /\.ts$/ }, async ({ path }) => {
         if (!path.startsWith(`${src}/`)) return undefined
         const place = relative(src, path).replace(/\.ts$/, '.js')
-        const source = await readFile(path, 'utf8')
-        const text = change(place.startsWith('wire/') ? withLateSchemas(source) : source)
+        const text = change(withLateSchemas(await readFile(path, 'utf8'), place))
         return {
           contents: text.replaceAll('import.meta.', `$place(${JSON.stringify(place)}).`),
           loader: 'ts',

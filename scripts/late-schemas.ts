@@ -1,5 +1,5 @@
 /**
- * In a bundle, the compound schemas of `src/wire` are made when they are used first. All of them take a tenth of the start
+ * In a bundle, compound schemas are made when they are used first. All of them take a tenth of the start
  * of a daemon, which needs few to get ready and many never; a command or a thread needs fewer still.
  */
 import { join } from 'node:path'
@@ -15,8 +15,12 @@ const DEFINITION = new RegExp(
 
 const STAND_IN = JSON.stringify(join(import.meta.dirname, 'late-schema.ts'))
 
-/** Rewrites the source text of a module. The bundler drops a schema that nothing names. */
-export function withLateSchemas(source: string): string {
+/** Each start uses the schemas of the configuration, and those of `mesh` are also written as JSON schemas. */
+const EARLY = /^(?:cli|node\/config)\//
+
+/** Rewrites the source text of the module at `place` below `src`. The bundler drops a schema that nothing names. */
+export function withLateSchemas(source: string, place: string): string {
+  if (EARLY.test(place)) return source
   const text = source.replaceAll(DEFINITION, '$1/* @__PURE__ */ lateSchema(() => $2\n)')
   return `${text}import { lateSchema } from ${STAND_IN}\n`
 }

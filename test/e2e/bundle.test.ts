@@ -53,7 +53,10 @@ test('bundle: whole definitions of compound schemas are made late, and nothing e
   const source = (wrap: (made: string) => string) =>
     changed.map((made, at) => `export const S${at} = ${wrap(made)}\n${kept[at]}\n`).join('')
   assert.equal(
-    withLateSchemas(source((made) => made)).replace(/^import .*\n/m, ''),
+    withLateSchemas(
+      source((made) => made),
+      'wire/sample.js',
+    ).replace(/^import .*\n/m, ''),
     source((made) => `/* @__PURE__ */ lateSchema(() => ${made}\n)`),
   )
 })
