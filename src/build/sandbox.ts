@@ -70,7 +70,7 @@ export async function probeSandbox(
       const choice = { method, program, reasons }
       const trial = { ...deps, sandbox: choice }
       const trials = [tryOut(trial, directory), problemOfImages(trial, directory)] as const
-      // Both trials have to end before their pipes are removed, also where one fails.
+      // Both trials have to end before the next method is tried, also where one fails.
       await Promise.allSettled(trials)
       const [isFiltered, imageProblem] = await Promise.all(trials)
       return { ...choice, isFiltered, imageProblem }
