@@ -192,7 +192,7 @@ export class RunningBuild {
       return { end: this.#killedBy ?? { kind: 'cancelled' }, usage: NO_USAGE }
     }
     this.#release(started)
-    if (started.pid !== undefined) this.#begin(started.pid, output)
+    if (started.pid !== undefined) this.#begin(started.pid, started, output)
     const ended = await started.ended
     if (ended.error !== undefined) this.#killedBy ??= startFailure(this.#spec, ended.error)
     await this.#clear()
@@ -232,9 +232,9 @@ export class RunningBuild {
   }
 
   /** It has a process: what was asked for meanwhile is done now. */
-  #begin(pid: number, output: BuildLaunch): void {
+  #begin(pid: number, { isInit = false }: BuildProcess, output: BuildLaunch): void {
     const { clock } = this.#deps
-    this.#signals = new BuildSignals(clock, this.#spec, { pid, group: this.#meter?.group })
+    this.#signals = new BuildSignals(clock, this.#spec, { pid, isInit, group: this.#meter?.group })
     this.#processors?.begin(pid, (line) => output.note(line))
     this.#tellJobs()
     if (this.#isFrozen) this.freeze(true)

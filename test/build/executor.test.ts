@@ -9,6 +9,7 @@ import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { openExecutor } from '../../src/build/open-executor.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { childrenOf } from '../../src/proc/process-tree.ts'
 import { EXECUTOR } from '../support/programs.ts'
 import {
   SEALED_METHODS,
@@ -122,6 +123,27 @@ for (const isolation of ['host', 'namespace'] as const)
     assert.deepEqual(await processesWith(mark), [])
     assert.equal(await builds.output('echo again'), 'again\n')
   })
+
+test('executor: a spawner that is killed while it starts sealed builds leaves none', async (context) => {
+  await using builds = await Builds.open()
+  if (builds.sandbox.method !== 'helper') return context.skip('needs the helper')
+  const mark = uniqueSleep()
+  for (let round = 0; round < 10; round++) {
+    await builds.output(':')
+    const spawner = spawnerOf(builds.directory)
+    assert(spawner !== undefined)
+    const started = await Promise.all([1, 2, 3, 4].map(() => builds.start(['sleep', mark])))
+    await until('a build has a process', () => childrenOf(spawner).length > 0)
+    const firsts = childrenOf(spawner)
+    process.kill(spawner, 'SIGKILL')
+    // This process ends nothing meanwhile, as if it had been killed as well.
+    const waitForAll = `for pid; do while grep -qs '^State:.[^Z]' /proc/$pid/status; do sleep 0.01; done; done`
+    execFileSync('/bin/sh', ['-c', waitForAll, 'sh', ...firsts.map(String)], { timeout: 20_000 })
+    for (const { build } of started) build.cancel()
+    await Promise.all(started.map(({ build }) => build.outcome))
+  }
+  assert.deepEqual(await processesWith(mark), [])
+})
 
 test('executor: a killed executor process is replaced, and its plain builds die', async () => {
   await using builds = await Builds.open(SEALED_METHODS, 'process')

@@ -1,12 +1,21 @@
 /** Parts that serve one build after the other: a build cannot tell them from new ones. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { mkdirSync, readdirSync, readlinkSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import {
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
 import { Spares } from '../../src/build/spares.ts'
 import { ifThere } from '../../src/files/if-there.ts'
+import { childrenOf } from '../../src/proc/process-tree.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../store/support.ts'
 import { Builds, spawnerOf, until } from './builds.ts'
@@ -122,6 +131,28 @@ test('spares: a shared root looks as one that is made for a single build', async
   })
   assert.equal(seen, `shared\n${await plain.output(isShared + look, named('own'))}`)
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
+})
+
+test('spares: a build without a monitor has the same processes, rights and figures as one with it', async (context) => {
+  await using direct = await Builds.open()
+  if (!direct.executor.controls.isSecure) return context.skip('needs root')
+  await using monitored = await Builds.open([], 'process')
+  const look = `echo $$ $PPID; ls /proc/self/fd; grep -E '^(Uid|Gid|Cap|NoNewPrivs|Seccomp|SigBlk)' /proc/1/status
+    readlink /proc/1/fd/*; kill -9 1; perl -e '$bytes = "x" x $ARGV[0]; 1 while (times)[0] < 0.05' ${32 * MIB}; exit 3`
+  const [own, other] = [await direct.run(look), await monitored.run(look)]
+  assert.match(own.stdout, /^2 1\n/)
+  assert.equal(own.stdout, other.stdout)
+  for (const { end, usage } of [own.outcome, other.outcome]) {
+    assert.deepEqual(end, { kind: 'exited', code: 3 })
+    assert(usage.cpuMs >= 50 && usage.maxRssBytes >= 32 * MIB, JSON.stringify(usage))
+  }
+
+  const { build } = await direct.start('echo begin; sleep 1000')
+  await new Promise<void>((resolve) => build.onLog(() => resolve()))
+  const [first] = childrenOf(spawnerOf(direct.directory) ?? 0)
+  assert.match(readFileSync(`/proc/${first}/status`, 'utf8'), /^NSpid:.*\t1$/m)
+  build.cancel()
+  assert.deepEqual((await build.outcome).end, { kind: 'cancelled' })
 })
 
 test('spares: a build gets an input from a file system that was mounted a moment ago', async (context) => {

@@ -33,6 +33,8 @@ export interface BuildProcess {
   readonly release: () => void
   /** The process was in the control groups of the build before its first step. */
   readonly isGrouped?: boolean
+  /** The process is the first of the pid namespace of the build. Otherwise that is its child, if there is one. */
+  readonly isInit?: boolean
   /** How the build ended where nobody ended it; `stderrTail` is the last that it wrote there. */
   judge(ended: ProcessEnd, stderrTail: string): BuildRun
 }

@@ -20,6 +20,7 @@ export class BuildSignals {
   readonly #clock: Clock
   readonly #spec: Pick<BuildSpec, 'isolation' | 'directory'>
   readonly #pid: number
+  readonly #isInit: boolean
   readonly #group: BuildGroup | undefined
   #isStopped = false
   #isOver = false
@@ -29,12 +30,17 @@ export class BuildSignals {
   constructor(
     clock: Clock,
     spec: Pick<BuildSpec, 'isolation' | 'directory'>,
-    { pid, group }: { readonly pid: number; readonly group: BuildGroup | undefined },
+    first: {
+      readonly pid: number
+      readonly isInit: boolean
+      readonly group: BuildGroup | undefined
+    },
   ) {
     this.#clock = clock
     this.#spec = spec
-    this.#pid = pid
-    this.#group = group
+    this.#pid = first.pid
+    this.#isInit = first.isInit
+    this.#group = first.group
   }
 
   stop(): void {
@@ -63,9 +69,9 @@ export class BuildSignals {
     }
     // What stands still may not die before it goes on.
     if (this.#isStopped) this.#group?.freeze(false)
-    // The child of the outermost process is the first of the pid namespace: with it all others die, and
-    // only then the outer one ends. Before there is a child, the outer one is all there is.
-    const children = childrenOf(this.#pid)
+    // With the first process of the pid namespace all others die, and only then does its monitor end. Before a
+    // monitor has that child, it is all there is.
+    const children = this.#isInit ? [] : childrenOf(this.#pid)
     for (const target of children.length > 0 ? children : [this.#pid]) killProcess(target)
   }
 

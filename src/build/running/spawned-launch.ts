@@ -95,7 +95,8 @@ export async function startSpawned(
   const isPlain = spec.isolation === 'host'
   const groups = (group?.paths ?? []).flatMap((path) => ['group', path])
   const words = isPlain ? plainWords(spec, control) : sealedWords(spec, layout, control)
-  const pid = await build.start([...outputs, ...groups, ...words])
+  const isInit = !isPlain && !needsMonitor(spec, layout)
+  const pid = await build.start([...outputs, ...groups, ...words], { isInit })
   const over = build.over.then((end) => {
     for (const [, path = ''] of end.report.matchAll(/^outside (.*)$/gm)) group?.missed(path)
     return end
@@ -104,6 +105,7 @@ export async function startSpawned(
   return {
     pid,
     isGrouped: true,
+    isInit,
     ended: over.then((end) => {
       last = end
       const { code, signal } = end
@@ -129,6 +131,10 @@ export async function startSpawned(
     },
   }
 }
+
+/** A user namespace has to be made before the pid namespace where the daemon is not root, and to map the owner of layers. */
+const needsMonitor = ({ image }: BuildSpec, { uid }: HostLayout): boolean =>
+  uid === process.geteuid?.() || (image?.layers.length ?? 0) > 0
 
 function sealedWords(
   spec: BuildSpec,

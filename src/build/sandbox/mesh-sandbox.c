@@ -40,6 +40,7 @@
  * Three processes: the monitor (host's pid namespace) waits and reports usage; the init is process 1 of
  * the build's pid namespace, makes the mounts, gives up all rights, and reaps; the build. When the
  * executor dies the kernel kills the monitor, then the init, and with it everything in the namespace.
+ * Most builds of a daemon that is root have no monitor of their own: the spawner starts their init.
  *
  * As root, all namespaces but the user namespace belong to the host's root, so the build owns none of
  * its walls. Otherwise they belong to the build's user namespace, in which it has no capability.
@@ -78,6 +79,7 @@
 #define NR_FSOPEN 430
 #define NR_FSCONFIG 431
 #define NR_FSMOUNT 432
+#define NR_PIDFD_OPEN 434
 #define NR_CLOSE_RANGE 436
 #define NR_MOUNT_SETATTR 442
 #define TREE_CLONE 1u
@@ -102,6 +104,7 @@ struct attributes {
 
 #define INNER_ID 1000
 #define STATUS_FD 3
+#define SPAWNER_FD 4 /* of an init that the spawner has started: the pidfd of the spawner */
 #define SPEC_BYTES_MAX (256u * 1024 * 1024)
 #define PATH_BYTES_MAX 4096u
 #define LAYERS_MAX 8
@@ -127,6 +130,7 @@ struct spec {
 	/* Of builds that the spawner starts. */
 	const char *groups[GROUPS_MAX];
 	int group_count, plain;
+	int is_init; /* this process is the first of a new pid namespace */
 	size_t shared_size; /* of the words up to `shared`; 0 where all places are made for this build alone */
 	int has_root; /* this process has entered a mount namespace that has those places */
 	int offers_network; /* its network namespace may serve a later build: spare-namespaces.c */
@@ -451,7 +455,8 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 	_exit(127);
 }
 
-__attribute__((noreturn)) static void run_init(const struct spec *spec, int as_root, int lifeline)
+/* Returns when no other process of the namespace is alive. `lifeline` can be read once the parent is dead. */
+static void run_init(const struct spec *spec, int as_root, int lifeline)
 {
 	int emulator = -1;
 	if (spec->emulator != NULL) check(emulator = open(spec->emulator, O_RDONLY | O_CLOEXEC), "open %s", spec->emulator);
@@ -481,10 +486,11 @@ __attribute__((noreturn)) static void run_init(const struct spec *spec, int as_r
 	enter_user_namespace(INNER_ID, inner_gid, uid, gid, 0);
 	drop_rights(inner_gid);
 	check(prctl(PR_SET_DUMPABLE, 0, 0, 0, 0), "set not dumpable"); /* the build may not trace its init */
-	/* A change of rights clears the parent-death signal, so it comes last; the pipe tells of an earlier death. */
+	/* A change of rights clears the parent-death signal, so it comes last; the descriptors tell of an earlier death. */
 	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
-	struct pollfd monitor = {.fd = lifeline};
-	if (poll(&monitor, 1, 0) != 0) _exit(125);
+	struct pollfd parent[] = {{.fd = lifeline, .events = POLLIN}, {.fd = STATUS_FD}};
+	if (poll(parent, 2, 0) != 0) _exit(125);
+	close(lifeline);
 
 	pid_t build = vfork(); /* nothing of this process is copied for a child that only prepares its exec */
 	check(build, "fork");
@@ -498,7 +504,33 @@ __attribute__((noreturn)) static void run_init(const struct spec *spec, int as_r
 	while (waitpid(-1, NULL, 0) > 0 || errno == EINTR) continue;
 	if (WIFSIGNALED(status)) tell("signalled", "%d", WTERMSIG(status));
 	else tell("exited", "%d", WEXITSTATUS(status));
-	_exit(0);
+}
+
+static long long cpu_ms(const struct rusage *usage)
+{
+	return 1000LL * (usage->ru_utime.tv_sec + usage->ru_stime.tv_sec) + (usage->ru_utime.tv_usec + usage->ru_stime.tv_usec) / 1000;
+}
+
+/* Starts the init, and waits for it. */
+static void run_monitor(const struct spec *spec, int as_root)
+{
+	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
+	if (getppid() != spec->parent) fail("the executor %d is gone", spec->parent);
+	int lifeline[2];
+	check(pipe2(lifeline, O_CLOEXEC), "make a pipe");
+	pid_t init = fork();
+	check(init, "fork the init");
+	if (init == 0) {
+		close(lifeline[1]);
+		run_init(spec, as_root, lifeline[0]);
+		_exit(0);
+	}
+	int status;
+	struct rusage usage;
+	while (wait4(init, &status, 0, &usage) < 0)
+		if (errno != EINTR) fail_errno("wait for the init");
+	if (spec->terminal) tcsetpgrp(STDIN_FILENO, getpgrp());
+	tell("usage", "%lld %lld", cpu_ms(&usage), 1024LL * usage.ru_maxrss);
 }
 
 #include "build-log.c"
@@ -511,31 +543,15 @@ static int wall_in(struct spec *spec)
 	if (syscall(SYS_keyctl, 1 /* join a session keyring */, NULL) < 0 && errno != ENOSYS) fail_errno("leave the session keyring (a container needs seccomp=unconfined)");
 
 	int as_root = spec->uid != geteuid();
-	int namespaces = CLONE_NEWNS | CLONE_NEWPID | CLONE_NEWIPC | CLONE_NEWUTS | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
+	int namespaces = CLONE_NEWNS | CLONE_NEWIPC | CLONE_NEWUTS | (spec->is_init ? 0 : CLONE_NEWPID) | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
 	/* While our children's ids are those of /proc. */
 	if (as_root && spec->layer_count > 0) spec->id_map = open_id_map(spec);
 	if (spec->shared_size > 0 && !spec->has_root) offer_root(spec);
 	if (as_root) check(unshare(namespaces), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
 	else enter_user_namespace(0, 0, spec->uid, spec->gid, namespaces); /* mounting devpts needs a root user in the namespace */
-	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
-	if (getppid() != spec->parent) fail("the executor %d is gone", spec->parent);
-
 	struct network network = spec->offers_network ? watch_network() : (struct network){-1, -1, -1};
-	int lifeline[2];
-	check(pipe2(lifeline, O_CLOEXEC), "make a pipe");
-	pid_t init = fork();
-	check(init, "fork the init");
-	if (init == 0) {
-		close(lifeline[1]);
-		run_init(spec, as_root, lifeline[0]);
-	}
-	int status;
-	struct rusage usage;
-	while (wait4(init, &status, 0, &usage) < 0)
-		if (errno != EINTR) fail_errno("wait for the init");
-	if (spec->terminal) tcsetpgrp(STDIN_FILENO, getpgrp());
-	long long cpu_us = 1000000LL * (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) + usage.ru_utime.tv_usec + usage.ru_stime.tv_usec;
-	tell("usage", "%lld %lld", cpu_us / 1000, 1024LL * usage.ru_maxrss);
+	if (spec->is_init) run_init(spec, as_root, SPAWNER_FD);
+	else run_monitor(spec, as_root);
 	if (spec->offers_network) offer_network(network);
 	return 0;
 }

@@ -1,6 +1,6 @@
 /*
- * Namespaces that serve more than one sealed build of a daemon that is root; part of mesh-sandbox.c. The monitor of a
- * build hands them to the spawner, which gives them to later builds.
+ * Namespaces that serve more than one sealed build of a daemon that is root; part of mesh-sandbox.c. The first process
+ * of a build hands them to the spawner, which gives them to later builds.
  *
  * A network namespace takes a tenth of the time of a small build to make and remove, much of it under locks of the whole
  * kernel. It belongs to the host, so a build can do nothing in it but use sockets. That of a build that has sent no packet
@@ -16,7 +16,7 @@
 /* A shared root serves for so long. It does not show a file of the host that is replaced meanwhile. */
 #define SHARED_ROOT_MS 1000
 
-/* ---- in the monitor ---- */
+/* ---- in the first process of a build ---- */
 
 /* The namespace of this process, and the files that tell what happened in it. */
 struct network { int namespace, devices, sockets; };

@@ -10,6 +10,8 @@
  *   limit BUILD BYTES_MAX      of the log, from now on
  *   start BUILD OUT ERR ... end   starts it, by the words that mesh-sandbox.c explains. OUT and ERR are pipes that
  *                              somebody else reads; `-` for those of the log
+ *   start-init BUILD ...       the same, and its first process is its init, which saves the fork of a monitor. Only for
+ *                              a sealed build without layers that runs as another user
  *   close BUILD                reads no more of its output: somebody who fled from it may hold the pipes
  *   fifo - PATH ...            makes FIFOs
  *
@@ -49,6 +51,7 @@ struct build {
 	struct build *next;
 	char name[NAME_BYTES_MAX];
 	pid_t pid; /* 0 before its start, and when it was waited for */
+	int is_init; /* that process is; the spawner tells its usage, as a monitor would */
 	int report; /* what its sandbox tells; -1 at its end */
 	unsigned mounts_version; /* at its start */
 	char told[TOLD_BYTES_MAX];
@@ -64,6 +67,7 @@ struct build {
 
 static struct {
 	int children;
+	int self; /* a pidfd, by which an init sees that this process is dead */
 	struct build *builds;
 	char answers[ANSWER_BYTES_MAX];
 	size_t answer_size;
@@ -142,10 +146,9 @@ __attribute__((noreturn)) static void run_plain(const struct spec *spec)
 	run_build(spec);
 }
 
-__attribute__((noreturn)) static void become_build(char *words, size_t size, int report, const int *pipes, pid_t parent, int network)
+__attribute__((noreturn)) static void become_build(struct spec spec, int report, const int *pipes, int network)
 {
 	check(dup2(report, STATUS_FD), "place the report");
-	struct spec spec = {.bytes = words, .size = size, .id_map = -1, .parent = parent};
 	sigset_t none;
 	sigemptyset(&none);
 	sigprocmask(SIG_SETMASK, &none, NULL);
@@ -156,11 +159,12 @@ __attribute__((noreturn)) static void become_build(char *words, size_t size, int
 	choose_root(&spec);
 	connect_output(pipes[0], STDOUT_FILENO, &spec);
 	connect_output(pipes[1], STDERR_FILENO, &spec);
-	check(syscall(NR_CLOSE_RANGE, STATUS_FD + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
+	if (spec.is_init) check(dup3(spawner.self, SPAWNER_FD, O_CLOEXEC), "place the pidfd of the spawner");
+	check(syscall(NR_CLOSE_RANGE, (spec.is_init ? SPAWNER_FD : STATUS_FD) + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
 	check(fcntl(STATUS_FD, F_SETFD, FD_CLOEXEC), "close the report with the start of the build");
 	if (spec.plain) {
 		check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
-		if (getppid() != parent) _exit(125);
+		if (getppid() != spec.parent) _exit(125);
 		run_plain(&spec);
 	}
 	check(setsid(), "setsid");
@@ -183,17 +187,28 @@ static int read_output(struct build *build, int at, int fd)
 	return listen_to(build, at, fd);
 }
 
+/* Like fork(), and the child is the first process of a new pid namespace. */
+static pid_t fork_init(void)
+{
+#ifdef __s390__ /* has the stack before the flags */
+	return (pid_t)syscall(SYS_clone, 0L, CLONE_NEWPID | SIGCHLD, 0L, 0L, 0L);
+#else
+	return (pid_t)syscall(SYS_clone, CLONE_NEWPID | SIGCHLD, 0L, 0L, 0L, 0L);
+#endif
+}
+
 static void start(struct build *build, const char *const *outputs, char *words, size_t size)
 {
 	int report[2] = {-1, -1}, pipes[STREAMS][2] = {{-1, -1}, {-1, -1}};
-	pid_t parent = getpid(), pid = -1;
+	struct spec spec = {.bytes = words, .size = size, .id_map = -1, .parent = getpid(), .is_init = build->is_init};
+	pid_t pid = -1;
 	int network = take_network();
 	build->mounts_version = look_at_mounts();
 	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && open_output(outputs[0], pipes[0]) >= 0 && open_output(outputs[1], pipes[1]) >= 0)
-		pid = fork();
+		pid = spec.is_init ? fork_init() : fork();
 	if (pid == 0) {
 		const int theirs[] = {pipes[0][1], pipes[1][1]};
-		become_build(words, size, report[1], theirs, parent, network);
+		become_build(spec, report[1], theirs, network);
 	}
 	if (pid < 0) {
 		build->how = "failed";
@@ -255,7 +270,8 @@ static void obey(char *words, size_t size)
 	} else if (build == NULL) return; /* it is over, which the daemon will hear */
 	else if (!strcmp(words, "note")) append_note(&build->log, rest);
 	else if (!strcmp(words, "limit")) build->log.size_max = strtoull(rest, NULL, 10);
-	else if (!strcmp(words, "start")) {
+	else if (!strcmp(words, "start") || !strcmp(words, "start-init")) {
+		build->is_init = !strcmp(words, "start-init");
 		const char *outputs[STREAMS];
 		for (int i = 0; i < STREAMS; i++) {
 			if (rest >= end) fail("the start of %s is not complete", name);
@@ -308,9 +324,11 @@ static void wait_for_children(void)
 	struct signalfd_siginfo signals[16];
 	while (read(spawner.children, signals, sizeof signals) > 0) continue;
 	int status;
-	for (pid_t pid; (pid = waitpid(-1, &status, WNOHANG)) > 0;)
+	struct rusage usage;
+	for (pid_t pid; (pid = wait4(-1, &status, WNOHANG, &usage)) > 0;)
 		for (struct build *build = spawner.builds; build != NULL; build = build->next)
 			if (build->pid == pid) {
+				if (build->is_init) answer("told %s usage %lld %lld", build->name, cpu_ms(&usage), 1024LL * usage.ru_maxrss);
 				build->pid = 0;
 				build->how = WIFSIGNALED(status) ? "signalled" : "exited";
 				build->number = WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status);
@@ -470,6 +488,7 @@ __attribute__((noreturn)) static void serve(void)
 	umask(022);
 	check(loop = epoll_create1(EPOLL_CLOEXEC), "make a loop");
 	check(spawner.children = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK), "hear of children");
+	spawner.self = (int)syscall(NR_PIDFD_OPEN, getpid(), 0u); /* after the two above, so that it is not SPAWNER_FD */
 	watches = inotify_init1(IN_CLOEXEC | IN_NONBLOCK); /* without it the order is that of reading */
 	const int descriptors[] = {STATUS_FD, spawner.children, watches};
 	struct source *sources[] = {&orders, &children, &writes};

@@ -68,10 +68,13 @@ export class SpawnedBuild {
     return this.#closed.promise
   }
 
-  /** Resolves to the first process; undefined where none could be started, which `over` explains. */
-  start(words: readonly string[]): Promise<number | undefined> {
+  /**
+   * Resolves to the first process; undefined where none could be started, which `over` explains. With `isInit` that
+   * process is the first of a new pid namespace.
+   */
+  start(words: readonly string[], { isInit = false } = {}): Promise<number | undefined> {
     this.isStarted = true
-    this.#order('start', this.#name, ...words)
+    this.#order(isInit ? 'start-init' : 'start', this.#name, ...words)
     return this.#started.promise
   }
   note(line: string): void {
