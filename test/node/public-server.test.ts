@@ -413,11 +413,11 @@ test('http-source: silence over TLS ends the attempt, in the handshake, the answ
 })
 
 /** A door whose time is the test's. */
-async function door(t: TestContext, limits: Partial<DoorLimits> = {}) {
+async function door(t: TestContext, limits: Partial<DoorLimits> = {}, tls = SERVER_TLS) {
   const clock = new ManualClock()
   const opened = await openDoor(
     { clock, log, listener: (_, response) => void response.end('hello') },
-    { ...LOOPBACK, tls: SERVER_TLS, limits: { ...DOOR_LIMITS, ...limits } },
+    { ...LOOPBACK, tls, limits: { ...DOOR_LIMITS, ...limits } },
   )
   t.after(() => opened[Symbol.asyncDispose]())
   return { clock, port: opened.port }
@@ -436,6 +436,13 @@ async function stall(port: number, bytes: string | Uint8Array) {
 
 /** The head of a ClientHello, of which nothing follows. */
 const HALF_HELLO = Buffer.from('160301020001', 'hex')
+
+test('tls-or-plain: a key that OpenSSL refuses ends the handshake, and not the server', async (t) => {
+  const { port } = await door(t, {}, { ...SERVER_TLS, key: 'no key' })
+  const { closed } = await stall(port, HALF_HELLO)
+  await closed
+  assert.equal((await ask(port, '/')).text, 'hello')
+})
 
 test('tls-or-plain: who stalls before or within a handshake is cut off, and hinders nobody', async (t) => {
   const { clock, port } = await door(t)

@@ -70,11 +70,19 @@ export async function openDoor(
   const http = openHttp(deps, limits)
   const halfOpen = new HalfOpen(deps.clock, limits)
   let tls: TlsServer | undefined
+  let hasTlsFailed = false
   const shakeHands = (raw: Socket): void => {
-    tls ??= openTls(options.tls, limits).on('secureConnection', (socket) => {
-      halfOpen.delete(socket)
-      http.emit('connection', socket)
-    })
+    try {
+      tls ??= openTls(options.tls, limits).on('secureConnection', (socket) => {
+        halfOpen.delete(socket)
+        http.emit('connection', socket)
+      })
+    } catch (error) {
+      if (!hasTlsFailed) deps.log.error({ err: error }, 'TLS cannot be set up: no HTTPS is served')
+      hasTlsFailed = true
+      raw.destroy()
+      return
+    }
     tls.emit('connection', raw)
   }
   const sockets = new Set<Socket>()
