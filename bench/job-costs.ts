@@ -9,9 +9,13 @@ import { JobView } from '../src/wire/api.ts'
 import { releasedPrograms } from '../test/compat/released.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { cpuSecondsBelow, ownCpuSeconds } from './processes.ts'
-import { compared, median, type Context, type Figure, type Figures } from './subject.ts'
+import { compared, median, timed, type Context, type Figure, type Figures } from './subject.ts'
+import { WarmClient } from './warm-client.ts'
 
 const ROUNDS = 3
+const WARM_ROUNDS = 7
+/** The second command starts the warm process, and it has loaded its code a few commands later. */
+const WARMING_COMMANDS = 4
 
 export interface Workload {
   readonly jobCount: number
@@ -63,6 +67,25 @@ class Side {
       for (const step of STEPS) add(this.stepMs, step, phases[step] ?? 0)
   }
 
+  /** Wall times of further rounds, sent as users send one request after another, and of the bare jobs between them. */
+  async warmRounds(
+    { write }: Workload,
+    bare: () => Promise<number>,
+  ): Promise<Record<'wallMs' | 'bareMs', number[]>> {
+    using warm = new WarmClient(this.#cluster)
+    const send = (file: string): Promise<number> =>
+      timed(() => submit(this.#cluster, this.#mesh.dev, file, { env: warm.env }))
+    const built = await write(this.#cluster.directory, ROUNDS)
+    for (let count = 0; count < WARMING_COMMANDS; count += 1) await send(built)
+    const wallMs: number[] = []
+    const bareMs: number[] = []
+    for (let round = ROUNDS + 1; round <= ROUNDS + WARM_ROUNDS; round += 1) {
+      wallMs.push(await send(await write(this.#cluster.directory, round)))
+      bareMs.push(await bare())
+    }
+    return { wallMs, bareMs }
+  }
+
   #spent(): Spent {
     const { root, dev, workers } = this.#mesh
     const below = workers.map(({ pid }) => cpuSecondsBelow(pid))
@@ -101,18 +124,24 @@ export async function jobCosts(workload: Workload, { signal, log }: Context): Pr
     if (workload.bare !== undefined) bareMs.push(await workload.bare())
     log(`round ${round} of ${ROUNDS}, ${jobCount} jobs each`)
   }
+  const warm = workload.bare && (await now.warmRounds(workload, workload.bare))
   const perSecond = (ms: readonly number[]): number => (jobCount * 1000) / median(ms)
   const both = (unit: string, of: (side: Side) => number): Figure =>
     compared(of(now), unit, of(released))
   return {
     'jobs per second': both('/s', ({ wallMs }) => perSecond(wallMs)),
-    ...(bareMs.length === 0
+    ...(warm === undefined
       ? {}
       : {
           'jobs per second (peer: the sandbox alone)': compared(
             perSecond(now.wallMs),
             '/s',
             perSecond(bareMs),
+          ),
+          'jobs per second, one request of many (peer: the sandbox alone)': compared(
+            perSecond(warm.wallMs),
+            '/s',
+            perSecond(warm.bareMs),
           ),
           'jobs per second, the request alone (peer: the sandbox alone)': compared(
             perSecond(now.requestMs),

@@ -30,7 +30,7 @@ import {
 } from './subject.ts'
 
 const BLOB_MIB = 256
-const ROUNDS = 3
+const ROUNDS = 5
 /** What a node does with a new blob in the background is over by then. */
 const SETTLED_MS = 1_500
 
