@@ -6,15 +6,15 @@
  */
 
 // An `import` of these would load all that they load on demand, such as the streams of node:fs.
-const { closeSync, openSync, readSync, renameSync, writeFileSync } =
+const { closeSync, openSync, readSync, renameSync, statSync, writeFileSync } =
   process.getBuiltinModule('node:fs')
 const { createRequire, getCompileCacheDir } = process.getBuiltinModule('node:module')
 const { Script } = process.getBuiltinModule('node:vm')
 const { crc32 } = process.getBuiltinModule('node:zlib')
 
 const SUM_BYTES = 4
-/** One buffer takes the text and then the code, since new pages cost more than reading. Only what is read takes memory. */
-const FILE_BYTES_MAX = 12 * 1024 * 1024
+/** The code of a script is about as large as its text. Code that is larger by this factor is not used. */
+const CODE_PER_TEXT_MAX = 3
 
 export interface Compiled {
   readonly run: () => void
@@ -37,7 +37,8 @@ type Script = InstanceType<typeof Script>
 function compile(url: URL, name: string): Pick<Compiled, 'keep'> & { readonly script: Script } {
   const directory = getCompileCacheDir()
   const path = directory === undefined ? undefined : `${directory}/${name}`
-  const room = Buffer.allocUnsafeSlow(FILE_BYTES_MAX)
+  // One buffer takes the text and then the code, since new pages cost more than reading. Only what is read takes memory.
+  const room = Buffer.allocUnsafeSlow(CODE_PER_TEXT_MAX * statSync(url).size)
   const source = readInto(room, url)
   const sourceSum = crc32(source)
   const text = source.toString('latin1')

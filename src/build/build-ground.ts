@@ -39,9 +39,10 @@ export async function openGround(clock: Clock, options: GroundOptions): Promise<
   const directory = sandboxDirectory(data)
   const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout, spawner)
-  const sandbox = await probeSandbox({ clock, spawner, layout, pipes }, { directory, forbid })
+  const parts = { clock, spawner, layout, pipes }
+  const sandbox = await probeSandbox(parts, { directory, forbid })
   const spareGroups = new Spares<BuildGroup>({ clock, onError }, (group) => group.remove(clock))
-  const walls = { clock, pipes, sandbox, layout, spawner }
+  const walls = { ...parts, sandbox }
   const jobs = new BuildJobs({
     clock,
     random: systemRandom(),

@@ -15,6 +15,9 @@ import type {
   SandboxChoice,
 } from '../../src/build/executor.ts'
 import type { SandboxForbid } from '../../src/build/executor-protocol.ts'
+import { PipePool } from '../../src/build/pipe-pool.ts'
+import { readHostLayout } from '../../src/build/sandbox-layout.ts'
+import { prepareDirectory, probeSandbox } from '../../src/build/sandbox.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { LogDecoder, type LogRecord } from '../../src/wire/log-record.ts'
@@ -102,6 +105,21 @@ export class Builds implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.executor[Symbol.asyncDispose]()
     await removeTree(this.directory)
+  }
+}
+
+/** What a RunningBuild needs of its executor, in a data directory. */
+export async function openWalls(data: string, forbid: SandboxForbid = [], clock = systemClock()) {
+  const directory = await prepareDirectory(data)
+  const layout = readHostLayout(directory)
+  const pipes = await PipePool.open(directory, layout)
+  const sandbox = await probeSandbox({ clock, layout, pipes }, { directory, forbid })
+  return {
+    clock,
+    layout,
+    pipes,
+    sandbox,
+    [Symbol.asyncDispose]: () => pipes[Symbol.asyncDispose](),
   }
 }
 

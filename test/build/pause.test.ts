@@ -6,12 +6,9 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
-import { PipePool } from '../../src/build/pipe-pool.ts'
 import { RunningBuild } from '../../src/build/running-build.ts'
-import { readHostLayout } from '../../src/build/sandbox-layout.ts'
-import { prepareDirectory, probeSandbox, sandboxDirectory } from '../../src/build/sandbox.ts'
 import { placeHelper } from '../support/programs.ts'
-import { readRun } from './builds.ts'
+import { openWalls, readRun } from './builds.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
 
 /** What an ended build has left is found by its attempt, which no other test at work may have. */
@@ -45,17 +42,12 @@ async function trial(
   try {
     placeHelper(data)
     const forbid = isolation === 'host' ? (['helper', 'bwrap', 'unshare'] as const) : []
-    const layout = readHostLayout(await prepareDirectory(data))
-    await using pipes = await PipePool.open(sandboxDirectory(data), layout)
-    const sandbox = await probeSandbox(
-      { clock, layout, pipes },
-      { directory: sandboxDirectory(data), forbid: [...forbid] },
-    )
-    if (isolation === 'namespace' && sandbox.method === 'none') return 'no sandbox'
+    await using walls = await openWalls(data, [...forbid], clock)
+    if (isolation === 'namespace' && walls.sandbox.method === 'none') return 'no sandbox'
     const directory = join(data, ATTEMPT)
     await mkdir(directory)
     const build = new RunningBuild(
-      { clock, pipes, sandbox, layout },
+      walls,
       {
         attempt: ATTEMPT,
         isolation,

@@ -4,17 +4,14 @@ import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { systemClock } from '../../src/base/clock.ts'
 import { BuildGroup } from '../../src/build/groups/build-group.ts'
 import { kernelControlFiles } from '../../src/build/groups/control-files.ts'
 import { MemoryWatch } from '../../src/build/groups/memory-watch.ts'
 import type { ExecutorGroups } from '../../src/build/groups/executor-groups.ts'
-import { PipePool } from '../../src/build/pipe-pool.ts'
 import { RunningBuild } from '../../src/build/running-build.ts'
-import { readHostLayout } from '../../src/build/sandbox-layout.ts'
-import { prepareDirectory, probeSandbox } from '../../src/build/sandbox.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
 import { placeHelper } from '../support/programs.ts'
+import { openWalls } from './builds.ts'
 
 /** What an ended build has left is found by its attempt, which no other test at work may have. */
 const ATTEMPT = `a-${process.pid}`
@@ -36,19 +33,15 @@ for (const isolation of ['host', 'namespace'] as const)
       const data = await mkdtemp(join(tmpdir(), 'mesh-running-'))
       try {
         placeHelper(data)
-        const clock = systemClock()
-        const own = await prepareDirectory(data)
-        const layout = readHostLayout(own)
-        await using pipes = await PipePool.open(own, layout)
-        const sandbox = await probeSandbox({ clock, layout, pipes }, { directory: own })
-        if (isolation === 'namespace' && sandbox.method === 'none')
+        await using walls = await openWalls(data)
+        if (isolation === 'namespace' && walls.sandbox.method === 'none')
           return t.skip('needs a sandbox: install bubblewrap or gcc')
         const directory = join(data, ATTEMPT)
         await mkdir(directory)
         const dataDirectory = join(data, 'file')
         await writeFile(dataDirectory, 'records cannot be made below it')
         const build = new RunningBuild(
-          { clock, pipes, sandbox, layout, groups: noGroups, dataDirectory },
+          { ...walls, groups: noGroups, dataDirectory },
           {
             attempt: ATTEMPT,
             isolation,

@@ -7,7 +7,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import fc from 'fast-check'
-import { systemClock } from '../../src/base/clock.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
 import {
   LineDecoder,
@@ -15,16 +14,12 @@ import {
   type SandboxForbid,
 } from '../../src/build/executor-protocol.ts'
 import { parseReport } from '../../src/build/sandbox-command.ts'
-import { PipePool } from '../../src/build/pipe-pool.ts'
-import { readHostLayout } from '../../src/build/sandbox-layout.ts'
-import { prepareDirectory, probeSandbox } from '../../src/build/sandbox.ts'
 import { findTool } from '../../src/build/tool-path.ts'
+import { openWalls } from './builds.ts'
 
 async function probe(data: string, forbid: SandboxForbid = []) {
-  const own = await prepareDirectory(data)
-  const layout = readHostLayout(own)
-  await using pipes = await PipePool.open(own, layout)
-  return await probeSandbox({ clock: systemClock(), layout, pipes }, { directory: own, forbid })
+  await using walls = await openWalls(data, forbid)
+  return walls.sandbox
 }
 
 let directory: string

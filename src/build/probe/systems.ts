@@ -102,13 +102,13 @@ export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promis
       )
     })
     const wanted = kinds.map(([system, kind]) => trials.prepare(system, kind))
-    const ran = await trials.attemptAtOnce(wanted)
-    const isLeft = ({ system }: Trial): boolean => ran.every((answer) => answer.system !== system)
-    // Without user namespaces, the systems of this machine are tried one after the other, wide ones first.
-    for (const trial of wanted.filter(isLeft)) ran.push(...(await trials.attemptDirectly(trial)))
-    // A system that did not run is tried again by itself, to learn why.
-    const others = await Promise.all(wanted.filter(isLeft).map((trial) => trials.attempt(trial)))
-    const answers = [...ran, ...others]
+    const answers: (Runnable | NotRunnable)[] = await trials.attemptAtOnce(wanted)
+    const left = (): Trial[] =>
+      wanted.filter(({ system }) => !answers.some((answer) => answer.system === system))
+    // A system that did not run is tried again by itself: to learn why, or since there are no user namespaces. Those of
+    // this machine are tried one after the other, wide ones first.
+    for (const trial of left()) if (trials.isOwn(trial)) answers.push(await trials.attempt(trial))
+    answers.push(...(await Promise.all(left().map((trial) => trials.attempt(trial)))))
     const order = ['native', 'compat', 'emulated']
     return {
       runnable: answers
@@ -167,14 +167,8 @@ class Trials {
   }
 
   /** Whether the processor may run it of itself. A registration comes before that, also for the machine's own programs. */
-  #isOwn({ system, entry }: Trial): boolean {
+  isOwn({ system, entry }: Trial): boolean {
     return this.#own.has(system) && entry === undefined
-  }
-
-  /** Starts a program of a system that the processor may run of itself. */
-  async attemptDirectly(trial: Trial): Promise<Runnable[]> {
-    if (!this.#isOwn(trial)) return []
-    return isRight(await tryProgram(join(trial.root, 'trial'), [])) ? [this.#ran(trial.system)] : []
   }
 
   /** Tries systems with what the kernel has and by their emulators, all below one child process. Answers for those that ran. */
@@ -182,7 +176,7 @@ class Trials {
     const [flags] = EMULATOR_FLAGS
     const trials = all
       .map((trial) => {
-        const isOwn = this.#isOwn(trial)
+        const isOwn = this.isOwn(trial)
         const path = isOwn ? undefined : findEmulator(trial.system, this.#searchPath)
         const line = path === undefined ? '' : registrationOf(trial.system, { path, flags })
         return { ...trial, isOwn, path, line }
@@ -207,7 +201,7 @@ class Trials {
 
   async attempt(trial: Trial): Promise<Runnable | NotRunnable> {
     const { system, root, entry } = trial
-    if (this.#isOwn(trial)) {
+    if (this.isOwn(trial)) {
       const tried = await tryProgram(join(root, 'trial'), [])
       if (isRight(tried)) return this.#ran(system)
       const emulated = await this.#emulated(system, root)
