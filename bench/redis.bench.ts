@@ -12,7 +12,7 @@ import { PROGRAMS } from '../test/support/programs.ts'
 import { make, meshFarm, NO_FARM, startDistcc, startIcecc } from './compile-farms.ts'
 import { compared, mean, timed, type Subject } from './subject.ts'
 
-const ROUNDS = { quick: 1, long: 4 }
+const ROUNDS = { quick: 1, long: 8 }
 const GRAPH = join(import.meta.dirname, 'redis/graph.ts')
 
 export const subject: Subject = {
