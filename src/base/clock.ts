@@ -30,6 +30,12 @@ export function systemClock(): Clock {
 /** The time of the system's clock with fractions: for what is over before a millisecond has passed. */
 export const exactMs = (): number => performance.now()
 
+/** The processor time of this thread, in steps of the kernel's tick. It stands still while the process does. */
+export function threadMs(): number {
+  const { user, system } = process.threadCpuUsage()
+  return (user + system) / 1000
+}
+
 /** Resolves after `delayMs`; rejects with the signal's reason when it aborts first. */
 export function sleep(clock: Clock, delayMs: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
@@ -49,6 +55,18 @@ export function sleep(clock: Clock, delayMs: number, signal?: AbortSignal): Prom
   })
 }
 
+/**
+ * A timer for the time that somebody else is given. It runs in two halves, so that a process that stood still does not
+ * blame the other side: it still has one half left, in which it reads the answer that has come meanwhile.
+ */
+export function setLimit(clock: Clock, limitMs: number, fire: () => void): Timer {
+  const halfMs = Math.floor(limitMs / 2)
+  let timer = clock.setTimer(limitMs - halfMs, () => {
+    timer = clock.setTimer(halfMs, fire)
+  })
+  return { cancel: () => timer.cancel() }
+}
+
 /** A signal that aborts when `heard` was not called for `limitMs`. Its timer ends when the signal is disposed of. */
 export function silenceLimit(
   clock: Clock,
@@ -61,7 +79,7 @@ export function silenceLimit(
   let timer: Timer | undefined
   // One timer serves any number of calls of `heard`.
   const arm = (): void => {
-    timer = clock.setTimer(heardAtMs + limitMs - clock.nowMs(), () => {
+    timer = setLimit(clock, heardAtMs + limitMs - clock.nowMs(), () => {
       if (clock.nowMs() - heardAtMs >= limitMs) controller.abort(reason())
       else arm()
     })
@@ -87,7 +105,7 @@ export function deadline(
   const onAbort = (): void => controller.abort(parent?.reason)
   if (parent?.aborted) controller.abort(parent.reason)
   else parent?.addEventListener('abort', onAbort, { once: true })
-  const timer = clock.setTimer(delayMs, () => controller.abort(reason()))
+  const timer = setLimit(clock, delayMs, () => controller.abort(reason()))
   return {
     signal: controller.signal,
     [Symbol.dispose]() {

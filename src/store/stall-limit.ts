@@ -1,5 +1,5 @@
 /** A limit on silence: for what arrives from others piece by piece. */
-import type { Clock, Timer } from '../base/clock.ts'
+import { setLimit, type Clock, type Timer } from '../base/clock.ts'
 
 /**
  * Passes `source` on; throws `stalled()` when one piece takes longer than `limitMs` to come. The time that
@@ -37,7 +37,7 @@ export async function within<T>(
 ): Promise<T> {
   let timer: Timer | undefined
   const limit = new Promise<never>((_, reject) => {
-    timer = clock.setTimer(limitMs, () => reject(late()))
+    timer = setLimit(clock, limitMs, () => reject(late()))
   })
   try {
     return await Promise.race([promise, limit])

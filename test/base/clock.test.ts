@@ -1,7 +1,8 @@
 /** Sleeping and deadlines, on a clock that is stepped. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { deadline, sleep, systemClock } from '../../src/base/clock.ts'
+import { deadline, silenceLimit, sleep, systemClock } from '../../src/base/clock.ts'
+import { ManualClock } from '../node/manual-clock.ts'
 import { SimClock } from '../sim/sim-clock.ts'
 
 async function settled(promise: Promise<unknown>): Promise<string> {
@@ -39,9 +40,22 @@ test('clock: a deadline aborts with its reason, unless it is disposed of before'
   const missed = deadline(clock, 100, () => new Error('too late'))
   const met = deadline(clock, 100, () => new Error('too late'))
   met[Symbol.dispose]()
-  clock.step(clock.nowMs() + 100)
+  const endMs = clock.nowMs() + 100
+  while (clock.step(endMs));
   assert.equal(missed.signal.reason.message, 'too late')
   assert.equal(met.signal.aborted, false)
+})
+
+test('clock: a process that stood still gives the other side half of a limit again', () => {
+  for (const limitOf of [deadline, silenceLimit]) {
+    const clock = new ManualClock()
+    using limit = limitOf(clock, 5_000, () => new Error('too late'))
+    clock.stand(60_000)
+    clock.step(2_499)
+    assert.equal(limit.signal.aborted, false)
+    clock.step(1)
+    assert.equal(limit.signal.reason.message, 'too late')
+  }
 })
 
 test('clock: a deadline passes on the abort of its parent', () => {

@@ -79,18 +79,23 @@ const linesOf = (stdout: string): z.infer<typeof Line>[] =>
     .split('\n')
     .map((line) => Line.parse(JSON.parse(line)))
 
+/** What a command prints that has to succeed. */
+async function printed(at: Desk, ...args: readonly string[]): Promise<string> {
+  const { code, stdout, stderr } = await at.mesh(...args)
+  assert.equal(code, 0, `mesh ${args.join(' ')}: ${stderr}`)
+  return stdout
+}
+
 test('log-views: a request and its jobs are found by the name of its file', async () => {
   const text = graph(plain('one', 'echo fine; echo > $out'), plain('two', 'echo broken; exit 3'))
   await desk.mesh('submit', desk.write('named.mesh.toml', text), '-k')
-  const out = async (...args: readonly string[]): Promise<string> => {
-    const { code, stdout, stderr } = await desk.mesh(...args)
-    assert.equal(code, 0, stderr)
-    return stdout
-  }
-  assert.match(await out('requests', 'named.mesh.toml'), /^r-\w+ .* named\.mesh\.toml /m)
-  assert.match(await out('why', 'named.mesh.toml'), /^two does not wait: it failed: exit 3/)
-  assert.match(await out('logs', 'named.mesh.toml/one'), /^fine$/m)
-  assert.match(await out('logs', '--failed', 'named.mesh.toml'), /^broken$/m)
+  assert.match(await printed(desk, 'requests', 'named.mesh.toml'), /^r-\w+ .* named\.mesh\.toml /m)
+  assert.match(
+    await printed(desk, 'why', 'named.mesh.toml'),
+    /^two does not wait: it failed: exit 3/,
+  )
+  assert.match(await printed(desk, 'logs', 'named.mesh.toml/one'), /^fine$/m)
+  assert.match(await printed(desk, 'logs', '--failed', 'named.mesh.toml'), /^broken$/m)
   const several = await desk.mesh('logs', 'named.mesh.toml')
   assert.match(several.stderr, /MESH0602.* has 2 jobs: one .*, two /)
   assert.equal((await desk.mesh('why', 'named')).code, 5)
@@ -110,16 +115,13 @@ test(
       return stdout.includes('red') && stdout.includes('odd') ? true : undefined
     })
     assert.equal(
-      (await leaf.mesh('logs', id, '--tail', '2', '--stream', 'stdout')).stdout,
+      await printed(leaf, 'logs', id, '--tail', '2', '--stream', 'stdout'),
       'line 10\nred\n',
     )
-    assert.equal((await leaf.mesh('logs', id, '--grep', 'line [13]$')).stdout, 'line 1\nline 3\n')
-    assert.equal((await leaf.mesh('logs', id, '--grep', 'ERROR', '-i')).stdout, 'odd error\n')
-    assert.equal((await leaf.mesh('logs', id, '--stream', 'stderr')).stdout, 'odd error\n')
-    assert.equal(
-      (await leaf.mesh('logs', id, '--since', '1h', '--grep', '^line 7')).stdout,
-      'line 7\n',
-    )
+    assert.equal(await printed(leaf, 'logs', id, '--grep', 'line [13]$'), 'line 1\nline 3\n')
+    assert.equal(await printed(leaf, 'logs', id, '--grep', 'ERROR', '-i'), 'odd error\n')
+    assert.equal(await printed(leaf, 'logs', id, '--stream', 'stderr'), 'odd error\n')
+    assert.equal(await printed(leaf, 'logs', id, '--since', '1h', '--grep', '^line 7'), 'line 7\n')
     const following = leaf.follow('logs', '-f', id, '--grep', 'line 2|last|failed')
     await until('what is found so far', async () =>
       following.output.stdout === 'line 2\n' ? true : undefined,
@@ -137,7 +139,7 @@ test(
     const job = await leaf.job('parts')
     const attempt = job.attempts[0]
     assert(attempt !== undefined)
-    const whole = (await leaf.mesh('logs', id)).stdout
+    const whole = await printed(leaf, 'logs', id)
     assert.match(whole, /last\nmesh: failed: exit 3 \(MESH0401\)\n$/)
     const bearer = readFileSync(bearerPath(root.directory), 'latin1').trim()
     const page = await fetch(`${root.file.http}/logs/${id}`, {
@@ -153,13 +155,13 @@ test(
       `${id}#1`,
       `${request}/parts#1`,
     ])
-      assert.equal((await leaf.mesh('logs', name)).stdout, whole, name)
+      assert.equal(await printed(leaf, 'logs', name), whole, name)
     assert.equal(
-      (await desk.mesh('logs', id, '--tail', '1')).stdout,
+      await printed(desk, 'logs', id, '--tail', '1'),
       'mesh: failed: exit 3 (MESH0401)\n',
     )
     assert.equal(
-      (await leaf.mesh('logs', id, '--stream', 'mesh')).stdout,
+      await printed(leaf, 'logs', id, '--stream', 'mesh'),
       'mesh: failed: exit 3 (MESH0401)\n',
     )
     assert.equal((await leaf.mesh('logs', `${id}#7`)).code, 5)
@@ -167,7 +169,7 @@ test(
     assert.deepEqual([bad.code, /--grep "\(": .*Unterminated group/.test(bad.stderr)], [2, true])
 
     // Every line says whose it is, and where to go on.
-    const lines = linesOf((await leaf.mesh('logs', id, '--json')).stdout)
+    const lines = linesOf(await printed(leaf, 'logs', id, '--json'))
     const { text: _text, at: _at, stream: _stream, offset, ...head } = lines[0] ?? {}
     assert.deepEqual(
       { ...head, atMs: undefined },
@@ -186,7 +188,7 @@ test(
         atMs: undefined,
       },
     )
-    const rest = linesOf((await leaf.mesh('logs', id, '--json', '--offset', `${offset}`)).stdout)
+    const rest = linesOf(await printed(leaf, 'logs', id, '--json', '--offset', `${offset}`))
     assert.deepEqual(
       rest.map(({ text }) => text),
       lines.slice(1).map(({ text }) => text),
@@ -195,7 +197,7 @@ test(
     assert(lines.some(({ text }) => text.includes('\x1b]0;title\x07')))
     assert(!whole.includes('\x1b'))
     assert(
-      (await leaf.mesh('logs', id, '--raw')).stdout.includes('\x1b[31mred\x1b[0m\x1b]0;title\x07'),
+      (await printed(leaf, 'logs', id, '--raw')).includes('\x1b[31mred\x1b[0m\x1b]0;title\x07'),
     )
   },
 )
@@ -224,7 +226,7 @@ test(
       [first, 'first'],
       [second, 'second'],
     ] as const) {
-      assert.equal((await desk.mesh('logs', `${request}/fine`)).stdout, `${mark} fine\n`)
+      assert.equal(await printed(desk, 'logs', `${request}/fine`), `${mark} fine\n`)
       const { stdout } = await leaf.mesh('logs', request, '--failed')
       assert.equal(stdout.split('\n').filter((line) => line.startsWith('==> ')).length, 2, stdout)
       assert.match(
@@ -240,7 +242,7 @@ test(
         ),
       )
     }
-    assert.match((await desk.mesh('logs', first, '--failed')).stdout, /first odd/)
+    assert.match(await printed(desk, 'logs', first, '--failed'), /first odd/)
   },
 )
 
@@ -269,7 +271,7 @@ test(
       leaf.read('kept/mesh-left-out.txt'),
       /work\/pipe {2}it is no file, directory or link/,
     )
-    assert.match((await leaf.mesh('logs', 'keep')).stdout, new RegExp(`mesh get ${cid} -o DIR\n$`))
+    assert.match(await printed(leaf, 'logs', 'keep'), new RegExp(`mesh get ${cid} -o DIR\n$`))
     const place = join(leaf.directory, 'kept')
     execFileSync('chmod', ['-R', 'u+w', place])
     execFileSync('mkdir', ['-p', join(place, 'in')])
@@ -351,7 +353,7 @@ test('log-views: a reader outlives the restart of his own node', { timeout: 90_0
   )
   writeFileSync(gate, '')
   assert.equal((await submitting.ended).code, 0)
-  const whole = (await desk.mesh('logs', 'count')).stdout
+  const whole = await printed(desk, 'logs', 'count')
   assert.deepEqual([(await following.ended).stdout, t.signal.aborted], [whole, false])
   assert.equal((await searching.ended).stdout, whole.replaceAll(/^.*[1-9]\n/gm, ''))
 })
@@ -397,7 +399,7 @@ test(
     await start()
     await desk.untilReady('w2')
     assert.equal(
-      (await leaf.mesh('logs', `lost#${n}`)).stdout,
+      await printed(leaf, 'logs', `lost#${n}`),
       'on w2\nmesh: lost: its node was killed or restarted while it ran (MESH0505)\n',
     )
     assert.match(

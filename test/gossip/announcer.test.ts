@@ -267,7 +267,7 @@ test('announcer: a blob now and then is told once a second, and at once for a ca
   world.use(singleIndex('p'))
   await world.pass(1_000)
   const from = world.sent.length
-  for (let at = 0; at < 16; at++) {
+  for (let at = 0; at < 15; at++) {
     world.announcer.add(numbered(at), BIG, 'root')
     await world.pass(250)
   }
@@ -276,9 +276,9 @@ test('announcer: a blob now and then is told once a second, and at once for a ca
     times.slice(1).map((atMs, at) => atMs - (times[at] ?? 0)),
     [ANNOUNCE_GATHER_MS, ANNOUNCE_GATHER_MS, ANNOUNCE_GATHER_MS],
   )
-  assert.equal(world.has('p', numbered(15)), false)
+  assert.equal(world.has('p', numbered(14)), false)
   const known = world.announcer.known()
   await world.pass(1)
   await known
-  assert.equal(world.has('p', numbered(15)), true)
+  assert.equal(world.has('p', numbered(14)), true)
 })

@@ -9,7 +9,7 @@ import { StepClock, turnOver } from '../store/support.ts'
 function open() {
   const clock = new StepClock()
   let workedMs = 0
-  const askers = new Askers({ clock }, () => workedMs)
+  const askers = new Askers({ clock, exactMs: () => workedMs, threadMs: () => workedMs })
   /** A question that takes so long. */
   const ask = async (user: string, ms: number): Promise<void> => {
     askers.begin({ user })

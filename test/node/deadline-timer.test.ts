@@ -25,7 +25,7 @@ test('deadline timer: a process that stood still hears its nodes before leases e
   const heard: string[] = []
   const timer = new DeadlineTimer(clock, () => heard.push('deadline'))
   timer.wakeAt(1_000)
-  clock.step(30_000)
+  clock.stand(30_000)
   assert.equal(heard.length, 0)
   heard.push('node')
   // What a node says may bring a deadline of its own.

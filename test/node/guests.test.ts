@@ -74,7 +74,10 @@ test('guests: who dials in a loop is kept waiting, and has its turn when there i
 test('paced-muxer: bytes of a peer in debt are taken in piece by piece, none is lost, and the rest stays away', async () => {
   const clock = new StepClock()
   let workedMs = 0
-  const shares = new TimeShares({ clock, exactMs: () => workedMs }, { perSecond: 1000, burst: 10 })
+  const shares = new TimeShares(
+    { clock, exactMs: () => workedMs, threadMs: () => workedMs },
+    { perSecond: 1000, burst: 10 },
+  )
   const pieces: number[] = []
   let sum = 0
   const plain = yamux()()
@@ -129,7 +132,10 @@ test('paced-muxer: bytes of a peer in debt are taken in piece by piece, none is 
 
 test('paced-muxer: a peer that talks and does not read is cut off', async () => {
   const clock = new StepClock()
-  const shares = new TimeShares({ clock, exactMs: () => 0 }, { perSecond: 1, burst: 1 })
+  const shares = new TimeShares(
+    { clock, exactMs: () => 0, threadMs: () => 0 },
+    { perSecond: 1, burst: 1 },
+  )
   const muxer = new PacedMuxer({
     shares,
     nowMs: () => clock.nowMs(),

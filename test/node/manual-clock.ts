@@ -25,11 +25,21 @@ export class ManualClock implements Clock {
   pendingMs(): number[] {
     return [...this.#timers].map(({ atMs }) => atMs - this.#nowMs)
   }
+  /** So much time passes, and each timer fires at its own time, also one that is set meanwhile. */
   step(ms: number): void {
-    this.#nowMs += ms
-    for (const timer of [...this.#timers].toSorted((a, b) => a.atMs - b.atMs)) {
-      if (timer.atMs > this.#nowMs || !this.#timers.delete(timer)) continue
-      timer.fire()
+    const endMs = this.#nowMs + ms
+    for (;;) {
+      const [next] = [...this.#timers].toSorted((a, b) => a.atMs - b.atMs)
+      if (next === undefined || next.atMs > endMs) break
+      this.#timers.delete(next)
+      this.#nowMs = Math.max(this.#nowMs, next.atMs)
+      next.fire()
     }
+    this.#nowMs = Math.max(this.#nowMs, endMs)
+  }
+  /** The process stands still for so long: the timers that are due fire afterwards. */
+  stand(ms: number): void {
+    this.#nowMs += ms
+    this.step(0)
   }
 }

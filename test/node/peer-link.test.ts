@@ -498,7 +498,7 @@ test('peer-link: 30 s of silence close the link and its connection, a word in be
 
 test('peer-link: a process that stood still does not blame its peer', async () => {
   const { link, clock } = await halfLink()
-  clock.step(3_600_000)
+  clock.stand(3_600_000)
   let isClosed = false
   link.closed.then(() => {
     isClosed = true

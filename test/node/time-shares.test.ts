@@ -10,9 +10,15 @@ const SHARE = { perSecond: 250, burst: 100 }
 function open(weightOf?: (key: string) => number) {
   const clock = new StepClock()
   let workedMs = 0
-  const shares = new TimeShares({ clock, exactMs: () => workedMs }, SHARE, weightOf)
+  let stoodMs = 0
+  const shares = new TimeShares(
+    { clock, exactMs: () => workedMs + stoodMs, threadMs: () => workedMs },
+    SHARE,
+    weightOf,
+  )
   const work = (ms: number): void => void (workedMs += ms)
-  return { clock, shares, work }
+  const stand = (ms: number): void => void (stoodMs += ms)
+  return { clock, shares, work, stand }
 }
 
 test('time-shares: all that follows without waiting is counted, and what others do is not', async () => {
@@ -31,6 +37,15 @@ test('time-shares: all that follows without waiting is counted, and what others 
   await turnOver()
   assert.equal(shares.waitMs('a'), (51 * 1000) / 250)
   assert.equal(shares.waitMs('b'), 0)
+})
+
+test('time-shares: a process that stands still in a turn costs its peer 50 ms, however long that takes', async () => {
+  const { shares, work, stand } = open()
+  shares.begin('a')
+  work(99)
+  stand(60_000)
+  await turnOver()
+  assert.equal(shares.waitMs('a'), (50 * 1000) / 250)
 })
 
 test('time-shares: who has time left has the next turn, who is in debt waits until it is paid', async () => {

@@ -6,9 +6,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
 import { pino } from 'pino'
-import type { Clock, Timer } from '../../src/base/clock.ts'
 import type { Random } from '../../src/base/random.ts'
 import type { FrameChannel } from '../../src/wire/frame-channel.ts'
+import { ManualClock } from '../node/manual-clock.ts'
 
 export const log = pino({ level: 'silent' })
 export const never = new AbortController().signal
@@ -34,27 +34,12 @@ export async function serve(context: TestContext, listener: RequestListener): Pr
 }
 
 /** Time that passes only when it is told to. */
-export class StepClock implements Clock {
+export class StepClock extends ManualClock {
   /** By how much somebody has set the clock on the wall wrong. */
   aheadMs = 0
-  #nowMs = 0
-  readonly #timers = new Set<{ readonly atMs: number; readonly fire: () => void }>()
 
-  nowMs(): number {
-    return this.#nowMs
-  }
-  wallMs(): number {
-    return 1_700_000_000_000 + this.#nowMs + this.aheadMs
-  }
-  setTimer(delayMs: number, fire: () => void): Timer {
-    const timer = { atMs: this.#nowMs + delayMs, fire }
-    this.#timers.add(timer)
-    return { cancel: () => this.#timers.delete(timer) }
-  }
-  step(ms: number): void {
-    this.#nowMs += ms
-    for (const timer of [...this.#timers].toSorted((a, b) => a.atMs - b.atMs))
-      if (timer.atMs <= this.#nowMs && this.#timers.delete(timer)) timer.fire()
+  override wallMs(): number {
+    return 1_700_000_000_000 + this.nowMs() + this.aheadMs
   }
   /** Steps until `promise` settles, giving I/O its turns. */
   async run<T>(promise: Promise<T>, stepMs = 50): Promise<T> {

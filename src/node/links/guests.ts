@@ -11,7 +11,7 @@ import type {
   StreamMuxerFactory,
 } from '@libp2p/interface'
 import type { Logger } from 'pino'
-import { exactMs, sleep, type Clock } from '../../base/clock.ts'
+import { exactMs, sleep, threadMs, type Clock } from '../../base/clock.ts'
 import type { FrameChannel } from '../../wire/frame-channel.ts'
 import { TimeShares } from './time-shares.ts'
 import { Arrivals } from './arrivals.ts'
@@ -47,7 +47,7 @@ export class Guests {
   ) {
     this.#clock = clock
     this.#log = log
-    this.#shares = new TimeShares({ clock, exactMs }, PEER_SHARE, options.weightOf)
+    this.#shares = new TimeShares({ clock, exactMs, threadMs }, PEER_SHARE, options.weightOf)
   }
 
   /** Decides before the handshake. */

@@ -10,11 +10,15 @@ import { TokenBuckets } from '../../base/token-bucket.ts'
 
 /** Nobody is left alone for longer at a time: a link that is silent for 30 s counts as dead, and leases end. */
 const PAUSE_MS_MAX = 5_000
+/** Of the time in which the thread did not compute, a turn counts so much: nobody pays for a machine that stood still. */
+const WAITED_MS_MAX = 50
 
 export interface TimeSharesDeps {
   readonly clock: Clock
   /** With fractions: most of what is counted takes less than a millisecond. */
   readonly exactMs: () => number
+  /** The processor time of this thread, which is too coarse for a short turn. */
+  readonly threadMs: () => number
 }
 
 export interface Share {
@@ -44,14 +48,15 @@ export class TimeShares {
   begin(key: string): void {
     if (this.#isCounting) return
     this.#isCounting = true
-    const { exactMs, clock } = this.#deps
+    const { exactMs, threadMs, clock } = this.#deps
     const startedMs = exactMs()
+    const computedMs = threadMs()
     // A tick that is asked for by a promise comes when no promise has anything left to do.
     queueMicrotask(() =>
       process.nextTick(() => {
         this.#isCounting = false
-        const cost = (exactMs() - startedMs) / this.#weightOf(key)
-        this.#buckets.spend(key, cost, clock.nowMs())
+        const turnMs = Math.min(exactMs() - startedMs, threadMs() - computedMs + WAITED_MS_MAX)
+        this.#buckets.spend(key, turnMs / this.#weightOf(key), clock.nowMs())
       }),
     )
   }

@@ -2,13 +2,13 @@
  * What one member may cost the owner by what it asks for and submits, whichever nodes pass that on: the one that
  * brings it is mostly not to blame.
  */
-import { exactMs, type Clock } from '../../base/clock.ts'
+import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { bytesOf, memberOf } from '../../scheduler/state/crowding.ts'
 import type { Graph } from '../../wire/derivation.ts'
 import type { Principal } from '../trust/principals.ts'
-import { TimeShares } from '../links/time-shares.ts'
+import { TimeShares, type TimeSharesDeps } from '../links/time-shares.ts'
 
 /** Of this thread's time for the questions of one member: a tenth, and five seconds at once after a rest. */
 const TIME = { perSecond: 100, burst: 5_000 }
@@ -22,9 +22,9 @@ export class Askers {
   readonly #time: TimeShares
   readonly #submitted = new TokenBuckets(SUBMITTED_BYTES)
 
-  constructor({ clock }: { readonly clock: Clock }, exact: () => number = exactMs) {
-    this.#clock = clock
-    this.#time = new TimeShares({ clock, exactMs: exact }, TIME)
+  constructor(deps: TimeSharesDeps) {
+    this.#clock = deps.clock
+    this.#time = new TimeShares(deps, TIME)
   }
 
   /** The rest of this turn of the event loop is for this question. Throws MESH0605 where there were too many. */

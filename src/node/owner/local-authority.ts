@@ -1,6 +1,6 @@
 /** This node owns its requests: the scheduler with its driver, its nodes, and the knowledge of who has what. */
 import type { Logger } from 'pino'
-import type { Clock } from '../../base/clock.ts'
+import { exactMs, threadMs, type Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { ShareOptions } from '../../scheduler/queue/shares.ts'
@@ -171,7 +171,7 @@ class LocalAuthority implements Authority {
     this.#journal = journal
     this.#knownNodes = knownNodes
     this.#hello = hello
-    this.#askers = new Askers(deps)
+    this.#askers = new Askers({ clock: deps.clock, exactMs, threadMs })
     this.owner = new Owner({
       clock,
       log: log.child({ component: 'owner' }),
