@@ -1,5 +1,5 @@
 /** What `mesh jobs`, `requests` and `status` print: pure functions from answers to lines. */
-import { decisiveAttempt } from '../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../wire/decisive-attempt.ts'
 import { heldText, jobNote } from '../views/job-note.ts'
 import {
   PRIORITY_DEFAULT,

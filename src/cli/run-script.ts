@@ -15,7 +15,8 @@ export const carriedName = (variable: string): string =>
  * a shell would pass a new value of a user's variable on.
  *
  * A command without outputs may have written files all the same, which most compilers do. They stay where they are, and
- * one line names them: `$mesh_since` has the time of the inputs, so whatever is newer was written.
+ * one line names them: `$mesh_since` has the time of the inputs, so whatever is newer was written. An empty directory
+ * is not searched, which saves three processes.
  */
 export const RUN_SCRIPT = `mesh_path=$PATH mesh_since=$out.since mesh_is_new= mesh_made=
 PATH=$PATH:/usr/bin:/bin
@@ -50,6 +51,8 @@ for path do
   mv "./$path" "$out/$path" || exit 125
 done
 [ "$#$mesh_is_new" = 0 ] || exit 0
+set -- *
+[ "$*" != '*' ] || exit 0
 find . -type f \${inputs:+-newer "$mesh_since"} 2>/dev/null | sort | {
   count=0 last= names= options=
   while IFS= read -r path; do

@@ -195,6 +195,8 @@ export const JobView = z.object({
   action: DigestHex.optional(),
   why: z.object({ class: WaitClass, text: z.string(), brief: z.string().optional() }).optional(),
   attempts: z.array(AttemptView),
+  /** The size of the log that `mesh logs` shows, once that is stored. */
+  logBytes: count.optional(),
   /** How often a lost output made it run again. */
   rewinds: count,
   /** Of a job that several nodes are to build: how many, those that have, and whether they agree so far. */

@@ -811,6 +811,19 @@ test('run: all inputs have one time, which a zip archive can have', async () => 
   assert.equal(stdout, '1980-01-02\n'.repeat(4), stderr)
 })
 
+test('run: a log that is known to be empty is not asked for', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  const again = async (...command: string[]): Promise<[string, number]> => {
+    const words = ['run', ...here(daemon), '--', ...command]
+    await place.mesh(...words)
+    daemon.logReads = 0
+    return [(await place.mesh(...words)).stdout, daemon.logReads]
+  }
+  assert.deepEqual(await again('true'), ['', 0])
+  assert.deepEqual(await again('echo', 'a'), ['a\n', 1])
+})
+
 test('run: a file that was written and not asked for is named with the option that brings it', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()

@@ -93,6 +93,8 @@ export class FakeDaemon implements AsyncDisposable {
   readonly uploads = { batches: 0, singles: 0 }
   /** Bytes of logs that were sent. */
   logBytes = 0
+  /** How often a log was asked for. */
+  logReads = 0
   /** Requests wait in this state of mind until it is lifted. */
   hold: { class: 'unsatisfiable' | 'drain'; text: string } | undefined
   nodes: NodeView[] = []
@@ -483,7 +485,7 @@ export class FakeDaemon implements AsyncDisposable {
     if (cached !== undefined) {
       request.outputs.set(derivation.name, cached.outputs)
       job.log = cached.log
-      job.view = { ...job.view, key, state: 'done', cached: true }
+      job.view = { ...job.view, key, state: 'done', cached: true, logBytes: job.log.byteLength }
       tell(request)
       return
     }
@@ -697,6 +699,7 @@ export class FakeDaemon implements AsyncDisposable {
     const job = this.#job(id)
     const request = this.#request(job.view.request)
     let at = offset
+    this.logReads += 1
     response.writeHead(200, { 'content-type': 'application/octet-stream' })
     const update = (): void => {
       if (job.log.byteLength > at) {

@@ -188,6 +188,7 @@ test(
         atMs: undefined,
       },
     )
+    assert.equal(lines.at(-1)?.offset, job.logBytes)
     const rest = linesOf(await printed(leaf, 'logs', id, '--json', '--offset', `${offset}`))
     assert.deepEqual(
       rest.map(({ text }) => text),

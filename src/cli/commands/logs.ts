@@ -1,6 +1,6 @@
 /** `mesh logs`: what jobs printed, in the order in which they printed it, live or from long ago. */
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type { AttemptView, JobView } from '../../wire/api.ts'
 import { LogView, patternProblem, TAIL_LINES_MAX } from '../../wire/log-view.ts'
 import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../client.ts'

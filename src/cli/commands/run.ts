@@ -11,7 +11,7 @@ import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Timer } from '../../base/clock.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import { PRIORITY_DEFAULT, type JobView, type RequestView } from '../../wire/api.ts'
 import { ARGS_MAX, DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
 import { DerivationName, VariableName } from '../../wire/names.ts'
@@ -330,6 +330,7 @@ class CommandOutput {
     if (job.state === 'cancelled') return
     const attempt = decisiveAttempt(job.attempts)?.n
     const place = attempt === this.#place.attempt ? this.#place : beginOf(attempt)
+    if (place.endBytes === job.logBytes) return
     await this.#read(job.id, place, { follow: false, signal: new AbortController().signal })
   }
 

@@ -1,5 +1,5 @@
 /** The words of the progress display: pure functions from state to lines, shared by all modes. */
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api.ts'
 import { lastDrawn } from '../text/redrawn-lines.ts'
 import {

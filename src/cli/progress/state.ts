@@ -2,7 +2,7 @@
  * What is known about a request so far, out of its events; and what each event newly tells a person.
  * Pure: events that come twice (after a lost connection) tell nothing the second time.
  */
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type { AttemptView, Event, Failure, JobView, RequestView } from '../../wire/api.ts'
 import { isSameReason } from '../same-reason.ts'
 

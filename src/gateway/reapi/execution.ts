@@ -7,7 +7,7 @@ import { sleep, type Clock, type Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { plural } from '../../base/units.ts'
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import {
   PRIORITY_DEFAULT,
   type AttemptView,

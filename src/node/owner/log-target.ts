@@ -1,8 +1,8 @@
 /** Where the log of an attempt is, with the ticket that its node wants to see. */
 import { MeshError } from '../../base/errors.ts'
-import { attemptsOf } from '../../scheduler/explain/views.ts'
+import { attemptsOf, logOf } from '../../scheduler/explain/views.ts'
 import { runnerOf, type Step } from '../../scheduler/state/model.ts'
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type { LogTarget } from '../../wire/log-messages.ts'
 
 /**
@@ -25,8 +25,7 @@ export function logTarget(step: Step, which: string, mint: (attempt: string) => 
     )
   }
   const isLive = attempt.endedAtWall === undefined
-  const vote = attempt.job.votes.find((candidate) => candidate.attempt === attempt.id)
-  const blob = attempt.log ?? vote?.log ?? (attempt.state === 'done' ? step.log : undefined)
+  const blob = logOf(step, attempt)
   const { peerId, name } = runnerOf(attempt)
   const at = attempts.indexOf(attempt) + 1
   const tail =

@@ -2,6 +2,7 @@
  * Jobs, requests, nodes and reasons in the form of the API. Pure.
  */
 import { ERRORS, EXIT, isErrorCode } from '../../base/errors.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type {
   AttemptView,
   JobState,
@@ -12,6 +13,7 @@ import type {
   RequestView,
   Why,
 } from '../../wire/api.ts'
+import type { BlobRef } from '../../wire/digest.ts'
 import type { PolicyView, PolicyWire } from '../../wire/policy.ts'
 import type { Entry } from '../../wire/tree.ts'
 import {
@@ -124,8 +126,17 @@ function pauseView({ nodes }: Readable, { phase, job }: Step): Pick<JobView, 'pa
   return paused === undefined ? {} : { paused }
 }
 
+/** The stored log of an attempt that has ended; without an attempt, that of the result which the job has taken. */
+export function logOf(step: Step, attempt: Attempt | undefined): BlobRef | undefined {
+  if (attempt === undefined) return step.log
+  const vote = attempt.job.votes.find((candidate) => candidate.attempt === attempt.id)
+  return attempt.log ?? vote?.log ?? (attempt.state === 'done' ? step.log : undefined)
+}
+
 export function jobView(scheduler: Readable, step: Step, moment: Moment): JobView {
   const why = reasonOf(scheduler, step, moment.nowMs)
+  const attempts = attemptsOf(step)
+  const log = logOf(step, decisiveAttempt(attempts))
   return {
     id: step.id,
     request: step.request.wire.id,
@@ -135,9 +146,8 @@ export function jobView(scheduler: Readable, step: Step, moment: Moment): JobVie
     cached: step.cached,
     ...(step.cached && step.action !== undefined ? { action: step.action } : {}),
     ...(why === undefined ? {} : { why }),
-    attempts: attemptsOf(step).map((attempt, at) =>
-      Object.assign(attemptView(attempt), { n: at + 1 }),
-    ),
+    attempts: attempts.map((attempt, at) => Object.assign(attemptView(attempt), { n: at + 1 })),
+    ...(log === undefined ? {} : { logBytes: log.size }),
     rewinds: step.rewinds,
     ...verifyView(step),
     priority: priorityOf(step),

@@ -1,6 +1,6 @@
 /** One job: where it ran and how long, why it waits or failed, and its log. */
 import { formatDuration, formatSize } from '../../base/units.ts'
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { PHASES } from '../../views/spans.ts'
 import { whyTable } from '../../views/why-table.ts'

@@ -1,5 +1,5 @@
 /** Jobs in a list, each with its log and its reason. */
-import { decisiveAttempt } from '../../views/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import type { AttemptView, JobView, RequestView } from '../../wire/api.ts'
 import { Link, Name, StateBadge, Took } from './basics.tsx'

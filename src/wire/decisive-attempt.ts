@@ -1,5 +1,5 @@
 /** Which attempt of a job tells how it goes, or how it went. */
-import type { AttemptState } from '../wire/api.ts'
+import type { AttemptState } from './api.ts'
 
 /** The last one, but for those that were stopped because another was first. */
 export function decisiveAttempt<A extends { readonly state: AttemptState }>(
