@@ -4,7 +4,7 @@
  * An explicit choice is never passed over for another daemon. Nothing is ever started.
  */
 import { readFile } from 'node:fs/promises'
-import { connect } from 'node:net'
+import { connect, Socket } from 'node:net'
 import { userInfo } from 'node:os'
 import { isAbsolute, join, resolve } from 'node:path'
 import * as z from 'zod'
@@ -36,21 +36,34 @@ interface Attempt {
   readonly isStarting?: boolean
 }
 
+/** The socket of a daemon, and the connection that showed it to listen. */
+export interface Reached {
+  readonly path: string
+  readonly connection: Socket
+}
+
+/** The path of a socket that accepts connections. Throws what `reachSocket` does. */
+export async function findSocket(...where: Parameters<typeof reachSocket>): Promise<string> {
+  const { path, connection } = await reachSocket(...where)
+  connection.destroy()
+  return path
+}
+
 /**
- * The path of a socket that accepts connections. A daemon that is starting is waited for. Throws MESH0101, or MESH0102
- * where one may not be used. `shared` is another place for tests.
+ * A daemon that is starting is waited for. Throws MESH0101, or MESH0102 where one may not be used. `shared` is another
+ * place for tests.
  */
-export async function findSocket(
+export async function reachSocket(
   context: Place,
   args: Pick<Arguments, 'text'>,
   shared = SHARED_SOCKET,
-): Promise<string> {
+): Promise<Reached> {
   const { clock } = context
   const endMs = clock.nowMs() + START_MS
   for (;;) {
     const isLast = clock.nowMs() >= endMs
     const found = await lookForSocket(candidates(context, args, shared), { isLast })
-    if (typeof found === 'string') return found
+    if ('path' in found) return found
     if (isLast || !found.some(({ isStarting }) => isStarting)) throw notFound(found)
     await sleep(clock, LOOK_MS)
   }
@@ -59,7 +72,7 @@ export async function findSocket(
 async function lookForSocket(
   places: readonly Candidate[],
   { isLast }: { readonly isLast: boolean },
-): Promise<string | readonly Attempt[]> {
+): Promise<Reached | readonly Attempt[]> {
   const attempts: Attempt[] = []
   for (const candidate of places) {
     // A shared socket gives fewer rights than the one that a daemon of this user is about to have, and may be open sooner.
@@ -68,9 +81,9 @@ async function lookForSocket(
     const socket =
       candidate.kind === 'socket' ? candidate.path : await socketOf(candidate.path, attempts)
     if (socket === undefined) continue
-    const error = await probe(socket)
-    if (error === undefined) return socket
-    attempts.push({ place: socket, ...describe(error) })
+    const probed = await probe(socket)
+    if (probed instanceof Socket) return { path: socket, connection: probed }
+    attempts.push({ place: socket, ...describe(probed) })
   }
   return attempts
 }
@@ -166,15 +179,11 @@ function isAlive(pid: number): boolean {
   }
 }
 
-/** Undefined when something listens there. */
-function probe(path: string): Promise<unknown> {
+/** A connection, or why there is none. */
+function probe(path: string): Promise<Socket | Error> {
   return new Promise((done) => {
-    const socket = connect(path)
-    socket.once('connect', () => {
-      socket.destroy()
-      done(undefined)
-    })
-    socket.once('error', done)
+    const socket = connect(path, () => done(socket))
+    socket.on('error', done)
   })
 }
 

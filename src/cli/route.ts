@@ -1,9 +1,14 @@
 /** How a client reaches a daemon, and what it shows there. */
 import { Agent } from 'node:http'
+import { connect, type Socket } from 'node:net'
+import type { Clock, Timer } from '../base/clock.ts'
 import type { Digest } from '../wire/digest.ts'
+import type { Reached } from './find-socket.ts'
 
 /** Connections at a time. */
 export const SOCKETS_MAX = 8
+/** A connection without a request is ended after this time, long before the daemon would answer it with an error. */
+const UNUSED_MS = 1_000
 
 export interface Asked {
   readonly method: 'GET' | 'POST' | 'PUT'
@@ -38,17 +43,29 @@ export interface Route extends Disposable {
 export class SocketRoute implements Route {
   readonly isHere = true
   readonly #agent = new Agent({ keepAlive: true, maxSockets: SOCKETS_MAX })
-  readonly #locate: () => Promise<string>
+  readonly #reach: () => Promise<Reached>
   #path: string
+  /** The connection by which the daemon was found: it carries the first request. */
+  #unused: Socket | undefined
+  readonly #unusedTimer: Timer
 
-  private constructor(locate: () => Promise<string>, path: string) {
-    this.#locate = locate
+  private constructor(clock: Clock, reach: () => Promise<Reached>, { path, connection }: Reached) {
+    this.#reach = reach
     this.#path = path
+    this.#unused = connection
+    this.#unusedTimer = clock.setTimer(UNUSED_MS, () => this.#unused?.destroy())
+    this.#agent.createConnection = () => this.#connect()
   }
 
-  /** `locate` gives the path of the socket. Throws what that does. */
-  static async open(locate: () => Promise<string>): Promise<SocketRoute> {
-    return new SocketRoute(locate, await locate())
+  /** Throws what `reach` does. */
+  static async open(clock: Clock, reach: () => Promise<Reached>): Promise<SocketRoute> {
+    return new SocketRoute(clock, reach, await reach())
+  }
+
+  #connect(): Socket {
+    const unused = this.#unused
+    this.#unused = undefined
+    return unused?.writable === true ? unused : connect(this.#path)
   }
 
   async aim(): Promise<Aim> {
@@ -66,10 +83,14 @@ export class SocketRoute implements Route {
 
   /** Until there is another path the old one is asked again. */
   async lookAgain(): Promise<void> {
-    this.#path = await this.#locate().catch(() => this.#path)
+    const reached = await this.#reach().catch(() => undefined)
+    reached?.connection.destroy()
+    this.#path = reached?.path ?? this.#path
   }
 
   [Symbol.dispose](): void {
+    this.#unusedTimer.cancel()
+    this.#unused?.destroy()
     this.#agent.destroy()
   }
 }

@@ -3,9 +3,11 @@ import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { Agent, createServer, type IncomingMessage, type RequestListener } from 'node:http'
+import { connect } from 'node:net'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { Client } from '../../src/cli/client.ts'
+import { SocketRoute } from '../../src/cli/route.ts'
 import { submitGraph } from '../../src/cli/submission.ts'
 import { Upload } from '../../src/cli/upload.ts'
 import { uploadBlob } from '../../src/cli/upload-blob.ts'
@@ -40,6 +42,32 @@ async function clientOf(
   })
   return { client, clock }
 }
+
+test('client: the connection that found the daemon carries the first request, unless it has ended', async (t) => {
+  using place = temporaryDirectory()
+  const path = join(place.path, 'socket')
+  let connections = 0
+  const server = createServer((_, response) => void response.end('{"stored":1}')).listen(path)
+  server.on('connection', () => (connections += 1))
+  t.after(() => void server.close())
+  await once(server, 'listening')
+  for (const [hasEnded, expected] of [
+    [false, 1],
+    [true, 2],
+  ] as const) {
+    connections = 0
+    const connection = connect(path)
+    await once(server, 'connection')
+    const route = await SocketRoute.open(new StepClock(), async () => ({ path, connection }))
+    using client = new Client(contextOf(), route, { patienceMs: 0 })
+    if (hasEnded) {
+      server.closeAllConnections()
+      await once(connection, 'close')
+    }
+    assert.deepEqual(await client.json(BatchAnswer, '/api/blobs'), { stored: 1 })
+    assert.equal(connections, expected)
+  }
+})
 
 test('client: an upload may last as long as bytes move', async (t) => {
   const body = new Uint8Array(3_000_000)

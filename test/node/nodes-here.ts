@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict'
 import { request, type IncomingHttpHeaders } from 'node:http'
 import { request as tlsRequest } from 'node:https'
+import { connect } from 'node:net'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
 import { pino } from 'pino'
@@ -105,7 +106,13 @@ export async function mesh(env: Context['env'], ...argv: readonly string[]): Pro
 
 /** At the socket of the node's own user. */
 export async function ownClient(t: TestContext, { ready }: Pick<Daemon, 'ready'>): Promise<Client> {
-  return closing(t, await SocketRoute.open(async () => ready.socket))
+  return closing(
+    t,
+    await SocketRoute.open(systemClock(), async () => ({
+      path: ready.socket,
+      connection: connect(ready.socket),
+    })),
+  )
 }
 
 /** A join token of that root. */
