@@ -1,6 +1,7 @@
 /** How soon a new node is ready and a small command is done, in turns with the released version. */
+import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
-import { openCluster, type Cluster, type Daemon } from '../scripts/cluster.ts'
+import { openCluster, run, type Daemon } from '../scripts/cluster.ts'
 import { releasedPrograms } from '../test/compat/released.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { compared, median, timed, type Figure, type Subject } from './subject.ts'
@@ -8,7 +9,7 @@ import { WarmClient } from './warm-client.ts'
 
 const NODE = { name: 'alone', role: 'root,worker,store' }
 const NODE_ROUNDS = 11
-const COMMAND_ROUNDS = 15
+const COMMAND_ROUNDS = 21
 /** Rounds before those, in which code is compiled and kept, and the warm process starts. */
 const FIRST_ROUNDS = 6
 /** A node has kept its compiled code by then, and has tried what its machine can do. */
@@ -36,9 +37,24 @@ async function inTurns<Side>(
 }
 
 interface Running {
-  readonly cluster: Cluster
+  readonly programs: string
   readonly node: Daemon
   readonly warm: WarmClient
+}
+
+/** A shell starts and times a command, as for a user: a fork of this large process would add 5 ms and more. */
+const TIMING = 's=${EPOCHREALTIME/[.,]}; "$@" >/dev/null && echo $((${EPOCHREALTIME/[.,]} - s))'
+
+async function commandMs(
+  { programs, node, warm }: Running,
+  args: readonly string[],
+  { isWarm, signal }: { readonly isWarm: boolean; readonly signal: AbortSignal },
+): Promise<number> {
+  const env = { MESH_SOCKET: node.file.socket, ...(isWarm ? warm.env : {}) }
+  const words = ['-c', TIMING, 'bash', join(programs, 'mesh'), ...args]
+  const { code, stdout, stderr } = await run('bash', words, { env }, signal)
+  if (code !== 0) throw new Error(`mesh ${args.join(' ')} ended with ${code}: ${stderr}`)
+  return Number(stdout) / 1000
 }
 
 export const subject: Subject = {
@@ -51,7 +67,7 @@ export const subject: Subject = {
       const open = async (programs: string): Promise<Running> => {
         const cluster = stack.use(await openCluster('mesh-bench', { signal, programs }))
         return {
-          cluster,
+          programs,
           node: await cluster.start(NODE),
           warm: stack.use(new WarmClient(cluster)),
         }
@@ -63,14 +79,8 @@ export const subject: Subject = {
           const name = `${command}, ${isWarm ? 'one of many' : 'alone'}`
           log(name)
           const rounds = { first: FIRST_ROUNDS, counted: COMMAND_ROUNDS }
-          figures[name] = await inTurns(sides, rounds, ({ cluster, node, warm }, round) =>
-            timed(async () => {
-              const args = argsOf(`${isWarm}-${round}`)
-              const { code, stderr } = await cluster.mesh(node, args, {
-                env: isWarm ? warm.env : {},
-              })
-              if (code !== 0) throw new Error(`${command} ended with ${code}: ${stderr}`)
-            }),
+          figures[name] = await inTurns(sides, rounds, (side, round) =>
+            commandMs(side, argsOf(`${isWarm}-${round}`), { isWarm, signal }),
           )
         }
     }
