@@ -1,17 +1,13 @@
 /**
- * Redis as one derivation for each object, archive and program. `make -n` tells the commands, and `cc -MM` which files
- * each unit reads. REDIS is the directory of the sources, MAKE_ARGUMENTS what `make` would be told.
+ * Redis as one derivation for each object, archive and program. `make -n` tells the commands.
+ * REDIS is the directory of the sources, MAKE_ARGUMENTS what `make` would be told.
  */
 import { execFile } from 'node:child_process'
-import { availableParallelism } from 'node:os'
-import { dirname, join, relative } from 'node:path'
+import { dirname, join, relative, resolve } from 'node:path'
 import { promisify } from 'node:util'
-import { defineGraph, files, path } from '@buildmesh/mesh/api'
-import { mapLimited } from '../../src/files/map-limited.ts'
+import { compilerInputs, defineGraph } from '@buildmesh/mesh/api'
 
-const TOP = process.env['REDIS'] ?? 'redis'
-const SOURCE = /\S+\.c\s*$/
-const SCANNED_TOGETHER = 8
+const TOP = resolve(process.env['REDIS'] ?? 'redis')
 
 /** Paths are those below the sources. */
 interface Step {
@@ -52,38 +48,16 @@ async function readSteps(): Promise<Step[]> {
   return [...steps.values()]
 }
 
-/** The files that each unit reads, by its object. Units with equal options share a run of the compiler. */
-async function scan(units: readonly Step[]): Promise<Map<string, string[]>> {
-  const groups = Map.groupBy(
-    units,
-    ({ directory, command }, at) =>
-      `${Math.floor(at / SCANNED_TOGETHER)} ${directory} ${command.replace(SOURCE, '')}`,
-  )
-  const reads = new Map<string, string[]>()
-  await mapLimited([...groups.values()], availableParallelism(), async (group) => {
-    const { directory = '', command = '' } = group[0] ?? {}
-    const sources = group.map((unit) => SOURCE.exec(unit.command)?.[0]).join(' ')
-    const said = await shell(`${command.replace(SOURCE, '')} -MM ${sources}`, directory)
-    const rules = said.replaceAll('\\\n', ' ').split('\n')
-    for (const [at, { output }] of group.entries()) {
-      const [, ...read] = (rules[at] ?? '').split(' ').filter(Boolean)
-      reads.set(
-        output,
-        read.map((file) => join(directory, file)),
-      )
-    }
-  })
-  return reads
-}
+/** Of a command of this Makefile, in which no word has a blank. */
+const wordsOf = (command: string): string[] =>
+  command.split(/\s+/).map((word) => word.replaceAll(/['\\]/g, ''))
 
 const nameOf = (output: string): string => output.replaceAll('/', '_')
 
 export default defineGraph(async (graph) => {
-  const steps = await readSteps()
-  const reads = await scan(steps.filter(({ isUnit }) => isUnit))
-  for (const { directory, command, output, isUnit } of steps) {
+  const inputsOf = compilerInputs(TOP)
+  for (const { directory, command, output, isUnit } of await readSteps()) {
     const writing = command.startsWith('ar ') ? command : `${command} -o "$out"`
-    const sources = (reads.get(output) ?? []).map((file) => [file, path(join(TOP, file))])
     const parts = [...new Set(command.match(/\S+\.[oa](?=\s|$)/g))].map((part) =>
       join(directory, part),
     )
@@ -99,7 +73,7 @@ export default defineGraph(async (graph) => {
       builder: '/bin/sh',
       args: ['-euc', script.join('\n')],
       inputs: isUnit
-        ? { tree: files(Object.fromEntries(sources)) }
+        ? { tree: inputsOf(wordsOf(command), directory) }
         : Object.fromEntries(
             parts.map((part, index) => [`part${index}`, { output: `${nameOf(part)}.out` }]),
           ),

@@ -4,8 +4,10 @@
  * What is made here has the form of a derivation file in JSON (docs/derivations.md) and is checked as
  * one when it is submitted. Paths are relative to the file that `mesh submit` is given.
  */
+import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
+import { IncludeScanner, isCSource } from './include-scanner.ts'
 
 export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>
@@ -203,6 +205,31 @@ export function path(
 /** One input tree out of several files and directories, by their paths in it. */
 export function files(parts: Readonly<Record<string, LocalPath | Stored>>): Files {
   return { files: { ...parts } }
+}
+
+/**
+ * For compiles of C and C++ below the absolute path `top`. The function that it gives takes the words of a command and the
+ * directory below `top` in which that runs. It gives a tree of the sources that the command names and of all that they
+ * include, by their paths below `top`.
+ */
+export function compilerInputs(
+  top: string,
+): (words: readonly string[], directory?: string) => Files {
+  if (!isAbsolute(top))
+    throw new Error(
+      `compilerInputs needs an absolute path, not ${JSON.stringify(top)}: begin it with import.meta.dirname`,
+    )
+  const scanner = new IncludeScanner(top)
+  return (words, directory = '.') => {
+    const named = words.filter(isCSource).map((word) => join(directory, word))
+    const sources = named.filter((file) => scanner.isFile(file))
+    const read = scanner.scan(sources, words, directory).filter((file) => !file.startsWith('../'))
+    if (read.length === 0)
+      throw new Error(
+        `the command ${JSON.stringify(words.join(' '))} names no source of C or C++ in ${join(top, directory)}`,
+      )
+    return files(Object.fromEntries(read.map((file) => [file, path(join(top, file))])))
+  }
 }
 
 /** Something that is in the store, as printed by `mesh put`. */

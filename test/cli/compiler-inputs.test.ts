@@ -1,0 +1,60 @@
+/** The files that a generator gives a compile, held against those that the compiler names. */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { after, test } from 'node:test'
+import { compilerInputs } from '../../src/cli/api.ts'
+
+const CC = '/usr/bin/cc'
+const top = mkdtempSync(join(tmpdir(), 'mesh-includes-'))
+after(() => rmSync(top, { recursive: true }))
+
+for (const [path, text] of Object.entries({
+  'src/main.c':
+    '#include "util.h"\r\n  #  include<lib.h>\n#include <stddef.h>\n#include "part.c"\n',
+  'src/part.c': '#include "../table.def"\n',
+  'src/util.h': '#pragma once\n#include "util.h"\n',
+  'src/first.h': '#include "util.h"\n',
+  'src/macros.c': '#define OWN "util.h"\n#include OWN\n#include TOLD\n',
+  'src/branches.c': '#if 0\n#include "util.h"\n#include "gone.h"\n#include UNKNOWN\n#endif\n',
+  'table.def': '',
+  'one/lib.h': '#include_next <lib.h>\n',
+  'two/lib.h': '#include "beside.h"\n',
+  'two/beside.h': '',
+  'two/util.h': '',
+})) {
+  mkdirSync(dirname(join(top, path)), { recursive: true })
+  writeFileSync(join(top, path), text)
+}
+
+const inputsOf = compilerInputs(top)
+
+test('compiler inputs: a compile gets the files that the compiler reads', (t) => {
+  if (!existsSync(CC)) return t.skip('needs cc')
+  for (const words of [
+    ['-I../one', '-I', '../two', 'main.c'],
+    ['-I../two', '-I../one', 'main.c'],
+    ['-include', 'first.h', 'part.c'],
+    ['-DTOLD="part.c"', 'macros.c'],
+    ['-I../two', '-D', 'TOLD=<lib.h>', 'macros.c'],
+  ]) {
+    const rule = execFileSync(CC, ['-MM', ...words], { cwd: join(top, 'src'), encoding: 'utf8' })
+    const read = rule.match(/\S+\.(?:[ch]|def)\b/g)?.map((file) => join('src', file))
+    const { files } = inputsOf(['cc', ...words], 'src')
+    assert.deepEqual(new Set(Object.keys(files)), new Set(read), words.join(' '))
+  }
+})
+
+test('compiler inputs: a branch that is not taken counts, as far as its files exist', () => {
+  assert.deepEqual(inputsOf(['cc', '-c', 'src/branches.c']).files, {
+    'src/branches.c': { path: join(top, 'src/branches.c') },
+    'src/util.h': { path: join(top, 'src/util.h') },
+  })
+})
+
+test('compiler inputs: a relative top and a command without a source are refused', () => {
+  assert.throws(() => compilerInputs('src'), /absolute path, not "src"/)
+  assert.throws(() => inputsOf(['cc', '-c', 'main.c']), /"cc -c main.c" names no source/)
+})
