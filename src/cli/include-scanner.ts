@@ -24,7 +24,10 @@ interface Include {
 
 export const isCSource = (path: string): boolean => C_SOURCE.test(path)
 
-/** What a link leads to. Most words of a command are no paths, and fail in many ways: `s/a/b/` beside a file `s`. */
+/**
+ * The status of a file, with links followed; undefined after any error. Most words of a command are no paths, and fail in
+ * many ways: `s/a/b/` beside a file `s`.
+ */
 export function statOf(top: string, path: string): Stats | undefined {
   try {
     return statSync(join(top, path), { throwIfNoEntry: false })

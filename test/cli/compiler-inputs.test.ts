@@ -1,17 +1,14 @@
 /** The files that a generator gives a compile, held against those that the compiler names. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { dirname, join } from 'node:path'
-import { after, test } from 'node:test'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
 import { compilerInputs } from '../../src/cli/api.ts'
+import { directoryWith } from '../support/directory-with.ts'
 
 const CC = '/usr/bin/cc'
-const top = mkdtempSync(join(tmpdir(), 'mesh-includes-'))
-after(() => rmSync(top, { recursive: true }))
-
-for (const [path, text] of Object.entries({
+const top = directoryWith({
   'src/main.c':
     '#include "util.h"\r\n  #  include<lib.h>\n#include <stddef.h>\n#include "part.c"\n',
   'src/part.c': '#include "../table.def"\n',
@@ -24,10 +21,7 @@ for (const [path, text] of Object.entries({
   'two/lib.h': '#include "beside.h"\n',
   'two/beside.h': '',
   'two/util.h': '',
-})) {
-  mkdirSync(dirname(join(top, path)), { recursive: true })
-  writeFileSync(join(top, path), text)
-}
+})
 
 const inputsOf = compilerInputs(top)
 

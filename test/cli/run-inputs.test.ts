@@ -1,15 +1,11 @@
 /** What `mesh run` sends with a command, and what it says about files that were not sent. */
 import assert from 'node:assert/strict'
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { dirname, join } from 'node:path'
-import { after, test } from 'node:test'
+import { join } from 'node:path'
+import { test } from 'node:test'
 import { commandFiles, missingInput } from '../../src/cli/run-inputs.ts'
+import { directoryWith } from '../support/directory-with.ts'
 
-const cwd = mkdtempSync(join(tmpdir(), 'mesh-run-'))
-after(() => rmSync(cwd, { recursive: true }))
-
-for (const [path, text] of Object.entries({
+const cwd = directoryWith({
   'src/main.c': '#include "util.h"\n # include <deep/a.h>\n#include <stdio.h>\n',
   'src/util.h': '#include "../msg.h"\n#include "util.h"\n#include "../../outside.h"\n',
   'src/other.h': '',
@@ -18,10 +14,7 @@ for (const [path, text] of Object.entries({
   'include/deep/b.h': '',
   'tool/gen.py': 'import lib',
   'tool/lib.py': '',
-})) {
-  mkdirSync(dirname(join(cwd, path)), { recursive: true })
-  writeFileSync(join(cwd, path), text)
-}
+})
 
 test('run-inputs: a C source brings the headers that it includes, from below the working directory', () => {
   const sources = ['src/main.c', 'src/util.h', 'msg.h']

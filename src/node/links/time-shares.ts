@@ -10,7 +10,7 @@ import { TokenBuckets } from '../../base/token-bucket.ts'
 
 /** Nobody is left alone for longer at a time: a link that is silent for 30 s counts as dead, and leases end. */
 const PAUSE_MS_MAX = 5_000
-/** Of the time in which the thread did not compute, a turn counts so much: nobody pays for a machine that stood still. */
+/** A turn costs at most this much more than its processor time: no peer pays for a machine that stood still. */
 const WAITED_MS_MAX = 50
 
 export interface TimeSharesDeps {
