@@ -7,6 +7,7 @@
  * can set it back.
  */
 import { existsSync, lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
+import { rmdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/workers/file-workers.ts'
@@ -118,7 +119,7 @@ export class AttemptDirectories implements AsyncDisposable {
   async #renew(path: string, before: readonly Prepared[]): Promise<Spare> {
     const unchanged = before.filter(({ name, ctimeMs }) => isUnchanged(join(path, name), ctimeMs))
     const isKept = (name: string): boolean => unchanged.some((kept) => kept.name === name)
-    for (const name of readdirSync(path)) if (!isKept(name)) await removeTree(join(path, name))
+    for (const name of readdirSync(path)) if (!isKept(name)) await removeUsed(join(path, name))
     const made = PREPARED.filter((name) => !isKept(name)).map((name) => {
       makeWritable(join(path, name), this.#owner)
       return { name, ctimeMs: lstatSync(join(path, name)).ctimeMs }
@@ -129,6 +130,12 @@ export class AttemptDirectories implements AsyncDisposable {
     return { path: spare, prepared: [...unchanged, ...made], settledAtMs }
   }
 }
+
+/**
+ * Most are empty. Their removal frees a block, and some file systems wait for the disk to discard that: a sixteenth of the
+ * time of a small job, which this thread does not wait for.
+ */
+const removeUsed = (path: string): Promise<void> => rmdir(path).catch(() => removeTree(path))
 
 /** Some file systems count whole seconds: there a time says nothing. */
 function isUnchanged(path: string, ctimeMs: number): boolean {
