@@ -3,6 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
 import { hasCode } from '../src/base/errors.ts'
 import { childrenOf } from '../src/proc/process-tree.ts'
+import { sweeperOf } from '../test/support/sweeper.ts'
 
 /** USER_HZ: 100 on every Linux that Node runs on. */
 const TICKS_PER_SECOND = 100
@@ -20,23 +21,26 @@ function secondsOf(pid: number): { readonly own: number; readonly ended: number 
 /** User and system seconds of the process itself, without its children. */
 export const ownCpuSeconds = (pid: number): number => secondsOf(pid).own
 
-/** Below a process: seconds of its children that live, and of all processes that ended. */
+/** The children of a process, and the sweeper of one that is a spawner: not the builds. */
+const helpersOf = (pid: number): number[] =>
+  childrenOf(pid).flatMap((child) => [child, sweeperOf(child) ?? []].flat())
+
+/** Below a process: seconds of its helpers that live, and of all processes that ended. */
 export function cpuSecondsBelow(pid: number): { readonly living: number; readonly ended: number } {
-  const children = childrenOf(pid).map(secondsOf)
+  const children = helpersOf(pid).map(secondsOf)
   return {
     living: children.reduce((sum, { own }) => sum + own, 0),
     ended: children.reduce((sum, { ended }) => sum + ended, secondsOf(pid).ended),
   }
 }
 
-/** The process and its direct children that live: a daemon and its executor, not the builds it ran. */
-const family = (pid: number): number[] => [pid, ...childrenOf(pid)]
+const family = (pid: number): number[] => [pid, ...helpersOf(pid)]
 
 export function cpuSeconds(pids: readonly number[]): number {
   return pids.flatMap(family).reduce((sum, pid) => sum + ownCpuSeconds(pid), 0)
 }
 
-/** How often a thread of the process or of a direct child has waited, and so was woken, since it began. */
+/** How often a thread of the process or of a helper has waited, and so was woken, since it began. */
 export function wakeUps(pid: number): number {
   const threads = family(pid).flatMap((member) =>
     readdirSync(`/proc/${member}/task`).map((thread) => `/proc/${member}/task/${thread}/status`),
@@ -47,7 +51,7 @@ export function wakeUps(pid: number): number {
   }, 0)
 }
 
-/** Resident memory of the process and its direct children. */
+/** Resident memory of the process and its helpers. */
 export function residentBytes(pid: number): number {
   return family(pid).reduce((sum, member) => {
     const kibibytes = /^VmRSS:\s+(\d+) kB$/m.exec(

@@ -20,9 +20,14 @@ export const HELPER_SOURCE = join(SOURCE_DIRECTORY, 'mesh-sandbox.c')
 /** The helper, and what is included in it. */
 const SOURCES = [
   HELPER_SOURCE,
-  ...['new-root.c', 'mesh-filter.c', 'spare-namespaces.c', 'build-log.c', 'spawner.c'].map((name) =>
-    join(SOURCE_DIRECTORY, name),
-  ),
+  ...[
+    'new-root.c',
+    'mesh-filter.c',
+    'spare-namespaces.c',
+    'sweeper.c',
+    'build-log.c',
+    'spawner.c',
+  ].map((name) => join(SOURCE_DIRECTORY, name)),
 ]
 
 /** The program of this machine: from the package, or from `directory`, where it is compiled if need be. */

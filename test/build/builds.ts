@@ -22,6 +22,7 @@ import { removeTree } from '../../src/files/workers/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { LogDecoder, type LogRecord } from '../../src/wire/log-record.ts'
 import { EXECUTOR, placeHelper } from '../support/programs.ts'
+import { sweeperOf } from '../support/sweeper.ts'
 
 export const SEALED_METHODS = ['helper', 'bwrap', 'unshare'] as const
 export type SealedMethod = (typeof SEALED_METHODS)[number]
@@ -172,6 +173,10 @@ export const spawnerOf = (dataDirectory: string, daemon = process.pid): number |
   childrenOf(daemon).find(
     (pid) => readlinkSync(`/proc/${pid}/cwd`) === join(dataDirectory, 'sandbox'),
   )
+
+/** The first process of each build. */
+export const firstProcessesOf = (spawner: number): number[] =>
+  childrenOf(spawner).filter((pid) => pid !== sweeperOf(spawner))
 
 let marks = 0
 /** A duration for `sleep` that no other process on this machine has, to find its process by. */

@@ -14,6 +14,7 @@ import { EXECUTOR } from '../support/programs.ts'
 import {
   SEALED_METHODS,
   Builds,
+  firstProcessesOf,
   processesWith,
   readRun,
   spawnerOf,
@@ -133,7 +134,8 @@ test('executor: a spawner that is killed while it starts sealed builds leaves no
     const spawner = spawnerOf(builds.directory)
     assert(spawner !== undefined)
     const started = await Promise.all([1, 2, 3, 4].map(() => builds.start(['sleep', mark])))
-    await until('a build has a process', () => childrenOf(spawner).length > 0)
+    await until('a build has a process', () => firstProcessesOf(spawner).length > 0)
+    // With the sweeper.
     const firsts = childrenOf(spawner)
     process.kill(spawner, 'SIGKILL')
     // This process ends nothing meanwhile, as if it had been killed as well.

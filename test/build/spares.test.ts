@@ -15,12 +15,21 @@ import { test } from 'node:test'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
 import { Spares } from '../../src/build/spares.ts'
 import { ifThere } from '../../src/files/if-there.ts'
-import { childrenOf } from '../../src/proc/process-tree.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../store/support.ts'
-import { Builds, spawnerOf, until } from './builds.ts'
+import { sweeperOf } from '../support/sweeper.ts'
+import { Builds, firstProcessesOf, spawnerOf, until } from './builds.ts'
 
 const MIB = 1024 * 1024
+
+/** Prints `shared` in a build with a shared root. */
+const IS_SHARED = '[ "$(stat -c %d /)" != "$(stat -c %d /build)" ] && echo shared; '
+
+const untilShared = (builds: Builds, more = {}): Promise<void> =>
+  until(
+    'a build has a shared root',
+    async () => (await builds.output(`${IS_SHARED}:`, more)) !== '',
+  )
 
 test('spares: a part that nobody takes is discarded, and so is one too many', async () => {
   const clock = new ManualClock()
@@ -122,15 +131,72 @@ test('spares: a shared root looks as one that is made for a single build', async
     for at in / /etc /dev /build /build/in /tmp /dev/shm; do touch $at/mark 2>&1; done; :`
   const source = { kind: 'file', hostPath: import.meta.filename } as const
   const named = (name: string) => ({ inputs: [{ path: `/build/in/${name}`, source }] })
-  const isShared = '[ "$(stat -c %d /)" != "$(stat -c %d /build)" ] && echo shared; '
   let seen = ''
   await until('a build has a shared root', async () => {
     await sharing.output(look, named('earlier'))
-    seen = await sharing.output(isShared + look, named('own'))
+    seen = await sharing.output(IS_SHARED + look, named('own'))
     return seen.startsWith('shared\n')
   })
-  assert.equal(seen, `shared\n${await plain.output(isShared + look, named('own'))}`)
+  assert.equal(seen, `shared\n${await plain.output(IS_SHARED + look, named('own'))}`)
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
+})
+
+test('spares: a build with more mounts than it can take along makes its whole root', async (context) => {
+  await using builds = await Builds.open()
+  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  const source = { kind: 'file', hostPath: import.meta.filename } as const
+  const withInputs = (length: number) => ({
+    inputs: Array.from({ length }, (_, at) => ({ path: `/build/in/${at}`, source })),
+  })
+  await untilShared(builds, withInputs(500))
+  assert.equal(await builds.output(`${IS_SHARED}ls /build/in | wc -l`, withInputs(513)), '513\n')
+})
+
+test('spares: a place that cannot be taken into a shared root is mounted without it, or named', async (context) => {
+  await using builds = await Builds.open()
+  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  const hostPath = join(builds.directory, 'unbindable')
+  const inputs = [{ path: '/build/in/it', source: { kind: 'dir', hostPath } }] as const
+  await untilShared(builds)
+  const { end } = (await builds.run(':', { inputs })).outcome
+  assert.match(end.kind === 'infrastructure' ? end.message : '', /unbindable: No such file/)
+  mkdirSync(hostPath)
+  execFileSync('mount', ['-t', 'tmpfs', '--make-unbindable', 'new', hostPath])
+  try {
+    writeFileSync(join(hostPath, 'file'), '')
+    await untilShared(builds)
+    assert.equal(await builds.output(`${IS_SHARED}ls /build/in/it`, { inputs }), 'file\n')
+  } finally {
+    execFileSync('umount', ['-l', hostPath])
+  }
+})
+
+test('spares: the sweeper gets no mounts that hold memory or secrets, and builds go on without it', async (context) => {
+  await using builds = await Builds.open()
+  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  await builds.output(':')
+  const spawner = spawnerOf(builds.directory) ?? 0
+  await until('the spawner has a sweeper', () => sweeperOf(spawner) !== undefined)
+  const sweeper = sweeperOf(spawner) ?? assert.fail()
+  const waitingCount = (): number =>
+    Number(/^scm_fds:\s*(\d+)$/m.exec(readFileSync(`/proc/${sweeper}/fdinfo/0`, 'utf8'))?.[1])
+  await until('no namespace waits', () => waitingCount() === 0)
+  process.kill(sweeper, 'SIGSTOP')
+  try {
+    await builds.output(': > /dev/shm/left')
+    await builds.output(':', {
+      credentials: [{ name: 'token', value: btoa('a secret of this build') }],
+    })
+    assert.equal(waitingCount(), 0)
+    await builds.output(': > /dev/shm/gone; rm /dev/shm/gone')
+    assert.equal(waitingCount(), 1)
+  } finally {
+    process.kill(sweeper, 'SIGCONT')
+  }
+  await until('the namespace is gone', () => waitingCount() === 0)
+  process.kill(sweeper, 'SIGKILL')
+  await until('the sweeper is gone', () => sweeperOf(spawner) === undefined)
+  assert.equal(await builds.output('echo built'), 'built\n')
 })
 
 test('spares: a build without a monitor has the same processes, rights and figures as one with it', async (context) => {
@@ -149,7 +215,7 @@ test('spares: a build without a monitor has the same processes, rights and figur
 
   const { build } = await direct.start('echo begin; sleep 1000')
   await new Promise<void>((resolve) => build.onLog(() => resolve()))
-  const [first] = childrenOf(spawnerOf(direct.directory) ?? 0)
+  const [first] = firstProcessesOf(spawnerOf(direct.directory) ?? 0)
   assert.match(readFileSync(`/proc/${first}/status`, 'utf8'), /^NSpid:.*\t1$/m)
   build.cancel()
   assert.deepEqual((await build.outcome).end, { kind: 'cancelled' })

@@ -29,7 +29,7 @@
  *   credential NAME=HEX   bytes that the build, and nobody else, can read at /build/credentials/NAME
  *   arg STRING, env NAME=VALUE
  *   group DIR             a control group for all of its processes (of builds that the spawner starts, see spawner.c)
- *   shared                all builds with this word have the same places before it, and after it only /tmp and places below /build
+ *   shared                all builds with this word have the same places before it, and after it only mounts and links at /tmp and below /build
  *   plain                 no walls: of the words above only cwd, jobserver, arg, env and group
  *   end
  *
@@ -68,6 +68,7 @@
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
 #include <sys/syscall.h>
 #include <sys/types.h>
 #include <sys/wait.h>
@@ -104,12 +105,17 @@ struct attributes {
 
 #define INNER_ID 1000
 #define STATUS_FD 3
-#define SPAWNER_FD 4 /* of an init that the spawner has started: the pidfd of the spawner */
+/* Of an init that the spawner has started: its pidfd, and what spare-namespaces.c explains. */
+#define SPAWNER_FD 4
+#define SWEEPER_FD 5
+#define SHARED_ROOT_FD 6
 #define SPEC_BYTES_MAX (256u * 1024 * 1024)
 #define PATH_BYTES_MAX 4096u
 #define LAYERS_MAX 8
 #define CREDENTIALS_MAX 16
 #define GROUPS_MAX 8
+/* A build with more mounts of its own makes its whole root: each takes a descriptor on the way into a shared one. */
+#define TAKEN_MAX 512
 #define OPEN_FILES_SOFT 1024u
 /* Far from those that scripts use themselves; src/build/jobs/build-jobs.ts tells tools of the same. */
 static const int JOBSERVER_FDS[] = {198, 199};
@@ -132,7 +138,7 @@ struct spec {
 	int group_count, plain;
 	int is_init; /* this process is the first of a new pid namespace */
 	size_t shared_size; /* of the words up to `shared`; 0 where all places are made for this build alone */
-	int has_root; /* this process has entered a mount namespace that has those places */
+	int has_root; /* SHARED_ROOT_FD is a mount namespace that has those places */
 	int offers_network; /* its network namespace may serve a later build: spare-namespaces.c */
 	int has_network; /* this process has entered the namespace of an earlier build */
 	int id_map; /* as root: the user namespace through which layers are seen */
@@ -284,7 +290,7 @@ static void parse_spec(struct spec *spec)
 	spec->argv = calloc(strings + 1, sizeof *spec->argv);
 	spec->env = calloc(strings + 1, sizeof *spec->env);
 	if (spec->argv == NULL || spec->env == NULL) fail("no memory for the specification");
-	int has_uid = 0, has_gid = 0;
+	int has_uid = 0, has_gid = 0, own_mounts = 0;
 	for (size_t at = 0;;) {
 		const char *key = next_string(spec, &at);
 		if (!strcmp(key, "end")) break;
@@ -316,15 +322,17 @@ static void parse_spec(struct spec *spec)
 		else if (!strcmp(key, "group")) add_group(spec, value);
 		else if (!strcmp(key, "arg")) spec->argv[args++] = (char *)value;
 		else if (!strcmp(key, "env")) spec->env[envs++] = (char *)value;
-		else if (is_mount(key)) path_of(next_string(spec, &at));
-		else fail("unknown key \"%s\" in the specification", key);
+		else if (is_mount(key)) {
+			path_of(next_string(spec, &at));
+			own_mounts += spec->shared_size > 0 && strcmp(key, "link");
+		} else fail("unknown key \"%s\" in the specification", key);
 	}
 	if ((!spec->plain && (!has_uid || !has_gid || spec->root == NULL)) || spec->parent == 0 || spec->cwd == NULL || args == 0)
 		fail("the specification is not complete");
 	if ((spec->layer_count > 0) != (spec->changes != NULL) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL))
 		fail("the specification has only some of the words that belong together");
-	/* Only root can enter the mount namespace of another build. */
-	if (spec->uid == geteuid()) spec->shared_size = 0;
+	/* Only root can enter the mount namespace of another build, and only an init can take its /proc along. */
+	if (spec->uid == geteuid() || !spec->is_init || own_mounts > TAKEN_MAX) spec->shared_size = 0;
 }
 
 /* ---- files and network ---- */
@@ -535,6 +543,7 @@ static void run_monitor(const struct spec *spec, int as_root)
 
 #include "build-log.c"
 #include "spare-namespaces.c"
+#include "sweeper.c"
 
 /* Runs the build behind its walls, and waits for it. */
 static int wall_in(struct spec *spec)
@@ -543,16 +552,19 @@ static int wall_in(struct spec *spec)
 	if (syscall(SYS_keyctl, 1 /* join a session keyring */, NULL) < 0 && errno != ENOSYS) fail_errno("leave the session keyring (a container needs seccomp=unconfined)");
 
 	int as_root = spec->uid != geteuid();
-	int namespaces = CLONE_NEWNS | CLONE_NEWIPC | CLONE_NEWUTS | (spec->is_init ? 0 : CLONE_NEWPID) | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
+	if (spec->shared_size > 0 && !take_places(spec)) spec->shared_size = 0;
+	int namespaces = (spec->shared_size > 0 ? 0 : CLONE_NEWNS) | CLONE_NEWIPC | CLONE_NEWUTS | (spec->is_init ? 0 : CLONE_NEWPID) | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
 	/* While our children's ids are those of /proc. */
 	if (as_root && spec->layer_count > 0) spec->id_map = open_id_map(spec);
-	if (spec->shared_size > 0 && !spec->has_root) offer_root(spec);
 	if (as_root) check(unshare(namespaces), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
 	else enter_user_namespace(0, 0, spec->uid, spec->gid, namespaces); /* mounting devpts needs a root user in the namespace */
 	struct network network = spec->offers_network ? watch_network() : (struct network){-1, -1, -1};
+	if (spec->shared_size > 0) enter_shared_root(spec);
+	if (spec->has_root) close(SHARED_ROOT_FD);
 	if (spec->is_init) run_init(spec, as_root, SPAWNER_FD);
 	else run_monitor(spec, as_root);
 	if (spec->offers_network) offer_network(network);
+	if (spec->is_init) leave_mounts(spec);
 	return 0;
 }
 

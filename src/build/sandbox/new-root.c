@@ -70,9 +70,18 @@ static void mount_at(int root, int tree, const char *path, mode_t type)
 	close(tree);
 }
 
-static void attach(int root, const char *host, const char *path, mode_t type, uint64_t flags)
+/* A copy of the mounts at `host` that is attached nowhere; -1 where the kernel gives none. */
+static int clone_tree(const char *host)
 {
-	int tree = (int)syscall(NR_OPEN_TREE, AT_FDCWD, host, TREE_CLONE | TREE_CLOEXEC | TREE_RECURSIVE | TREE_NOFOLLOW);
+	return (int)syscall(NR_OPEN_TREE, AT_FDCWD, host, TREE_CLONE | TREE_CLOEXEC | TREE_RECURSIVE | TREE_NOFOLLOW);
+}
+
+/* What a build with a shared root has of the host, in the order of its specification: it cannot reach the host from that root. */
+static struct { int trees[TAKEN_MAX], count, used, proc; } taken;
+
+static void attach(int root, const char *host, const char *path, mode_t type, uint64_t flags, int is_taken)
+{
+	int tree = is_taken ? taken.trees[taken.used++] : clone_tree(host);
 	check(tree, "open_tree %s", host);
 	struct stat stat;
 	check(fstat(tree, &stat), "stat %s", host);
@@ -104,31 +113,64 @@ static void copy_file(int root, const char *host, const char *path, int is_defau
 	close(to);
 }
 
-/* Makes the mounts, or else the links, of the words from byte `at` on: up to `shared` where that counts, or to the end. */
-static void place_all(const struct spec *spec, size_t at, int root, int links)
+struct place { const char *kind, *host, *path; };
+
+/* Reads the next place of the words from byte `*at` on. Returns 0 at `shared` where that counts, and at the end. */
+static int next_place(const struct spec *spec, size_t *at, struct place *place)
 {
 	for (;;) {
-		const char *key = next_string(spec, &at);
-		if (!strcmp(key, "end") || at == spec->shared_size) return;
-		if (is_flag(key)) continue;
-		const char *host = next_string(spec, &at);
-		if (!is_mount(key)) continue;
-		const char *path = next_string(spec, &at);
-		if (!strcmp(key, "link")) {
-			if (!links) continue;
-			const char *name;
-			int parent = open_parent(root, path, &name);
-			if (make_room(parent, name, path, S_IFLNK)) check(unlinkat(parent, name, 0), "make room at %s", path);
-			check(symlinkat(host, parent, name), "link %s", path);
-		} else if (!links) {
-			if (!strcmp(key, "dir")) attach(root, host, path, S_IFDIR, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV);
-			else if (!strcmp(key, "file")) attach(root, host, path, S_IFREG, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV);
-			else if (!strcmp(key, "copy")) copy_file(root, host, path, 0);
-			else if (!strcmp(key, "default")) copy_file(root, host, path, 1);
-			else if (!strcmp(key, "rw")) attach(root, host, path, S_IFDIR, ATTR_NOSUID | ATTR_NODEV);
-			else attach(root, host, path, S_IFCHR, ATTR_NOSUID | ATTR_NOEXEC);
-		}
+		place->kind = next_string(spec, at);
+		if (!strcmp(place->kind, "end") || *at == spec->shared_size) return 0;
+		if (is_flag(place->kind)) continue;
+		place->host = next_string(spec, at);
+		if (!is_mount(place->kind)) continue;
+		place->path = next_string(spec, at);
+		return 1;
 	}
+}
+
+/* Of the places from byte `at` on. Those after `shared` were taken before. */
+static void place_mounts(const struct spec *spec, size_t at, int root)
+{
+	int is_taken = at > 0;
+	for (struct place it; next_place(spec, &at, &it);) {
+		if (!strcmp(it.kind, "dir")) attach(root, it.host, it.path, S_IFDIR, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
+		else if (!strcmp(it.kind, "file")) attach(root, it.host, it.path, S_IFREG, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
+		else if (!strcmp(it.kind, "rw")) attach(root, it.host, it.path, S_IFDIR, ATTR_NOSUID | ATTR_NODEV, is_taken);
+		else if (!strcmp(it.kind, "dev")) attach(root, it.host, it.path, S_IFCHR, ATTR_NOSUID | ATTR_NOEXEC, is_taken);
+		else if (!strcmp(it.kind, "copy")) copy_file(root, it.host, it.path, 0);
+		else if (!strcmp(it.kind, "default")) copy_file(root, it.host, it.path, 1);
+	}
+}
+
+static void place_links(const struct spec *spec, size_t at, int root)
+{
+	for (struct place it; next_place(spec, &at, &it);) {
+		if (strcmp(it.kind, "link")) continue;
+		const char *name;
+		int parent = open_parent(root, it.path, &name);
+		if (make_room(parent, name, it.path, S_IFLNK)) check(unlinkat(parent, name, 0), "make room at %s", it.path);
+		check(symlinkat(it.host, parent, name), "link %s", it.path);
+	}
+}
+
+/*
+ * Takes the places after `shared`, and a /proc: the kernel allows a new one only where one is in full view already. Returns 0
+ * where that fails. The build then makes its whole root, which may work or says what is wrong.
+ */
+static int take_places(const struct spec *spec)
+{
+	size_t at = spec->shared_size;
+	int fs = (int)syscall(NR_FSOPEN, "proc", FS_CLOEXEC);
+	int is_made = fs >= 0 && syscall(NR_FSCONFIG, fs, FS_SET_STRING, "source", "proc", 0) == 0 && syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0) == 0;
+	int last = taken.proc = is_made ? (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, (unsigned)(ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC)) : -1;
+	close(fs);
+	for (struct place it; last >= 0 && next_place(spec, &at, &it);)
+		if (strcmp(it.kind, "link")) last = taken.trees[taken.count++] = clone_tree(it.host);
+	if (last >= 0) return 1;
+	while (taken.count > 0) close(taken.trees[--taken.count]);
+	close(taken.proc);
+	return 0;
 }
 
 static unsigned digit_of(char letter)
@@ -289,7 +331,7 @@ static void begin_root(const struct spec *spec, int as_root)
 		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
 	}
 	int root = open_root();
-	place_all(spec, 0, root, 0);
+	place_mounts(spec, 0, root);
 	make_directory("proc", 0555);
 	make_directory("dev", 0755);
 	make_directory("dev/shm", 0755);
@@ -297,39 +339,47 @@ static void begin_root(const struct spec *spec, int as_root)
 	close_root(root);
 }
 
-/* Makes all of a root that builds can share. It is read-only from then on. */
+/* The working directory becomes the root, and the mounts of the host leave this namespace. */
+static void leave_host(void)
+{
+	check(syscall(SYS_pivot_root, ".", "."), "pivot_root (a container needs seccomp=unconfined)");
+	check(umount2(".", MNT_DETACH), "detach the old root");
+	check(chdir("/"), "chdir /");
+}
+
+/* Makes all of a root that builds can share, and enters it. It is read-only from then on. */
 static void make_shared_root(const struct spec *spec)
 {
 	begin_root(spec, 1);
 	make_directory("build", 0755);
 	make_directory("tmp", 0755);
 	int root = open_root();
-	place_all(spec, 0, root, 1);
+	place_links(spec, 0, root);
 	close_root(root);
-	make_read_only(".");
+	leave_host();
+	make_read_only("/");
 }
 
+/* A build with a shared root is in its copy of that already. */
 static void make_root(const struct spec *spec, int as_root)
 {
-	if (spec->shared_size == 0) begin_root(spec, as_root);
-	else {
+	int is_shared = spec->shared_size > 0;
+	if (is_shared) {
 		umask(0);
-		check(chdir(spec->root), "chdir %s", spec->root);
 		check(mount("mesh", "build", "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount /build");
-	}
+	} else begin_root(spec, as_root);
 	int root = open_root();
-	if (spec->shared_size > 0) place_all(spec, spec->shared_size, root, 0);
+	if (is_shared) {
+		place_mounts(spec, spec->shared_size, root);
+		mount_at(root, taken.proc, "/proc", S_IFDIR);
+	} else check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
 	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
-	/* Before the old root goes: the kernel allows a new proc only where one is in full view already. */
-	check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
 	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
 	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */
 	if (mount("devpts", "dev/pts", "devpts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620") < 0 && errno != ENODEV)
 		fail_errno("mount /dev/pts");
-	place_all(spec, spec->shared_size, root, 1);
-	check(syscall(SYS_pivot_root, ".", "."), "pivot_root (a container needs seccomp=unconfined)");
-	check(umount2(".", MNT_DETACH), "detach the old root");
-	check(chdir("/"), "chdir /");
+	place_links(spec, spec->shared_size, root);
+	if (!is_shared) leave_host();
 	if (spec->layer_count > 0) return; /* what is written there goes with the build */
-	make_read_only(spec->shared_size == 0 ? "/" : "/build");
+	make_read_only(is_shared ? "/build" : "/");
 }

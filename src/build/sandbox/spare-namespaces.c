@@ -7,7 +7,8 @@
  * and left no socket serves the next one.
  *
  * The tools, devices and files of /etc that most builds see take a fifth of that time. They are put together once, in a
- * read-only root. No build runs in the mount namespace that has it: each gets a copy.
+ * read-only root. No build runs in the mount namespace that has it: each gets a copy. The mounts of the host have left that
+ * namespace, so no build waits for the kernel to remove them.
  */
 #include <linux/nsfs.h>
 
@@ -44,31 +45,38 @@ static int counts_none(int fd, const char *label)
 
 union one_descriptor { struct cmsghdr head; char bytes[CMSG_SPACE(sizeof(int))]; };
 
-/* Where it fails, the next build makes a namespace. */
-static void offer(int namespace, char *line)
+/* Never waits. Where it fails, the namespace ends with this process. */
+static void offer(int socket, int namespace, char *line)
 {
 	union one_descriptor control = {.head = {.cmsg_len = CMSG_LEN(sizeof(int)), .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS}};
 	memcpy(CMSG_DATA(&control.head), &namespace, sizeof(int));
 	struct iovec bytes = {line, strlen(line)};
 	struct msghdr message = {.msg_iov = &bytes, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
-	sendmsg(STATUS_FD, &message, MSG_NOSIGNAL);
+	sendmsg(socket, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
 /* To be called when no process of the build is alive. */
 static void offer_network(struct network network)
 {
-	if (counts_none(network.devices, " lo:") && counts_none(network.sockets, "sockets: used")) offer(network.namespace, "network\n");
+	if (counts_none(network.devices, " lo:") && counts_none(network.sockets, "sockets: used")) offer(STATUS_FD, network.namespace, "network\n");
 }
 
-/* Makes the shared root. This process must then leave its namespace for a copy. */
-static void offer_root(const struct spec *spec)
+static void unshare_mounts(void)
 {
 	check(unshare(CLONE_NEWNS), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
-	make_shared_root(spec);
-	int namespace = open("/proc/self/ns/mnt", O_RDONLY | O_CLOEXEC);
-	if (namespace < 0) return;
-	offer(namespace, "root\n");
-	close(namespace);
+}
+
+/* Leaves this process at the top of its own copy of the shared root, which it makes if there is none. */
+static void enter_shared_root(const struct spec *spec)
+{
+	if (!spec->has_root || setns(SHARED_ROOT_FD, CLONE_NEWNS) < 0) {
+		unshare_mounts();
+		int namespace = open("/proc/self/ns/mnt", O_RDONLY | O_CLOEXEC);
+		make_shared_root(spec);
+		if (namespace >= 0) offer(STATUS_FD, namespace, "root\n");
+		close(namespace);
+	}
+	unshare_mounts();
 }
 
 /* ---- in the spawner ---- */
@@ -77,11 +85,9 @@ static int spare_networks[SPARE_NETWORKS_MAX], spare_network_count;
 /* -1 where there is none. */
 static int shared_root = -1;
 static int64_t shared_root_until_ms, last_start_ms;
-/* Counts the changes of the host's mounts. A shared root has a copy of them, through which builds get their directories. */
-static unsigned mounts_version;
 
-/* Like read(), and keeps a namespace that comes with the bytes. `version` is that of the mounts when the build started. */
-static ssize_t read_report(int report, char *bytes, size_t size, unsigned version)
+/* Like read(), and keeps a namespace that comes with the bytes. */
+static ssize_t read_report(int report, char *bytes, size_t size)
 {
 	union one_descriptor control;
 	struct iovec room = {bytes, size};
@@ -92,7 +98,7 @@ static ssize_t read_report(int report, char *bytes, size_t size, unsigned versio
 	memcpy(&namespace, CMSG_DATA(&control.head), sizeof namespace);
 	int type = ioctl(namespace, NS_GET_NSTYPE);
 	if (type == CLONE_NEWNET && spare_network_count < SPARE_NETWORKS_MAX) spare_networks[spare_network_count++] = namespace;
-	else if (type == CLONE_NEWNS && shared_root < 0 && version == mounts_version) {
+	else if (type == CLONE_NEWNS && shared_root < 0) {
 		shared_root = namespace;
 		shared_root_until_ms = now_ms() + SHARED_ROOT_MS;
 	} else close(namespace);
@@ -109,30 +115,17 @@ static int take_network(void)
 static void choose_root(struct spec *spec)
 {
 	if (spec->shared_size == 0) return;
-	if (shared_root >= 0) spec->has_root = setns(shared_root, CLONE_NEWNS) == 0;
+	if (shared_root >= 0) spec->has_root = 1;
 	else if (now_ms() - last_start_ms >= SHARED_ROOT_MS) spec->shared_size = 0;
-}
-
-static void drop_root(void)
-{
-	if (shared_root >= 0) close(shared_root);
-	shared_root = -1;
-}
-
-/* To be called before a build starts. Drops the shared root if the host's mounts have changed; returns their version. */
-static unsigned look_at_mounts(void)
-{
-	static struct pollfd mounts = {.fd = -1, .events = POLLPRI};
-	if (mounts.fd >= 0 && poll(&mounts, 1, 0) == 0) return mounts_version;
-	if (mounts.fd < 0) mounts.fd = open("/proc/self/mountinfo", O_RDONLY | O_CLOEXEC);
-	drop_root();
-	return ++mounts_version;
 }
 
 /* Drops the shared root when its time is over, and returns the milliseconds until then; -1: there is none. */
 static int expire_root(void)
 {
 	int64_t left = shared_root_until_ms - now_ms();
-	if (left <= 0) drop_root();
+	if (left <= 0 && shared_root >= 0) {
+		close(shared_root);
+		shared_root = -1;
+	}
 	return shared_root < 0 ? -1 : (int)left;
 }

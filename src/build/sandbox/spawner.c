@@ -53,7 +53,6 @@ struct build {
 	pid_t pid; /* 0 before its start, and when it was waited for */
 	int is_init; /* that process is; the spawner tells its usage, as a monitor would */
 	int report; /* what its sandbox tells; -1 at its end */
-	unsigned mounts_version; /* at its start */
 	char told[TOLD_BYTES_MAX];
 	size_t told_size;
 	const char *how; /* it ended; NULL before */
@@ -102,10 +101,10 @@ __attribute__((format(printf, 1, 2))) static void answer(const char *format, ...
 }
 
 /* Whether the loop waits for it now. */
-static int listen_to(struct build *build, int at, int fd)
+static int listen_to(struct build *build, int at, int fd, uint32_t events)
 {
 	build->sources[at] = (struct source){build, at};
-	struct epoll_event event = {.events = EPOLLIN, .data.ptr = &build->sources[at]};
+	struct epoll_event event = {.events = events, .data.ptr = &build->sources[at]};
 	return fcntl(fd, F_SETFL, O_NONBLOCK) == 0 && epoll_ctl(loop, EPOLL_CTL_ADD, fd, &event) == 0;
 }
 
@@ -146,6 +145,11 @@ __attribute__((noreturn)) static void run_plain(const struct spec *spec)
 	run_build(spec);
 }
 
+static void give_to_init(int fd, int at)
+{
+	check(dup3(fd, at, O_CLOEXEC), "place a descriptor of the spawner");
+}
+
 __attribute__((noreturn)) static void become_build(struct spec spec, int report, const int *pipes, int network)
 {
 	check(dup2(report, STATUS_FD), "place the report");
@@ -159,8 +163,10 @@ __attribute__((noreturn)) static void become_build(struct spec spec, int report,
 	choose_root(&spec);
 	connect_output(pipes[0], STDOUT_FILENO, &spec);
 	connect_output(pipes[1], STDERR_FILENO, &spec);
-	if (spec.is_init) check(dup3(spawner.self, SPAWNER_FD, O_CLOEXEC), "place the pidfd of the spawner");
-	check(syscall(NR_CLOSE_RANGE, (spec.is_init ? SPAWNER_FD : STATUS_FD) + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
+	if (spec.is_init) give_to_init(spawner.self, SPAWNER_FD);
+	if (spec.is_init && sweeper >= 0) give_to_init(sweeper, SWEEPER_FD);
+	if (spec.has_root) give_to_init(shared_root, SHARED_ROOT_FD);
+	check(syscall(NR_CLOSE_RANGE, (spec.is_init ? SHARED_ROOT_FD : STATUS_FD) + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
 	check(fcntl(STATUS_FD, F_SETFD, FD_CLOEXEC), "close the report with the start of the build");
 	if (spec.plain) {
 		check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
@@ -184,7 +190,7 @@ static int read_output(struct build *build, int at, int fd)
 	snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
 	build->log.streams[at].fd = fd;
 	build->log.streams[at].watch = inotify_add_watch(watches, path, IN_MODIFY);
-	return listen_to(build, at, fd);
+	return listen_to(build, at, fd, EPOLLIN);
 }
 
 /* Like fork(), and the child is the first process of a new pid namespace. */
@@ -203,7 +209,6 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 	struct spec spec = {.bytes = words, .size = size, .id_map = -1, .parent = getpid(), .is_init = build->is_init};
 	pid_t pid = -1;
 	int network = take_network();
-	build->mounts_version = look_at_mounts();
 	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && open_output(outputs[0], pipes[0]) >= 0 && open_output(outputs[1], pipes[1]) >= 0)
 		pid = spec.is_init ? fork_init() : fork();
 	if (pid == 0) {
@@ -222,7 +227,8 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 	int is_heard = 1;
 	if (report[0] >= 0) {
 		build->report = report[0];
-		is_heard = listen_to(build, REPORT, report[0]);
+		/* Only a new shared root is of use before the end of a report. */
+		is_heard = listen_to(build, REPORT, report[0], shared_root < 0 ? EPOLLIN : EPOLLHUP);
 		close(report[1]);
 	}
 	for (int i = 0; i < STREAMS; i++) {
@@ -357,7 +363,7 @@ static int hear_writes(void)
 static void hear_report(struct build *build)
 {
 	while (build->report >= 0) {
-		ssize_t count = read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size, build->mounts_version);
+		ssize_t count = read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size);
 		if (count < 0 && (errno == EAGAIN || errno == EINTR)) return;
 		if (count > 0) build->told_size += (size_t)count;
 		char *line = build->told, *end;
@@ -486,10 +492,13 @@ __attribute__((noreturn)) static void serve(void)
 	check(sigprocmask(SIG_BLOCK, &child, NULL), "block a signal");
 	check(prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "keep the processes of builds");
 	umask(022);
+	/* Nothing of the spawner gets the numbers that descriptors have in an init. */
+	for (int at = SPAWNER_FD; at <= SHARED_ROOT_FD; at++) check(dup3(STDIN_FILENO, at, O_CLOEXEC), "reserve a descriptor");
 	check(loop = epoll_create1(EPOLL_CLOEXEC), "make a loop");
 	check(spawner.children = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK), "hear of children");
-	spawner.self = (int)syscall(NR_PIDFD_OPEN, getpid(), 0u); /* after the two above, so that it is not SPAWNER_FD */
 	watches = inotify_init1(IN_CLOEXEC | IN_NONBLOCK); /* without it the order is that of reading */
+	spawner.self = (int)syscall(NR_PIDFD_OPEN, getpid(), 0u);
+	start_sweeper();
 	const int descriptors[] = {STATUS_FD, spawner.children, watches};
 	struct source *sources[] = {&orders, &children, &writes};
 	for (int i = 0; i < 3; i++) {

@@ -1,0 +1,9 @@
+/** The child of a spawner that is no build. */
+import { readFileSync } from 'node:fs'
+import { ifThere } from '../../src/files/if-there.ts'
+import { childrenOf } from '../../src/proc/process-tree.ts'
+
+export const sweeperOf = (spawner: number): number | undefined =>
+  childrenOf(spawner).find(
+    (pid) => ifThere(() => readFileSync(`/proc/${pid}/comm`, 'utf8'), 'ESRCH') === 'mesh-sweeper\n',
+  )
