@@ -9,7 +9,14 @@ import { JobView } from '../src/wire/api.ts'
 import { releasedPrograms } from '../test/compat/released.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { cpuSecondsBelow, ownCpuSeconds } from './processes.ts'
-import { compared, median, timed, type Context, type Figure, type Figures } from './subject.ts'
+import {
+  compared,
+  median,
+  timedFromNow,
+  type Context,
+  type Figure,
+  type Figures,
+} from './subject.ts'
 import { WarmClient } from './warm-client.ts'
 
 const ROUNDS = 3
@@ -50,9 +57,9 @@ class Side {
     const { dev } = this.#mesh
     const file = await write(this.#cluster.directory, round)
     const before = this.#spent()
-    const beganMs = performance.now()
-    const { request, wallMs: requestMs } = await submit(this.#cluster, dev, file)
-    const wallMs = performance.now() - beganMs
+    const submitting = submit(this.#cluster, dev, file)
+    const wallMs = await timedFromNow(submitting)
+    const { request, wallMs: requestMs } = await submitting
     const after = this.#spent()
     // The first round compiles the code of the daemons.
     if (round === 0) return
@@ -74,7 +81,7 @@ class Side {
   ): Promise<Record<'wallMs' | 'bareMs', number[]>> {
     using warm = new WarmClient(this.#cluster)
     const send = (file: string): Promise<number> =>
-      timed(() => submit(this.#cluster, this.#mesh.dev, file, { env: warm.env }))
+      timedFromNow(submit(this.#cluster, this.#mesh.dev, file, { env: warm.env }))
     const built = await write(this.#cluster.directory, ROUNDS)
     for (let count = 0; count < WARMING_COMMANDS; count += 1) await send(built)
     const wallMs: number[] = []

@@ -4,11 +4,11 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, run, type Daemon } from '../scripts/cluster.ts'
 import { releasedPrograms } from '../test/compat/released.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
-import { compared, median, timed, type Figure, type Subject } from './subject.ts'
+import { compared, median, timedFromNow, type Figure, type Subject } from './subject.ts'
 import { WarmClient } from './warm-client.ts'
 
 const NODE = { name: 'alone', role: 'root,worker,store' }
-const NODE_ROUNDS = 11
+const NODE_ROUNDS = 21
 const COMMAND_ROUNDS = 21
 /** Rounds before those, in which code is compiled and kept, and the warm process starts. */
 const FIRST_ROUNDS = 6
@@ -90,7 +90,7 @@ export const subject: Subject = {
       { first: 0, counted: NODE_ROUNDS },
       async (programs) => {
         await using cluster = await openCluster('mesh-bench', { signal, programs })
-        return await timed(() => cluster.start(NODE))
+        return await timedFromNow(cluster.start(NODE))
       },
     )
     return figures

@@ -61,5 +61,8 @@ export async function timed(work: () => Promise<unknown>): Promise<number> {
   return performance.now() - started
 }
 
+/** Milliseconds that a program takes which has just been started: without the fork of this large process, 5 ms and more. */
+export const timedFromNow = (running: Promise<unknown>): Promise<number> => timed(() => running)
+
 /** Lets an interrupt arrive between pieces of work that never wait. */
 export const breathe = (): Promise<void> => new Promise((resolve) => void setImmediate(resolve))
