@@ -132,8 +132,8 @@ export class AttemptDirectories implements AsyncDisposable {
 }
 
 /**
- * Most are empty. Their removal frees a block, and some file systems wait for the disk to discard that: a sixteenth of the
- * time of a small job, which this thread does not wait for.
+ * Most used directories are empty. The removal of one frees a block, and some file systems wait for the disk to discard
+ * that. The wait would take a sixteenth of the time of a small job, so another thread has it.
  */
 const removeUsed = (path: string): Promise<void> => rmdir(path).catch(() => removeTree(path))
 

@@ -105,10 +105,10 @@ struct attributes {
 
 #define INNER_ID 1000
 #define STATUS_FD 3
-/* Of an init that the spawner has started: its pidfd, and what spare-namespaces.c explains. */
-#define SPAWNER_FD 4
-#define SWEEPER_FD 5
-#define SHARED_ROOT_FD 6
+/* Descriptors of an init that the spawner has started. */
+#define SPAWNER_FD 4 /* the pidfd of the spawner */
+#define SWEEPER_FD 5 /* the socket of sweeper.c */
+#define SHARED_ROOT_FD 6 /* the mount namespace of spare-namespaces.c */
 #define SPEC_BYTES_MAX (256u * 1024 * 1024)
 #define PATH_BYTES_MAX 4096u
 #define LAYERS_MAX 8
