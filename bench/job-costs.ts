@@ -19,7 +19,7 @@ import {
 } from './subject.ts'
 import { WarmClient } from './warm-client.ts'
 
-const ROUNDS = 5
+const ROUNDS = 4
 const WARM_ROUNDS = 7
 /** The second command starts the warm process, and it has loaded its code a few commands later. */
 const WARMING_COMMANDS = 4
