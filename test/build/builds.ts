@@ -175,8 +175,10 @@ export const spawnerOf = (dataDirectory: string, daemon = process.pid): number |
   )
 
 /** The first process of each build. */
-export const firstProcessesOf = (spawner: number): number[] =>
-  childrenOf(spawner).filter((pid) => pid !== sweeperOf(spawner))
+export function firstProcessesOf(spawner: number): number[] {
+  const sweeper = sweeperOf(spawner)
+  return childrenOf(spawner).filter((pid) => pid !== sweeper)
+}
 
 let marks = 0
 /** A duration for `sleep` that no other process on this machine has, to find its process by. */

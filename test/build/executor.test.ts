@@ -135,12 +135,12 @@ test('executor: a spawner that is killed while it starts sealed builds leaves no
     assert(spawner !== undefined)
     const started = await Promise.all([1, 2, 3, 4].map(() => builds.start(['sleep', mark])))
     await until('a build has a process', () => firstProcessesOf(spawner).length > 0)
-    // With the sweeper.
-    const firsts = childrenOf(spawner)
+    // The sweeper has to end as well.
+    const children = childrenOf(spawner)
     process.kill(spawner, 'SIGKILL')
     // This process ends nothing meanwhile, as if it had been killed as well.
     const waitForAll = `for pid; do while grep -qs '^State:.[^Z]' /proc/$pid/status; do sleep 0.01; done; done`
-    execFileSync('/bin/sh', ['-c', waitForAll, 'sh', ...firsts.map(String)], { timeout: 20_000 })
+    execFileSync('/bin/sh', ['-c', waitForAll, 'sh', ...children.map(String)], { timeout: 20_000 })
     for (const { build } of started) build.cancel()
     await Promise.all(started.map(({ build }) => build.outcome))
   }
