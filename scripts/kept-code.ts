@@ -6,15 +6,12 @@
  */
 
 // An `import` of these would load all that they load on demand, such as the streams of node:fs.
-const { closeSync, openSync, readSync, renameSync, statSync, writeFileSync } =
+const { closeSync, fstatSync, openSync, read, renameSync, writeFileSync } =
   process.getBuiltinModule('node:fs')
 const { createRequire, getCompileCacheDir } = process.getBuiltinModule('node:module')
 const { Script } = process.getBuiltinModule('node:vm')
-const { crc32 } = process.getBuiltinModule('node:zlib')
 
 const SUM_BYTES = 4
-/** The code of a script is about as large as its text. Code that is larger by this factor is not used. */
-const CODE_PER_TEXT_MAX = 3
 
 export interface Compiled {
   readonly run: () => void
@@ -22,56 +19,70 @@ export interface Compiled {
   readonly keep: (() => void) | undefined
 }
 
-/** `name` names the file with the compiled code. */
-export function loadScript(url: URL, name: string): Compiled {
-  const { script, keep } = compile(url, name)
-  // A script's own import() is an experimental feature of Node, which would say so to the user.
-  const run = (): void =>
-    script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
-  return { run, keep }
-}
-
-type Script = InstanceType<typeof Script>
-
-/** The text and the code are garbage when it returns: each takes 4 MiB of a daemon. */
-function compile(url: URL, name: string): Pick<Compiled, 'keep'> & { readonly script: Script } {
+/**
+ * `name` names the file with the compiled code. Other threads read both files, and this one loads the `modules` of Node
+ * meanwhile.
+ */
+export async function loadScript(
+  url: URL,
+  name: string,
+  modules: readonly string[] = [],
+): Promise<Compiled> {
   const directory = getCompileCacheDir()
   const path = directory === undefined ? undefined : `${directory}/${name}`
-  // One buffer takes the text and then the code, since new pages cost more than reading. Only what is read takes memory.
-  const room = Buffer.allocUnsafeSlow(CODE_PER_TEXT_MAX * statSync(url).size)
-  const source = readInto(room, url)
+  // No code is kept yet at the first start.
+  const reading = Promise.all([readWhole(url), path && readWhole(path).catch(() => undefined)])
+  for (const module of ['zlib', ...modules]) process.getBuiltinModule(module)
+  const [source, kept] = await reading
   const sourceSum = crc32(source)
-  const text = source.toString('latin1')
-  const cachedData = path === undefined ? undefined : readCode(room, path, sourceSum)
-  const script = new Script(text, {
+  const cachedData = kept ? codeOf(kept, sourceSum) : undefined
+  const script = new Script(source.toString('latin1'), {
     filename: url.href,
     ...(cachedData === undefined ? {} : { cachedData }),
   })
   const isKept = path === undefined || script.cachedDataRejected === false
-  return { script, keep: isKept ? undefined : keepCode.bind(undefined, script, path, sourceSum) }
+  // No closure here may hold the text or the code: each takes 4 MiB of a daemon.
+  return {
+    run: runScript.bind(undefined, script, url),
+    keep: isKept ? undefined : keepCode.bind(undefined, script, path, sourceSum),
+  }
 }
 
-function readInto(room: Buffer, path: URL | string): Buffer {
-  const file = openSync(path, 'r')
-  let size = 0
-  for (let count; (count = readSync(file, room, { offset: size })) > 0;) size += count
-  closeSync(file)
-  return room.subarray(0, size)
+type Script = InstanceType<typeof Script>
+
+function runScript(script: Script, url: URL): void {
+  // A script's own import() is an experimental feature of Node, which would say so to the user.
+  script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
 }
+
+/** With one call, so that the thread needs nothing of this one until it is done. */
+function readWhole(path: URL | string): Promise<Buffer> {
+  return new Promise((resolve, reject) => {
+    const file = openSync(path, 'r')
+    const bytes = Buffer.allocUnsafeSlow(fstatSync(file).size)
+    const readFrom = (offset: number): void =>
+      read(file, bytes, { offset }, (error, count) => {
+        if (error === null && count > 0 && offset + count < bytes.length)
+          return readFrom(offset + count)
+        closeSync(file)
+        if (error === null) resolve(bytes.subarray(0, offset + count))
+        else reject(error)
+      })
+    readFrom(0)
+  })
+}
+
+const crc32 = (bytes: Buffer, before = 0): number =>
+  process.getBuiltinModule('node:zlib').crc32(bytes, before)
 
 /**
  * V8 verifies neither that the code is whole nor that it is of this source, so a sum of both follows it. Code that does
  * not begin the buffer would be copied by V8.
  */
-function readCode(room: Buffer, path: string, sourceSum: number): Buffer | undefined {
-  try {
-    const bytes = readInto(room, path)
-    const code = bytes.subarray(0, -SUM_BYTES)
-    return bytes.readUInt32LE(code.length) === crc32(code, sourceSum) ? code : undefined
-  } catch {
-    // None is kept yet.
-    return undefined
-  }
+function codeOf(kept: Buffer, sourceSum: number): Buffer | undefined {
+  const code = kept.subarray(0, -SUM_BYTES)
+  const isWhole = code.length > 0 && kept.readUInt32LE(code.length) === crc32(code, sourceSum)
+  return isWhole ? code : undefined
 }
 
 function keepCode(script: Script, path: string, sourceSum: number): void {

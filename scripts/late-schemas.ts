@@ -4,12 +4,12 @@
  */
 import { join } from 'node:path'
 
-const COMPOUND = String.raw`z\s*\.(?:object|strictObject|discriminatedUnion|array)\(`
-const DERIVED = String.raw`[A-Z]\w*\s*\.(?:extend|pick|omit)\(`
+const COMPOUND = String.raw`z\s*\.(?:object|strictObject|discriminatedUnion|union|tuple|record|array)\(`
+const DERIVED = String.raw`[A-Z]\w*\s*\.(?:extend|partial|pick|omit)\(|\w+Schema\(`
 /** The formatter begins each further line of a statement with a blank or a closing bracket. */
 const REST = String.raw`.*(?:\n[ )\]}].*)*`
 const DEFINITION = new RegExp(
-  `^((?:export )?const \\w+ = )((?:${COMPOUND}|${DERIVED})${REST})`,
+  `^((?:export )?const \\w+(?:: z\\.ZodType<\\w+>)? = )((?:${COMPOUND}|${DERIVED})${REST})`,
   'gm',
 )
 

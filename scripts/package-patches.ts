@@ -8,6 +8,8 @@ interface Patch {
   readonly to: string
 }
 
+const NOISE_CRYPTO = /\/libp2p-noise\/dist\/src\/crypto\/index\.js$/
+
 const PATCHES: readonly Patch[] = [
   // The peer store of libp2p sorts by language where any fixed order serves. Node takes 10 ms to load its collations.
   {
@@ -25,10 +27,17 @@ const PATCHES: readonly Patch[] = [
   },
   // Noise hashes with Node, and would still start a second hash in WebAssembly.
   {
-    file: /\/libp2p-noise\/dist\/src\/crypto\/index\.js$/,
+    file: NOISE_CRYPTO,
     from: /^import \{ digest \} from '@chainsafe\/as-sha256';/gm,
     to: 'const digest = (data) => nodeCrypto.hashSHA256(data);',
   },
+  // Its cipher in WebAssembly is not needed before the first connection.
+  {
+    file: NOISE_CRYPTO,
+    from: /^import .* from ('@chainsafe\/as-chacha20poly1305');([^]*)^const ctx = .*\nconst asImpl = .*/gm,
+    to: '$2let asImpl; const newImpl = ({ ChaCha20Poly1305, newInstance } = require($1)) => new ChaCha20Poly1305(newInstance());',
+  },
+  { file: NOISE_CRYPTO, from: /\basImpl\./g, to: '(asImpl ??= newImpl()).' },
   // Fastify gets no JSON schemas here, and no injected requests. Their packages are a tenth of the script.
   {
     file: /\/fastify\/(?:fastify|lib\/schema-controller)\.js$/,
@@ -41,11 +50,13 @@ const PATCHES: readonly Patch[] = [
 export const packagePatches: Plugin = {
   name: 'package patches',
   setup(hooks) {
-    for (const { file, from, to } of PATCHES)
+    for (const [file, patches] of Map.groupBy(PATCHES, (patch) => patch.file))
       hooks.onLoad({ filter: file }, async ({ path }) => {
-        const text = await readFile(path, 'utf8')
-        const contents = text.replaceAll(from, to)
-        if (contents === text) throw new Error(`${path} has no ${from.source}`)
+        let contents = await readFile(path, 'utf8')
+        for (const { from, to } of patches) {
+          if (contents.search(from) < 0) throw new Error(`${path} has no ${from.source}`)
+          contents = contents.replaceAll(from, to)
+        }
         return { contents }
       })
   },

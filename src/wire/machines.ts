@@ -164,7 +164,12 @@ export const ScalePolicy = ScaleRule.extend({
     .default([]),
 })
 export type ScalePolicy = z.infer<typeof ScalePolicy>
-const SCALE_POLICY: ScalePolicy = { idleMs: 15 * MINUTE_MS, waitMs: MINUTE_MS, awake: 0, hours: [] }
+export const SCALE_POLICY: ScalePolicy = {
+  idleMs: 15 * MINUTE_MS,
+  waitMs: MINUTE_MS,
+  awake: 0,
+  hours: [],
+}
 
 export const StoredMachines = z.object({
   v: z.literal(1),

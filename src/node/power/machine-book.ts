@@ -11,6 +11,7 @@ import { encodeObject } from '../../wire/cbor.ts'
 import {
   POWER_COMMANDS_MAX,
   MACHINES_MAX,
+  SCALE_POLICY,
   StoredMachines,
   type MachineOrder,
   type PowerAction,
@@ -89,7 +90,7 @@ export class MachineBook {
     return new MachineBook(
       deps,
       directory,
-      stored ?? StoredMachines.parse({ v: 1, machines: [], commands: [] }),
+      stored ?? { machines: [], commands: [], scale: SCALE_POLICY },
     )
   }
 
