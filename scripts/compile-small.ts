@@ -6,9 +6,9 @@ const PARTS = [
   // Without them commands run in processes of their own.
   { name: 'cli/warm/mesh-client', ending: '', options: ['-static'] },
   { name: 'cli/warm/mesh-serve', ending: '', options: ['-static'] },
-  // Without it a daemon keeps more of the memory of a burst.
+  // Without it a daemon keeps more of the memory of a burst, and starts a program to lock its directory.
   {
-    name: 'node/process/trim',
+    name: 'node/process/addon',
     ending: '.node',
     options: ['-shared', '-fPIC', '-s', '-Wl,--no-as-needed'],
   },

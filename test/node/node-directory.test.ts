@@ -7,8 +7,10 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { test } from 'node:test'
+import { loadAddon } from '../../src/node/process/addon.ts'
 import { openNodeDirectory } from '../../src/node/process/node-directory.ts'
 import type { NodeFile } from '../../src/wire/node-file.ts'
+import { DIST } from '../support/programs.ts'
 
 const NO_FLOCK = 'mesh-no-such-program'
 
@@ -110,6 +112,19 @@ for (const flock of [undefined, NO_FLOCK]) {
     assert.deepEqual(await readdir(options.path), ['lock'])
   })
 }
+
+test('node directory: the addon and flock(1) take the same lock', async (context) => {
+  const addon = loadAddon(join(DIST, 'node/process'))
+  if (addon.lock === undefined) return context.skip('no C compiler')
+  await using place = await temporary()
+  // The pid in the file excludes nobody here, since it is that of this process.
+  const ways = [place.options, { ...place.options, addon, flock: NO_FLOCK }]
+  for (const first of ways) {
+    await using _ = await openNodeDirectory(first)
+    for (const second of ways) await assert.rejects(openNodeDirectory(second), { code: 'MESH0105' })
+  }
+  assert.equal(addon.lock(-1), undefined)
+})
 
 test('node directory: of many that start at once, one gets it', async () => {
   await using place = await temporary()

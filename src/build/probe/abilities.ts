@@ -1,15 +1,13 @@
 /**
- * What this machine lets an ordinary process do: namespaces, other roots, overlays, virtual machines.
+ * What this machine lets an ordinary process do: namespaces, other roots, overlays.
  *
  * Each is tried, for itself: kernels, containers and security modules forbid things in too many ways to
  * conclude anything. What does not work is told with its exact error.
  */
-import { access, mkdir, mkdtemp, writeFile } from 'node:fs/promises'
+import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { hasCode } from '../../base/errors.ts'
 import { removeTree } from '../../files/workers/remove-job.ts'
-import { findTool } from '../tool-path.ts'
 import type { Ability } from './known.ts'
 import { systemOfKernel } from './systems.ts'
 import { makeTrialProgram, ELF_KINDS, TRIAL_EXIT } from './trial-program.ts'
@@ -121,77 +119,3 @@ async function tryOverlay(own: string, name: string, flags: readonly string[]): 
 
 const abilityOf = ({ code, why }: Tried, right: number, how: string): Ability =>
   code === right ? { ok: true, why: how } : { ok: false, why: `${how}: ${why}` }
-
-/**
- * Not the flags of the processor: machines that are virtual themselves may have one without the other.
- * With `uid`, as the builds' own user, which this process must be root for.
- */
-export async function probeKvm(
-  options: { readonly device?: string; readonly uid?: number } = {},
-): Promise<Ability> {
-  const { device = '/dev/kvm', uid } = options
-  try {
-    await access(device)
-  } catch (error) {
-    if (!hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES')) throw error
-    return { ok: false, why: `there is no ${device}` }
-  }
-  const reasons: string[] = []
-  for (const [name, flag, script] of KVM_TRIALS) {
-    const program = findTool(name)
-    if (program === undefined) continue
-    const [command, ...args] = [
-      ...(uid === undefined ? [] : identity(uid)),
-      program,
-      flag,
-      script,
-      device,
-    ]
-    const tried = await tryProgram(command, args)
-    if (tried.code === 0) return { ok: true, why: `${device}: a virtual machine was made` }
-    if (tried.code === KVM_REFUSED) return { ok: false, why: `${device}: ${tried.why}` }
-    reasons.push(`${name}: ${tried.why}`)
-  }
-  const untried = 'is there, but was not tried: that takes perl or python3'
-  return { ok: false, why: `${device} ${[untried, ...reasons].join('; ')}` }
-}
-
-const identity = (uid: number): string[] => [
-  'setpriv',
-  `--reuid=${uid}`,
-  `--regid=${uid}`,
-  '--clear-groups',
-  '--',
-]
-
-/** The trial itself says that it does not work, in words. */
-const KVM_REFUSED = 9
-/**
- * Node has no ioctl. _IO(KVMIO, 0x00) is KVM_GET_API_VERSION, which is 12 for ever, and _IO(KVMIO, 0x01)
- * KVM_CREATE_VM (Documentation/virt/kvm/api.rst); the numbers are those of x86, Arm, RISC-V and s390.
- */
-const KVM_TRIALS: readonly (readonly [name: string, flag: string, script: string])[] = [
-  [
-    'perl',
-    '-e',
-    `sub no_ { print STDERR "$_[0]\\n"; exit ${KVM_REFUSED} }
-sysopen(my $kvm, $ARGV[0], 2) or no_("open: $!");
-my $version = ioctl($kvm, 0xAE00, 0) or no_("KVM_GET_API_VERSION: $!");
-$version == 12 or no_("version $version of its interface, not 12");
-my $vm = ioctl($kvm, 0xAE01, 0) or no_("KVM_CREATE_VM: $!");`,
-  ],
-  [
-    'python3',
-    '-c',
-    `import fcntl, os, sys
-def no(what, error):
-    print(what + ': ' + os.strerror(error.errno), file=sys.stderr); sys.exit(${KVM_REFUSED})
-try: kvm = os.open(sys.argv[1], os.O_RDWR)
-except OSError as error: no('open', error)
-try: version = fcntl.ioctl(kvm, 0xAE00, 0)
-except OSError as error: no('KVM_GET_API_VERSION', error)
-if version != 12: print('version %d of its interface, not 12' % version, file=sys.stderr); sys.exit(${KVM_REFUSED})
-try: fcntl.ioctl(kvm, 0xAE01, 0)
-except OSError as error: no('KVM_CREATE_VM', error)`,
-  ],
-]

@@ -9,12 +9,13 @@ import { machine, release } from 'node:os'
 import type { DiskSpace } from '../../store/disk.ts'
 import type { SandboxChoice } from '../executor-protocol.ts'
 import { outerIds } from '../sandbox-layout.ts'
-import { probeAbilities, probeKvm, type Abilities } from './abilities.ts'
+import { probeAbilities, type Abilities } from './abilities.ts'
 import { probeBuildPlace, ranIn } from './build-place.ts'
 import { probeCgroups, type Cgroups } from './cgroups.ts'
 import { probeEngines, type Engine } from './engines.ts'
 import { readDisk, readProcessor } from './hardware.ts'
 import type { Ability, Known } from './known.ts'
+import { probeKvm, type Kvm } from './kvm.ts'
 import { cpusOf, memoryBytesOf, swapBytesOf } from './limits.ts'
 import { otherNodes } from './other-nodes.ts'
 import { probeAllSystems, systemOfKernel, type NotRunnable, type Runnable } from './systems.ts'
@@ -36,8 +37,7 @@ export interface OfferFacts {
   /** Whose programs ran here, native ones first; and whose did not. */
   readonly systems: readonly Runnable[]
   readonly otherSystems: readonly NotRunnable[]
-  /** Virtual machines: by this process, and by a build in a sandbox, which is another user where this is root. */
-  readonly kvm: { readonly host: Ability; readonly sandbox: Ability }
+  readonly kvm: Kvm
 }
 
 export interface MachineFacts extends OfferFacts, Abilities {
@@ -67,10 +67,11 @@ export interface ProbeOptions {
 export async function probeOffer({ data, directory, systems }: ProbeOptions): Promise<OfferFacts> {
   const place = directory === undefined ? {} : { directory }
   const kernel = { system: systemOfKernel(machine()), release: release() }
+  const { uid } = outerIds()
   const [{ runnable, others }, disk, kvm] = await Promise.all([
     probeAllSystems({ ...place, systems }),
     readDisk(data),
-    probeBothKvm(),
+    probeKvm({ uid: uid === process.geteuid?.() ? undefined : uid }),
   ])
   const hasRunThere = directory === data && runnable.some(({ how }) => how === 'native')
   const buildPlace = hasRunThere ? ranIn(data) : await probeBuildPlace(data)
@@ -113,11 +114,4 @@ export async function probeMachine(
     sandbox: { method, reasons },
     engines,
   }
-}
-
-async function probeBothKvm(): Promise<OfferFacts['kvm']> {
-  const host = await probeKvm()
-  const { uid } = outerIds()
-  const sandbox = host.ok && uid !== process.geteuid?.() ? await probeKvm({ uid }) : host
-  return { host, sandbox }
 }

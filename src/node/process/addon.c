@@ -1,23 +1,46 @@
-/*
- * An addon of Node with one function, which gives the free pages of the C library's heap back to the system. The
- * library gives back by itself only what is at the end of a heap, and Node has no call for the rest.
- */
+/* An addon of Node with two calls of the C library that Node does not have. addon.ts says what they do. */
+#include <errno.h>
 #include <stddef.h>
+#include <sys/file.h>
 
 /* Only glibc has it. */
 __attribute__((weak)) int malloc_trim(size_t pad);
-/* Of Node-API, whose handles are all pointers. */
-int napi_create_function(void *env, const char *name, size_t length, void *(*call)(void *, void *), void *data, void **made);
+/* Of Node-API, whose handles are all pointers. Each returns 0 on success. */
+typedef void *callback(void *env, void *call);
+int napi_create_function(void *env, const char *name, size_t length, callback *, void *data, void **made);
+int napi_set_named_property(void *env, void *object, const char *name, void *value);
+int napi_get_cb_info(void *env, void *call, size_t *count, void **arguments, void **self, void **data);
+int napi_get_value_int32(void *env, void *value, int *number);
+int napi_get_boolean(void *env, _Bool truth, void **value);
 
-static void *trim(void *env, void *arguments)
+static void *trim(void *env, void *call)
 {
-	(void)env, (void)arguments;
+	(void)env, (void)call;
 	if (malloc_trim != NULL) malloc_trim(0);
 	return NULL;
 }
 
-void *napi_register_module_v1(void *env, void *exports)
+static void *lock(void *env, void *call)
+{
+	size_t count = 1;
+	void *argument, *answer = NULL;
+	int file;
+	if (napi_get_cb_info(env, call, &count, &argument, NULL, NULL) != 0) return NULL;
+	if (napi_get_value_int32(env, argument, &file) != 0) return NULL;
+	_Bool was_free = flock(file, LOCK_EX | LOCK_NB) == 0;
+	if (was_free || errno == EWOULDBLOCK) napi_get_boolean(env, was_free, &answer);
+	return answer;
+}
+
+static void offer(void *env, void *exports, const char *name, callback *function)
 {
 	void *made;
-	return napi_create_function(env, "trim", 4, trim, NULL, &made) == 0 ? made : exports;
+	if (napi_create_function(env, NULL, 0, function, NULL, &made) == 0) napi_set_named_property(env, exports, name, made);
+}
+
+void *napi_register_module_v1(void *env, void *exports)
+{
+	offer(env, exports, "trim", trim);
+	offer(env, exports, "lock", lock);
+	return exports;
 }

@@ -2,10 +2,10 @@
  * Gives memory back that a burst of work has taken. V8 collects when it allocates: what a daemon needed for a directory
  * of a hundred thousand files would stay with it for as long as it has nothing else to do.
  */
-import { join } from 'node:path'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import type { Clock, Timer } from '../../base/clock.ts'
+import { loadAddon, type Addon } from './addon.ts'
 
 const LOOK_MS = 10_000
 /** With more to do than this share of the time, as beside a single build, the process is not interrupted: 50 MiB take 130 ms. */
@@ -59,9 +59,8 @@ export function giveMemoryBack(clock: Clock, memory: Memory = ownMemory()): Disp
   return { [Symbol.dispose]: () => timer.cancel() }
 }
 
-/** That of this process. `directory` has trim.c compiled in a package, and not in a checkout. */
-export function ownMemory(directory = import.meta.dirname): Memory {
-  let trim: (() => void) | undefined
+/** That of this process. */
+export function ownMemory(addon: Addon = loadAddon()): Memory {
   let last = performance.eventLoopUtilization()
   return {
     takenBytes() {
@@ -81,19 +80,6 @@ export function ownMemory(directory = import.meta.dirname): Memory {
       // Threads start more slowly with it: see v8-flags.ts.
       setFlagsFromString('--no-expose-gc')
     },
-    trim() {
-      trim ??= loadTrim(join(directory, `trim-${process.arch}.node`))
-      trim()
-    },
+    trim: () => addon.trim?.(),
   }
-}
-
-function loadTrim(path: string): () => void {
-  const addon = { exports: (): void => undefined }
-  try {
-    process.dlopen(addon, path)
-  } catch {
-    // The file is absent, or is for another C library: the pages stay with the process.
-  }
-  return addon.exports
 }

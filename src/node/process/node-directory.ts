@@ -2,8 +2,8 @@
  * The data directory of one daemon: made, held exclusively, and described to others by node.json.
  *
  * What excludes a second daemon is flock(2) on the file `lock`, which the kernel releases however its
- * holder dies. Node cannot call it; flock(1) can, on an open file that it shares with this process.
- * Where that program is missing, the pid and start time in the file decide; the store's own lock is a
+ * holder dies. Node cannot call it. The addon can, and so can flock(1), on an open file that it shares with this process.
+ * Where both are missing, the pid and start time in the file decide; the store's own lock is a
  * second line behind both.
  */
 import { spawn } from 'node:child_process'
@@ -27,6 +27,7 @@ import { statOf } from '../../proc/process-stat.ts'
 import { makeDirectories } from '../../files/make-directories.ts'
 import { sha256 } from '../../wire/digest.ts'
 import { LOCK_FILE, NODE_FILE, SOCKET_FILE, type NodeFile } from '../../wire/node-file.ts'
+import { loadAddon, type Addon } from './addon.ts'
 
 /** `sun_path` of unix(7) has 108 bytes, the last of them NUL. */
 const SOCKET_PATH_BYTES_MAX = 107
@@ -57,7 +58,8 @@ export async function openNodeDirectory(options: {
   readonly path: string
   /** For the socket, when the path in the data directory is too long for one. */
   readonly temporary: string
-  /** The program to lock with; another name in tests. */
+  readonly addon?: Addon
+  /** The program to lock with where the addon cannot; another name in tests. */
   readonly flock?: string
   /** What to do when another daemon has it; by default that is to take another directory. */
   readonly adviceWhenTaken?: string
@@ -121,6 +123,7 @@ async function makePrivate(path: string): Promise<void> {
 async function takeLock(
   directory: string,
   {
+    addon = loadAddon(),
     flock = 'flock',
     adviceWhenTaken,
     onTaken,
@@ -128,7 +131,7 @@ async function takeLock(
 ): Promise<number> {
   const file = openSync(join(directory, LOCK_FILE), 'a+', 0o600)
   try {
-    const wasFree = await tryFlock(file, flock)
+    const wasFree = addon.lock?.(file) ?? (await tryFlock(file, flock))
     // Read after that: what a killed daemon wrote is replaced once the lock is held.
     const holder = parseHolder(readFileSync(file, 'utf8'))
     if (wasFree === false || (wasFree === undefined && isRunning(holder)))

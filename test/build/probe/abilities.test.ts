@@ -4,10 +4,11 @@ import { execFileSync } from 'node:child_process'
 import { readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { NAMESPACES, probeAbilities, probeKvm } from '../../../src/build/probe/abilities.ts'
+import { NAMESPACES, probeAbilities } from '../../../src/build/probe/abilities.ts'
 import { CONTROLLERS, probeCgroups } from '../../../src/build/probe/cgroups.ts'
 import { probeEngines } from '../../../src/build/probe/engines.ts'
 import { readDisk, readProcessor } from '../../../src/build/probe/hardware.ts'
+import { probeKvm } from '../../../src/build/probe/kvm.ts'
 import { findTool } from '../../../src/build/tool-path.ts'
 import { makeRoot, put } from './roots.ts'
 
@@ -35,13 +36,14 @@ test('abilities: each is told with what showed it, or with the error', async (t)
 test('kvm: no device, and one that is none', async (t) => {
   await using root = await makeRoot({ 'dev/kvm': '' })
   const absent = join(root.path, 'no-kvm')
-  assert.deepEqual(await probeKvm({ device: absent }), { ok: false, why: `there is no ${absent}` })
+  const none = { ok: false, why: `there is no ${absent}` }
+  assert.deepEqual(await probeKvm({ device: absent }), { host: none, sandbox: none })
   if (findTool('perl') === undefined && findTool('python3') === undefined) {
     t.skip('this machine has neither perl nor python3')
     return
   }
   const device = join(root.path, 'dev/kvm')
-  const plain = await probeKvm({ device })
+  const { host: plain } = await probeKvm({ device })
   assert.equal(plain.ok, false)
   assert.match(plain.why, /: KVM_GET_API_VERSION: Inappropriate ioctl for device$/)
 })
@@ -52,9 +54,10 @@ test('kvm: a device that is there but may not be opened is not claimed', async (
     return
   }
   await using root = await makeRoot({ 'dev/kvm': '' })
-  const found = await probeKvm({ device: join(root.path, 'dev/kvm'), uid: 65_534 })
-  assert.equal(found.ok, false)
-  assert.match(found.why, /open: Permission denied$/)
+  const { host, sandbox } = await probeKvm({ device: join(root.path, 'dev/kvm'), uid: 65_534 })
+  assert.deepEqual([host.ok, sandbox.ok], [false, false])
+  assert.match(host.why, /: KVM_GET_API_VERSION: Inappropriate ioctl for device$/)
+  assert.match(sandbox.why, /open: Permission denied$/)
 })
 
 test('cgroups: none, and controllers that groups are not given', async () => {

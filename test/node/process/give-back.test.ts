@@ -72,9 +72,11 @@ test('give back: a collection leaves less than there was', () => {
 
 test('give back: pages of freed buffers between living ones go back, where the addon is there', (context) => {
   const compiled = join(DIST, 'node/process')
-  if (!existsSync(join(compiled, `trim-${process.arch}.node`))) return context.skip('no C compiler')
-  const module = join(import.meta.dirname, '../../../src/node/process/give-back.ts')
-  const script = `const memory = require(process.argv[1]).ownMemory(process.argv[2])
+  if (!existsSync(join(compiled, `addon-${process.arch}.node`)))
+    return context.skip('no C compiler')
+  const module = join(import.meta.dirname, '../../../src/node/process')
+  const script = `const addon = require(process.argv[1] + '/addon.ts').loadAddon(process.argv[2])
+    const memory = require(process.argv[1] + '/give-back.ts').ownMemory(addon)
     let buffers = Array.from({ length: 1000 }, () => Buffer.alloc(64 * 1024, 1))
     buffers = buffers.filter((_, at) => at % 10 === 9)
     memory.collect()

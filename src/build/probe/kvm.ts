@@ -1,0 +1,99 @@
+/**
+ * Whether virtual machines can be made here, by making one. The flags of the processor do not tell: machines that are
+ * virtual themselves may have one without the other.
+ */
+import { access } from 'node:fs/promises'
+import { hasCode } from '../../base/errors.ts'
+import { findTool } from '../tool-path.ts'
+import type { Ability } from './known.ts'
+import { tryProgram, type Tried } from './try-program.ts'
+
+/** By this process, and by a build in a sandbox. */
+export interface Kvm {
+  readonly host: Ability
+  readonly sandbox: Ability
+}
+
+/** `uid` is the user of builds where that is another one, which this process must be root for. */
+export async function probeKvm(
+  options: { readonly device?: string; readonly uid?: number | undefined } = {},
+): Promise<Kvm> {
+  const { device = '/dev/kvm', uid } = options
+  try {
+    await access(device)
+  } catch (error) {
+    if (!hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES')) throw error
+    return refused(`there is no ${device}`)
+  }
+  const abilityOf = ({ code, why }: Outcome): Ability =>
+    code === 0
+      ? { ok: true, why: `${device}: a virtual machine was made` }
+      : { ok: false, why: `${device}: ${why}` }
+  const reasons: string[] = []
+  for (const [name, flag, script] of KVM_TRIALS) {
+    const program = findTool(name)
+    if (program === undefined) continue
+    const [host, sandbox] = await tryAsBoth(program, [flag, script, device], uid)
+    if (host.code === 0 || host.code === KVM_REFUSED)
+      return { host: abilityOf(host), sandbox: abilityOf(sandbox) }
+    reasons.push(`${name}: ${host.why}`)
+  }
+  const untried = 'is there, but was not tried: that takes perl or python3'
+  return refused(`${device} ${[untried, ...reasons].join('; ')}`)
+}
+
+const refused = (why: string): Kvm => ({ host: { ok: false, why }, sandbox: { ok: false, why } })
+
+type Outcome = Pick<Tried, 'code' | 'why'>
+
+/** $0 is a user, and a command follows. The script prints how it ends for this user, and then runs it as the other one. */
+const AS_BOTH = `said=$("$@" 2>&1)
+echo "$? $said"
+exec setpriv --reuid="$0" --regid="$0" --clear-groups -- "$@"`
+
+/** Both trials run below one child process, since each child delays the start of a daemon by a fiftieth. */
+async function tryAsBoth(
+  program: string,
+  args: readonly string[],
+  uid: number | undefined,
+): Promise<readonly [own: Outcome, other: Outcome]> {
+  if (uid === undefined) {
+    const tried = await tryProgram(program, args)
+    return [tried, tried]
+  }
+  const other = await tryProgram('/bin/sh', ['-c', AS_BOTH, `${uid}`, program, ...args])
+  const [, code, why = ''] = /^(\d+) (.*)/.exec(other.stdout) ?? []
+  return [code === undefined ? other : { code: Number(code), why }, other]
+}
+
+/** The trial itself says that it does not work, in words. */
+const KVM_REFUSED = 9
+/**
+ * Node has no ioctl. _IO(KVMIO, 0x00) is KVM_GET_API_VERSION, which is 12 for ever, and _IO(KVMIO, 0x01)
+ * KVM_CREATE_VM (Documentation/virt/kvm/api.rst); the numbers are those of x86, Arm, RISC-V and s390.
+ */
+const KVM_TRIALS: readonly (readonly [name: string, flag: string, script: string])[] = [
+  [
+    'perl',
+    '-e',
+    `sub no_ { print STDERR "$_[0]\\n"; exit ${KVM_REFUSED} }
+sysopen(my $kvm, $ARGV[0], 2) or no_("open: $!");
+my $version = ioctl($kvm, 0xAE00, 0) or no_("KVM_GET_API_VERSION: $!");
+$version == 12 or no_("version $version of its interface, not 12");
+my $vm = ioctl($kvm, 0xAE01, 0) or no_("KVM_CREATE_VM: $!");`,
+  ],
+  [
+    'python3',
+    '-c',
+    `import fcntl, os, sys
+def no(what, error):
+    print(what + ': ' + os.strerror(error.errno), file=sys.stderr); sys.exit(${KVM_REFUSED})
+try: kvm = os.open(sys.argv[1], os.O_RDWR)
+except OSError as error: no('open', error)
+try: version = fcntl.ioctl(kvm, 0xAE00, 0)
+except OSError as error: no('KVM_GET_API_VERSION', error)
+if version != 12: print('version %d of its interface, not 12' % version, file=sys.stderr); sys.exit(${KVM_REFUSED})
+try: fcntl.ioctl(kvm, 0xAE01, 0)
+except OSError as error: no('KVM_CREATE_VM', error)`,
+  ],
+]
