@@ -7,7 +7,7 @@
  * are too many; of the last ones that went it is still known why. The file is not synced: a power cut may
  * cost the newest records, never a blob.
  */
-import { appendFileSync } from 'node:fs'
+import { appendFileSync, closeSync, openSync } from 'node:fs'
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
 import * as z from 'zod'
@@ -90,6 +90,8 @@ export class AttemptRecords {
   readonly #users = new Map<Digest, number>()
   #bytes = 0
   #lines = 0
+  /** Open for appending from the first record on. */
+  #file: number | undefined
   #writing: Promise<void> = Promise.resolve()
 
   private constructor(deps: RecordsDeps, options: RecordsOptions) {
@@ -135,7 +137,10 @@ export class AttemptRecords {
     this.sweep()
     this.#lines += 1
     // The record is short: writing it here costs less than handing it to a thread.
-    this.#write(() => appendFileSync(this.#options.path, lineOf(record), { mode: 0o600 }))
+    this.#write(() => {
+      this.#file ??= openSync(this.#options.path, 'a', 0o600)
+      appendFileSync(this.#file, lineOf(record))
+    })
   }
 
   /** Roots of the directories that are kept. */
@@ -171,8 +176,9 @@ export class AttemptRecords {
     if (this.#lines > LINES_PER_RECORD * this.#records.size + LINES_SPARE) this.#rewrite()
   }
 
-  /** Resolves when all that was added is written. */
+  /** Resolves when all that was added is written, and the file is closed. */
   async flush(): Promise<void> {
+    this.#write(() => this.#close())
     await this.#writing
   }
 
@@ -242,7 +248,14 @@ export class AttemptRecords {
       const { path } = this.#options
       await writeFile(`${path}.new`, [...this.#records.values()].map(lineOf), { mode: 0o600 })
       await rename(`${path}.new`, path)
+      this.#close()
     })
+  }
+
+  #close(): void {
+    const file = this.#file
+    this.#file = undefined
+    if (file !== undefined) closeSync(file)
   }
 
   /** One after the other. What cannot be written is held all the same, until the process ends. */

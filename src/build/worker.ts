@@ -11,7 +11,7 @@ import type { Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/workers/file-workers.ts'
-import { decodeAction, type Action } from '../wire/action.ts'
+import type { Action } from '../wire/action.ts'
 import { diskSpace } from '../store/disk.ts'
 import type { Usage } from '../wire/result.ts'
 import type { Signer } from '../wire/signature.ts'
@@ -297,7 +297,7 @@ export class Worker {
     let outcome: AttemptOutcome
     let usage: Usage | null = null
     try {
-      const action = decodeAction(lease.action)
+      const action = this.#expected.actionOf(lease)
       const made = await this.#make(attempt, action)
       usage = made.usage
       outcome = made.kind === 'ended' ? made.outcome : await this.#resultOf(attempt, action, made)

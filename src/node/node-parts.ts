@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
+import { withLastResult } from '../base/last-result.ts'
 import { randomId, type Random } from '../base/random.ts'
 import { openExecutor } from '../build/open-executor.ts'
 import type { Executor } from '../build/executor.ts'
@@ -414,27 +415,27 @@ function openRecord(
   { host, ownHosts }: Base,
   doors: Doors,
 ): () => PeerRecord {
-  let made: { readonly of: readonly unknown[]; readonly record: PeerRecord } | undefined
-  return () => {
-    const listening = host.listenAddresses()
-    const hosts = ownHosts()
-    const certificate = members.trust.certificateBytes
-    const of = [listening, hosts, certificate, doors.url]
-    if (made === undefined || of.some((part, at) => part !== made?.of[at])) {
+  const recordOf = withLastResult(
+    (
+      listening: readonly string[],
+      hosts: readonly string[],
+      certificate: PeerRecord['certificate'],
+      url: string,
+    ) => {
       const addresses = forOthers(
         listening.map((address) => address.replace(/\/p2p\/[^/]+$/, '')),
         (address) => parseListenAddress(address)?.host ?? '',
         hosts,
       )
-      const record = plane.sign({
+      return plane.sign({
         name: config.name,
         roles: [...config.roles],
         addresses: addresses.slice(0, ADDRESSES_TOLD_MAX),
-        http: doors.url || null,
+        http: url || null,
         ...(certificate === undefined ? {} : { certificate }),
       })
-      made = { of, record }
-    }
-    return made.record
-  }
+    },
+  )
+  return () =>
+    recordOf(host.listenAddresses(), ownHosts(), members.trust.certificateBytes, doors.url)
 }

@@ -1,15 +1,18 @@
 /** What a node keeps of its attempts: for how long, how much, and through restarts. */
 import assert from 'node:assert/strict'
-import { appendFile, mkdtemp, readFile, rm } from 'node:fs/promises'
+import { appendFile, mkdir, mkdtemp, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test as nodeTest, type TestContext } from 'node:test'
+import { pino } from 'pino'
 import {
   AttemptRecords,
   type AttemptRecord,
   type Holder,
   type RecordsOptions,
 } from '../../src/build/attempt-records.ts'
+import { KeptLogs } from '../../src/build/attempt/kept-logs.ts'
+import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
 import { sha256, type Digest } from '../../src/wire/digest.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
@@ -160,4 +163,19 @@ test('attempt-records: the file does not grow for ever', async () => {
   const lines = (await readFile(join(directory, 'attempts.ndjson'), 'utf8')).split('\n').length
   assert(lines < 1_200, `${lines} lines for ${records.stats().count} records`)
   assert.deepEqual((await open({ keepBytes: 1_000 })).stats(), records.stats())
+})
+
+test('attempt-records: a restart notes each build that was lost, also one that had printed nothing', async () => {
+  const records = await open()
+  const store = openMemoryBlobStore()
+  const keptLogs = new KeptLogs({ clock, log: pino({ level: 'silent' }), store, records })
+  const [silent, fetching, ended] = ['a-silent', 'a-fetching', recordOf(1).attempt]
+  records.add(recordOf(1))
+  for (const path of [`${silent}/out`, fetching, `${ended}/out`])
+    await mkdir(join(directory, path), { recursive: true })
+  for (const attempt of [silent, fetching, ended]) await keptLogs.salvage(directory, attempt)
+  assert.match(records.find(silent)?.lastLine ?? '', /^lost: /)
+  assert.equal(records.find(fetching), undefined)
+  assert.deepEqual(records.find(ended), recordOf(1))
+  await records.flush()
 })

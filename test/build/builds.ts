@@ -1,6 +1,6 @@
 /** A real executor in a temporary directory, and builds on it, for the tests of this folder. */
 import assert from 'node:assert/strict'
-import { readlinkSync } from 'node:fs'
+import { existsSync, readlinkSync } from 'node:fs'
 import { mkdir, mkdtemp, readdir, readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -126,7 +126,10 @@ export async function openWalls(data: string, forbid: SandboxForbid = [], clock 
 
 export async function readRun(outcome: BuildOutcome, directory: string): Promise<Ran> {
   const decoder = new LogDecoder()
-  const bytes = await readFile(join(directory, 'log'))
+  // A build that prints nothing may leave no file.
+  const bytes = existsSync(join(directory, 'log'))
+    ? await readFile(join(directory, 'log'))
+    : Buffer.alloc(0)
   const records = decoder.push(bytes)
   assert.equal(decoder.pendingBytes, 0)
   assert.equal(outcome.logBytes, bytes.byteLength)

@@ -10,6 +10,7 @@ import { descendantsOf } from '../../src/proc/process-tree.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { until } from './builds.ts'
 import { startedByThreads } from './threaded-program.ts'
+import { openByReading } from './fake-cgroups.ts'
 
 test('cpu use: children that other threads started are seen', async () => {
   const { pid } = spawn(process.execPath, ['-e', startedByThreads(2, 'while :; do :; done')])
@@ -40,7 +41,7 @@ test('cpu use: both versions of control groups count', () => {
   const counted = (file: string, text: string): number | undefined => {
     const files: ControlFiles = {
       ...kernelControlFiles,
-      read: (path) => (path === `/group/${file}` ? text : undefined),
+      open: openByReading((path) => (path === `/group/${file}` ? text : undefined)),
     }
     return new BuildGroup(files, { cpu: { version: 2, path: '/group' } }).cpuMs
   }
@@ -53,7 +54,9 @@ test('cpu use: a control group that serves another build counts from there', () 
   let microseconds = 7000
   const files: ControlFiles = {
     ...kernelControlFiles,
-    read: (path) => (path === '/group/cpu.stat' ? `usage_usec ${microseconds}\n` : undefined),
+    open: openByReading((path) =>
+      path === '/group/cpu.stat' ? `usage_usec ${microseconds}\n` : undefined,
+    ),
   }
   const group = new BuildGroup(files, { kill: { version: 2, path: '/group' } })
   for (const ms of [2, 3]) {

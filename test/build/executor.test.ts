@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
+import { existsSync } from 'node:fs'
 import { mkdir, mkdtemp, readFile, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -65,8 +66,8 @@ test('executor: the ends of plain builds', async () => {
     const { outcome } = await builds.run([builder])
     assert.equal(outcome.end.kind, 'builder-not-found', builder)
   }
-  const sealed = await builds.run('true', { isolation: 'namespace' }).catch(() => undefined)
-  assert.equal(sealed, undefined, 'there is no log of what never began')
+  const sealed = await builds.run('true', { isolation: 'namespace' })
+  assert(!existsSync(join(sealed.directory, 'log')), 'there is no log of what never began')
   const { build } = await builds.start('true', { isolation: 'namespace' })
   assert.match(
     JSON.stringify((await build.outcome).end),

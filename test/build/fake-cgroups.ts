@@ -121,6 +121,10 @@ export class FakeCgroups implements ControlFiles {
     else throw errno('EACCES', path)
   }
 
+  open(path: string) {
+    return openByReading((file) => this.read(file))(path)
+  }
+
   make(path: string): void {
     const at = path.slice(MOUNT.length)
     if (this.#groups.has(at)) throw errno('EEXIST', path)
@@ -185,3 +189,9 @@ const parentOf = (at: string): string => at.slice(0, at.lastIndexOf('/'))
 function errno(code: string, path: string): Error {
   return Object.assign(new Error(`${code}: ${path}`), { code })
 }
+
+/** `open` for files that have only `read`. */
+export const openByReading =
+  (read: ControlFiles['read']): ControlFiles['open'] =>
+  (path) =>
+    read(path) === undefined ? undefined : { read: () => read(path), [Symbol.dispose]() {} }

@@ -87,6 +87,13 @@ test('spares: control groups serve a build with equal limits, unless one was rea
   const forks = await builds.run('for i in $(seq 30); do sleep 1000 & done', limits)
   assert.deepEqual(forks.outcome.end, { kind: 'limit', limit: 'processes', value: 20 })
   assert.notEqual(await groupsOf(), second)
+
+  const opened = readdirSync('/proc/self/fd').map((fd) =>
+    ifThere(() => readlinkSync(`/proc/self/fd/${fd}`)),
+  )
+  const counters = opened.filter((path) => path?.endsWith('/pids.events'))
+  assert.equal(counters.length, 2, 'only the two groups that are kept have an open file')
+  assert(!opened.some((path) => path?.includes('/build-') && path.endsWith('(deleted)')))
 })
 
 test('spares: a network serves the next build unless a packet was sent in it', async (context) => {

@@ -3,7 +3,7 @@
  * cannot be had is met by the attempt itself.
  */
 import { forgetOldest } from '../../base/oldest.ts'
-import { decodeAction } from '../../wire/action.ts'
+import { decodeAction, type Action } from '../../wire/action.ts'
 import type { Lease } from '../../wire/work-messages.ts'
 import type { MaterialisedTrees } from '../materialised.ts'
 import type { Runnable } from '../probe/systems.ts'
@@ -25,6 +25,7 @@ export class ExpectedInputs {
   readonly #deps: ExpectedInputsDeps
   readonly #ending = new AbortController()
   readonly #seen = new Map<string, true>()
+  readonly #actions = new WeakMap<Lease['action'], Action>()
   #waiting: Lease[] = []
   #working: Promise<void> | undefined
 
@@ -42,6 +43,13 @@ export class ExpectedInputs {
       })
   }
 
+  /** Decoded once, while the lease waits or when its turn has come. Throws MESH0210. */
+  actionOf({ action: bytes }: Lease): Action {
+    const action = this.#actions.get(bytes) ?? decodeAction(bytes)
+    this.#actions.set(bytes, action)
+    return action
+  }
+
   async #work(): Promise<void> {
     for (let lease = this.#waiting.shift(); lease !== undefined; lease = this.#waiting.shift()) {
       this.#seen.set(lease.attempt, true)
@@ -55,7 +63,7 @@ export class ExpectedInputs {
   }
 
   async #bring(lease: Lease): Promise<void> {
-    const action = decodeAction(lease.action)
+    const action = this.actionOf(lease)
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending
     await obtainInputs(obtain, action, { name: lease.name, hints: lease, signal })

@@ -6,10 +6,10 @@ import { existsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeAction } from '../../wire/action.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import { EMPTY_DIGEST, type BlobRef } from '../../wire/digest.ts'
 import { AttemptId } from '../../wire/names.ts'
 import type { AttemptOutcome } from '../../wire/work-messages.ts'
 import { closeLog, tailOf } from '../attempt-log.ts'
@@ -40,11 +40,17 @@ export class KeptLogs {
   async salvage(directory: string, attempt: string): Promise<void> {
     const { records, store, log, clock } = this.#deps
     const path = join(directory, attempt, 'log')
-    if (records === undefined || !AttemptId.safeParse(attempt).success || !existsSync(path)) return
+    if (records === undefined || !AttemptId.safeParse(attempt).success) return
+    // A log is a file from its first record on, and `out` is there from the start of a build.
+    const [out, file] = [join(directory, attempt, 'out'), path].map((each) =>
+      statSync(each, { throwIfNoEntry: false }),
+    )
+    const begun = out ?? file
+    if (begun === undefined || records.find(attempt) !== undefined) return
     try {
-      // The log has no other clock than that of its file.
-      const { birthtimeMs, mtimeMs } = statSync(path)
-      await closeLog(path, LOST, { atMs: mtimeMs - birthtimeMs, isWhole: false })
+      // The log has no other clock than that of these files.
+      const atMs = (file?.mtimeMs ?? 0) - begun.birthtimeMs
+      await closeLog(path, LOST, { atMs, isWhole: false })
       const ref = await store.putFile(path, { move: true })
       const endedAtWall = clock.wallMs()
       const known = { job: '' as const, name: '', system: '', isolation: '' }
@@ -91,13 +97,13 @@ export class KeptLogs {
 
   /** An empty blob where there is no log. */
   async #keepLog({ logPath }: Attempt): Promise<BlobRef> {
+    const { store } = this.#deps
     try {
-      return await this.#deps.store.putFile(logPath, { move: true })
+      if (existsSync(logPath)) return await store.putFile(logPath, { move: true })
     } catch (error) {
-      if (!(error instanceof MeshError) && !hasCode(error, 'ENOENT')) throw error
-      if (error instanceof MeshError && error.code !== 'MESH0207') throw error
-      return this.#deps.store.put(new Uint8Array())
+      if (!hasCode(error, 'ENOENT', 'MESH0207')) throw error
     }
+    return store.put(new Uint8Array(), { digest: EMPTY_DIGEST, size: 0 })
   }
 
   #note({ lease }: Attempt, what: Pick<AttemptRecord, 'end' | 'lastLine' | 'log' | 'kept'>): void {

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
-import { numberIn, processesIn, type ControlFiles } from './control-files.ts'
+import { numberIn, processesIn, type ControlFiles, type OpenCounters } from './control-files.ts'
 import { CONTROLS, type Control, type GroupPlace, type GroupPlaces } from './group-places.ts'
 
 /** One processor's share. The rest of the machine has 100 (version 2) and 1024 (version 1) for each group of its own. */
@@ -35,6 +35,7 @@ export class BuildGroup {
   /** Each of the build's groups once. */
   readonly paths: readonly string[]
   #isFrozen = false
+  #isRemoved = false
   /** Something could not be taken in to where it could be killed. */
   #isPartial = false
   #limits: GroupLimits | undefined
@@ -43,6 +44,8 @@ export class BuildGroup {
   /** Reads the processor time of all builds that were in the group. Null where no control group counts it. */
   #cpuCounter: (() => number | undefined) | null | undefined
   #earlierCpuMs = 0
+  /** By their paths. They are read after each build, and closed when the group is removed. */
+  readonly #counters = new Map<string, OpenCounters>()
 
   /** Of groups that are there already, `open` makes them. */
   constructor(files: ControlFiles, at: GroupPaths) {
@@ -146,7 +149,8 @@ export class BuildGroup {
 
   /** Processor time of all processes of the build, also of ended ones; undefined where no control group counts it. */
   get cpuMs(): number | undefined {
-    if (this.#cpuCounter === undefined) this.#cpuCounter = cpuCounterOf(this.#files, this.paths)
+    if (this.#cpuCounter === undefined)
+      this.#cpuCounter = cpuCounterOf((path, name) => this.#read(path, name), this.paths)
     const countedMs = this.#cpuCounter?.()
     return countedMs === undefined ? undefined : countedMs - this.#earlierCpuMs
   }
@@ -154,7 +158,7 @@ export class BuildGroup {
   get memoryHeldBytes(): number {
     const { memory } = this.at
     if (memory === undefined) return 0
-    const text = this.#files.read(join(memory.path, 'memory.stat'))
+    const text = this.#read(memory.path, 'memory.stat')
     return [...(text ?? '').matchAll(HELD)].reduce((sum, [, bytes]) => sum + Number(bytes), 0)
   }
 
@@ -163,14 +167,14 @@ export class BuildGroup {
     const { memory } = this.at
     if (memory === undefined) return 0
     const file = memory.version === 2 ? 'memory.events' : 'memory.oom_control'
-    return numberIn(this.#files.read(join(memory.path, file)), 'oom_kill')
+    return numberIn(this.#read(memory.path, file), 'oom_kill')
   }
 
   /** Processes that were not begun for there were too many. */
   get refused(): number {
     const { processes } = this.at
     if (processes === undefined) return 0
-    return numberIn(this.#files.read(join(processes.path, 'pids.events')), 'max')
+    return numberIn(this.#read(processes.path, 'pids.events'), 'max')
   }
 
   hasLimits({ memoryBytes, processesMax }: GroupLimits): boolean {
@@ -189,6 +193,9 @@ export class BuildGroup {
 
   /** Once no process of it is alive. */
   async remove(clock: Clock): Promise<void> {
+    this.#isRemoved = true
+    for (const counters of this.#counters.values()) counters[Symbol.dispose]()
+    this.#counters.clear()
     for (const path of this.paths) await removeGroup(clock, this.#files, path)
   }
 
@@ -198,6 +205,14 @@ export class BuildGroup {
     if (processes !== undefined) this.#write(processes.path, 'pids.max', `${processesMax}`)
     if (memory === undefined || memoryBytes === undefined) return
     limitMemory(this.#files, memory, memoryBytes)
+  }
+
+  #read(group: string, name: string): string | undefined {
+    if (this.#isRemoved) return undefined
+    const path = `${group}/${name}`
+    const counters = this.#counters.get(path) ?? this.#files.open(path)
+    if (counters !== undefined) this.#counters.set(path, counters)
+    return counters?.read()
   }
 
   #write(path: string, name: string, text: string): boolean {
@@ -210,11 +225,11 @@ const HELD = /^(?:anon|shmem|total_rss|total_shmem) (\d+)$/gm
 
 /** Reads milliseconds of processor time from the first of these groups that counts them. */
 function cpuCounterOf(
-  files: ControlFiles,
+  read: (group: string, name: string) => string | undefined,
   paths: readonly string[],
 ): (() => number | undefined) | null {
   const counter = (path: string, name: string, number: RegExp, perMs: number) => () => {
-    const count = number.exec(files.read(join(path, name)) ?? '')?.[1]
+    const count = number.exec(read(path, name) ?? '')?.[1]
     return count === undefined ? undefined : Number(count) / perMs
   }
   const counters = paths.flatMap((path) => [
@@ -222,7 +237,7 @@ function cpuCounterOf(
     // Control groups version 1 count it where `cpuacct` is mounted together with `cpu`.
     counter(path, 'cpuacct.usage', /^(\d+)$/m, 1e6),
   ])
-  return counters.find((read) => read() !== undefined) ?? null
+  return counters.find((count) => count() !== undefined) ?? null
 }
 
 /** Nor may it have more by way of the swap, where that is counted. */

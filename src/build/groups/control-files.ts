@@ -4,12 +4,31 @@
  *
  * Synchronous: each call is a few microseconds, and a build must be in its group before it goes on.
  */
-import { mkdirSync, readdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs'
+import {
+  closeSync,
+  mkdirSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  readSync,
+  rmdirSync,
+  writeFileSync,
+} from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
+
+/** The longest file of numbers, `memory.stat`, has 2 KiB. */
+const COUNTERS_BYTES_MAX = 16 * 1024
+
+export interface OpenCounters extends Disposable {
+  /** What the file says now; undefined where it cannot be read any more. */
+  read(): string | undefined
+}
 
 export interface ControlFiles {
   /** Undefined where it is not there or cannot be read. */
   read(path: string): string | undefined
+  /** For a file of numbers that is read again and again. Undefined where it is not there or cannot be read. */
+  open(path: string): OpenCounters | undefined
   /** Throws the kernel's error. */
   write(path: string, text: string): void
   /** Makes one group. Throws EEXIST where it is there already. */
@@ -22,14 +41,8 @@ export interface ControlFiles {
 
 /** Of the kernel itself. */
 export const kernelControlFiles: ControlFiles = {
-  read(path) {
-    try {
-      return readFileSync(path, 'utf8')
-    } catch {
-      // Whatever the reason, what it tells is not known here.
-      return undefined
-    }
-  },
+  read: (path) => orUnknown(() => readFileSync(path, 'utf8')),
+  open: openCounters,
   write: (path, text) => writeFileSync(path, text),
   make: (path) => mkdirSync(path),
   remove: (path) => rmdirSync(path),
@@ -43,6 +56,29 @@ export const kernelControlFiles: ControlFiles = {
       return []
     }
   },
+}
+
+let shared: Buffer | undefined
+
+/** To open a file takes the kernel longer than to read it. */
+function openCounters(path: string): OpenCounters | undefined {
+  const file = orUnknown(() => openSync(path, 'r'))
+  if (file === undefined) return undefined
+  const room = (shared ??= Buffer.allocUnsafeSlow(COUNTERS_BYTES_MAX))
+  return {
+    read: () =>
+      orUnknown(() => room.toString('latin1', 0, readSync(file, room, 0, room.length, 0))),
+    [Symbol.dispose]: () => closeSync(file),
+  }
+}
+
+/** Whatever the reason for a failure is, what the file tells is not known here. */
+function orUnknown<T>(ask: () => T): T | undefined {
+  try {
+    return ask()
+  } catch {
+    return undefined
+  }
 }
 
 /** The processes of one group, as this process sees them. */

@@ -16,9 +16,10 @@ export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
         { ...spec, attempt: basename(attempt), directory: attempt },
         () => {},
       )
-      const { end } = await build.outcome
+      const { end, logBytes } = await build.outcome
       if (end.kind === 'builder-not-found') return { kind: 'absent' }
       if (end.kind !== 'exited') return { kind: 'failed' }
+      if (logBytes === 0) return { kind: 'exited', code: end.code, stdout: '' }
       const stdout = new LogDecoder()
         .push(await readFile(join(attempt, 'log')))
         .filter(({ stream }) => stream === 'stdout')

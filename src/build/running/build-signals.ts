@@ -79,6 +79,8 @@ export class BuildSignals {
   async killLeft(): Promise<number> {
     this.#isOver = true
     this.#again?.cancel()
+    // The kernel reports the end of the first process of a pid namespace when all others are gone.
+    if (this.#isInit) return 0
     const isPlain = this.#spec.isolation === 'host'
     if (isPlain) killProcess(-this.#pid)
     const inGroup = (await this.#group?.kill(this.#clock)) ?? 0

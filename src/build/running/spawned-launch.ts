@@ -68,6 +68,7 @@ export class SpawnedLaunch implements BuildLaunch {
   }
 
   async drain(): Promise<void> {
+    if (this.#build.isClosed) return
     const timer = this.#deps.clock.setTimer(DRAIN_MS, () => this.#build.close())
     if (!this.#build.isStarted) this.#build.close()
     await this.#build.closed

@@ -35,7 +35,8 @@ struct stream {
 };
 
 struct log {
-	int file; /* -1 where it could not be made */
+	char *path; /* until the file is made, at the first write; NULL without a file */
+	int file; /* -1 where there is none */
 	int error; /* of the first write that failed: nothing is written after it */
 	int is_full, has_news, has_output; /* the last one: something was written since that was told */
 	int64_t opened_ms;
@@ -57,23 +58,34 @@ static void open_log(struct log *log, const char *path, uint64_t size_max)
 	log->opened_ms = now_ms();
 	log->size_max = size_max;
 	int is_kept = strcmp(path, "-") != 0;
-	log->file = is_kept ? open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600) : -1;
-	log->error = is_kept && log->file < 0 ? errno : 0;
+	log->path = is_kept ? strdup(path) : NULL;
+	log->file = -1;
+	log->error = is_kept && log->path == NULL ? ENOMEM : 0;
 	for (int i = 0; i < STREAMS; i++) log->streams[i] = (struct stream){.fd = -1, .watch = -1, .unfinished_since = -1};
 }
 
 /* Records on their way to the file: one write for many short lines. */
 static struct { char bytes[4 * (RECORD_HEAD_BYTES + RECORD_BYTES_MAX)]; size_t size; } outgoing;
 
+/* Most compilers print nothing, and to make and remove a file takes a fortieth of what mesh spends on a job. */
+static void make_file(struct log *log)
+{
+	log->file = open(log->path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+	if (log->file < 0) log->error = errno;
+	free(log->path);
+	log->path = NULL;
+}
+
 static void flush_log(struct log *log)
 {
+	if (outgoing.size > 0 && log->path != NULL) make_file(log);
 	for (size_t at = 0; at < outgoing.size && log->error == 0;) {
 		ssize_t count = write(log->file, outgoing.bytes + at, outgoing.size - at);
 		if (count >= 0) at += (size_t)count;
 		else if (errno != EINTR) log->error = errno;
 	}
 	if (log->error == 0) log->size += outgoing.size;
-	else if (ftruncate(log->file, (off_t)log->size) < 0) log->error = errno; /* no half record stays */
+	else if (log->file >= 0 && ftruncate(log->file, (off_t)log->size) < 0) log->error = errno; /* no half record stays */
 	outgoing.size = 0;
 }
 
@@ -254,5 +266,6 @@ static void close_log(struct log *log)
 		free(log->streams[i].bytes);
 	}
 	free(log->writes);
+	free(log->path);
 	if (log->file >= 0) close(log->file);
 }

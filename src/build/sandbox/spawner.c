@@ -5,7 +5,7 @@
  * It reads orders from descriptor 3, a socket, and answers there. An order is its length in bytes (u32, as this machine
  * has it) and words that end in NUL, of which the second one names a build:
  *
- *   log BUILD PATH BYTES_MAX   makes the file of its log, or none with `-`; the times of its records count from here
+ *   log BUILD PATH BYTES_MAX   begins its log, a file from the first record on, or none with `-`; the times of its records count from here
  *   note BUILD TEXT            writes a line of mesh itself
  *   limit BUILD BYTES_MAX      of the log, from now on
  *   start BUILD OUT ERR ... end   starts it, by the words that mesh-sandbox.c explains. OUT and ERR are pipes that

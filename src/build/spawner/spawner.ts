@@ -64,6 +64,9 @@ export class SpawnedBuild {
     return this.#over.promise
   }
   /** All that the build wrote is in the log. */
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
   get closed(): Promise<void> {
     return this.#closed.promise
   }

@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
+import { withLastResult } from '../../base/last-result.ts'
 import type { Random } from '../../base/random.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { Config } from '../config/config.ts'
@@ -98,11 +99,13 @@ export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors>
     if (config.httpOpen)
       log.warn({ http: config.http }, 'everybody who reaches the HTTP address may read blobs')
   }
+  // The server answers other machines over TLS only.
+  const urlAt = withLastResult((host: string, port: number) =>
+    urlOf(isLoopback(host) ? 'http' : 'https', { host, port }),
+  )
   const url = (): string => {
-    if (server === undefined) return ''
-    const { address } = server
-    // The server answers other machines over TLS only.
-    return urlOf(isLoopback(address.host) ? 'http' : 'https', address)
+    const address = server?.address
+    return address === undefined ? '' : urlAt(address.host, address.port)
   }
   const closing = stack.move()
   return {

@@ -6,6 +6,7 @@ import { forgetOldest } from '../../base/oldest.ts'
 import { FactsTeller } from '../worker/facts-teller.ts'
 import type { Event } from '../../scheduler/state/events.ts'
 import type { Below } from '../../scheduler/state/members.ts'
+import { sameEnvironments } from '../../scheduler/match/same-environments.ts'
 import type { Scheduler } from '../../scheduler/scheduler.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import {
@@ -60,22 +61,28 @@ export function objection(
     : undefined
 }
 
-/** The contents of a sync message as strings, so that two messages can be compared. */
+/** The contents of a sync message, mostly as strings, so that two messages can be compared. */
 interface Words {
   /** The state of the node and its room, without what is told only now and then. */
   readonly state: string
+  readonly environments: SyncMessage['environments']
   readonly running: string
   readonly outcomes: readonly string[]
 }
 
 function wordsOf(message: SyncMessage): Words {
-  const { seq: _seq, ackSeq: _ackSeq, facts: _facts, running, finished, ...state } = message
+  const { seq: _seq, ackSeq: _ackSeq, facts: _facts, ...told } = message
+  const { environments, running, finished, ...state } = told
   return {
     state: JSON.stringify(state),
+    environments,
     running: JSON.stringify(running),
     outcomes: finished.map(({ attempt, outcome }) => `${attempt} ${outcome.kind}`),
   }
 }
+
+const isSameState = (a: Words, b: Words): boolean =>
+  a.state === b.state && sameEnvironments(a.environments, b.environments)
 
 export class UplinkSession {
   readonly parentId: string
@@ -125,9 +132,9 @@ export class UplinkSession {
     if (said === undefined) return 'urgent'
     const message = this.#scheduler.syncUp(this.#seq + 1, nowMs)
     if (message === undefined) return 'none'
-    const { state, running, outcomes } = wordsOf(message)
-    if (state === said.state && new Set(outcomes).isSubsetOf(new Set(said.outcomes)))
-      return running === said.running ? 'none' : 'progress'
+    const now = wordsOf(message)
+    if (isSameState(now, said) && new Set(now.outcomes).isSubsetOf(new Set(said.outcomes)))
+      return now.running === said.running ? 'none' : 'progress'
     // Further changes until the message is due need no comparison.
     this.#said = undefined
     return 'urgent'
@@ -146,7 +153,7 @@ export class UplinkSession {
     if (message === undefined) return undefined
     this.#isSubtree = message.bundle !== undefined
     const said = wordsOf(message)
-    const isSame = said.state === this.#said?.state && said.running === this.#said.running
+    const isSame = said.running === this.#said?.running && isSameState(said, this.#said)
     // Outcomes are repeated until they are acknowledged.
     if (isSame && said.outcomes.length === 0) return undefined
     this.#said = said

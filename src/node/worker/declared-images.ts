@@ -44,7 +44,7 @@ export class DeclaredImages implements AsyncDisposable {
   readonly #declared: readonly DeclaredImage[]
   readonly #lifetime = new AbortController()
   readonly #held = new DisposableStack()
-  readonly #ready = new Map<string, ReadyImage>()
+  #ready: readonly ReadyImage[] = []
   #working: Promise<void> = Promise.resolve()
 
   constructor(deps: DeclaredImagesDeps, declared: readonly DeclaredImage[]) {
@@ -53,7 +53,7 @@ export class DeclaredImages implements AsyncDisposable {
   }
 
   get ready(): readonly ReadyImage[] {
-    return [...this.#ready.values()]
+    return this.#ready
   }
 
   /** Begins; images are ready one after the other, in the order of the configuration. */
@@ -109,7 +109,8 @@ export class DeclaredImages implements AsyncDisposable {
       const { digest, size } = entry
       this.#held.use(store.leases.use([{ digest, size, kind: 'dir' }]))
       const image = await describeImage(readerOf(store), entry, system)
-      this.#ready.set(name, { name, system: image.system, digest })
+      const others = this.#ready.filter((ready) => ready.name !== name)
+      this.#ready = [...others, { name, system: image.system, digest }]
       this.#deps.onChange()
       const { sizeBytes } = image
       const ms = clock.nowMs() - beganAtMs

@@ -9,7 +9,7 @@ const TOOLS_MAX = 4096
 export class HashedTools {
   readonly #host: Pick<HostEnvironment, 'probeTool'>
   readonly #log: Logger
-  readonly #tools = new Map<string, Digest | null>()
+  #tools: ReadonlyMap<string, Digest | null> = new Map()
   /** Look-ups run one after the other. */
   #last = Promise.resolve(false)
 
@@ -18,9 +18,9 @@ export class HashedTools {
     this.#log = log
   }
 
-  /** Null for a program that this machine does not have. */
-  get digests(): Readonly<Record<string, Digest | null>> {
-    return Object.fromEntries(this.#tools)
+  /** Null for a program that this machine does not have. A change makes another map. */
+  get digests(): ReadonlyMap<string, Digest | null> {
+    return this.#tools
   }
 
   /** Hashes the programs that are not known yet. Resolves to whether `digests` has changed. */
@@ -35,8 +35,9 @@ export class HashedTools {
       let hasChanged = false
       for (const [name, before] of this.#tools) {
         const now = await this.#host.probeTool(name).catch(() => before)
-        hasChanged ||= now !== before
-        this.#tools.set(name, now)
+        if (now === before) continue
+        hasChanged = true
+        this.#set(name, now)
       }
       return hasChanged
     })
@@ -48,7 +49,7 @@ export class HashedTools {
     for (const name of names) {
       if (this.#tools.has(name) || this.#tools.size >= TOOLS_MAX) continue
       try {
-        this.#tools.set(name, await this.#host.probeTool(name))
+        this.#set(name, await this.#host.probeTool(name))
         hasAdded = true
       } catch (error) {
         // The package may be being replaced at this moment. The scheduler names the program again in later messages.
@@ -56,5 +57,9 @@ export class HashedTools {
       }
     }
     return hasAdded
+  }
+
+  #set(name: string, digest: Digest | null): void {
+    this.#tools = new Map(this.#tools).set(name, digest)
   }
 }

@@ -5,6 +5,7 @@
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
+import { withLastResult } from '../../base/last-result.ts'
 import { formatSize, plural } from '../../base/units.ts'
 import type { GiveCredentials } from '../../build/attempt/credentials.ts'
 import {
@@ -109,6 +110,7 @@ export class NodeWorker implements AsyncDisposable {
   readonly #takers: TakerPool
   readonly #policy: PolicyKeeper
   readonly #slots: Slots
+  readonly #environmentsOf = withLastResult(withToolsAndImages)
   /** Of a processor, relative to the reference machine; undefined until it is measured. */
   #speed: number | undefined
   #isDraining = false
@@ -225,20 +227,9 @@ export class NodeWorker implements AsyncDisposable {
       policy: this.#slots.note,
     }
   }
-  /** With the digests of programs that derivations asked for, and the images that are ready here. */
+  /** The same list until something of it changes, so that no message has to be compared for it. */
   get environments(): Environment[] {
-    const tools = this.#tools.digests
-    return this.#machine.environments.map((environment) => {
-      const { system, isolation } = environment
-      const images = this.images.ready
-        .filter((image) => isolation === 'image' && image.system === system)
-        .map(({ name, digest }) => ({ name, digest }))
-      return {
-        ...environment,
-        tools: { ...environment.tools, ...tools },
-        ...(images.length === 0 ? {} : { images }),
-      }
-    })
+    return this.#environmentsOf(this.#machine.environments, this.#tools.digests, this.images.ready)
   }
   get facts(): readonly Fact[] {
     return this.#machine.facts
@@ -376,6 +367,25 @@ export class NodeWorker implements AsyncDisposable {
     if (name === 'dedicated' && untilWall === undefined) return []
     return [`policy ${name}: ${cpus} of ${plural(of, 'cpu')} now: ${reason}`]
   }
+}
+
+/** With the digests of programs that derivations asked for, and the images that are ready here. */
+function withToolsAndImages(
+  environments: readonly Environment[],
+  tools: HashedTools['digests'],
+  ready: DeclaredImages['ready'],
+): Environment[] {
+  return environments.map((environment) => {
+    const { system, isolation } = environment
+    const images = ready
+      .filter((image) => isolation === 'image' && image.system === system)
+      .map(({ name, digest }) => ({ name, digest }))
+    return {
+      ...environment,
+      tools: { ...environment.tools, ...Object.fromEntries(tools) },
+      ...(images.length === 0 ? {} : { images }),
+    }
+  })
 }
 
 function tellLimits({ sandbox, controls }: Executor, log: Logger): void {

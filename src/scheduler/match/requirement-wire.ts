@@ -50,8 +50,13 @@ export function requirementFromWire({
   return makeRequirement({ ...parts, places, programs }, new Map(bindings))
 }
 
+/** A lease that waits at a node is looked at again whenever a job ends there. */
+const ofLeases = new WeakMap<Lease, Requirement>()
+
 /** The action names its environment: the machine that runs it must have exactly that. */
 export function requirementOfLease(lease: Lease): Requirement {
+  const known = ofLeases.get(lease)
+  if (known !== undefined) return known
   const { terms, userland, isolation, cpus, memoryBytes, diskBytes } = lease
   const isImage = isolation === 'image'
   const host = terms?.host ?? 'any'
@@ -71,5 +76,7 @@ export function requirementOfLease(lease: Lease): Requirement {
     ...(terms?.machine === undefined ? {} : { machine: terms.machine }),
   }
   const isBound = userland !== null && terms !== undefined
-  return makeRequirement(parts, new Map(isBound ? [[terms.host, userland]] : []))
+  const made = makeRequirement(parts, new Map(isBound ? [[terms.host, userland]] : []))
+  ofLeases.set(lease, made)
+  return made
 }

@@ -23,5 +23,9 @@ const FIELDS: Record<keyof Environment, (a: Environment, b: Environment) => bool
 const COMPARISONS = Object.values(FIELDS)
 
 export function sameEnvironments(a: readonly Environment[], b: readonly Environment[]): boolean {
-  return sameLists(a, b, (one, other) => COMPARISONS.every((isSame) => isSame(one, other)))
+  return sameLists(
+    a,
+    b,
+    (one, other) => one === other || COMPARISONS.every((isSame) => isSame(one, other)),
+  )
 }

@@ -14,10 +14,10 @@ export function chooseNode(
 ): NodeEntry | undefined {
   let best: { readonly node: NodeEntry; readonly score: number } | undefined
   for (const node of nodes.values()) {
-    // Attempts that were given up may still run on a node that has been silent.
-    if (moment.nowMs - node.lastSyncMs > LEASE_MS || !mayTake(node, lease, requirement)) continue
     const freeCpus = freeForWaiting(node).cpus
     if (node.bundle === undefined && freeCpus < requirement.cpusMin) continue
+    // Attempts that were given up may still run on a node that has been silent.
+    if (moment.nowMs - node.lastSyncMs > LEASE_MS || !mayTake(node, lease, requirement)) continue
     const share = freeCpus / Math.max(1, node.capacity.cpus)
     const isAvoided = lease.terms?.avoid.includes(node.peerId) === true
     // A job that asks for a range of processors ends sooner where more of them are free.

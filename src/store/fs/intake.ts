@@ -91,7 +91,7 @@ export class Intake {
     }
   }
 
-  /** The log of most builds is empty, and so are stamps and the warnings of most compiles: the store has that blob. */
+  /** Stamps are empty, and so are the warnings of most compiles: the store has that blob. */
   async #dropIfEmpty(path: string, stat: Stats | BigIntStats | undefined): Promise<boolean> {
     if (stat?.isFile() !== true || stat.size > 0 || !(await this.#deps.has(EMPTY))) return false
     unlinkSync(path)
