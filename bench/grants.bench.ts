@@ -3,7 +3,7 @@
  * they are granted at once. What the nodes do themselves does not count: it is subtracted from the time.
  *
  * Every grant is on the disk before its node hears of it; writes are grouped. The peer of the grants is the
- * released version, measured first. The peer of the facts is the
+ * released version, measured first in each round. The peer of the facts is the
  * same disk without us: batches of 100 puts of the same size, each synced.
  */
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -20,11 +20,23 @@ import { Fact } from '../src/wire/facts.ts'
 import { derivation, requestWire } from '../test/scheduler/samples.ts'
 import { newSigner, PullingNode, type Pulling } from './farm/pulling-nodes.ts'
 import { releasedFigures } from './released-bench.ts'
-import { compared, figure, median, timed, type Figure, type Subject } from './subject.ts'
+import {
+  compared,
+  figure,
+  median,
+  mediansOf,
+  timed,
+  type Context,
+  type Figure,
+  type Figures,
+  type Subject,
+} from './subject.ts'
 
 /** Processors of each node: what it takes in one message. */
 const CPUS = 32
 const JOBS = { quick: 6_000, long: 60_000 }
+/** A quick measurement takes a second, and the speed of shared cores changes within seconds. */
+const ROUNDS = { quick: 3, long: 1 }
 /** Derivations of one request. */
 const BATCH = 2_000
 const NODE_COUNTS = { quick: [1, 16, 256], long: [1, 4, 16, 64, 256, 1_024] }
@@ -223,68 +235,69 @@ const MODES = [
   { name: 'with signed results', outcome: 'built', messages: 'frames' },
 ] as const
 
+/** Both versions once. */
+async function round(context: Context): Promise<Figures> {
+  const { log, scale, signal } = context
+  const released = await releasedFigures('grants', context)
+  const root = await mkdtemp(join(tmpdir(), 'mesh-bench-'))
+  const figures: Record<string, Figure> = {}
+  try {
+    for (const mode of MODES) {
+      for (const nodeCount of NODE_COUNTS[scale]) {
+        signal.throwIfAborted()
+        const directory = await mkdtemp(join(root, 'owner-'))
+        const outcome = await measure(directory, JOBS[scale], nodeCount, mode)
+        const ownMs = outcome.wallMs - outcome.nodesMs
+        const perSecond = (outcome.grants / ownMs) * 1_000
+        const name = `${mode.name}, ${nodeCount} nodes`
+        const perGrant = (ms: number): string =>
+          ((ms * 1_000) / outcome.grants).toFixed(1).padStart(6)
+        log(
+          `${name}: ${perSecond.toFixed()} grants/s; us per grant: scheduler${perGrant(outcome.schedulerMs)}, facts encoded${perGrant(outcome.encodeMs)}, frames${perGrant(outcome.framesMs)}, verifying${perGrant(outcome.verifyMs)}, storing results${perGrant(outcome.commitMs)}, writes (beside the rest)${perGrant(outcome.writeMs)}; ${(outcome.facts / outcome.writes).toFixed()} facts a write`,
+        )
+        const grants = `${name}, durable grants`
+        const before = released[grants]?.value
+        figures[grants] =
+          before === undefined ? figure(perSecond, '/s') : compared(perSecond, '/s', before)
+        figures[`${name}, scheduler`] = figure((100 * outcome.schedulerMs) / ownMs, '% of the time')
+        figures[`${name}, encoding facts`] = figure(
+          (100 * outcome.encodeMs) / ownMs,
+          '% of the time',
+        )
+        if (mode.messages === 'frames')
+          figures[`${name}, messages`] = figure((100 * outcome.framesMs) / ownMs, '% of the time')
+        if (mode.outcome === 'built') {
+          figures[`${name}, verifying`] = figure((100 * outcome.verifyMs) / ownMs, '% of the time')
+          // Several are waited for at once.
+          figures[`${name}, storing a result`] = figure(
+            (outcome.commitMs * 1_000) / outcome.grants,
+            'us',
+          )
+        }
+        figures[`${name}, a write under way`] = figure(
+          (100 * outcome.writeMs) / ownMs,
+          '% of the time',
+        )
+        if (nodeCount === NODE_COUNTS[scale].at(-1))
+          figures[`${name}, facts`] = compared(
+            (outcome.facts / ownMs) * 1_000,
+            '/s',
+            await rawPuts(directory, outcome.factBytes),
+          )
+        await rm(directory, { recursive: true })
+      }
+    }
+  } finally {
+    await rm(root, { recursive: true, force: true })
+  }
+  return figures
+}
+
 export const subject: Subject = {
   name: 'grants',
   async run(context) {
-    const { log, scale, signal } = context
-    const released = await releasedFigures('grants', context)
-    const root = await mkdtemp(join(tmpdir(), 'mesh-bench-'))
-    const figures: Record<string, Figure> = {}
-    try {
-      for (const mode of MODES) {
-        for (const nodeCount of NODE_COUNTS[scale]) {
-          signal.throwIfAborted()
-          const directory = await mkdtemp(join(root, 'owner-'))
-          const outcome = await measure(directory, JOBS[scale], nodeCount, mode)
-          const ownMs = outcome.wallMs - outcome.nodesMs
-          const perSecond = (outcome.grants / ownMs) * 1_000
-          const name = `${mode.name}, ${nodeCount} nodes`
-          const perGrant = (ms: number): string =>
-            ((ms * 1_000) / outcome.grants).toFixed(1).padStart(6)
-          log(
-            `${name}: ${perSecond.toFixed()} grants/s; us per grant: scheduler${perGrant(outcome.schedulerMs)}, facts encoded${perGrant(outcome.encodeMs)}, frames${perGrant(outcome.framesMs)}, verifying${perGrant(outcome.verifyMs)}, storing results${perGrant(outcome.commitMs)}, writes (beside the rest)${perGrant(outcome.writeMs)}; ${(outcome.facts / outcome.writes).toFixed()} facts a write`,
-          )
-          const grants = `${name}, durable grants`
-          const before = released[grants]?.value
-          figures[grants] =
-            before === undefined ? figure(perSecond, '/s') : compared(perSecond, '/s', before)
-          figures[`${name}, scheduler`] = figure(
-            (100 * outcome.schedulerMs) / ownMs,
-            '% of the time',
-          )
-          figures[`${name}, encoding facts`] = figure(
-            (100 * outcome.encodeMs) / ownMs,
-            '% of the time',
-          )
-          if (mode.messages === 'frames')
-            figures[`${name}, messages`] = figure((100 * outcome.framesMs) / ownMs, '% of the time')
-          if (mode.outcome === 'built') {
-            figures[`${name}, verifying`] = figure(
-              (100 * outcome.verifyMs) / ownMs,
-              '% of the time',
-            )
-            // Several are waited for at once.
-            figures[`${name}, storing a result`] = figure(
-              (outcome.commitMs * 1_000) / outcome.grants,
-              'us',
-            )
-          }
-          figures[`${name}, a write under way`] = figure(
-            (100 * outcome.writeMs) / ownMs,
-            '% of the time',
-          )
-          if (nodeCount === NODE_COUNTS[scale].at(-1))
-            figures[`${name}, facts`] = compared(
-              (outcome.facts / ownMs) * 1_000,
-              '/s',
-              await rawPuts(directory, outcome.factBytes),
-            )
-          await rm(directory, { recursive: true })
-        }
-      }
-    } finally {
-      await rm(root, { recursive: true, force: true })
-    }
-    return figures
+    const rounds: Figures[] = []
+    while (rounds.length < ROUNDS[context.scale]) rounds.push(await round(context))
+    return mediansOf(rounds)
   },
 }

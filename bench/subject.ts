@@ -17,7 +17,7 @@ export interface Context {
   readonly signal: AbortSignal
   /** What is being done, for the person who waits. */
   readonly log: (line: string) => void
-  /** `quick` ends within about a minute; `long` takes what it needs. Many subjects know one size only. */
+  /** `quick` ends within a few minutes; `long` takes what it needs. Many subjects know one size only. */
   readonly scale: 'quick' | 'long'
 }
 
@@ -50,6 +50,17 @@ export function quantile(samples: readonly number[], share: number): number {
 }
 
 export const median = (samples: readonly number[]): number => quantile(samples, 0.5)
+
+/** Of rounds with the same figures: each has the median of its values, beside the median of its peer's. */
+export function mediansOf(rounds: readonly Figures[]): Figures {
+  const figures = Object.entries(rounds[0] ?? {}).map(([name, { unit }]): [string, Figure] => {
+    const all = rounds.flatMap((round) => round[name] ?? [])
+    const value = median(all.map((each) => each.value))
+    const peers = all.flatMap(({ peer }) => (typeof peer === 'number' ? peer : []))
+    return [name, peers.length === 0 ? figure(value, unit) : compared(value, unit, median(peers))]
+  })
+  return Object.fromEntries(figures)
+}
 
 export const mean = (samples: readonly number[]): number =>
   samples.reduce((sum, sample) => sum + sample, 0) / samples.length
