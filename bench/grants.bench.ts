@@ -162,10 +162,10 @@ async function measure(
 
   let schedulerMs = 0
   const { scheduler } = owner
-  const apply = scheduler.apply.bind(scheduler)
-  scheduler.apply = (event, moment) => {
+  const applyAll = scheduler.applyAll.bind(scheduler)
+  scheduler.applyAll = (events, moment) => {
     const startedAt = performance.now()
-    const effects = apply(event, moment)
+    const effects = applyAll(events, moment)
     schedulerMs += performance.now() - startedAt
     return effects
   }

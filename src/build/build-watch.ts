@@ -4,7 +4,7 @@
  */
 import type { Clock, Timer } from '../base/clock.ts'
 import { messageOf } from '../base/errors.ts'
-import { readDiskUse, type DiskUse } from './disk-use.ts'
+import { beginOf, readDiskUse, type DiskUse } from './disk-use.ts'
 import type { BuildEnd } from './executor-protocol.ts'
 import type { BuildGroup } from './groups/build-group.ts'
 
@@ -24,6 +24,7 @@ export class BuildWatch {
   readonly #group: Pick<BuildGroup, 'refused'>
   readonly #limits: () => WatchedLimits
   readonly #onEnd: (end: BuildEnd) => void
+  readonly #beganAtMs: number
   #timer: Timer | undefined
   #diskDueMs = 0
   #isOver = false
@@ -38,6 +39,7 @@ export class BuildWatch {
     this.#clock = deps.clock
     this.#group = deps.group
     this.#directory = directory
+    this.#beganAtMs = beginOf(directory)
     this.#limits = limits
     this.#onEnd = onEnd
   }
@@ -49,7 +51,7 @@ export class BuildWatch {
   /** The last look, once no process of the build is alive: what it took, and the limit that it reached unseen. */
   async finish(): Promise<{ readonly use: DiskUse; readonly end: BuildEnd | undefined }> {
     this.#stop()
-    const use = await readDiskUse(this.#directory)
+    const use = await this.#readDisk()
     return { use, end: this.#judgeProcesses() ?? this.#judgeDisk(use) }
   }
 
@@ -75,11 +77,15 @@ export class BuildWatch {
     const beganAtMs = this.#clock.nowMs()
     this.#diskDueMs = Number.POSITIVE_INFINITY
     try {
-      this.#end(this.#judgeDisk(await readDiskUse(this.#directory, () => this.#isOver)))
+      this.#end(this.#judgeDisk(await this.#readDisk(() => this.#isOver)))
     } catch (error) {
       this.#end({ kind: 'infrastructure', message: `looking at its disk: ${messageOf(error)}` })
     }
     this.#diskDueMs = beganAtMs + (this.#clock.nowMs() - beganAtMs) / LOOK_SHARE
+  }
+
+  #readDisk(isOver = () => false): Promise<DiskUse> {
+    return readDiskUse(this.#directory, { beganAtMs: this.#beganAtMs, isOver })
   }
 
   /** A refused process counts also where the build got by without it: it would not everywhere. */

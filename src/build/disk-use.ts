@@ -24,8 +24,18 @@ export interface DiskUse {
   readonly outputBytes: number
 }
 
+/**
+ * The time by the clock of files at which the attempt in `directory` began, to be asked before its build starts. `out` is
+ * made for each attempt, before anything is put into its other directories.
+ */
+export const beginOf = (directory: string): number =>
+  lstatSync(join(directory, 'out'), { throwIfNoEntry: false })?.ctimeMs ?? 0
+
 /** Of the attempt in `directory`; what comes and goes meanwhile is counted or not. `isOver` ends it early. */
-export async function readDiskUse(directory: string, isOver = () => false): Promise<DiskUse> {
+export async function readDiskUse(
+  directory: string,
+  { beganAtMs, isOver }: { readonly beganAtMs: number; readonly isOver: () => boolean },
+): Promise<DiskUse> {
   let bytes = 0
   // The directory that the outputs are in is none of them.
   let outputBytes = -ENTRY_BYTES
@@ -34,9 +44,10 @@ export async function readDiskUse(directory: string, isOver = () => false): Prom
   const pending = [...WRITABLE, CHANGES].map((name) => ({
     path: Buffer.from(join(directory, name)),
     isOutput: name === 'out',
+    isTop: true,
   }))
   for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
-    const { path, isOutput } = next
+    const { path, isOutput, isTop } = next
     const stat = look(path)
     if (stat === undefined) continue
     count += 1
@@ -46,9 +57,14 @@ export async function readDiskUse(directory: string, isOver = () => false): Prom
       if (isOutput) outputBytes += stat.isFile() ? stat.size : ENTRY_BYTES
       if (stat.nlink > 1 && linked.size < LINKED_MAX) linked.add(stat.ino)
     }
-    if (stat.isDirectory())
+    // A directory that an earlier attempt left is empty until its time changes.
+    if (stat.isDirectory() && !(isTop && stat.ctimeMs < beganAtMs))
       for (const name of namesIn(path))
-        pending.push({ path: Buffer.concat([path, Buffer.from('/'), name]), isOutput })
+        pending.push({
+          path: Buffer.concat([path, Buffer.from('/'), name]),
+          isOutput,
+          isTop: false,
+        })
     if (count >= ENTRIES_MAX) break
     if (count % BATCH === 0) {
       await setImmediate()

@@ -9,6 +9,7 @@ export async function mapLimited<T, R>(
   limit: number,
   call: (item: T) => Promise<R>,
 ): Promise<R[]> {
+  if (items.length === 0) return []
   const results: R[] = []
   const rest = items.entries()
   let failed = false

@@ -195,10 +195,15 @@ export class Scheduler {
   }
 
   apply(event: Event, moment: Moment): Effect[] {
+    return this.applyAll([event], moment)
+  }
+
+  /** Plans once for events that came together. */
+  applyAll(events: readonly Event[], moment: Moment): Effect[] {
     const parts = this.#parts
     const { ledger, settling } = parts
     ledger.begin(moment)
-    this.#hear(event)
+    for (const event of events) this.#hear(event)
     parts.submissions.resume()
     parts.outcomes.resume()
     settling.settle()

@@ -263,7 +263,7 @@ class FileStore implements FsBlobStore {
   /** The size of the blob if it is here and undamaged: then its bytes are not needed again. */
   async #soundSizeOf(digest: Digest): Promise<number | undefined> {
     const record = this.#files.find(digest)
-    if (record === undefined) return undefined
+    if (record === undefined || this.#parts.checks.isBelieved(record)) return record?.sizeBytes
     await this.#parts.checks.checkAll([{ digest, size: record.sizeBytes }])
     return this.#files.find(digest)?.sizeBytes
   }

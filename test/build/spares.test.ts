@@ -8,11 +8,13 @@ import {
   readlinkSync,
   rmSync,
   statSync,
+  utimesSync,
   writeFileSync,
 } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
+import { beginOf, readDiskUse } from '../../src/build/disk-use.ts'
 import { Spares } from '../../src/build/spares.ts'
 import { ifThere } from '../../src/files/if-there.ts'
 import { ManualClock } from '../node/manual-clock.ts'
@@ -290,6 +292,24 @@ test('spares: a directory serves the next build only as it was made', async (con
     readdirSync(builds.directory).filter((name) => /^(?:spare|attempt)-/.test(name)),
     [],
   )
+})
+
+test('spares: what a build puts into a directory of an earlier attempt counts as its disk use', async () => {
+  using place = temporaryDirectory()
+  for (const name of ['work', 'tmp']) mkdirSync(join(place.path, name))
+  const out = join(place.path, 'out')
+  await until('the clock of the file system has advanced', () => {
+    rmSync(out, { recursive: true, force: true })
+    mkdirSync(out)
+    return beginOf(place.path) > statSync(join(place.path, 'tmp')).ctimeMs
+  })
+  const how = { beganAtMs: beginOf(place.path), isOver: () => false }
+  const before = await readDiskUse(place.path, how)
+  mkdirSync(join(place.path, 'tmp/deep'))
+  writeFileSync(join(place.path, 'tmp/deep/file'), Buffer.alloc(MIB, 1))
+  // A build can set the time of the last modification, and that hides nothing.
+  utimesSync(join(place.path, 'tmp'), 1, 1)
+  assert((await readDiskUse(place.path, how)).bytes - before.bytes >= MIB)
 })
 
 test('spares: directories are cleared together, when the next attempt begins or after 100 ms', async () => {

@@ -1,5 +1,5 @@
 /** What an attempt made: its outputs in the store, and the signed claim that they are its. */
-import { readdirSync } from 'node:fs'
+import { lstatSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -27,9 +27,10 @@ export async function storeOutputs(
   directory: string,
 ): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | Failed> {
   const outputs: Record<string, Entry> = {}
-  const made = readdirSync(join(directory, 'out'))
+  const out = join(directory, 'out')
   for (const [name] of action.outputs) {
-    if (!made.includes(name)) {
+    if (lstatSync(`${out}/${name}`, { throwIfNoEntry: false }) === undefined) {
+      const made = readdirSync(out)
       const others =
         made.length === 0
           ? 'it created no output'

@@ -5,7 +5,7 @@
 import type { MessageStream, Stream } from '@libp2p/interface'
 
 /** A stream sends a window update only after it has read this many bytes: after some messages, and each piece of a blob. */
-const UNTOLD_BYTES_MAX = 4 * 1024
+const UNTOLD_BYTES_MAX = 32 * 1024
 /** Nothing is gathered behind so much. */
 const LARGE_BYTES = 16 * 1024
 /** `StreamState.Established` of yamux. */

@@ -126,6 +126,8 @@ export class Owner {
   readonly #watchers = new Map<string, Set<Watcher>>()
   #batch: Batch
   #isFlushing = false
+  /** Lookups that have ended, of which the scheduler has not heard yet. */
+  readonly #lookedUp: Extract<Event, { type: 'looked-up' }>[] = []
   #isCompacting = false
   #syncedSeq = 0
   readonly #timer: DeadlineTimer
@@ -210,9 +212,13 @@ export class Owner {
   }
 
   apply(event: Event): void {
+    this.#applyAll([event])
+  }
+
+  #applyAll(events: readonly Event[]): void {
     if (this.#isStopped) return
     const startedMs = exactMs()
-    const effects = this.scheduler.apply(event, this.moment())
+    const effects = this.scheduler.applyAll(events, this.moment())
     this.tally.events.add((exactMs() - startedMs) / 1000)
     this.#take(effects)
   }
@@ -489,8 +495,12 @@ export class Owner {
       this.#deps.log.warn({ err: error, job }, 'stored results could not be read')
     }
     if (results.length === 0) results.push(...(await this.#lookUpAbove(key)))
-    this.apply({ type: 'looked-up', job, results })
-    if (results.length === 0) this.#deps.onWaiting?.()
+    // The lookups of a request end together. The first one hands all of them to the scheduler.
+    if (this.#lookedUp.push({ type: 'looked-up', job, results }) > 1) return
+    await Promise.resolve()
+    const events = this.#lookedUp.splice(0)
+    this.#applyAll(events)
+    if (events.some((event) => event.results.length === 0)) this.#deps.onWaiting?.()
   }
 
   /** Those that are told are kept: the next one asks nobody. */
