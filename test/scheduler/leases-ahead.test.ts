@@ -2,10 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { busyCpusOf } from '../../src/scheduler/nodes/occupancy.ts'
+import type { Ledger } from '../../src/scheduler/state/ledger.ts'
+import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
+import { LeasesAhead } from '../../src/scheduler/tree/leases-ahead.ts'
+import type { FinishedAttempt } from '../../src/wire/work-messages.ts'
 import { derivation, GIB } from './samples.ts'
 import { teach } from './teach.ts'
 import { TreeWorld, type TreeNode } from './tree-world.ts'
-import { liveOf, World } from './world.ts'
+import { failed, liveOf, World } from './world.ts'
 
 /** Submits jobs that take so long, each as a request of its own; gives the nodes that got them. */
 function grantedTo(
@@ -99,4 +103,18 @@ test('leases-ahead: behind a job that turns out to be long nothing is kept waiti
   // Nor is it sent there once more.
   world.pass(10_000)
   assert.equal(leaf.relayed.length, 1)
+})
+
+test('leases-ahead: tiny jobs wait in greater numbers, and all of them fit a message', () => {
+  const offered = (build: number, cpus: number): number | undefined => {
+    // oxlint-disable typescript/no-unsafe-type-assertion
+    const ahead = new LeasesAhead({ moment: { nowMs: 0 } } as Ledger)
+    const finished = { outcome: failed, phases: { build } } as FinishedAttempt
+    for (let count = 0; count < 4; count += 1) ahead.ended(finished)
+    return ahead.offered({ relayed: new Map() } as NodeEntry, cpus)?.cpus
+    // oxlint-enable typescript/no-unsafe-type-assertion
+  }
+  const forOne = [5, 30, 31, 300, 2_001].map((ms) => offered(ms, 1))
+  assert.deepEqual(forOne, [32, 15, 9, 1, undefined])
+  assert.equal(offered(5, 256), 2_048)
 })

@@ -20,6 +20,8 @@ import {
 export const BUNDLE_PACE_MS = 20
 /** A machine with leases that wait there says at most this often what has ended. */
 const AHEAD_PACE_MS = 100
+/** The same while so many leases wait for each of its processors, as only tiny jobs do. */
+const FAR_AHEAD = { leasesEach: 8, paceMs: 200 }
 /** How long a machine may wait before it tells of a new lease, or of the next phase of an attempt. */
 const PROGRESS_MS = 100
 /** The same while leases wait there: its jobs are short, and the next outcome takes the progress along. */
@@ -105,6 +107,8 @@ export class UplinkSession {
   #progressAtMs: number | undefined
   /** This node spoke for a subtree when it spoke last. */
   #isSubtree = false
+  /** The processors that it offered then. */
+  #cpus = 0
 
   constructor(scheduler: Scheduler, selfId: string, parentId: string) {
     this.#scheduler = scheduler
@@ -119,10 +123,13 @@ export class UplinkSession {
    */
   waitMs(nowMs: number): number {
     if (this.#isSubtree) return this.#askedAtMs + BUNDLE_PACE_MS - nowMs
-    const isAhead = this.#scheduler.leasesAhead.length > 0
+    const aheadCount = this.#scheduler.leasesAhead.length
+    const isAhead = aheadCount > 0
+    const isFarAhead = aheadCount >= FAR_AHEAD.leasesEach * Math.max(1, this.#cpus)
+    const paceMs = isFarAhead ? FAR_AHEAD.paceMs : AHEAD_PACE_MS
     const news = this.#news(nowMs)
     if (news === 'none') return Number.POSITIVE_INFINITY
-    if (news === 'urgent') return this.#askedAtMs + (isAhead ? AHEAD_PACE_MS : 0) - nowMs
+    if (news === 'urgent') return this.#askedAtMs + (isAhead ? paceMs : 0) - nowMs
     this.#progressAtMs ??= nowMs
     return this.#progressAtMs + (isAhead ? AHEAD_PROGRESS_MS : PROGRESS_MS) - nowMs
   }
@@ -152,6 +159,7 @@ export class UplinkSession {
     const message = this.#scheduler.syncUp(this.#seq + 1, nowMs)
     if (message === undefined) return undefined
     this.#isSubtree = message.bundle !== undefined
+    this.#cpus = message.capacity.cpus
     const said = wordsOf(message)
     const isSame = said.running === this.#said?.running && isSameState(said, this.#said)
     // Outcomes are repeated until they are acknowledged.

@@ -5,7 +5,7 @@
  * Where jobs are short, leases therefore wait here for their turn. They are few, so that none waits long while another
  * machine is free.
  */
-import type { Ahead, FinishedAttempt } from '../../wire/work-messages.ts'
+import { RUNNING_MAX, type Ahead, type FinishedAttempt } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
@@ -15,8 +15,12 @@ const SHORT_MS = 2_000
 const RECENT = 4
 /** Leases that wait keep a processor busy for about so long, and are at least one for each processor. */
 const AHEAD_MS = 250
-/** Leases that wait for one processor. */
-const EACH_MAX = 16
+/** Messages are much of the cost of jobs up to this time. With more of their leases the machine speaks half as often. */
+const TINY_MS = 30
+const TINY_AHEAD_MS = 450
+/** Leases that wait for one processor, and for all: a message names each of them. */
+const EACH_MAX = 32
+const ALL_MAX = RUNNING_MAX / 2
 
 export class LeasesAhead {
   readonly #ledger: Ledger
@@ -44,7 +48,8 @@ export class LeasesAhead {
     for (const { sinceMs, reserved } of relayed.values())
       if (nowMs - sinceMs >= SHORT_MS) left -= reserved.cpus
     if (left <= 0) return undefined
-    const each = Math.min(EACH_MAX, Math.ceil(AHEAD_MS / usualMs))
-    return { cpus: left * each, waitMs: Math.round(usualMs) }
+    const aheadMs = usualMs <= TINY_MS ? TINY_AHEAD_MS : AHEAD_MS
+    const each = Math.min(EACH_MAX, Math.ceil(aheadMs / usualMs))
+    return { cpus: Math.min(ALL_MAX, left * each), waitMs: Math.round(usualMs) }
   }
 }

@@ -33,6 +33,8 @@ function machine(leasesAhead: number) {
 for (const [leasesAhead, progressMs, outcomeMs] of [
   [0, 100, 0],
   [1, 1_000, 100],
+  [7, 1_000, 100],
+  [8, 1_000, 200],
 ] as const) {
   test(`uplink pace: with ${leasesAhead} leases ahead progress waits ${progressMs} ms, and an outcome takes it along`, () => {
     const { now, session } = machine(leasesAhead)
