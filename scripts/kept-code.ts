@@ -55,7 +55,7 @@ function runScript(script: Script, url: URL): void {
   script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
 }
 
-/** With one call, so that the thread needs nothing of this one until it is done. */
+/** Asks for all bytes at once, so that the thread that reads needs nothing of this one until it is done. */
 function readWhole(path: URL | string): Promise<Buffer> {
   return new Promise((resolve, reject) => {
     const file = openSync(path, 'r')
@@ -72,6 +72,7 @@ function readWhole(path: URL | string): Promise<Buffer> {
   })
 }
 
+/** `loadScript` loads the module while the files are read. */
 const crc32 = (bytes: Buffer, before = 0): number =>
   process.getBuiltinModule('node:zlib').crc32(bytes, before)
 
