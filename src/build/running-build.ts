@@ -195,7 +195,7 @@ export class RunningBuild {
     if (started.pid !== undefined) this.#begin(started.pid, started, output)
     const ended = await started.ended
     if (ended.error !== undefined) this.#killedBy ??= startFailure(this.#spec, ended.error)
-    await this.#clear()
+    await this.#clear({ isReaped: ended.code !== null || ended.signal !== null })
     await output.drain()
     await this.#fatalLines.end()
     const ownerRuns = this.#spec.store !== undefined
@@ -243,12 +243,12 @@ export class RunningBuild {
   }
 
   /** Its first process is gone: so is the build. */
-  async #clear(): Promise<void> {
+  async #clear(end: { readonly isReaped: boolean }): Promise<void> {
     this.#isOver = true
     this.#time.end()
     const signals = this.#signals
     this.#signals = undefined
-    const left = (await signals?.killLeft()) ?? 0
+    const left = (await signals?.killLeft(end)) ?? 0
     if (left > 0)
       this.#killedBy ??= {
         kind: 'infrastructure',

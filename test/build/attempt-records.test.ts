@@ -1,6 +1,6 @@
 /** What a node keeps of its attempts: for how long, how much, and through restarts. */
 import assert from 'node:assert/strict'
-import { appendFile, mkdir, mkdtemp, readFile, rm } from 'node:fs/promises'
+import { appendFile, mkdir, mkdtemp, readFile, rm, symlink } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test as nodeTest, type TestContext } from 'node:test'
@@ -173,6 +173,10 @@ test('attempt-records: a restart notes each build that was lost, also one that h
   records.add(recordOf(1))
   for (const path of [`${silent}/out`, fetching, `${ended}/out`])
     await mkdir(join(directory, path), { recursive: true })
+  // A plain build may leave anything in its directory.
+  await symlink('out', join(directory, fetching, 'out'))
+  await keptLogs.salvage(directory, fetching)
+  await rm(join(directory, fetching, 'out'))
   for (const attempt of [silent, fetching, ended]) await keptLogs.salvage(directory, attempt)
   assert.match(records.find(silent)?.lastLine ?? '', /^lost: /)
   assert.equal(records.find(fetching), undefined)

@@ -41,13 +41,13 @@ export class KeptLogs {
     const { records, store, log, clock } = this.#deps
     const path = join(directory, attempt, 'log')
     if (records === undefined || !AttemptId.safeParse(attempt).success) return
-    // A log is a file from its first record on, and `out` is there from the start of a build.
-    const [out, file] = [join(directory, attempt, 'out'), path].map((each) =>
-      statSync(each, { throwIfNoEntry: false }),
-    )
-    const begun = out ?? file
-    if (begun === undefined || records.find(attempt) !== undefined) return
     try {
+      // A log is a file from its first record on, and `out` is there from the start of a build.
+      const [out, file] = [join(directory, attempt, 'out'), path].map((each) =>
+        statSync(each, { throwIfNoEntry: false }),
+      )
+      const begun = out ?? file
+      if (begun === undefined || records.find(attempt) !== undefined) return
       // The log has no other clock than that of these files.
       const atMs = (file?.mtimeMs ?? 0) - begun.birthtimeMs
       await closeLog(path, LOST, { atMs, isWhole: false })

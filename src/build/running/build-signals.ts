@@ -75,12 +75,15 @@ export class BuildSignals {
     for (const target of children.length > 0 ? children : [this.#pid]) killProcess(target)
   }
 
-  /** Its first process has ended: kills whoever is left of it, and returns how many are left after all. */
-  async killLeft(): Promise<number> {
+  /**
+   * Its first process has ended: kills whoever is left of it, and returns how many are left after all. `isReaped` is false
+   * where the kernel has not reported that end, as when the spawner is lost.
+   */
+  async killLeft({ isReaped }: { readonly isReaped: boolean }): Promise<number> {
     this.#isOver = true
     this.#again?.cancel()
     // The kernel reports the end of the first process of a pid namespace when all others are gone.
-    if (this.#isInit) return 0
+    if (this.#isInit && isReaped) return 0
     const isPlain = this.#spec.isolation === 'host'
     if (isPlain) killProcess(-this.#pid)
     const inGroup = (await this.#group?.kill(this.#clock)) ?? 0
