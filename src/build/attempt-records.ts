@@ -90,7 +90,7 @@ export class AttemptRecords {
   readonly #users = new Map<Digest, number>()
   #bytes = 0
   #lines = 0
-  /** Open for appending from the first record on. */
+  /** The file of the records, open for appending from the first one on. */
   #file: number | undefined
   #writing: Promise<void> = Promise.resolve()
 

@@ -43,7 +43,7 @@ export class ExpectedInputs {
       })
   }
 
-  /** Decoded once, while the lease waits or when its turn has come. Throws MESH0210. */
+  /** The action of a lease is decoded once, while the lease waits or when its turn has come. Throws MESH0210. */
   actionOf({ action: bytes }: Lease): Action {
     const action = this.#actions.get(bytes) ?? decodeAction(bytes)
     this.#actions.set(bytes, action)

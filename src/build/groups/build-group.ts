@@ -44,7 +44,7 @@ export class BuildGroup {
   /** Reads the processor time of all builds that were in the group. Null where no control group counts it. */
   #cpuCounter: (() => number | undefined) | null | undefined
   #earlierCpuMs = 0
-  /** By their paths. They are read after each build, and closed when the group is removed. */
+  /** The open files of numbers, by their paths. They are read after each build, and closed with the group. */
   readonly #counters = new Map<string, OpenCounters>()
 
   /** Of groups that are there already, `open` makes them. */

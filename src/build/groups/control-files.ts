@@ -20,14 +20,14 @@ import { hasCode } from '../../base/errors.ts'
 const COUNTERS_BYTES_MAX = 16 * 1024
 
 export interface OpenCounters extends Disposable {
-  /** What the file says now; undefined where it cannot be read any more. */
+  /** Returns the present text of the open file; undefined where the file cannot be read any more. */
   read(): string | undefined
 }
 
 export interface ControlFiles {
   /** Undefined where it is not there or cannot be read. */
   read(path: string): string | undefined
-  /** For a file of numbers that is read again and again. Undefined where it is not there or cannot be read. */
+  /** Opens a file of numbers that is read again and again. Undefined where the file is not there or cannot be read. */
   open(path: string): OpenCounters | undefined
   /** Throws the kernel's error. */
   write(path: string, text: string): void

@@ -1,5 +1,5 @@
 /**
- * What this machine lets an ordinary process do: namespaces, other roots, overlays.
+ * Finds out whether an ordinary process may make namespaces, other roots and overlays on this machine.
  *
  * Each is tried, for itself: kernels, containers and security modules forbid things in too many ways to
  * conclude anything. What does not work is told with its exact error.

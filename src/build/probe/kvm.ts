@@ -8,7 +8,7 @@ import { findTool } from '../tool-path.ts'
 import type { Ability } from './known.ts'
 import { tryProgram, type Tried } from './try-program.ts'
 
-/** By this process, and by a build in a sandbox. */
+/** Whether this process can make a virtual machine, and whether a build in a sandbox can. */
 export interface Kvm {
   readonly host: Ability
   readonly sandbox: Ability

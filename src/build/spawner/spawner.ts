@@ -63,10 +63,11 @@ export class SpawnedBuild {
   get over(): Promise<SpawnedEnd> {
     return this.#over.promise
   }
-  /** All that the build wrote is in the log. */
+  /** Whether the spawner has closed the log. */
   get isClosed(): boolean {
     return this.#isClosed
   }
+  /** All that the build wrote is in the log. */
   get closed(): Promise<void> {
     return this.#closed.promise
   }

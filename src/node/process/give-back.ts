@@ -59,8 +59,8 @@ export function giveMemoryBack(clock: Clock, memory: Memory = ownMemory()): Disp
   return { [Symbol.dispose]: () => timer.cancel() }
 }
 
-/** That of this process. */
-export function ownMemory(addon: Addon = loadAddon()): Memory {
+/** The memory of this process. The addon is loaded at the first trim, unless it is given. */
+export function ownMemory(addon?: Addon): Memory {
   let last = performance.eventLoopUtilization()
   return {
     takenBytes() {
@@ -80,6 +80,6 @@ export function ownMemory(addon: Addon = loadAddon()): Memory {
       // Threads start more slowly with it: see v8-flags.ts.
       setFlagsFromString('--no-expose-gc')
     },
-    trim: () => addon.trim?.(),
+    trim: () => (addon ??= loadAddon()).trim?.(),
   }
 }
