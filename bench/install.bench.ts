@@ -6,7 +6,8 @@ import { execFileSync, spawn } from 'node:child_process'
 import { copyFileSync, mkdirSync, readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { openCluster, run } from '../scripts/cluster.ts'
-import { BARE, inside, openBareMachine, runInside } from '../test/support/bare-machine.ts'
+import { inside, openBareMachine, runInside } from '../test/support/bare-machine.ts'
+import { lacks } from '../test/support/needs.ts'
 import { openStar } from '../test/support/netns.ts'
 import { compared, figure, median, timed, type Subject } from './subject.ts'
 
@@ -17,7 +18,8 @@ const MIB = 2 ** 20
 export const subject: Subject = {
   name: 'install',
   async run({ signal, log }) {
-    if (BARE === undefined) throw new Error('needs MESH_TEST_BARE, see scripts/bare-userland.sh')
+    if (lacks('a bare userland') !== false)
+      throw new Error('needs MESH_TEST_BARE, see scripts/bare-userland.sh')
     await using cluster = await openCluster('mesh-bench', { signal })
     const made = cluster.directory
     const file = join(made, 'mesh')

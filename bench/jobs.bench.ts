@@ -8,11 +8,11 @@ import { Builds } from '../test/build/builds.ts'
 import {
   count,
   lastOver,
-  NEWER_TOOLS,
   parallelWork,
   WorkEvents,
   type WorkTool,
 } from '../test/build/parallel-work.ts'
+import { lacks } from '../test/support/needs.ts'
 import {
   breathe,
   compared,
@@ -118,7 +118,7 @@ export const subject: Subject = {
   async run(context) {
     await using builds = await Builds.open()
     const tools: WorkTool[] =
-      NEWER_TOOLS === undefined ? ['make'] : ['make', 'newer make', 'newer ninja']
+      lacks('a newer make and ninja') !== false ? ['make'] : ['make', 'newer make', 'newer ninja']
     let figures: Figures = {}
     for (const tool of tools) {
       const { growMs, shrinkMs } = await latencies(builds, tool, context)

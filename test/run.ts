@@ -10,9 +10,11 @@ import { availableParallelism, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { run } from 'node:test'
-import { spec } from 'node:test/reporters'
+import { spec, type TestEvent } from 'node:test/reporters'
 import { pathToFileURL } from 'node:url'
+import { quoted } from '../src/base/quote.ts'
 import { eventsOf } from './support/events-of-runs.ts'
+import { installCommand } from './support/needs.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
 
 const ROOT = join(import.meta.dirname, '..')
@@ -153,6 +155,26 @@ function unitsOf(files: readonly string[]): string[] {
   return [...ordered, ...others]
 }
 
+/** Why tests were skipped, once for each. */
+const reasons: string[] = []
+
+async function* noteSkipped(events: AsyncIterable<TestEvent>): AsyncGenerator<TestEvent> {
+  for await (const event of events) {
+    if (event.type === 'test:pass' && typeof event.data.skip === 'string')
+      reasons.push(event.data.skip)
+    yield event
+  }
+}
+
+function sayWhatIsLacking(): void {
+  const command = installCommand(reasons)
+  if (command === undefined) return
+  console.log(
+    '\nTests were skipped for programs that are not installed. On Debian, this installs them:',
+  )
+  console.log(`  ${process.geteuid?.() === 0 ? command : `sudo sh -c ${quoted(command)}`}`)
+}
+
 const args = process.argv.slice(2)
 const all = globSync('test/**/*.test.ts', { cwd: ROOT }).toSorted()
 const paths = args.filter((arg) => arg !== '--quick')
@@ -162,6 +184,8 @@ const below = all.filter(
 const chosen = args.includes('--quick') ? quick(below) : below
 if (chosen.length === 0) console.log('no test is concerned')
 else {
+  // Debian has nginx, nft and others there, and leaves both out of the PATH of users.
+  process.env['PATH'] += ':/usr/sbin:/sbin'
   process.env['NODE_COMPILE_CACHE'] ??= join(CACHE, 'compiled')
   // Each of the first files would bundle the programs otherwise.
   if (chosen.some((file) => startsPrograms(importsIn(file)))) await import('./support/programs.ts')
@@ -178,10 +202,11 @@ else {
     run({ files: unitsOf(computing), concurrency: 1, execArgv: EXEC_ARGV }),
   ]
   // The test runner would swallow an error that nobody handles, and with it all later failures.
-  await pipeline(eventsOf(runs), new spec(), process.stdout, { end: false }).catch(
+  await pipeline(eventsOf(runs), noteSkipped, new spec(), process.stdout, { end: false }).catch(
     (error: unknown) => {
       console.error('the results of the tests cannot be told:', error)
       process.exitCode = 1
     },
   )
+  sayWhatIsLacking()
 }

@@ -21,6 +21,7 @@ import { prepareDirectory, probeSandbox } from '../../src/build/sandbox.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { LogDecoder, type LogRecord } from '../../src/wire/log-record.ts'
+import { lacks } from '../support/needs.ts'
 import { EXECUTOR, placeHelper } from '../support/programs.ts'
 import { sweeperOf } from '../support/sweeper.ts'
 
@@ -186,3 +187,10 @@ export function firstProcessesOf(spawner: number): number[] {
 let marks = 0
 /** A duration for `sleep` that no other process on this machine has, to find its process by. */
 export const uniqueSleep = (): string => `${100_000 + process.pid}.${++marks}`
+
+/** The reason to skip a test of this sandbox, where builds got another. */
+export function whyNot(method: Builds['sandbox']['method'], { sandbox }: Builds): string {
+  const reason = sandbox.reasons.find((line) => line.startsWith(`${method}:`)) ?? method
+  const lacking = method !== 'none' && lacks(method === 'helper' ? 'cc' : method)
+  return lacking || `this machine cannot seal with ${reason}`
+}

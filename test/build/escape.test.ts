@@ -6,7 +6,15 @@ import { createServer, type Server } from 'node:net'
 import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
 import { childrenOf } from '../../src/proc/process-tree.ts'
-import { Builds, processesWith, SEALED_METHODS, spawnerOf, uniqueSleep, until } from './builds.ts'
+import {
+  Builds,
+  processesWith,
+  SEALED_METHODS,
+  spawnerOf,
+  uniqueSleep,
+  until,
+  whyNot,
+} from './builds.ts'
 
 for (const method of SEALED_METHODS) {
   describe(`escape from ${method}`, () => {
@@ -19,8 +27,7 @@ for (const method of SEALED_METHODS) {
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
       test(`escape from ${method}: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
-          const reason = builds.sandbox.reasons.find((line) => line.startsWith(`${method}:`))
-          return context.skip(`this machine cannot seal with ${reason}`)
+          return context.skip(whyNot(method, builds))
         }
         await body(context)
       })

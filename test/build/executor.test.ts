@@ -21,6 +21,7 @@ import {
   spawnerOf,
   uniqueSleep,
   until,
+  whyNot,
 } from './builds.ts'
 
 test('executor: a plain build runs in a directory of the node', async () => {
@@ -128,7 +129,7 @@ for (const isolation of ['host', 'namespace'] as const)
 
 test('executor: a spawner that is killed while it starts sealed builds leaves none', async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.method !== 'helper') return context.skip('needs the helper')
+  if (builds.sandbox.method !== 'helper') return context.skip(whyNot('helper', builds))
   const mark = uniqueSleep()
   for (let round = 0; round < 10; round++) {
     await builds.output(':')

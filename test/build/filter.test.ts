@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { findTool } from '../../src/build/tool-path.ts'
+import { lacks } from '../support/needs.ts'
 import { Builds } from './builds.ts'
 
 const EXPECTED = {
@@ -55,33 +55,36 @@ const EXPECTED_I386 = {
 }
 
 for (const network of [false, true])
-  test(`filter: a sealed build ${network ? 'with' : 'without'} network is refused what no build needs`, async (context) => {
-    await using builds = await Builds.open()
-    if (findTool('cc') === undefined) return context.skip('no C compiler on this machine')
-    if (builds.sandbox.isFiltered !== true)
-      return context.skip(`no filter here: ${builds.sandbox.method}`)
-    const hostPath = join(import.meta.dirname, 'forbidden-calls.c')
-    const text = await builds.output('cc -O1 -o calls /build/in/calls.c && ./calls', {
-      network,
-      inputs: [{ path: '/build/in/calls.c', source: { kind: 'file', hostPath } }],
-    })
-    const answers = Object.fromEntries(
-      text
-        .trim()
-        .split('\n')
-        .map((line) => {
-          const at = line.lastIndexOf(' ')
-          return [line.slice(0, at), line.slice(at + 1)]
-        }),
-    )
-    // ENOTSUP and EOPNOTSUPP are one number.
-    for (const [name, answer] of Object.entries(answers))
-      if (answer === 'EOPNOTSUPP') answers[name] = 'ENOTSUP'
-    const hasI386 = answers['i386'] === undefined
-    if (!hasI386) context.diagnostic('the kernel of this machine runs no 32-bit programs')
-    const x86 = { 'x32 getpid': 'ENOSYS', ...(hasI386 ? EXPECTED_I386 : { i386: 'absent' }) }
-    assert.deepEqual(answers, process.arch === 'x64' ? { ...EXPECTED, ...x86 } : EXPECTED)
-  })
+  test(
+    `filter: a sealed build ${network ? 'with' : 'without'} network is refused what no build needs`,
+    { skip: lacks('cc') },
+    async (context) => {
+      await using builds = await Builds.open()
+      if (builds.sandbox.isFiltered !== true)
+        return context.skip(`no filter here: ${builds.sandbox.method}`)
+      const hostPath = join(import.meta.dirname, 'forbidden-calls.c')
+      const text = await builds.output('cc -O1 -o calls /build/in/calls.c && ./calls', {
+        network,
+        inputs: [{ path: '/build/in/calls.c', source: { kind: 'file', hostPath } }],
+      })
+      const answers = Object.fromEntries(
+        text
+          .trim()
+          .split('\n')
+          .map((line) => {
+            const at = line.lastIndexOf(' ')
+            return [line.slice(0, at), line.slice(at + 1)]
+          }),
+      )
+      // ENOTSUP and EOPNOTSUPP are one number.
+      for (const [name, answer] of Object.entries(answers))
+        if (answer === 'EOPNOTSUPP') answers[name] = 'ENOTSUP'
+      const hasI386 = answers['i386'] === undefined
+      if (!hasI386) context.diagnostic('the kernel of this machine runs no 32-bit programs')
+      const x86 = { 'x32 getpid': 'ENOSYS', ...(hasI386 ? EXPECTED_I386 : { i386: 'absent' }) }
+      assert.deepEqual(answers, process.arch === 'x64' ? { ...EXPECTED, ...x86 } : EXPECTED)
+    },
+  )
 
 test('filter: what builds do every day goes on: archives, modes, copies with their attributes, sockets', async (context) => {
   await using builds = await Builds.open()

@@ -1,7 +1,6 @@
 /** Builds that have an image as their root: what they see of it, and that nothing of it changes. */
 import assert from 'node:assert/strict'
 import { chmod, copyFile, mkdir, mkdtemp, readFile, symlink, writeFile } from 'node:fs/promises'
-import { access } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
@@ -10,15 +9,12 @@ import { QEMU_FORMATS } from '../../src/build/probe/emulators.ts'
 import { probeSystems, systemOfKernel } from '../../src/build/probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../../src/build/probe/trial-program.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { lacks } from '../support/needs.ts'
 import { Builds, type Ran } from './builds.ts'
 
 /** One static program that is a whole userland (Debian: busybox-static). */
 const BUSYBOX = '/bin/busybox'
-const hasBusybox = await access(BUSYBOX).then(
-  () => true,
-  () => false,
-)
-const skip = hasBusybox ? false : 'busybox-static is not installed'
+const skip = lacks(BUSYBOX)
 
 let builds: Builds
 let images: string
@@ -212,7 +208,7 @@ test('image: a 32-bit image is told of a 32-bit kernel', { skip }, async () => {
 test('image: foreign programs run by an emulator that only their build knows of', async (context) => {
   const emulated = (await probeSystems()).filter(({ how }) => how === 'emulated')
   if (emulated.length === 0) {
-    context.skip('no system is emulated here: qemu-user-static is not installed')
+    context.skip(lacks('qemu-aarch64-static') || 'no system is emulated here')
     return
   }
   for (const runnable of emulated) {

@@ -4,14 +4,13 @@ import { existsSync, readdirSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { SEALED_METHODS, Builds, readRun, until, type SealedMethod } from './builds.ts'
+import { lacks } from '../support/needs.ts'
+import { SEALED_METHODS, Builds, readRun, until, type SealedMethod, whyNot } from './builds.ts'
 import { startedByThreads } from './threaded-program.ts'
 import {
   count,
   lastOver,
   mostAtOnce,
-  NEWER_TOOLS,
-  NO_NEWER_TOOLS,
   parallelWork,
   WorkEvents,
   type WorkTool,
@@ -58,21 +57,27 @@ async function growAndShrink(builds: Builds, tool: WorkTool): Promise<void> {
 }
 
 for (const kind of ['plain', ...SEALED_METHODS] as const) {
-  test(`job control: make of this machine gets more and fewer jobs while it runs (${kind})`, async (context) => {
-    await using builds = await Builds.open(forbidden(kind))
-    if (kind !== 'plain' && builds.sandbox.method !== kind)
-      context.skip(builds.sandbox.reasons.join('; '))
-    else await growAndShrink(builds, 'make')
-  })
+  test(
+    `job control: make of this machine gets more and fewer jobs while it runs (${kind})`,
+    { skip: lacks('make') },
+    async (context) => {
+      await using builds = await Builds.open(forbidden(kind))
+      if (kind !== 'plain' && builds.sandbox.method !== kind) context.skip(whyNot(kind, builds))
+      else await growAndShrink(builds, 'make')
+    },
+  )
 }
 
 for (const tool of ['newer make', 'newer ninja'] as const)
   for (const kind of ['plain', 'helper'] as const)
-    test(`job control: ${tool} gets more and fewer jobs while it runs (${kind})`, async (context) => {
-      if (NEWER_TOOLS === undefined) return context.skip(NO_NEWER_TOOLS)
-      await using builds = await Builds.open(forbidden(kind))
-      await growAndShrink(builds, tool)
-    })
+    test(
+      `job control: ${tool} gets more and fewer jobs while it runs (${kind})`,
+      { skip: lacks('a newer make and ninja') },
+      async () => {
+        await using builds = await Builds.open(forbidden(kind))
+        await growAndShrink(builds, tool)
+      },
+    )
 
 test('job control: a build is told by the way that the make in its PATH understands', async (context) => {
   await using builds = await Builds.open()
@@ -85,7 +90,8 @@ test('job control: a build is told by the way that the make in its PATH understa
     assert.match(older, new RegExp(`^MAKEFLAGS=-j --jobserver-auth=${fd},${fd + 1}$`, 'm'))
     assert.match(older, new RegExp(`^has ${fd}$`, 'm'))
   }
-  if (NEWER_TOOLS === undefined) return context.skip(NO_NEWER_TOOLS)
+  const lacking = lacks('a newer make and ninja')
+  if (lacking !== false) return context.skip(lacking)
   const { inputs, path } = parallelWork('newer make', { jobs: 1, seconds: 0 })
   const newer = await builds.output(SHOW, { jobs: 3, inputs, env: { PATH: path } })
   assert.match(newer, /^MAKEFLAGS=-j --jobserver-auth=fifo:\/build\/control\/jobserver$/m)
@@ -186,22 +192,24 @@ test('job control: a build that runs more jobs than it was given is told so in i
   assert.equal(ran.notes.split('note: ').length, 2)
 })
 
-test('job control: BUILDSOCKET is reached from within, and told each number', async (context) => {
-  await using builds = await Builds.open()
-  if (!(await builds.output('command -v perl || :')).includes('perl'))
-    return context.skip('no perl, which the client in the build is written in')
-  const client = `use IO::Socket::UNIX;
+test(
+  'job control: BUILDSOCKET is reached from within, and told each number',
+  { skip: lacks('perl') },
+  async () => {
+    await using builds = await Builds.open()
+    const client = `use IO::Socket::UNIX;
 my $s = IO::Socket::UNIX->new(Peer => $ENV{BUILDSOCKET}) or die "connect: $!";
 syswrite $s, $ENV{BUILDTOKEN}; syswrite $s, "\\r\\n";
 while (<$s>) { s/\\r\\n//; syswrite STDOUT, "$_\\n"; exit 0 if $_ == 3 }
 exit 1`
-  const { build, directory } = await builds.start(['perl', '-e', client], { jobs: 8 })
-  const sizes = new Set<number>()
-  build.onLog((sizeBytes) => {
-    sizes.add(sizeBytes)
-    build.setJobs(sizes.size === 1 ? 5 : 3)
-  })
-  const ran = await readRun(await build.outcome, directory)
-  assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
-  assert.equal(ran.stdout, '8\n5\n3\n')
-})
+    const { build, directory } = await builds.start(['perl', '-e', client], { jobs: 8 })
+    const sizes = new Set<number>()
+    build.onLog((sizeBytes) => {
+      sizes.add(sizeBytes)
+      build.setJobs(sizes.size === 1 ? 5 : 3)
+    })
+    const ran = await readRun(await build.outcome, directory)
+    assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
+    assert.equal(ran.stdout, '8\n5\n3\n')
+  },
+)

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { JOBS_FILE } from '../../src/build/executor-protocol.ts'
-import { SEALED_METHODS, Builds, readRun, type SealedMethod } from './builds.ts'
+import { SEALED_METHODS, Builds, readRun, type SealedMethod, whyNot } from './builds.ts'
 
 /** Prints the number whenever it is another, until it is 3. */
 const WATCH = `last=
@@ -22,7 +22,7 @@ for (const kind of ['plain', ...SEALED_METHODS] as const) {
   test(`jobs: a running build reads its number as it changes (${kind})`, async (context) => {
     await using builds = await Builds.open(kind === 'plain' ? SEALED_METHODS : others(kind))
     if (kind !== 'plain' && builds.sandbox.method !== kind) {
-      context.skip(builds.sandbox.reasons.join('; '))
+      context.skip(whyNot(kind, builds))
       return
     }
     const { build, directory } = await builds.start(WATCH, { env, jobs: 8 })

@@ -2,11 +2,8 @@
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { BuildInput } from '../../src/build/executor.ts'
+import { NEWER_TOOLS } from '../support/needs.ts'
 
-/** Where `scripts/newer-tools.sh` has put make 4.4 and ninja 1.13. */
-export const NEWER_TOOLS = process.env['MESH_NEWER_TOOLS']
-export const NO_NEWER_TOOLS =
-  'no make 4.4 and ninja 1.13: scripts/newer-tools.sh DIR gets them, MESH_NEWER_TOOLS=DIR names them'
 const NEWER_AT = '/build/in/newer'
 
 export type WorkTool = 'make' | 'newer make' | 'newer ninja'
@@ -38,9 +35,7 @@ export function parallelWork(
   return {
     script: `cat > ${isNinja ? 'build.ninja' : 'Makefile'} <<'END'\n${file}END\nexec ${isNinja ? 'ninja' : 'make'}`,
     path: isNewer ? `${NEWER_AT}/bin:/usr/bin:/bin` : '/usr/bin:/bin',
-    inputs: isNewer
-      ? [{ path: NEWER_AT, source: { kind: 'dir', hostPath: NEWER_TOOLS ?? '/' } }]
-      : [],
+    inputs: isNewer ? [{ path: NEWER_AT, source: { kind: 'dir', hostPath: NEWER_TOOLS } }] : [],
   }
 }
 

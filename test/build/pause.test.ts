@@ -10,6 +10,7 @@ import { RunningBuild } from '../../src/build/running-build.ts'
 import { placeHelper } from '../support/programs.ts'
 import { openWalls, readRun } from './builds.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { lacks } from '../support/needs.ts'
 
 /** What an ended build has left is found by its attempt, which no other test at work may have. */
 const ATTEMPT = `a-${process.pid}`
@@ -114,7 +115,7 @@ for (const isolation of ['host', 'namespace'] as const)
         const notes = (await readRun(await build.outcome, directory)).notes
         assert.match(notes, /^note: it stands still, .*\nnote: it goes on\n$/)
       })
-      if (result === 'no sandbox') t.skip('needs a sandbox: install bubblewrap or gcc')
+      if (result === 'no sandbox') t.skip(lacks('cc') || 'this machine lets no sandbox be made')
     },
   )
 
@@ -129,6 +130,6 @@ for (const isolation of ['host', 'namespace'] as const)
         one.build.cancel()
         assert.deepEqual((await one.build.outcome).end, { kind: 'cancelled' })
       })
-      if (result === 'no sandbox') t.skip('needs a sandbox: install bubblewrap or gcc')
+      if (result === 'no sandbox') t.skip(lacks('cc') || 'this machine lets no sandbox be made')
     },
   )

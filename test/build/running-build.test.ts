@@ -10,6 +10,7 @@ import { MemoryWatch } from '../../src/build/groups/memory-watch.ts'
 import type { ExecutorGroups } from '../../src/build/groups/executor-groups.ts'
 import { RunningBuild } from '../../src/build/running-build.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { lacks } from '../support/needs.ts'
 import { placeHelper } from '../support/programs.ts'
 import { openWalls } from './builds.ts'
 
@@ -35,7 +36,7 @@ for (const isolation of ['host', 'namespace'] as const)
         placeHelper(data)
         await using walls = await openWalls(data)
         if (isolation === 'namespace' && walls.sandbox.method === 'none')
-          return t.skip('needs a sandbox: install bubblewrap or gcc')
+          return t.skip(lacks('cc') || 'this machine lets no sandbox be made')
         const directory = join(data, ATTEMPT)
         await mkdir(directory)
         const dataDirectory = join(data, 'file')

@@ -14,7 +14,7 @@ import {
   type SandboxForbid,
 } from '../../src/build/executor-protocol.ts'
 import { parseReport } from '../../src/build/sandbox-command.ts'
-import { findTool } from '../../src/build/tool-path.ts'
+import { lacks } from '../support/needs.ts'
 import { openWalls } from './builds.ts'
 
 async function probe(data: string, forbid: SandboxForbid = []) {
@@ -48,9 +48,8 @@ test('sandbox: two that probe at once take the same helper', async () => {
   assert.deepEqual(one, two)
 })
 
-test('sandbox: the helper compiles without a warning', async (context) => {
-  const compiler = findTool('cc')
-  if (compiler === undefined) return context.skip('no C compiler on this machine')
+test('sandbox: the helper compiles without a warning', { skip: lacks('cc') }, async () => {
+  const compiler = 'cc'
   const source = join(import.meta.dirname, '../../src/build/sandbox/mesh-sandbox.c')
   execFileSync(compiler, [
     '-O2',
@@ -88,7 +87,8 @@ const ids = [
 ]
 
 test('sandbox: the helper refuses malformed specifications', async (context) => {
-  if (choice.method !== 'helper') return context.skip(`no helper: ${choice.reasons.join('; ')}`)
+  if (choice.method !== 'helper')
+    return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
   const root = join(directory, 'root')
   await mkdir(root, { recursive: true })
   const good = [...ids, 'root', root, 'cwd', '/', 'arg', 'true', 'end']
@@ -117,7 +117,8 @@ test('sandbox: the helper refuses malformed specifications', async (context) => 
 })
 
 test('sandbox: as root without a capability, as in a container, the helper says which one it needs', async (context) => {
-  if (choice.method !== 'helper') return context.skip(`no helper: ${choice.reasons.join('; ')}`)
+  if (choice.method !== 'helper')
+    return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
   if (process.geteuid?.() !== 0) return context.skip('only root has capabilities to lose')
   const root = join(directory, 'root-of-few')
   await mkdir(root)
@@ -131,7 +132,8 @@ test('sandbox: as root without a capability, as in a container, the helper says 
 })
 
 test('sandbox: the helper places no mount through a link, and mounts no other kind than told', async (context) => {
-  if (choice.method !== 'helper') return context.skip(`no helper: ${choice.reasons.join('; ')}`)
+  if (choice.method !== 'helper')
+    return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
   const root = join(directory, 'root2')
   const tree = join(directory, 'tree')
   await mkdir(root)

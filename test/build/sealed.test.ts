@@ -15,6 +15,7 @@ import {
   uniqueSleep,
   until,
   type SealedMethod,
+  whyNot,
 } from './builds.ts'
 
 for (const method of SEALED_METHODS) {
@@ -28,8 +29,7 @@ for (const method of SEALED_METHODS) {
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
       test(`sealed by ${method}: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
-          const reason = builds.sandbox.reasons.find((line) => line.startsWith(`${method}:`))
-          context.skip(`this machine cannot seal with ${reason}`)
+          context.skip(whyNot(method, builds))
           return
         }
         await body(context)

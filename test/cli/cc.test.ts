@@ -5,6 +5,7 @@ import { chmodSync, existsSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { until } from '../../scripts/cluster.ts'
+import { lacks } from '../support/needs.ts'
 import { MESH } from '../support/programs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
@@ -100,7 +101,8 @@ test('cc: where nothing can be added, the compiler writes into the object that i
   // Root may write everywhere otherwise.
   if (process.geteuid?.() === 0)
     place.launcher = ['setpriv', '--bounding-set=-dac_override,-dac_read_search']
-  if ((await place.mesh('--version')).code !== 0) return t.skip('setpriv is not here')
+  if ((await place.mesh('--version')).code !== 0)
+    return t.skip(lacks('setpriv') || 'no capability can be dropped here')
   place.write('a.c', `int a;\n${LONG}`)
   const object = place.write('closed/a.o', '')
   chmodSync(dirname(object), 0o555)

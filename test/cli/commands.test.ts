@@ -11,7 +11,7 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
-import { spawn, spawnSync } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
@@ -24,6 +24,7 @@ import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
 import { Workplace, type Ended } from './mesh-process.ts'
 import { MESH } from '../support/programs.ts'
 import { StepClock } from '../store/support.ts'
+import { lacks } from '../support/needs.ts'
 
 /** Of util-linux: runs a command on a terminal. */
 const PTY_TOOL = 'script'
@@ -443,13 +444,7 @@ test('submit: a daemon that restarts is waited for', { timeout: 60_000 }, async 
 
 test(
   'submit: on a terminal there is a live region, and d detaches',
-  {
-    timeout: 60_000,
-    skip:
-      spawnSync(PTY_TOOL, ['--version']).error === undefined
-        ? false
-        : 'the tool "script" is absent',
-  },
+  { timeout: 60_000, skip: lacks(PTY_TOOL) },
   async () => {
     await using daemon = await FakeDaemon.start()
     using place = helloPlace()

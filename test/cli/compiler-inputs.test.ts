@@ -1,11 +1,11 @@
 /** The files that a generator gives a compile, held against those that the compiler names. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { compilerInputs } from '../../src/cli/api.ts'
 import { directoryWith } from '../support/directory-with.ts'
+import { lacks } from '../support/needs.ts'
 
 const CC = '/usr/bin/cc'
 const top = directoryWith({
@@ -25,21 +25,24 @@ const top = directoryWith({
 
 const inputsOf = compilerInputs(top)
 
-test('compiler inputs: a compile gets the files that the compiler reads', (t) => {
-  if (!existsSync(CC)) return t.skip('needs cc')
-  for (const words of [
-    ['-I../one', '-I', '../two', 'main.c'],
-    ['-I../two', '-I../one', 'main.c'],
-    ['-include', 'first.h', 'part.c'],
-    ['-DTOLD="part.c"', 'macros.c'],
-    ['-I../two', '-D', 'TOLD=<lib.h>', 'macros.c'],
-  ]) {
-    const rule = execFileSync(CC, ['-MM', ...words], { cwd: join(top, 'src'), encoding: 'utf8' })
-    const read = rule.match(/\S+\.(?:[ch]|def)\b/g)?.map((file) => join('src', file))
-    const { files } = inputsOf(['cc', ...words], 'src')
-    assert.deepEqual(new Set(Object.keys(files)), new Set(read), words.join(' '))
-  }
-})
+test(
+  'compiler inputs: a compile gets the files that the compiler reads',
+  { skip: lacks('cc') },
+  () => {
+    for (const words of [
+      ['-I../one', '-I', '../two', 'main.c'],
+      ['-I../two', '-I../one', 'main.c'],
+      ['-include', 'first.h', 'part.c'],
+      ['-DTOLD="part.c"', 'macros.c'],
+      ['-I../two', '-D', 'TOLD=<lib.h>', 'macros.c'],
+    ]) {
+      const rule = execFileSync(CC, ['-MM', ...words], { cwd: join(top, 'src'), encoding: 'utf8' })
+      const read = rule.match(/\S+\.(?:[ch]|def)\b/g)?.map((file) => join('src', file))
+      const { files } = inputsOf(['cc', ...words], 'src')
+      assert.deepEqual(new Set(Object.keys(files)), new Set(read), words.join(' '))
+    }
+  },
+)
 
 test('compiler inputs: a branch that is not taken counts, as far as its files exist', () => {
   assert.deepEqual(inputsOf(['cc', '-c', 'src/branches.c']).files, {

@@ -1,10 +1,10 @@
 /** What `mesh completion words` answers, and the scripts that ask it, read by real shells. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { existsSync } from 'node:fs'
 import { test } from 'node:test'
 import { COMMANDS, SYNONYMS } from '../../src/cli/command-table.ts'
 import { expectedAfter } from '../../src/cli/completion/expected.ts'
+import { lacks } from '../support/needs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
@@ -68,36 +68,41 @@ async function sessionIn(shell: string, session: string): Promise<string[]> {
   return execFileSync(shell, ['-c', session], { env, encoding: 'utf8' }).trimEnd().split('\n')
 }
 
-test('completion: bash joins what it has split, and lists what words stand for without writing that', async (t) => {
-  if (!existsSync('/bin/bash')) return t.skip('needs bash')
-  const session = `eval "$script"
+test(
+  'completion: bash joins what it has split, and lists what words stand for without writing that',
+  { skip: lacks('bash') },
+  async () => {
+    const session = `eval "$script"
 COMP_LINE='mesh --node "a b":1 --at=j-rest' COMP_POINT=27
 COMP_WORDS=(mesh --node '"a b"' : 1 --at = j-rest) COMP_CWORD=7
 for COMP_TYPE in 9 63; do _mesh mesh j-; printf '%s\\n' "\${COMPREPLY[@]}"; done`
-  assert.deepEqual(await sessionIn('bash', session), [
-    ...['j-one', 'j-two'],
-    ...['j-one  (lib $(echo), done)', 'j-two  (--node|a b:1|--at=j-)'],
-  ])
-})
+    assert.deepEqual(await sessionIn('bash', session), [
+      ...['j-one', 'j-two'],
+      ...['j-one  (lib $(echo), done)', 'j-two  (--node|a b:1|--at=j-)'],
+    ])
+  },
+)
 
-test('completion: fish completes the same', async (t) => {
-  if (!existsSync('/usr/bin/fish')) return t.skip('needs fish')
+test('completion: fish completes the same', { skip: lacks('fish') }, async () => {
   assert.deepEqual(
     await sessionIn('fish', `echo $script | source; complete -C 'mesh logs --at='`),
     ['--at=j-one\tlib $(echo), done', '--at=j-two\tlogs|--at='],
   )
 })
 
-test('completion: zsh shows what words stand for, and writes the words', async (t) => {
-  if (!existsSync('/usr/bin/zsh')) return t.skip('needs zsh')
-  // In the place of the line editor, which needs a terminal.
-  const session = `autoload -U compinit; compinit -D -u
+test(
+  'completion: zsh shows what words stand for, and writes the words',
+  { skip: lacks('zsh') },
+  async () => {
+    // In the place of the line editor, which needs a terminal.
+    const session = `autoload -U compinit; compinit -D -u
 eval "$script"
 compadd() { print -l -- $listed $found; }
 words=(mesh logs --at=); CURRENT=3; PREFIX=--at=
 $_comps[mesh]`
-  assert.deepEqual(await sessionIn('zsh', session), [
-    ...['--at=j-one  (lib $(echo), done)', '--at=j-two  (logs|--at=)'],
-    ...['--at=j-one', '--at=j-two'],
-  ])
-})
+    assert.deepEqual(await sessionIn('zsh', session), [
+      ...['--at=j-one  (lib $(echo), done)', '--at=j-two  (logs|--at=)'],
+      ...['--at=j-one', '--at=j-two'],
+    ])
+  },
+)

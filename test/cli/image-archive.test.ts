@@ -1,6 +1,6 @@
 /** Tar archives as images: the same tree as from the directory, whoever wrote them; hostile ones are refused. */
 import assert from 'node:assert/strict'
-import { execFileSync, spawnSync } from 'node:child_process'
+import { execFileSync } from 'node:child_process'
 import {
   closeSync,
   ftruncateSync,
@@ -30,6 +30,7 @@ import { readDirectory } from '../../src/files/image/read-directory.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import type { Entry } from '../../src/wire/tree.ts'
 import { ManualClock } from '../node/manual-clock.ts'
+import { lacks } from '../support/needs.ts'
 import { SILENT } from './silent-output.ts'
 import { END, header } from './tar-archive.ts'
 
@@ -262,19 +263,15 @@ test('image-archive: a long path in two fields of ustar is one path', async () =
   assert.deepEqual(entry, await readDirectory(to, place, { skipsUnreadable: false }))
 })
 
-for (const [name, compress] of [
-  ['gzip', gzipSync],
-  ['zstd', zstdCompressSync],
-  ['zstd in frames', inFrames],
-  ['xz', byProgram('xz')],
-  ['bzip2', byProgram('bzip2')],
+for (const [name, compress, skip] of [
+  ['gzip', gzipSync, false],
+  ['zstd', zstdCompressSync, false],
+  ['zstd in frames', inFrames, false],
+  ['xz', byProgram('xz'), lacks('xz')],
+  ['bzip2', byProgram('bzip2'), lacks('bzip2')],
 ] as const)
-  test(`image-archive: ${name} is told by its first bytes`, async (t) => {
+  test(`image-archive: ${name} is told by its first bytes`, { skip }, async () => {
     const compressed = compress(tarOf('--format=gnu'))
-    if (compressed === undefined) {
-      t.skip(`${name} is not on this machine`)
-      return
-    }
     const { entry, spool } = await take(compressed, 777)
     using _ = spool
     assert.deepEqual(entry, await fromDirectory)
@@ -298,11 +295,8 @@ function inFrames(bytes: Uint8Array): Buffer {
   return Buffer.concat(frames)
 }
 
-function byProgram(program: string): (bytes: Uint8Array) => Buffer | undefined {
-  return (bytes) => {
-    const { stdout, error } = spawnSync(program, ['-c'], { input: bytes, maxBuffer: 1 << 26 })
-    return error === undefined ? stdout : undefined
-  }
+function byProgram(program: string): (bytes: Uint8Array) => Buffer {
+  return (bytes) => execFileSync(program, ['-c'], { input: bytes, maxBuffer: 1 << 26 })
 }
 
 async function refused(bytes: Uint8Array, message: RegExp, code = 'MESH0207'): Promise<void> {

@@ -19,6 +19,7 @@ import type { Picked } from '../../src/cli/image/capture/picked.ts'
 import { readElf } from '../../src/files/elf.ts'
 import { elfFile } from '../files/elf-file.ts'
 import { ManualClock } from '../node/manual-clock.ts'
+import { lacks } from '../support/needs.ts'
 import { Workplace } from './mesh-process.ts'
 
 /** Not in /tmp, which builds have for themselves. */
@@ -212,18 +213,21 @@ test('image-capture: libraries that belong to headers are found by the names tha
   assert.deepEqual(names(tooLarge), ['libhuge.so'])
 })
 
-test('image-capture: the files of an installed package are taken, with what they need', async (t) => {
-  if (!existsSync('/usr/bin/dpkg')) return t.skip('needs dpkg')
-  const options = { hasBase: false, path: undefined }
-  const { picked } = await captureTools({ clock }, [], { ...options, packages: ['dpkg'] })
-  assert.ok(reaches(picked, '/usr/bin/dpkg'))
-  const { interpreter = '' } = readElf('/usr/bin/dpkg') ?? {}
-  assert.ok(reaches(picked, interpreter))
-  await assert.rejects(
-    captureTools({ clock }, [], { ...options, packages: ['no-such-package'] }),
-    (error) => error instanceof MeshError && error.code === 'MESH0205',
-  )
-})
+test(
+  'image-capture: the files of an installed package are taken, with what they need',
+  { skip: lacks('dpkg') },
+  async () => {
+    const options = { hasBase: false, path: undefined }
+    const { picked } = await captureTools({ clock }, [], { ...options, packages: ['dpkg'] })
+    assert.ok(reaches(picked, '/usr/bin/dpkg'))
+    const { interpreter = '' } = readElf('/usr/bin/dpkg') ?? {}
+    assert.ok(reaches(picked, interpreter))
+    await assert.rejects(
+      captureTools({ clock }, [], { ...options, packages: ['no-such-package'] }),
+      (error) => error instanceof MeshError && error.code === 'MESH0205',
+    )
+  },
+)
 
 test('image-capture: a tool that is not here is told, with where it was looked for', async () => {
   await assert.rejects(

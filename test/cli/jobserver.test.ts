@@ -8,7 +8,8 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { withoutJobserver, makeStyleOf } from '../../src/jobs/make-style.ts'
 import { until } from '../build/builds.ts'
-import { mostAtOnce, NEWER_TOOLS, NO_NEWER_TOOLS } from '../build/parallel-work.ts'
+import { mostAtOnce } from '../build/parallel-work.ts'
+import { lacks, NEWER_TOOLS } from '../support/needs.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
 /** Without the launcher: a shell drops names of variables that are none of its own. */
@@ -61,17 +62,20 @@ class Bench implements Disposable {
   }
 }
 
-test('jobserver: make runs as many jobs as it was given', async () => {
+test('jobserver: make runs as many jobs as it was given', { skip: lacks('make') }, async () => {
   using bench = new Bench()
   assert.equal(await bench.widthOf(['-j', '3', '--', 'make']), 3)
 })
 
-test('jobserver: so does a make that is told of a FIFO', async (context) => {
-  if (NEWER_TOOLS === undefined) return context.skip(NO_NEWER_TOOLS)
-  using bench = new Bench()
-  const env = { PATH: `${NEWER_TOOLS}/bin:${process.env['PATH']}` }
-  assert.equal(await bench.widthOf(['-j', '4', '--', 'make'], env), 4)
-})
+test(
+  'jobserver: so does a make that is told of a FIFO',
+  { skip: lacks('a newer make and ninja') },
+  async () => {
+    using bench = new Bench()
+    const env = { PATH: `${NEWER_TOOLS}/bin:${process.env['PATH']}` }
+    assert.equal(await bench.widthOf(['-j', '4', '--', 'make'], env), 4)
+  },
+)
 
 test('jobserver: a jobserver above it is not passed on, other words of MAKEFLAGS are', async () => {
   using bench = new Bench()

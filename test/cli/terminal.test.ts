@@ -1,21 +1,19 @@
 /** Commands on the terminal of an interactive shell: in its background, stopped by ^Z, and what they leave behind. */
 import assert from 'node:assert/strict'
-import { spawn, spawnSync } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { dirname } from 'node:path'
 import { test } from 'node:test'
+import { lacks } from '../support/needs.ts'
 import { MESH } from '../support/programs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
 /** Of util-linux: runs a command on a terminal. */
 const PTY_TOOL = 'script'
-const hasTools = [PTY_TOOL, 'bash'].every(
-  (tool) => spawnSync(tool, ['--version']).error === undefined,
-)
 const options = {
   timeout: 60_000,
-  skip: hasTools ? false : 'the tools "script" and "bash" are absent',
+  skip: lacks(PTY_TOOL, 'bash'),
 }
 
 /** Nothing that a test waits for on the screen takes as long. */

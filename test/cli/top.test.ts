@@ -12,6 +12,7 @@ import { table } from '../../src/cli/text/table.ts'
 import { topLines, type TopOptions } from '../../src/cli/top-view.ts'
 import type { DryRun, NodeView, Top } from '../../src/wire/api.ts'
 import { sha256 } from '../../src/wire/digest.ts'
+import { lacks } from '../support/needs.ts'
 import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 import { MESH } from '../support/programs.ts'
@@ -21,7 +22,6 @@ process.env['TZ'] = 'UTC'
 
 /** Of util-linux: runs a command on a terminal. */
 const PTY_TOOL = 'script'
-const hasPty = spawnSync(PTY_TOOL, ['--version']).error === undefined
 
 const PLAIN: Style = { colour: false, unicode: true }
 const ASCII: Style = { colour: false, unicode: false }
@@ -213,7 +213,7 @@ test('bars: something is never shown as nothing, and nothing as something', () =
 
 test(
   'top: takes the whole screen, follows the window, and gives the terminal back',
-  { timeout: 60_000, skip: hasPty ? false : 'the tool "script" is absent' },
+  { timeout: 60_000, skip: lacks(PTY_TOOL) },
   async () => {
     for (const end of ['q', '\x03', 'SIGTERM', 'SIGHUP'] as const) {
       await using daemon = await FakeDaemon.start()

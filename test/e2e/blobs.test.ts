@@ -1,6 +1,6 @@
 /** Inputs on their way to workers: between peers, around lost and damaged copies, from plain HTTP mirrors. */
 import assert from 'node:assert/strict'
-import { spawn, spawnSync } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import {
   createReadStream,
@@ -15,6 +15,7 @@ import { createServer } from 'node:http'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { cidOf, sha256, type Digest } from '../../src/wire/digest.ts'
+import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, problem, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 
 const BIG_BYTES = 5 * 1024 * 1024
@@ -220,30 +221,32 @@ test('blobs: inputs come from mirrors, one of which is away', { timeout: 120_000
     assert.match([message, ...hints].join(), /no mirror of the node that was asked.*--mirror URL/)
   })
 
-  await t.test('blobs: nginx is a mirror without any plug-in', async (nginxTest) => {
-    if (spawnSync('nginx', ['-v']).error !== undefined)
-      return nginxTest.skip('nginx is not installed')
-    const directory = join(mesh.directory, 'nginx')
-    mirrorDirectory(directory, 'from nginx\n')
-    const config = join(mesh.directory, 'nginx.conf')
-    const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
-      .map((kind) => `${kind}_temp_path ${mesh.directory};`)
-      .join(' ')
-    writeFileSync(
-      config,
-      `daemon off; master_process off; pid ${mesh.directory}/nginx.pid; error_log stderr; events {}
+  await t.test(
+    'blobs: nginx is a mirror without any plug-in',
+    { skip: lacks('nginx') },
+    async () => {
+      const directory = join(mesh.directory, 'nginx')
+      mirrorDirectory(directory, 'from nginx\n')
+      const config = join(mesh.directory, 'nginx.conf')
+      const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
+        .map((kind) => `${kind}_temp_path ${mesh.directory};`)
+        .join(' ')
+      writeFileSync(
+        config,
+        `daemon off; master_process off; pid ${mesh.directory}/nginx.pid; error_log stderr; events {}
 http { access_log off; ${temporary} server { listen 127.0.0.1:${port}; root ${directory}; } }
 `,
-    )
-    const nginx = spawn('nginx', ['-c', config, '-e', 'stderr'], { stdio: 'ignore' })
-    try {
-      await until('nginx to listen', async () =>
-        existsSync(join(mesh.directory, 'nginx.pid')) ? true : undefined,
       )
-      await build('from nginx\n')
-    } finally {
-      nginx.kill('SIGKILL')
-      await once(nginx, 'exit')
-    }
-  })
+      const nginx = spawn('nginx', ['-c', config, '-e', 'stderr'], { stdio: 'ignore' })
+      try {
+        await until('nginx to listen', async () =>
+          existsSync(join(mesh.directory, 'nginx.pid')) ? true : undefined,
+        )
+        await build('from nginx\n')
+      } finally {
+        nginx.kill('SIGKILL')
+        await once(nginx, 'exit')
+      }
+    },
+  )
 })

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
 import { RequestView } from '../../src/wire/api.ts'
+import { lacks } from '../support/needs.ts'
 import { MESH } from '../support/programs.ts'
 import { openMesh, startPair, type Desk } from './meshes.ts'
 
@@ -108,7 +109,7 @@ async function leftBy(desk: Desk, compiler: string, [command, before = '']: (typ
 
 test(
   'cc: make builds on the mesh what it would have built here',
-  { timeout: 120_000 },
+  { skip: lacks('gcc', 'make'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })

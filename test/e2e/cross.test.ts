@@ -3,11 +3,11 @@
  * cross compiler in an emulated userland. Both programs run, and the attempts say which way they were made.
  */
 import assert from 'node:assert/strict'
-import { access, cp } from 'node:fs/promises'
+import { cp } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
-import { findTool } from '../../src/build/tool-path.ts'
 import { readElf } from '../../src/files/elf.ts'
+import { ARM64, lacks } from '../support/needs.ts'
 import { openMesh, submitted, type Desk } from './meshes.ts'
 
 const GRAPH = `mesh = 1
@@ -48,9 +48,6 @@ const SOURCE = `int printf(const char *, ...);
 int main(void) { printf("hello of %d bits\\n", 8 * (int)sizeof(void *)); return 0; }
 `
 
-/** Made by scripts/arm64-userland.sh. */
-const ARM64 = process.env['MESH_TEST_ARM64']
-
 /** Most of a userland that no compiler reads: devices, documents, headers, sanitizers, tables of characters. */
 const UNREAD =
   /^\/(?:dev|var|usr\/(?:share|include)|usr\/lib\/[^/]+\/(?:gconv|gprofng|ldscripts|perl[^/]*))(?:\/|$)|\/(?:lto|lib[a-z]*san|libgprofng|libstdc)|-lto-dump|-dwp|\.gold$/
@@ -67,20 +64,10 @@ async function copyCompiler(userland: string, to: string): Promise<void> {
   await cp(userland, to, { recursive: true, verbatimSymlinks: true, filter: isRead })
 }
 
-async function lacking(): Promise<string | undefined> {
-  if (process.arch !== 'x64') return 'this machine is not x86_64'
-  if (ARM64 === undefined) return 'MESH_TEST_ARM64 names no userland (scripts/arm64-userland.sh)'
-  if (
-    !(await access(join(ARM64, 'usr/bin/gcc')).then(
-      () => true,
-      () => false,
-    ))
-  )
-    return `${ARM64} has no /usr/bin/gcc`
-  for (const tool of ['aarch64-linux-gnu-gcc', 'qemu-aarch64-static'])
-    if (findTool(tool) === undefined) return `${tool} is not installed`
-  return undefined
-}
+const skip =
+  process.arch === 'x64'
+    ? lacks('an arm64 userland', 'aarch64-linux-gnu-gcc', 'qemu-aarch64-static')
+    : 'this machine is not x86_64'
 
 /** The program runs in an emulated image, and says what it is. */
 async function runs(desk: Desk, directory: string): Promise<string> {
@@ -121,18 +108,13 @@ async function replaces(desk: Desk): Promise<void> {
 
 test(
   'cross: a derivation for aarch64 is built by the cross compiler and in an emulated userland',
-  { timeout: 600_000 },
+  { skip, timeout: 600_000 },
   async (t: TestContext) => {
-    const reason = await lacking()
-    if (reason !== undefined) {
-      t.skip(reason)
-      return
-    }
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const desk = mesh.desk(root)
     const userland = join(mesh.directory, 'arm64')
-    await copyCompiler(ARM64 ?? '', userland)
+    await copyCompiler(ARM64, userland)
     const put = await desk.mesh('image', 'put', 'arm64', userland)
     assert.equal(put.code, 0, put.stderr)
     const made = new Map<string, string>()

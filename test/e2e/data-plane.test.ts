@@ -8,6 +8,7 @@ import { test } from 'node:test'
 import { run, type Finished } from '../../scripts/cluster.ts'
 import { Status } from '../../src/wire/api.ts'
 import { sha256 } from '../../src/wire/digest.ts'
+import { lacks } from '../support/needs.ts'
 import { starFor } from '../support/netns.ts'
 import { openMesh, submitted, until, type Daemon } from './meshes.ts'
 
@@ -58,7 +59,7 @@ const portOf = (daemon: Daemon): string => new URL(daemon.file.http).port
 
 test(
   'data-plane: between machines blobs go over TLS, with a token, also after the certificate changed',
-  { timeout: 180_000 },
+  { skip: lacks('curl'), timeout: 180_000 },
   async (t) => {
     const star = starFor(t, 1)
     if (star === undefined) return
@@ -152,7 +153,7 @@ test(
 
 test(
   'data-plane: a node below another has its tokens from the root, by way of that one',
-  { timeout: 120_000 },
+  { skip: lacks('curl'), timeout: 120_000 },
   async (t) => {
     const address = Object.values(networkInterfaces())
       .flatMap((list) => list ?? [])

@@ -1,13 +1,14 @@
 /** Images in a mesh of real processes: put, named, kept, used, captured, and there again after the root was killed. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
-import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
+import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
 import { lastJson } from '../../scripts/cluster.ts'
 import { NodeView } from '../../src/wire/api.ts'
 import { ImageView } from '../../src/wire/images.ts'
+import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp, until } from './meshes.ts'
 
 const view = (ended: { code: number; stdout: string; stderr: string }): ImageView => {
@@ -148,13 +149,8 @@ $(out)/lto: main.c ; gcc -flto -O2 -o $@ main.c -lm
 
 test(
   'images: captured compilers give bit for bit what they give on the host',
-  { timeout: 240_000 },
+  { skip: lacks('gcc', 'g++', 'make'), timeout: 240_000 },
   async (t) => {
-    const missing = ['gcc', 'g++', 'make'].filter((tool) => !existsSync(`/usr/bin/${tool}`))
-    if (missing.length > 0) {
-      t.skip(`this machine has no ${missing.join(', ')}`)
-      return
-    }
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,worker,store', listen: 'none' })
     const desk = mesh.desk(root)

@@ -1,6 +1,6 @@
 /** The wizard as people meet it: in a real terminal, without one, ended by ^C, and by its own command again. */
 import assert from 'node:assert/strict'
-import { execFileSync, spawn, spawnSync } from 'node:child_process'
+import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -9,10 +9,10 @@ import { test } from 'node:test'
 import { parse } from 'smol-toml'
 import { openMesh } from './meshes.ts'
 import { quoted } from '../../src/base/quote.ts'
+import { lacks } from '../support/needs.ts'
 import { MESH_NODE } from '../support/programs.ts'
 
-const script = spawnSync('script', ['--version']).status === 0
-const inTerminal = { skip: script ? false : 'needs script (package bsdutils)', timeout: 120_000 }
+const inTerminal = { skip: lacks('script'), timeout: 120_000 }
 
 interface Ended {
   readonly code: number

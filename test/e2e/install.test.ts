@@ -18,6 +18,7 @@ import { tmpdir } from 'node:os'
 import { basename, delimiter, join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { openCluster, run, type Finished } from '../../scripts/cluster.ts'
+import { lacks } from '../support/needs.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const LEFT_OUT = new Set(['.git', 'node_modules', 'dist', 'result', '.demo'])
@@ -67,9 +68,12 @@ async function nameArchives(path: string): Promise<void> {
   writeFileSync(path, JSON.stringify(lock))
 }
 
+const skip = lacks('git', 'cc')
+
 before(
   async () => {
     directory = await mkdtemp(join(tmpdir(), 'mesh-install-'))
+    if (skip !== false) return
     const repository = join(directory, 'repository')
     cpSync(ROOT, repository, {
       recursive: true,
@@ -125,7 +129,7 @@ async function afterInstall(project: string): Promise<void> {
   assert.equal(ended.code, 0, ended.stderr)
 }
 
-test('install: in a project, which keeps its own Node', { timeout: TIMEOUT_MS }, async () => {
+test('install: in a project, which keeps its own Node', { skip, timeout: TIMEOUT_MS }, async () => {
   const project = newProject('project')
   await npm(project, 'install', packed)
   const programs = join(project, 'node_modules/.bin')
@@ -152,7 +156,7 @@ test('install: in a project, which keeps its own Node', { timeout: TIMEOUT_MS },
   assert.equal(asked.stdout, 'function\n', asked.stderr)
 })
 
-test('install: for the whole machine', { timeout: TIMEOUT_MS }, async () => {
+test('install: for the whole machine', { skip, timeout: TIMEOUT_MS }, async () => {
   const prefix = join(directory, 'prefix')
   await npm(directory, 'install', '--global', '--prefix', prefix, packed)
   await builds(join(prefix, 'bin'), newProject('elsewhere'))

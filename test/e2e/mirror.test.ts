@@ -23,8 +23,9 @@ import { cidOf, parseCid, sha256, type Digest } from '../../src/wire/digest.ts'
 import { MirrorTest, MirrorView } from '../../src/wire/mirrors.ts'
 import { decodeSignedResult, openResult } from '../../src/wire/result.ts'
 import { bytesOf } from '../contract/blob-store.ts'
+import { lacks } from '../support/needs.ts'
 import { openMesh, problem, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
-import { startNginx, withoutNginx } from './nginx.ts'
+import { startNginx } from './nginx.ts'
 
 const Exported = z.strictObject({
   directory: z.string(),
@@ -257,7 +258,7 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     }
   })
 
-  await t.test('mirror: stock nginx serves it', { skip: withoutNginx }, async (served) => {
+  await t.test('mirror: stock nginx serves it', { skip: lacks('nginx') }, async (served) => {
     await using nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
       'root /srv/mesh;': `root ${place};`,
     })
@@ -305,7 +306,7 @@ async function getsFrom(mesh: Mesh, url: string, cid: string): Promise<void> {
 
 test(
   'mirror: stock nginx as a cache in front of a node',
-  { timeout: 120_000, skip: withoutNginx },
+  { timeout: 120_000, skip: lacks('nginx') },
   async (t) => {
     await using mesh = await openMesh(t)
     const origin = await mesh.start({ name: 'origin', role: 'root,store' })

@@ -7,6 +7,7 @@ import { run } from '../../scripts/cluster.ts'
 import { openLan, type Lan } from '../../scripts/lan.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
+import { lacks } from '../support/needs.ts'
 import { openMesh } from './meshes.ts'
 import { MESH_NODE } from '../support/programs.ts'
 
@@ -14,7 +15,7 @@ const NEW = '10.213.77.1'
 
 test(
   'moved-root: a member finds it at the address that it told last',
-  { timeout: 120_000 },
+  { skip: lacks('ip'), timeout: 120_000 },
   async (t) => {
     let lan: Lan
     try {

@@ -1,6 +1,6 @@
 /** Debian's nginx with the configurations that we ship, and those of the manual. */
 import assert from 'node:assert/strict'
-import { spawn, spawnSync } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
@@ -8,10 +8,6 @@ import { join } from 'node:path'
 import { freePort, until } from './meshes.ts'
 
 const CONTRIB = join(import.meta.dirname, '../../contrib/nginx')
-
-/** Why nginx cannot be tested here; false where it can. */
-export const withoutNginx: string | false =
-  spawnSync('nginx', ['-v']).error === undefined ? false : 'nginx is not installed'
 
 interface Nginx extends AsyncDisposable {
   readonly url: string

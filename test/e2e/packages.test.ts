@@ -6,25 +6,14 @@ import { cpSync, mkdirSync, readFileSync, readdirSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { NODE_PROGRAMS } from '../../src/files/installation.ts'
-import {
-  BARE,
-  inside,
-  openBareMachine,
-  runInside,
-  type BareMachine,
-} from '../support/bare-machine.ts'
+import { inside, openBareMachine, runInside, type BareMachine } from '../support/bare-machine.ts'
+import { lacks } from '../support/needs.ts'
 import { starFor } from '../support/netns.ts'
 import { DIST } from '../support/programs.ts'
 import { openMesh } from './meshes.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
-const options = {
-  skip:
-    BARE === undefined
-      ? 'needs a bare Debian: MESH_TEST_BARE, see scripts/bare-userland.sh'
-      : false,
-  timeout: 300_000,
-}
+const timeout = 300_000
 
 /** A machine of its own, until the test ends. */
 function newMachine(t: TestContext): BareMachine {
@@ -33,40 +22,44 @@ function newMachine(t: TestContext): BareMachine {
   return machine
 }
 
-test('packages: one pasted line makes a bare machine a worker', options, async (t) => {
-  const star = starFor(t, 1)
-  if (star === undefined) return
-  const machine = newMachine(t)
-  await using mesh = await openMesh(t)
-  const address = star.hubAddress(0)
-  const root = await mesh.start({
-    ...{ name: 'root', role: 'root,store', within: star.atHub },
-    listen: `/ip4/${address}/tcp/0`,
-    args: ['--http', `${address}:0`],
-  })
-  const desk = mesh.desk(root)
-  const { stdout } = await desk.mesh('token', 'create')
-  const [line = ''] = /^ +curl .*$/m.exec(stdout) ?? []
-  assert.match(line, /\| sh mesh mesh-node join --service$/)
-  // There is no systemd on it: the node runs in this process.
-  const joins = line.trim().replace('--service', '--run --name bare')
-  const [program = '', ...args] = [...star.at(0), ...inside(machine, `cd /root && ${joins}`)]
-  const node = spawn(program, args, { stdio: ['ignore', 'ignore', 'pipe'] })
-  t.after(() => node.kill('SIGKILL'))
-  let said = ''
-  node.stderr.setEncoding('utf8').on('data', (text: string) => (said += text))
-  node.once('exit', (code) => (said += `\nended with ${code}`))
-  await desk.untilReady('bare').catch((error: unknown) => {
-    throw new Error(said, { cause: error })
-  })
-  const ran = await desk.mesh('run', '--', 'sh', '-c', 'echo built on $MESH_NODE')
-  assert.deepEqual([ran.code, ran.stdout], [0, 'built on bare\n'], ran.stderr)
-  const gone = once(node, 'exit')
-  node.kill('SIGKILL')
-  await gone
-  // The same machine: it has nothing but the file, and what that has unpacked.
-  checkContainer(machine, join(machine.directory, 'root/mesh'))
-})
+test(
+  'packages: one pasted line makes a bare machine a worker',
+  { skip: lacks('a bare userland'), timeout },
+  async (t) => {
+    const star = starFor(t, 1)
+    if (star === undefined) return
+    const machine = newMachine(t)
+    await using mesh = await openMesh(t)
+    const address = star.hubAddress(0)
+    const root = await mesh.start({
+      ...{ name: 'root', role: 'root,store', within: star.atHub },
+      listen: `/ip4/${address}/tcp/0`,
+      args: ['--http', `${address}:0`],
+    })
+    const desk = mesh.desk(root)
+    const { stdout } = await desk.mesh('token', 'create')
+    const [line = ''] = /^ +curl .*$/m.exec(stdout) ?? []
+    assert.match(line, /\| sh mesh mesh-node join --service$/)
+    // There is no systemd on it: the node runs in this process.
+    const joins = line.trim().replace('--service', '--run --name bare')
+    const [program = '', ...args] = [...star.at(0), ...inside(machine, `cd /root && ${joins}`)]
+    const node = spawn(program, args, { stdio: ['ignore', 'ignore', 'pipe'] })
+    t.after(() => node.kill('SIGKILL'))
+    let said = ''
+    node.stderr.setEncoding('utf8').on('data', (text: string) => (said += text))
+    node.once('exit', (code) => (said += `\nended with ${code}`))
+    await desk.untilReady('bare').catch((error: unknown) => {
+      throw new Error(said, { cause: error })
+    })
+    const ran = await desk.mesh('run', '--', 'sh', '-c', 'echo built on $MESH_NODE')
+    assert.deepEqual([ran.code, ran.stdout], [0, 'built on bare\n'], ran.stderr)
+    const gone = once(node, 'exit')
+    node.kill('SIGKILL')
+    await gone
+    // The same machine: it has nothing but the file, and what that has unpacked.
+    checkContainer(machine, join(machine.directory, 'root/mesh'))
+  },
+)
 
 /** The root file system that the container file makes, and the program that is started there. */
 function checkContainer(machine: BareMachine, file: string): void {
@@ -116,7 +109,7 @@ function withSmallNode(packed: string): string {
 
 test(
   'packages: the Debian package is clean, and can be installed, replaced, removed and purged',
-  options,
+  { skip: lacks('a bare userland', 'dpkg', 'lintian'), timeout },
   (t) => {
     const machine = newMachine(t)
     const made = join(machine.directory, 'root')

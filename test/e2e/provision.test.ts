@@ -7,11 +7,10 @@ import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { stripVTControlCharacters } from 'node:util'
 import { lastLines } from '../../scripts/cluster.ts'
+import { BOOT, lacks } from '../support/needs.ts'
 import { starFor } from '../support/netns.ts'
 import { openMesh, until } from './meshes.ts'
 
-/** What scripts/boot-userland.sh has made. */
-const IMAGE = process.env['MESH_TEST_BOOT']
 const MAC = '52:54:00:12:34:56'
 const ADDRESS = '10.9.0.1'
 /** Its program, and what it remembers. */
@@ -32,14 +31,16 @@ while (getppid() == $ARGV[0]) {
   select(undef, undef, undef, 0.5);
 }`
 
-function missing(): string | false {
-  if (IMAGE === undefined) return 'needs an image: MESH_TEST_BOOT, see scripts/boot-userland.sh'
-  if (spawnSync('qemu-system-x86_64', ['--version']).status !== 0)
-    return 'needs qemu-system-x86_64 (Debian: qemu-system-x86)'
-  if (!existsSync(FIRMWARE[0]) || !existsSync('/usr/lib/ipxe/ipxe.efi'))
-    return 'needs UEFI for an emulated machine, and iPXE (Debian: ovmf, ipxe)'
-  return existsSync('/dev/net/tun') ? false : 'needs /dev/net/tun'
-}
+const skip =
+  lacks(
+    'a boot userland',
+    'qemu-system-x86_64',
+    FIRMWARE[0],
+    '/usr/lib/ipxe/ipxe.efi',
+    'ip',
+    'perl',
+  ) ||
+  (!existsSync('/dev/net/tun') && 'needs /dev/net/tun')
 
 /** The longest step of the machine, in which it unpacks and starts mesh, is half a minute of an emulated processor. */
 const SILENT_S_MAX = 300
@@ -66,82 +67,78 @@ async function whileAlive<T>(step: Promise<T>, console_: string, log: string): P
   return step
 }
 
-test(
-  'provision: a bare machine becomes a worker',
-  { skip: missing(), timeout: 1_200_000 },
-  async (t) => {
-    const star = starFor(t, 0)
-    if (star === undefined) return
-    await using mesh = await openMesh(t)
-    const here = mesh.directory
-    const atHub = (...line: readonly string[]): void => {
-      const [program = '', ...args] = [...star.atHub, ...line]
-      const { status, stderr } = spawnSync(program, args, { encoding: 'utf8' })
-      assert.equal(status, 0, stderr)
-    }
-    atHub('ip', 'tuntap', 'add', 'tap0', 'mode', 'tap')
-    atHub('ip', 'address', 'add', `${ADDRESS}/24`, 'dev', 'tap0')
-    atHub('ip', 'link', 'set', 'tap0', 'up')
-    // Addresses are given by a server of the network, as everywhere.
-    const dhcp = `start 10.9.0.50\nend 10.9.0.60\ninterface tap0\nlease_file ${here}/leases\npidfile ${here}/dhcp.pid\noption subnet 255.255.255.0\n`
-    writeFileSync(join(here, 'leases'), '')
-    writeFileSync(join(here, 'dhcp.conf'), dhcp)
-    const serve = (...line: readonly string[]): void => {
-      const [program = '', ...args] = [...star.atHub, ...line]
-      const server = spawn(program, args, { stdio: 'ignore' })
-      t.after(() => server.kill('SIGKILL'))
-    }
-    // Nobody else has an address here: it need not ask for two seconds, which the emulated processor waits for at work.
-    serve('busybox', 'udhcpd', '-f', '-a', '1', join(here, 'dhcp.conf'))
-    serve('perl', '-e', ROUTER, String(process.pid))
+test('provision: a bare machine becomes a worker', { skip, timeout: 1_200_000 }, async (t) => {
+  const star = starFor(t, 0)
+  if (star === undefined) return
+  await using mesh = await openMesh(t)
+  const here = mesh.directory
+  const atHub = (...line: readonly string[]): void => {
+    const [program = '', ...args] = [...star.atHub, ...line]
+    const { status, stderr } = spawnSync(program, args, { encoding: 'utf8' })
+    assert.equal(status, 0, stderr)
+  }
+  atHub('ip', 'tuntap', 'add', 'tap0', 'mode', 'tap')
+  atHub('ip', 'address', 'add', `${ADDRESS}/24`, 'dev', 'tap0')
+  atHub('ip', 'link', 'set', 'tap0', 'up')
+  // Addresses are given by a server of the network, as everywhere.
+  const dhcp = `start 10.9.0.50\nend 10.9.0.60\ninterface tap0\nlease_file ${here}/leases\npidfile ${here}/dhcp.pid\noption subnet 255.255.255.0\n`
+  writeFileSync(join(here, 'leases'), '')
+  writeFileSync(join(here, 'dhcp.conf'), dhcp)
+  const serve = (...line: readonly string[]): void => {
+    const [program = '', ...args] = [...star.atHub, ...line]
+    const server = spawn(program, args, { stdio: 'ignore' })
+    t.after(() => server.kill('SIGKILL'))
+  }
+  // Nobody else has an address here: it need not ask for two seconds, which the emulated processor waits for at work.
+  serve('busybox', 'udhcpd', '-f', '-a', '1', join(here, 'dhcp.conf'))
+  serve('perl', '-e', ROUTER, String(process.pid))
 
-    const root = await mesh.start({
-      ...{ name: 'root', role: 'root,store', within: star.atHub },
-      listen: `/ip4/${ADDRESS}/tcp/0`,
-      args: ['--http', `${ADDRESS}:0`, '--boot', ADDRESS],
-    })
-    // The machine, whose switch is a program.
-    const [pidFile, console_] = [join(here, 'machine.pid'), join(here, 'console')]
-    const stop = `[ ! -e ${pidFile} ] || kill -9 $(cat ${pidFile}); rm -f ${pidFile}`
-    // Before the directory goes that says which process it is.
-    using _ = { [Symbol.dispose]: () => void spawnSync('sh', ['-c', stop]) }
-    const power = join(root.directory, 'power')
-    mkdirSync(power)
-    const memory = join(here, 'firmware')
-    copyFileSync(FIRMWARE[1], memory)
-    const flash = `-drive if=pflash,format=raw,readonly=on,file=${FIRMWARE[0]} -drive if=pflash,format=raw,file=${memory}`
-    // Without a disk, without a screen, and with a network card that has no iPXE.
-    const qemu = `qemu-system-x86_64 -m 1536 -nodefaults -display none ${flash} -serial file:${console_} -daemonize -pidfile ${pidFile} \\
+  const root = await mesh.start({
+    ...{ name: 'root', role: 'root,store', within: star.atHub },
+    listen: `/ip4/${ADDRESS}/tcp/0`,
+    args: ['--http', `${ADDRESS}:0`, '--boot', ADDRESS],
+  })
+  // The machine, whose switch is a program.
+  const [pidFile, console_] = [join(here, 'machine.pid'), join(here, 'console')]
+  const stop = `[ ! -e ${pidFile} ] || kill -9 $(cat ${pidFile}); rm -f ${pidFile}`
+  // Before the directory goes that says which process it is.
+  using _ = { [Symbol.dispose]: () => void spawnSync('sh', ['-c', stop]) }
+  const power = join(root.directory, 'power')
+  mkdirSync(power)
+  const memory = join(here, 'firmware')
+  copyFileSync(FIRMWARE[1], memory)
+  const flash = `-drive if=pflash,format=raw,readonly=on,file=${FIRMWARE[0]} -drive if=pflash,format=raw,file=${memory}`
+  // Without a disk, without a screen, and with a network card that has no iPXE.
+  const qemu = `qemu-system-x86_64 -m 1536 -nodefaults -display none ${flash} -serial file:${console_} -daemonize -pidfile ${pidFile} \\
   -netdev tap,id=net,ifname=tap0,script=no,downscript=no -device virtio-net-pci,romfile=,netdev=net,mac=${MAC}`
-    const script = `#!/bin/sh\ncase $power_mode in\n  off) ${stop} ;;\n  on) ${qemu} ;;\nesac\n`
-    writeFileSync(join(power, 'machine'), script, { mode: 0o755 })
+  const script = `#!/bin/sh\ncase $power_mode in\n  off) ${stop} ;;\n  on) ${qemu} ;;\nesac\n`
+  writeFileSync(join(power, 'machine'), script, { mode: 0o755 })
 
-    const desk = mesh.desk(root)
-    const run = async (...line: readonly string[]): Promise<string> => {
-      const log = `${root.directory}.log`
-      const { code, stdout, stderr } = await whileAlive(desk.mesh(...line), console_, log)
-      assert.equal(code, 0, `${stderr}\n${endOf(console_)}`)
-      return stdout
-    }
-    await run('image', 'put', 'bare', IMAGE ?? '')
-    await run('machine', 'add', 'm1', '--power', 'script:machine', '--mac', MAC)
-    assert.equal(
-      await run('machine', 'provision', 'm1', '--image', 'bare'),
-      'm1: provision: it has its system, and joins\n',
-    )
-    assert.equal(await run('run', '--', 'sh', '-c', 'echo built on $MESH_NODE'), 'built on m1\n')
-    assert.match(
-      await run('machine', 'show', 'm1'),
-      /^ {2}system {7}the image bare, over the network$/m,
-    )
-    const shell = 'EFI Internal Shell'
-    assert.equal(
-      await run('machine', 'boot', 'm1', '--once', shell),
-      `m1: boot: ${shell} (the firmware)\nm1: off\nm1: on\n`,
-    )
-    // What it says first: five seconds later it takes commands.
-    await until(shell, async () => textOf(console_).includes('UEFI Interactive Shell') || undefined)
-    assert.match(await run('power', 'off', 'm1'), /^m1: off\n$/)
-    assert(!existsSync(pidFile))
-  },
-)
+  const desk = mesh.desk(root)
+  const run = async (...line: readonly string[]): Promise<string> => {
+    const log = `${root.directory}.log`
+    const { code, stdout, stderr } = await whileAlive(desk.mesh(...line), console_, log)
+    assert.equal(code, 0, `${stderr}\n${endOf(console_)}`)
+    return stdout
+  }
+  await run('image', 'put', 'bare', BOOT)
+  await run('machine', 'add', 'm1', '--power', 'script:machine', '--mac', MAC)
+  assert.equal(
+    await run('machine', 'provision', 'm1', '--image', 'bare'),
+    'm1: provision: it has its system, and joins\n',
+  )
+  assert.equal(await run('run', '--', 'sh', '-c', 'echo built on $MESH_NODE'), 'built on m1\n')
+  assert.match(
+    await run('machine', 'show', 'm1'),
+    /^ {2}system {7}the image bare, over the network$/m,
+  )
+  const shell = 'EFI Internal Shell'
+  assert.equal(
+    await run('machine', 'boot', 'm1', '--once', shell),
+    `m1: boot: ${shell} (the firmware)\nm1: off\nm1: on\n`,
+  )
+  // What it says first: five seconds later it takes commands.
+  await until(shell, async () => textOf(console_).includes('UEFI Interactive Shell') || undefined)
+  assert.match(await run('power', 'off', 'm1'), /^m1: off\n$/)
+  assert(!existsSync(pidFile))
+})

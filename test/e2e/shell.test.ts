@@ -2,9 +2,10 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, readdirSync } from 'node:fs'
+import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { lacks } from '../support/needs.ts'
 import { openMesh, until } from './meshes.ts'
 import { MESH } from '../support/programs.ts'
 
@@ -67,71 +68,75 @@ test(
   },
 )
 
-test('shell: a client that is killed leaves nothing behind', { timeout: 120_000 }, async (t) => {
-  await using mesh = await openMesh(t)
-  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
-  const desk = mesh.desk(node)
-  await desk.untilReady('one')
-  desk.write('graph.mesh.toml', GRAPH)
-  await desk.mesh('submit', 'graph.mesh.toml', '-A', 'first')
-  const { child, output, ended } = desk.follow(
-    'shell',
-    'first',
-    '--',
-    '/bin/sh',
-    '-c',
-    'echo in; exec sleep 1000.375',
-  )
-  await until('the shell', async () => (output.stdout.includes('in') ? true : undefined))
-  child.kill('SIGKILL')
-  await ended
-  const builds = join(node.directory, 'build')
-  await until('its directory to be cleared away', async () =>
-    readdirSync(builds).every((name) => name.startsWith('spare-')) ? true : undefined,
-  )
-  await until('its processes to be gone', async () => {
-    const lines = await new Promise<string>((resolve) => {
-      const ps = spawn('ps', ['-eo', 'args'])
-      let text = ''
-      ps.stdout.on('data', (bytes: Buffer) => (text += bytes.toString()))
-      void once(ps, 'close').then(() => resolve(text))
+test(
+  'shell: a client that is killed leaves nothing behind',
+  { skip: lacks('ps'), timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+    const desk = mesh.desk(node)
+    await desk.untilReady('one')
+    desk.write('graph.mesh.toml', GRAPH)
+    await desk.mesh('submit', 'graph.mesh.toml', '-A', 'first')
+    const { child, output, ended } = desk.follow(
+      'shell',
+      'first',
+      '--',
+      '/bin/sh',
+      '-c',
+      'echo in; exec sleep 1000.375',
+    )
+    await until('the shell', async () => (output.stdout.includes('in') ? true : undefined))
+    child.kill('SIGKILL')
+    await ended
+    const builds = join(node.directory, 'build')
+    await until('its directory to be cleared away', async () =>
+      readdirSync(builds).every((name) => name.startsWith('spare-')) ? true : undefined,
+    )
+    await until('its processes to be gone', async () => {
+      const lines = await new Promise<string>((resolve) => {
+        const ps = spawn('ps', ['-eo', 'args'])
+        let text = ''
+        ps.stdout.on('data', (bytes: Buffer) => (text += bytes.toString()))
+        void once(ps, 'close').then(() => resolve(text))
+      })
+      return lines.includes('sleep 1000.375') ? undefined : true
     })
-    return lines.includes('sleep 1000.375') ? undefined : true
-  })
-})
+  },
+)
 
-test('shell: a terminal is handed to the shell and given back', { timeout: 120_000 }, async (t) => {
-  if (!existsSync('/usr/bin/script')) {
-    t.skip('script (util-linux) is not installed')
-    return
-  }
-  await using mesh = await openMesh(t)
-  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
-  const desk = mesh.desk(node)
-  await desk.untilReady('one')
-  desk.write('graph.mesh.toml', GRAPH)
-  await desk.mesh('submit', 'graph.mesh.toml', '-A', 'first')
-  const child = spawn(
-    '/usr/bin/script',
-    ['-qefc', `${MESH} shell first; echo code $?`, '/dev/null'],
-    {
-      cwd: desk.directory,
-      env: { ...process.env, MESH_SOCKET: node.file.socket, TERM: 'xterm' },
-    },
-  )
-  const closed = once(child, 'close')
-  let text = ''
-  child.stdout.on('data', (bytes: Buffer) => (text += bytes.toString()))
-  const shows = (what: RegExp): Promise<true> =>
-    until(`the terminal to show ${what.source}`, async () => (what.test(text) ? true : undefined))
-  await shows(/mesh first\$ $/)
-  child.stdin.write('sleep 100\n')
-  await shows(/sleep 100\r\n$/)
-  // ^C is for what runs in the shell, not for the shell.
-  child.stdin.write('\u0003')
-  await shows(/\^C\r\nmesh first\$ $/)
-  child.stdin.write('exit 4\n')
-  await shows(/code 4/)
-  child.stdin.end()
-  await closed
-})
+test(
+  'shell: a terminal is handed to the shell and given back',
+  { skip: lacks('script'), timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+    const desk = mesh.desk(node)
+    await desk.untilReady('one')
+    desk.write('graph.mesh.toml', GRAPH)
+    await desk.mesh('submit', 'graph.mesh.toml', '-A', 'first')
+    const child = spawn(
+      '/usr/bin/script',
+      ['-qefc', `${MESH} shell first; echo code $?`, '/dev/null'],
+      {
+        cwd: desk.directory,
+        env: { ...process.env, MESH_SOCKET: node.file.socket, TERM: 'xterm' },
+      },
+    )
+    const closed = once(child, 'close')
+    let text = ''
+    child.stdout.on('data', (bytes: Buffer) => (text += bytes.toString()))
+    const shows = (what: RegExp): Promise<true> =>
+      until(`the terminal to show ${what.source}`, async () => (what.test(text) ? true : undefined))
+    await shows(/mesh first\$ $/)
+    child.stdin.write('sleep 100\n')
+    await shows(/sleep 100\r\n$/)
+    // ^C is for what runs in the shell, not for the shell.
+    child.stdin.write('\u0003')
+    await shows(/\^C\r\nmesh first\$ $/)
+    child.stdin.write('exit 4\n')
+    await shows(/code 4/)
+    child.stdin.end()
+    await closed
+  },
+)

@@ -11,6 +11,7 @@ import { leveldbSteps, sourcesDirectory } from '../../examples/leveldb/steps.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { lastJson } from '../../scripts/cluster.ts'
 import { openLan, type Lan } from '../../scripts/lan.ts'
+import { lacks } from '../support/needs.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
 
 const GRAPH = join(import.meta.dirname, '../../examples/leveldb/graph.ts')
@@ -97,7 +98,7 @@ const Built = z.object({ outputs: z.record(z.string(), z.unknown()) })
 
 test(
   'tree-network: outputs are those of an undisturbed run whatever is killed and parted meanwhile',
-  { timeout: 420_000 },
+  { skip: lacks('ip', 'nft'), timeout: 420_000 },
   async (t) => {
     const lan = lanFor(t)
     if (lan === undefined) return

@@ -17,6 +17,7 @@ import { loopbackId } from '../../src/node/process/loopback-id.ts'
 import { mintToken, TOKEN_MS } from '../../src/wire/access-token.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { isSignedByItself, signRecord, type PeerFacts } from '../../src/wire/peer-record.ts'
+import { lacks } from '../support/needs.ts'
 import { signerOf } from '../wire/samples.ts'
 import { never } from './hosts.ts'
 import { ManualClock } from './manual-clock.ts'
@@ -45,49 +46,40 @@ class WallClock extends ManualClock {
   }
 }
 
-function hasOpenssl(): boolean {
-  try {
-    execFileSync('openssl', ['version'], { stdio: 'ignore' })
-    return true
-  } catch {
-    return false
-  }
-}
-
-test('certificate: OpenSSL reads what was said, on both sides of 2050', (t) => {
-  if (!hasOpenssl()) {
-    t.skip('openssl is not installed')
-    return
-  }
-  const keys = generateKeyPairSync('ec', { namedCurve: 'P-256' })
-  const der = selfSigned(keys, {
-    name: NODE.peerId,
-    serial: Buffer.from('ff00', 'hex'),
-    notBeforeWallMs: Date.UTC(2026, 0, 2, 3, 4, 5),
-    notAfterWallMs: Date.UTC(2051, 10, 12, 13, 14, 15),
-  })
-  const openssl = (...args: readonly string[]): string =>
-    execFileSync('openssl', ['x509', '-inform', 'der', '-noout', ...args], {
-      input: der,
-      encoding: 'utf8',
+test(
+  'certificate: OpenSSL reads what was said, on both sides of 2050',
+  { skip: lacks('openssl') },
+  () => {
+    const keys = generateKeyPairSync('ec', { namedCurve: 'P-256' })
+    const der = selfSigned(keys, {
+      name: NODE.peerId,
+      serial: Buffer.from('ff00', 'hex'),
+      notBeforeWallMs: Date.UTC(2026, 0, 2, 3, 4, 5),
+      notAfterWallMs: Date.UTC(2051, 10, 12, 13, 14, 15),
     })
-  assert.equal(
-    openssl('-subject', '-issuer', '-serial', '-dates', '-fingerprint', '-sha256'),
-    [
-      `subject=CN = ${NODE.peerId}`,
-      `issuer=CN = ${NODE.peerId}`,
-      'serial=01FF00',
-      'notBefore=Jan  2 03:04:05 2026 GMT',
-      'notAfter=Nov 12 13:14:15 2051 GMT',
-      `sha256 Fingerprint=${sha256(der)
-        .toUpperCase()
-        .replaceAll(/(..)(?!$)/g, '$1:')}`,
-      '',
-    ].join('\n'),
-  )
-  assert.match(openssl('-text'), /ecdsa-with-SHA256[\s\S]*prime256v1/)
-  assert(new X509Certificate(der).verify(keys.publicKey))
-})
+    const openssl = (...args: readonly string[]): string =>
+      execFileSync('openssl', ['x509', '-inform', 'der', '-noout', ...args], {
+        input: der,
+        encoding: 'utf8',
+      })
+    assert.equal(
+      openssl('-subject', '-issuer', '-serial', '-dates', '-fingerprint', '-sha256'),
+      [
+        `subject=CN = ${NODE.peerId}`,
+        `issuer=CN = ${NODE.peerId}`,
+        'serial=01FF00',
+        'notBefore=Jan  2 03:04:05 2026 GMT',
+        'notAfter=Nov 12 13:14:15 2051 GMT',
+        `sha256 Fingerprint=${sha256(der)
+          .toUpperCase()
+          .replaceAll(/(..)(?!$)/g, '$1:')}`,
+        '',
+      ].join('\n'),
+    )
+    assert.match(openssl('-text'), /ecdsa-with-SHA256[\s\S]*prime256v1/)
+    assert(new X509Certificate(der).verify(keys.publicKey))
+  },
+)
 
 test('tls-identity: made once, for its owner alone, and made anew before it ends', async () => {
   await using place = await temporary()

@@ -10,6 +10,7 @@ import { test } from 'node:test'
 import { loadAddon } from '../../src/node/process/addon.ts'
 import { openNodeDirectory } from '../../src/node/process/node-directory.ts'
 import type { NodeFile } from '../../src/wire/node-file.ts'
+import { lacks } from '../support/needs.ts'
 import { DIST } from '../support/programs.ts'
 
 const NO_FLOCK = 'mesh-no-such-program'
@@ -115,7 +116,7 @@ for (const flock of [undefined, NO_FLOCK]) {
 
 test('node directory: the addon and flock(1) take the same lock', async (context) => {
   const addon = loadAddon(join(DIST, 'node/process'))
-  if (addon.lock === undefined) return context.skip('no C compiler')
+  if (addon.lock === undefined) return context.skip(lacks('cc') || 'the addon was not compiled')
   await using place = await temporary()
   // The pid in the file excludes nobody here, since it is that of this process.
   const ways = [place.options, { ...place.options, addon, flock: NO_FLOCK }]

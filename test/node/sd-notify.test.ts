@@ -1,6 +1,6 @@
 /** What the service manager is told, through a stand-in for systemd-notify and through the real one. */
 import assert from 'node:assert/strict'
-import { execFileSync, spawn } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chmod, mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -9,6 +9,7 @@ import { createInterface } from 'node:readline'
 import { test } from 'node:test'
 import { pino } from 'pino'
 import { createServiceManager } from '../../src/node/process/sd-notify.ts'
+import { lacks } from '../support/needs.ts'
 import { ManualClock } from './manual-clock.ts'
 
 /** A `systemd-notify` that writes down its arguments and environment. */
@@ -141,36 +142,32 @@ while True:
     print(data.decode().replace("\\n", " "), flush=True)
 `
 
-test('sd-notify: systemd-notify delivers it', async (t) => {
-  for (const [program, flag] of [
-    ['systemd-notify', '--version'],
-    ['python3', '--version'],
-  ] as const) {
-    try {
-      execFileSync(program, [flag], { stdio: 'ignore' })
-    } catch {
-      t.skip(`SKIPPED: ${program} is not installed`)
-      return
-    }
-  }
-  const directory = await mkdtemp(join(tmpdir(), 'mesh-notify-'))
-  const socket = join(directory, 'notify')
-  const receiver = spawn('python3', ['-c', RECEIVER, socket], {
-    stdio: ['ignore', 'pipe', 'inherit'],
-  })
-  const received: string[] = []
-  createInterface(receiver.stdout).on('line', (line) => received.push(line))
-  await until(() => received.length === 1)
-  const { log, lines } = logged()
-  const env = { NOTIFY_SOCKET: socket, PATH: process.env['PATH'] }
-  const service = createServiceManager({ log, clock: new ManualClock() }, { env, pid: process.pid })
-  await service.ready('ready')
-  assert.deepEqual(lines, [])
-  const text = received.join(' ')
-  for (const part of [`MAINPID=${process.pid}`, 'READY=1', 'STATUS=ready'])
-    assert(text.includes(part), text)
-  const exited = once(receiver, 'exit')
-  receiver.kill()
-  await exited
-  await rm(directory, { recursive: true })
-})
+test(
+  'sd-notify: systemd-notify delivers it',
+  { skip: lacks('systemd-notify', 'python3') },
+  async () => {
+    const directory = await mkdtemp(join(tmpdir(), 'mesh-notify-'))
+    const socket = join(directory, 'notify')
+    const receiver = spawn('python3', ['-c', RECEIVER, socket], {
+      stdio: ['ignore', 'pipe', 'inherit'],
+    })
+    const received: string[] = []
+    createInterface(receiver.stdout).on('line', (line) => received.push(line))
+    await until(() => received.length === 1)
+    const { log, lines } = logged()
+    const env = { NOTIFY_SOCKET: socket, PATH: process.env['PATH'] }
+    const service = createServiceManager(
+      { log, clock: new ManualClock() },
+      { env, pid: process.pid },
+    )
+    await service.ready('ready')
+    assert.deepEqual(lines, [])
+    const text = received.join(' ')
+    for (const part of [`MAINPID=${process.pid}`, 'READY=1', 'STATUS=ready'])
+      assert(text.includes(part), text)
+    const exited = once(receiver, 'exit')
+    receiver.kill()
+    await exited
+    await rm(directory, { recursive: true })
+  },
+)

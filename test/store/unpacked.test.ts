@@ -6,19 +6,23 @@ import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
 import { collectBytes } from '../../src/files/collect-bytes.ts'
 import { unpacked } from '../../src/store/unpacked.ts'
+import { lacks } from '../support/needs.ts'
 
-test('unpacked: a body that breaks fails with its own error, not with that of the program', async (t) => {
-  const { stdout, error } = spawnSync('xz', ['-c'], { input: 'an archive' })
-  if (error !== undefined) return t.skip('needs xz')
-  const half = stdout.subarray(0, stdout.byteLength / 2)
-  const lost = new MeshError('MESH0501', 'no node has the rest')
-  async function* broken(): AsyncGenerator<Uint8Array> {
-    yield half
-    throw lost
-  }
-  await assert.rejects(collectBytes(unpacked(Readable.from(broken()), 'xz'), 100), lost)
-  await assert.rejects(collectBytes(unpacked(Readable.from([half]), 'xz'), 100), {
-    code: 'MESH0504',
-    message: 'xz ended with 1',
-  })
-})
+test(
+  'unpacked: a body that breaks fails with its own error, not with that of the program',
+  { skip: lacks('xz') },
+  async () => {
+    const { stdout } = spawnSync('xz', ['-c'], { input: 'an archive' })
+    const half = stdout.subarray(0, stdout.byteLength / 2)
+    const lost = new MeshError('MESH0501', 'no node has the rest')
+    async function* broken(): AsyncGenerator<Uint8Array> {
+      yield half
+      throw lost
+    }
+    await assert.rejects(collectBytes(unpacked(Readable.from(broken()), 'xz'), 100), lost)
+    await assert.rejects(collectBytes(unpacked(Readable.from([half]), 'xz'), 100), {
+      code: 'MESH0504',
+      message: 'xz ended with 1',
+    })
+  },
+)

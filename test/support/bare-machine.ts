@@ -3,9 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-
-/** What scripts/bare-userland.sh has made. */
-export const BARE = process.env['MESH_TEST_BARE']
+import { BARE } from './needs.ts'
 
 export interface BareMachine extends Disposable {
   readonly directory: string

@@ -5,6 +5,7 @@
 import { spawnSync } from 'node:child_process'
 import type { TestContext } from 'node:test'
 import { messageOf } from '../../src/base/errors.ts'
+import { lacks } from './needs.ts'
 
 export interface Star extends Disposable {
   /** The hub's address as the outer machine of this index sees it. */
@@ -39,7 +40,7 @@ export function starFor(
     t.after(() => star[Symbol.dispose]())
     return star
   } catch (error) {
-    t.skip(`no network namespaces can be made here: ${messageOf(error)}`)
+    t.skip(lacks('ip') || `no network namespaces can be made here: ${messageOf(error)}`)
     return undefined
   }
 }

@@ -3,8 +3,9 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../bench/farm/pulling-nodes.ts'
 import { derivation } from '../scheduler/samples.ts'
+import { lacks } from '../support/needs.ts'
 import { openBigMesh } from './big-mesh.ts'
-import { missing, openTab } from './browser.ts'
+import { openTab } from './browser.ts'
 
 const NODES = 500
 const JOBS = 6_000
@@ -13,7 +14,7 @@ const ELEMENTS_MAX = 5_000
 
 test(
   'big-mesh: pages stay small, and follow what goes on',
-  { skip: missing, timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
   async () => {
     await using mesh = await openBigMesh()
     const { owner } = mesh.bench

@@ -3,19 +3,12 @@
  * anybody but its node, an error on the console, a violation of its own security policy.
  */
 import assert from 'node:assert/strict'
-import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import { chromium, type Browser, type BrowserContext, type Page } from 'playwright-core'
 import { z } from 'zod'
 
 const PROGRAM = '/usr/bin/chromium'
 const WAIT_MS = 30_000
-
-/** Why the tests of pages cannot run here; CI has to have all that they need. */
-export const missing =
-  existsSync(PROGRAM) || process.env['CI'] === 'true'
-    ? false
-    : 'there is no Chromium here: apt install chromium'
 
 let browser: Promise<Browser> | undefined
 

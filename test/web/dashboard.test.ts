@@ -6,7 +6,8 @@ import { lastJson } from '../../scripts/cluster.ts'
 import { NodeView, Status } from '../../src/wire/api.ts'
 import { Deed } from '../../src/wire/deeds.ts'
 import { openMesh, startPair, until } from '../e2e/meshes.ts'
-import { barriers, COLOUR_RULES, missing, openTab } from './browser.ts'
+import { lacks } from '../support/needs.ts'
+import { barriers, COLOUR_RULES, openTab } from './browser.ts'
 
 const GRAPH = `mesh = 1
 [derivation.lib]
@@ -57,7 +58,7 @@ const Link = z.object({ url: z.string() })
 
 test(
   'dashboard: one browser at the root of a mesh with one worker',
-  { skip: missing, timeout: 240_000 },
+  { skip: lacks('/usr/bin/chromium'), timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store', isProcess: true })

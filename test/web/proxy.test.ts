@@ -9,9 +9,10 @@ import { systemClock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
 import { freePort, openMesh } from '../e2e/meshes.ts'
-import { runNginx, withoutNginx } from '../e2e/nginx.ts'
+import { runNginx } from '../e2e/nginx.ts'
+import { lacks } from '../support/needs.ts'
 import { signerOf } from '../wire/samples.ts'
-import { missing, openTab } from './browser.ts'
+import { openTab } from './browser.ts'
 
 /** What the manual has for nginx. */
 function textOfManual(): string {
@@ -29,7 +30,7 @@ sealed = false
 
 test(
   'dashboard: behind a reverse proxy with a name and a certificate of its own',
-  { skip: missing || withoutNginx, timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium', 'nginx'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const port = await freePort()

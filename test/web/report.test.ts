@@ -4,7 +4,8 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { pathToFileURL } from 'node:url'
 import { openMesh, startPair } from '../e2e/meshes.ts'
-import { barriers, missing, openTab } from './browser.ts'
+import { lacks } from '../support/needs.ts'
+import { barriers, openTab } from './browser.ts'
 
 const graph = (word: string): string => `mesh = 1
 [derivation.lib]
@@ -24,7 +25,7 @@ sealed = false
 
 test(
   'report: one file tells what failed, and why what was built did not come from the cache',
-  { skip: missing, timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })

@@ -10,7 +10,15 @@ import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../../../src/wire/derivation.ts'
 import { sha256 } from '../../../src/wire/digest.ts'
 import { filesWith } from '../../support/files-with.ts'
-import { Builds, processesWith, readRun, SEALED_METHODS, uniqueSleep, until } from '../builds.ts'
+import {
+  Builds,
+  processesWith,
+  readRun,
+  SEALED_METHODS,
+  uniqueSleep,
+  until,
+  whyNot,
+} from '../builds.ts'
 
 const TOKEN = `npm_${randomBytes(18).toString('hex')}`
 const KEY = `-----BEGIN KEY-----\n${randomBytes(48).toString('base64')}\n-----END KEY-----\n`
@@ -53,8 +61,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
       test(`credentials with ${method}: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
-          const reason = builds.sandbox.reasons.find((line) => line.startsWith(`${method}:`))
-          return context.skip(`this machine cannot seal with ${reason}`)
+          return context.skip(whyNot(method, builds))
         }
         await body(context)
       })

@@ -21,7 +21,15 @@ import { derivation, LINUX } from '../../scheduler/samples.ts'
 import { log, never } from '../../store/support.ts'
 import { filesWith } from '../../support/files-with.ts'
 import { BUILDER } from '../../wire/samples.ts'
-import { Builds, processesWith, SEALED_METHODS, spawnerOf, uniqueSleep, until } from '../builds.ts'
+import {
+  Builds,
+  processesWith,
+  SEALED_METHODS,
+  spawnerOf,
+  uniqueSleep,
+  until,
+  whyNot,
+} from '../builds.ts'
 
 const TOKEN = 'npm_0123456789abcdefghij'
 const give: GiveCredentials = async ({ credentials = [] }) =>
@@ -161,7 +169,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
     void test(`worker: with ${method}, ${what}`, async (context) => {
       await using scene = await open(give, forbid)
       if (scene.builds.sandbox.method === method) await body(scene)
-      else context.skip(`this machine cannot seal with ${method}`)
+      else context.skip(whyNot(method, scene.builds))
     })
 
   check('a build that tells its secret, and fails, leaves nothing of it', async (scene) => {
@@ -234,7 +242,7 @@ test('worker: without a way to get credentials, or without one of them, nothing 
 
 test('worker: a shell in the place of a build has none of its secrets', async (context) => {
   await using scene = await open(give)
-  if (scene.builds.sandbox.method !== 'helper') return context.skip('needs a C compiler')
+  if (scene.builds.sandbox.method !== 'helper') return context.skip(whyNot('helper', scene.builds))
   const input = await scene.openShell('cat $CREDENTIALS_DIRECTORY/npm-token')
   const words = input.split('\0')
   assert(words.includes('/build/home'))

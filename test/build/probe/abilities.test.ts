@@ -10,38 +10,36 @@ import { probeEngines } from '../../../src/build/probe/engines.ts'
 import { readDisk, readProcessor } from '../../../src/build/probe/hardware.ts'
 import { probeKvm } from '../../../src/build/probe/kvm.ts'
 import { findTool } from '../../../src/build/tool-path.ts'
+import { lacks } from '../../support/needs.ts'
 import { makeRoot, put } from './roots.ts'
 
-test('abilities: each is told with what showed it, or with the error', async (t) => {
-  const unshare = findTool('unshare')
-  if (unshare === undefined) {
-    t.skip('this machine has no unshare')
-    return
-  }
-  await using root = await makeRoot()
-  const { namespaces, chroot, overlay } = await probeAbilities({ directory: root.path })
-  assert.deepEqual(Object.keys(namespaces), [...NAMESPACES])
-  for (const ability of [...Object.values(namespaces), chroot, ...Object.values(overlay)])
-    assert.notEqual(ability.why, '')
-  let works = true
-  try {
-    execFileSync(unshare, ['--user', '--map-root-user', 'true'], { stdio: 'ignore' })
-  } catch {
-    works = false
-  }
-  assert.equal(namespaces.user.ok, works, namespaces.user.why)
-  assert.deepEqual(await readdir(root.path), [])
-})
+test(
+  'abilities: each is told with what showed it, or with the error',
+  { skip: lacks('unshare') },
+  async () => {
+    const unshare = findTool('unshare')
+    assert(unshare !== undefined)
+    await using root = await makeRoot()
+    const { namespaces, chroot, overlay } = await probeAbilities({ directory: root.path })
+    assert.deepEqual(Object.keys(namespaces), [...NAMESPACES])
+    for (const ability of [...Object.values(namespaces), chroot, ...Object.values(overlay)])
+      assert.notEqual(ability.why, '')
+    let works = true
+    try {
+      execFileSync(unshare, ['--user', '--map-root-user', 'true'], { stdio: 'ignore' })
+    } catch {
+      works = false
+    }
+    assert.equal(namespaces.user.ok, works, namespaces.user.why)
+    assert.deepEqual(await readdir(root.path), [])
+  },
+)
 
-test('kvm: no device, and one that is none', async (t) => {
+test('kvm: no device, and one that is none', { skip: lacks('perl') }, async () => {
   await using root = await makeRoot({ 'dev/kvm': '' })
   const absent = join(root.path, 'no-kvm')
   const none = { ok: false, why: `there is no ${absent}` }
   assert.deepEqual(await probeKvm({ device: absent }), { host: none, sandbox: none })
-  if (findTool('perl') === undefined && findTool('python3') === undefined) {
-    t.skip('this machine has neither perl nor python3')
-    return
-  }
   const device = join(root.path, 'dev/kvm')
   const { host: plain } = await probeKvm({ device })
   assert.equal(plain.ok, false)

@@ -9,6 +9,7 @@ import {
   registrationOf,
 } from '../../../src/build/probe/emulators.ts'
 import { ELF_KINDS } from '../../../src/build/probe/trial-program.ts'
+import { lacks } from '../../support/needs.ts'
 import { makeRoot, programOf } from './roots.ts'
 
 test('emulators: the line for the kernel, as binfmt_misc.rst has it', () => {
@@ -36,7 +37,8 @@ test('emulators: formats are those of the distribution', async (t) => {
     const format = QEMU_FORMATS.get(system)
     assert.equal(format?.magic, magic.replace('ELF', String.raw`\x45\x4c\x46`))
   }
-  if (compared === 0) t.skip('this machine has no /usr/lib/binfmt.d/qemu-*.conf (qemu-user-static)')
+  if (compared === 0)
+    t.skip(lacks('qemu-aarch64-static') || 'there is no /usr/lib/binfmt.d/qemu-*.conf')
 })
 
 test('emulators: each format takes the programs of its system, and no others', () => {

@@ -15,6 +15,7 @@ import {
 } from '../../../src/build/probe/systems.ts'
 import { registrationOf } from '../../../src/build/probe/emulators.ts'
 import { ELF_KINDS } from '../../../src/build/probe/trial-program.ts'
+import { lacks } from '../../support/needs.ts'
 import { makeRoot, programOf } from './roots.ts'
 
 test('systems: trial programs are files of their systems', () => {
@@ -45,26 +46,27 @@ test('systems: names that kernels give themselves', () => {
 const FOREIGN = systemOfKernel() === 's390x-linux' ? 'aarch64-linux' : 's390x-linux'
 const EMULATOR = FOREIGN === 's390x-linux' ? 'qemu-s390x-static' : 'qemu-aarch64-static'
 
-test('systems: an emulator that is installed runs foreign programs without a registration for all', async (t) => {
-  const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
-  if (emulator === undefined || unshare === undefined) {
-    t.skip(`this machine has no ${emulator === undefined ? EMULATOR : 'unshare'}`)
-    return
-  }
-  const found = await probeAllSystems()
-  const foreign = found.runnable.find(({ system }) => system === FOREIGN)
-  const why = found.others.find(({ system }) => system === FOREIGN)?.why
-  // Kernels before 6.7 register for all machines' users or for nobody.
-  if (foreign === undefined && /mount: .*(?:permission|permitted)/.test(why ?? '')) {
-    t.skip(`this kernel has no private registrations: ${why}`)
-    return
-  }
-  assert.equal(foreign?.how, 'emulated', why)
-  if (foreign.registration !== undefined) {
-    assert.equal(foreign.interpreter, emulator)
-    assert.match(foreign.registration, /^:mesh-[a-z0-9_-]+:M::(?:\\x[0-9a-f]{2}){20}:/)
-  }
-})
+test(
+  'systems: an emulator that is installed runs foreign programs without a registration for all',
+  { skip: lacks('qemu-aarch64-static', 'unshare') },
+  async (t) => {
+    const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
+    assert(emulator !== undefined && unshare !== undefined)
+    const found = await probeAllSystems()
+    const foreign = found.runnable.find(({ system }) => system === FOREIGN)
+    const why = found.others.find(({ system }) => system === FOREIGN)?.why
+    // Kernels before 6.7 register for all machines' users or for nobody.
+    if (foreign === undefined && /mount: .*(?:permission|permitted)/.test(why ?? '')) {
+      t.skip(`this kernel has no private registrations: ${why}`)
+      return
+    }
+    assert.equal(foreign?.how, 'emulated', why)
+    if (foreign.registration !== undefined) {
+      assert.equal(foreign.interpreter, emulator)
+      assert.match(foreign.registration, /^:mesh-[a-z0-9_-]+:M::(?:\\x[0-9a-f]{2}){20}:/)
+    }
+  },
+)
 
 test('systems: without emulators only the machine is left, and each other one says why', async () => {
   await using empty = await makeRoot()
@@ -102,49 +104,50 @@ mask ${'ff'.repeat(20)}
   assert.match(why, /nor is qemu-user-static installed$/)
 })
 
-test('systems: a program that ends as a trial should but runs none of it is no emulator', async (t) => {
-  if (findTool('unshare') === undefined) {
-    t.skip('this machine has no unshare')
-    return
-  }
-  await using root = await makeRoot()
-  // Started for the trial it is given arguments, which the trial does not have.
-  const liar = join(root.path, EMULATOR)
-  await writeFile(liar, programOf(systemOfKernel()))
-  await chmod(liar, 0o755)
-  const { others } = await probeAllSystems({ root: root.path, searchPath: root.path })
-  const why = others.find(({ system }) => system === FOREIGN)?.why ?? ''
-  assert.match(why, /is installed, but: /)
-})
+test(
+  'systems: a program that ends as a trial should but runs none of it is no emulator',
+  { skip: lacks('unshare') },
+  async () => {
+    await using root = await makeRoot()
+    // Started for the trial it is given arguments, which the trial does not have.
+    const liar = join(root.path, EMULATOR)
+    await writeFile(liar, programOf(systemOfKernel()))
+    await chmod(liar, 0o755)
+    const { others } = await probeAllSystems({ root: root.path, searchPath: root.path })
+    const why = others.find(({ system }) => system === FOREIGN)?.why ?? ''
+    assert.match(why, /is installed, but: /)
+  },
+)
 
-test('systems: where user namespaces are forbidden nothing foreign is claimed', async (t) => {
-  const unshare = findTool('unshare')
-  if (unshare === undefined) {
-    t.skip('this machine has no unshare')
-    return
-  }
-  const child = join(import.meta.dirname, 'probe-child.ts')
-  const forbid = 'echo 0 > /proc/sys/user/max_user_namespaces && exec "$@"'
-  const node = [process.execPath, child]
-  let stdout: string
-  try {
-    const ran = await promisify(execFile)(unshare, [
-      ...['--user', '--map-root-user', '--', '/bin/sh', '-c', forbid, 'sh', ...node],
-    ])
-    stdout = ran.stdout
-  } catch (error) {
-    t.skip(`this machine lets nobody make a user namespace to forbid others in: ${String(error)}`)
-    return
-  }
-  const told: { systems: SystemsProbe; user: { ok: boolean; why: string } } = JSON.parse(stdout)
-  assert.equal(told.user.ok, false)
-  assert.match(told.user.why, /^unshare --user --map-root-user: unshare: /)
-  const emulated = told.systems.runnable.filter(
-    ({ how, registration }) => how === 'emulated' && registration !== undefined,
-  )
-  assert.deepEqual(emulated, [])
-  assert.equal(told.systems.runnable[0]?.how, 'native')
-})
+test(
+  'systems: where user namespaces are forbidden nothing foreign is claimed',
+  { skip: lacks('unshare') },
+  async (t) => {
+    const unshare = findTool('unshare')
+    assert(unshare !== undefined)
+    const child = join(import.meta.dirname, 'probe-child.ts')
+    const forbid = 'echo 0 > /proc/sys/user/max_user_namespaces && exec "$@"'
+    const node = [process.execPath, child]
+    let stdout: string
+    try {
+      const ran = await promisify(execFile)(unshare, [
+        ...['--user', '--map-root-user', '--', '/bin/sh', '-c', forbid, 'sh', ...node],
+      ])
+      stdout = ran.stdout
+    } catch (error) {
+      t.skip(`this machine lets nobody make a user namespace to forbid others in: ${String(error)}`)
+      return
+    }
+    const told: { systems: SystemsProbe; user: { ok: boolean; why: string } } = JSON.parse(stdout)
+    assert.equal(told.user.ok, false)
+    assert.match(told.user.why, /^unshare --user --map-root-user: unshare: /)
+    const emulated = told.systems.runnable.filter(
+      ({ how, registration }) => how === 'emulated' && registration !== undefined,
+    )
+    assert.deepEqual(emulated, [])
+    assert.equal(told.systems.runnable[0]?.how, 'native')
+  },
+)
 
 /** Registers in a namespace of its own, as a machine would for all, and starts the rest of its words. */
 const REGISTERED = `mount -t binfmt_misc binfmt_misc /proc/sys/fs/binfmt_misc || exit 3
@@ -152,33 +155,34 @@ printf %s "$1" > /proc/sys/fs/binfmt_misc/register || exit 3
 shift
 exec "$@"`
 
-test('systems: what the kernel has registered counts where it is found from inside of any root', async (t) => {
-  const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
-  if (emulator === undefined || unshare === undefined) {
-    t.skip(`this machine has no ${emulator === undefined ? EMULATOR : 'unshare'}`)
-    return
-  }
-  const child = join(import.meta.dirname, 'probe-child.ts')
-  const line = registrationOf(FOREIGN, { path: emulator, flags: 'F' })
-  for (const [registration, isForAll] of [
-    [line, true],
-    [line.replace(/F$/, ''), false],
-    [line.replace(emulator, '/no/such/emulator').replace(/F$/, ''), false],
-  ] as const) {
-    let stdout: string
-    try {
-      const ran = await promisify(execFile)(unshare, [
-        ...['--user', '--map-root-user', '--mount', '--', '/bin/sh', '-c', REGISTERED, 'sh'],
-        ...[registration, process.execPath, child],
-      ])
-      stdout = ran.stdout
-    } catch (error) {
-      t.skip(`this kernel has no private registrations: ${String(error)}`)
-      return
+test(
+  'systems: what the kernel has registered counts where it is found from inside of any root',
+  { skip: lacks('qemu-aarch64-static', 'unshare') },
+  async (t) => {
+    const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
+    assert(emulator !== undefined && unshare !== undefined)
+    const child = join(import.meta.dirname, 'probe-child.ts')
+    const line = registrationOf(FOREIGN, { path: emulator, flags: 'F' })
+    for (const [registration, isForAll] of [
+      [line, true],
+      [line.replace(/F$/, ''), false],
+      [line.replace(emulator, '/no/such/emulator').replace(/F$/, ''), false],
+    ] as const) {
+      let stdout: string
+      try {
+        const ran = await promisify(execFile)(unshare, [
+          ...['--user', '--map-root-user', '--mount', '--', '/bin/sh', '-c', REGISTERED, 'sh'],
+          ...[registration, process.execPath, child],
+        ])
+        stdout = ran.stdout
+      } catch (error) {
+        t.skip(`this kernel has no private registrations: ${String(error)}`)
+        return
+      }
+      const { systems }: { systems: SystemsProbe } = JSON.parse(stdout)
+      const found = systems.runnable.find(({ system }) => system === FOREIGN)
+      assert.equal(found?.how, 'emulated')
+      assert.equal(found.registration === undefined, isForAll, found.why)
     }
-    const { systems }: { systems: SystemsProbe } = JSON.parse(stdout)
-    const found = systems.runnable.find(({ system }) => system === FOREIGN)
-    assert.equal(found?.how, 'emulated')
-    assert.equal(found.registration === undefined, isForAll, found.why)
-  }
-})
+  },
+)

@@ -2,7 +2,6 @@
 import { spawn, spawnSync } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import type { TestContext } from 'node:test'
 import type { Daemon } from '../../../scripts/cluster.ts'
 
 const FILES: Readonly<Record<string, string>> = {
@@ -145,20 +144,4 @@ export class Bazel implements AsyncDisposable {
 function versionOf(program: string): number | undefined {
   const { status, stdout } = spawnSync(program, ['--version'], { encoding: 'utf8' })
   return status === 0 ? Number(/^bazel (\d+)/m.exec(stdout)?.[1]) : undefined
-}
-
-/** Undefined, and the test is skipped, where there is no such Bazel. */
-export function openBazel(
-  t: TestContext,
-  directory: string,
-  { daemon, program }: { readonly daemon: Daemon; readonly program: string | undefined },
-): Bazel | undefined {
-  if (program !== undefined && versionOf(program) !== undefined)
-    return new Bazel(directory, daemon, program)
-  t.skip(
-    program === 'bazel'
-      ? 'needs bazel (package bazel-bootstrap)'
-      : 'needs MESH_NEWER_BAZEL, which scripts/newer-bazel.sh makes',
-  )
-  return undefined
 }

@@ -4,14 +4,15 @@ import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
 import { openMesh } from '../meshes.ts'
-import { executorAt, openBazel } from './bazel.ts'
+import { Bazel, executorAt } from './bazel.ts'
 
 /** `INFO: 6 processes: 1 internal, 5 remote.` */
 const processesIn = (text: string): string => /processes?: (.*)\./.exec(text)?.[1] ?? text
 
 const buildsWith =
-  (program: string | undefined) =>
+  (program: string) =>
   async (t: TestContext): Promise<void> => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
@@ -21,8 +22,7 @@ const buildsWith =
       mesh.start({ name: 'worker', role: 'worker', parents: [root] }),
     ])
     await mesh.desk(dev).untilReady('worker')
-    await using bazel = openBazel(t, `${mesh.directory}/ann/code`, { daemon: dev, program })
-    if (bazel === undefined) return
+    await using bazel = new Bazel(`${mesh.directory}/ann/code`, dev, program)
     const made = (path: string): string =>
       readFileSync(join(bazel.directory, 'bazel-bin/app', path), 'utf8')
 
@@ -77,12 +77,12 @@ const buildsWith =
 
 test(
   'bazel: builds on the mesh, and takes from it what anybody has built',
-  { timeout: 180_000 },
+  { skip: lacks('bazel'), timeout: 180_000 },
   buildsWith('bazel'),
 )
 
 test(
   'bazel: so does a newer one',
-  { timeout: 180_000 },
-  buildsWith(process.env['MESH_NEWER_BAZEL']),
+  { skip: lacks('a newer Bazel'), timeout: 180_000 },
+  buildsWith(NEWER_BAZEL),
 )

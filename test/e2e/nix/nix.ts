@@ -4,6 +4,7 @@ import { spawn, spawnSync } from 'node:child_process'
 import { copyFileSync, mkdirSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
+import { lacks } from '../../support/needs.ts'
 
 interface Ran {
   readonly code: number
@@ -105,12 +106,10 @@ export function openNix(
   directory: string,
   settings?: Readonly<Record<string, string>>,
 ): Nix | undefined {
-  // As root Nix builds as a user of that group.
-  const hasUsers = '[ "$(id -u)" != 0 ] || getent group nixbld'
-  const hasAll = ['nix-build --version', 'busybox true', 'unshare -m true', hasUsers].every(
-    (command) => spawnSync('sh', ['-c', command]).status === 0,
-  )
-  if (hasAll) return new Nix(directory, settings)
-  t.skip('needs Nix (Debian: nix-bin, nix-setup-systemd, busybox-static) and mount namespaces')
+  const reason =
+    lacks('nix-build', '/bin/busybox', 'xz', 'unshare', 'the build users of Nix') ||
+    (spawnSync('unshare', ['-m', 'true']).status !== 0 && 'no mount namespace can be made here')
+  if (reason === false) return new Nix(directory, settings)
+  t.skip(reason)
   return undefined
 }

@@ -5,13 +5,9 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { temporaryDirectory } from '../../store/support.ts'
+import { lacks } from '../../support/needs.ts'
 
 const RULES = join(import.meta.dirname, '../../../contrib/prometheus/mesh.rules.yml')
-
-const withoutPromtool: string | false =
-  spawnSync('promtool', ['--version']).error === undefined
-    ? false
-    : 'promtool is not installed: apt install prometheus'
 
 /** Values at each minute, as promtool writes them: `0x5 1x9` is 0 six times, and then 1 ten times. */
 type Series = Readonly<Record<string, string>>
@@ -81,7 +77,7 @@ const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[
   [{ 'mesh_wrong_blobs_total{instance="root"}': '0x5 1x24' }, 10, 'MeshWrongBlobs'],
 ]
 
-test('alerts: each fires once when what it is for happens', { skip: withoutPromtool }, () => {
+test('alerts: each fires once when what it is for happens', { skip: lacks('promtool') }, () => {
   const names = [...readFileSync(RULES, 'utf8').matchAll(/- alert: (\w+)/g)].map(([, name]) => name)
   const fired = CASES.flatMap(([, , alert]) => alert ?? [])
   assert.deepEqual(new Set(fired), new Set(names), 'each alert has its case')

@@ -13,6 +13,7 @@ import { cpioOf, fileEntry, MODE } from '../../../src/node/power/boot/cpio.ts'
 import { answerTo, readQuestion } from '../../../src/node/power/boot/dhcp.ts'
 import { TftpServer } from '../../../src/node/power/boot/tftp.ts'
 import { freePort } from '../../e2e/meshes.ts'
+import { lacks } from '../../support/needs.ts'
 
 /** As a network card asks that has PXE of its own. */
 function question(options: readonly (readonly [code: number, value: Uint8Array])[]): Buffer {
@@ -67,31 +68,35 @@ test('boot: iPXE is known by its class; other questions are none, however they a
     assert.doesNotThrow(() => readQuestion(packet.subarray(0, length)))
 })
 
-test('boot: a client fetches a loader by TFTP, with blocks of every size, and nothing else', async (t) => {
-  const directory = mkdtempSync(join(tmpdir(), 'mesh-tftp-'))
-  t.after(() => rmSync(directory, { recursive: true }))
-  const port = await freePort()
-  // A whole number of blocks ends with an empty one.
-  const files = new Map([
-    ['whole', randomBytes(1024 * 4)],
-    ['other', randomBytes(70_001)],
-  ])
-  const read = (path: string) => Promise.resolve(files.get(path))
-  using server = await TftpServer.open({ clock: systemClock(), read }, '127.0.0.1', port)
-  void server
-  const fetched = async (name: string, ...args: readonly string[]): Promise<Buffer> => {
-    const to = join(directory, name)
-    const words = ['tftp', '-g', '-r', name, '-l', to, ...args, '127.0.0.1', String(port)]
-    await promisify(execFile)('busybox', words)
-    return readFileSync(to)
-  }
-  for (const [name, bytes] of files)
-    for (const size of ['512', '1024', '65000'])
-      assert.deepEqual(await fetched(name, '-b', size), bytes, `${name} in blocks of ${size}`)
-  await assert.rejects(fetched('/etc/passwd'), /no such file/)
-})
+test(
+  'boot: a client fetches a loader by TFTP, with blocks of every size, and nothing else',
+  { skip: lacks('/bin/busybox') },
+  async (t) => {
+    const directory = mkdtempSync(join(tmpdir(), 'mesh-tftp-'))
+    t.after(() => rmSync(directory, { recursive: true }))
+    const port = await freePort()
+    // A whole number of blocks ends with an empty one.
+    const files = new Map([
+      ['whole', randomBytes(1024 * 4)],
+      ['other', randomBytes(70_001)],
+    ])
+    const read = (path: string) => Promise.resolve(files.get(path))
+    using server = await TftpServer.open({ clock: systemClock(), read }, '127.0.0.1', port)
+    void server
+    const fetched = async (name: string, ...args: readonly string[]): Promise<Buffer> => {
+      const to = join(directory, name)
+      const words = ['tftp', '-g', '-r', name, '-l', to, ...args, '127.0.0.1', String(port)]
+      await promisify(execFile)('busybox', words)
+      return readFileSync(to)
+    }
+    for (const [name, bytes] of files)
+      for (const size of ['512', '1024', '65000'])
+        assert.deepEqual(await fetched(name, '-b', size), bytes, `${name} in blocks of ${size}`)
+    await assert.rejects(fetched('/etc/passwd'), /no such file/)
+  },
+)
 
-test('boot: an archive is what cpio reads', async (t) => {
+test('boot: an archive is what cpio reads', { skip: lacks('/bin/busybox') }, async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-cpio-'))
   t.after(() => rmSync(directory, { recursive: true }))
   const parts: Uint8Array[] = []

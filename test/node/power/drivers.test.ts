@@ -14,6 +14,7 @@ import { openDriver } from '../../../src/node/power/open-driver.ts'
 import { PowerController } from '../../../src/node/power/power-controller.ts'
 import { liveStatOf } from '../../../src/proc/process-stat.ts'
 import { sealReleased } from '../../../src/wire/trust/secrets.ts'
+import { lacks } from '../../support/needs.ts'
 import { ManualClock } from '../manual-clock.ts'
 import { ipmiSimulator, redfishService, testDomain } from './controllers.ts'
 
@@ -88,36 +89,38 @@ esac
   return { machine, isOn }
 }
 
-test('power: a Redfish service shuts a machine down, and shows what it is', async (t) => {
-  const { directory, run, said } = beside(t)
-  const bmc = await redfishService(t, directory, BMC)
-  assert.deepEqual(await run(bmc.power, 'status'), { isDone: true, isOn: true, note: 'on' })
-  const done = { isDone: true, isOn: true, note: '' }
-  assert.deepEqual(await run(bmc.power, 'on'), { ...done, note: 'it was on already' })
-  assert.deepEqual(await run(bmc.power, 'off'), { ...done, isOn: false, note: 'shut down' })
-  assert.deepEqual(await run(bmc.power, 'on'), done)
-  assert.deepEqual(await run(bmc.power, 'off', { isForced: true }), { ...done, isOn: false })
-  assert.deepEqual(bmc.resets, ['GracefulShutdown', 'On', 'ForceOff'])
-  await openDriver(bmc.power, { ...BMC, outlet: undefined }, driverDeps(directory)).send('network')
-  assert.equal(bmc.resets.at(-1), 'Once Pxe')
-  // Its certificate is its own: the fingerprint is told, and nothing else is sent.
-  const unknown = await run(`redfish:${bmc.origin}`, 'status')
-  assert.equal(unknown.isDone, false)
-  assert.match(unknown.note, /no authority vouches for the certificate/)
-  const other = await run(`redfish:${bmc.origin}#${'0'.repeat(64)}`, 'status')
-  assert.match(other.note, /showed another certificate/)
-  const stranger = { machine: { name: 'ci-a', power: bmc.power, user: 'eve' } }
-  assert.match((await run(bmc.power, 'off', stranger)).note, /refuses the user or the password/)
-  assert.doesNotMatch(said.join(''), new RegExp(BMC.password))
-})
+test(
+  'power: a Redfish service shuts a machine down, and shows what it is',
+  { skip: lacks('openssl') },
+  async (t) => {
+    const { directory, run, said } = beside(t)
+    const bmc = await redfishService(t, directory, BMC)
+    assert.deepEqual(await run(bmc.power, 'status'), { isDone: true, isOn: true, note: 'on' })
+    const done = { isDone: true, isOn: true, note: '' }
+    assert.deepEqual(await run(bmc.power, 'on'), { ...done, note: 'it was on already' })
+    assert.deepEqual(await run(bmc.power, 'off'), { ...done, isOn: false, note: 'shut down' })
+    assert.deepEqual(await run(bmc.power, 'on'), done)
+    assert.deepEqual(await run(bmc.power, 'off', { isForced: true }), { ...done, isOn: false })
+    assert.deepEqual(bmc.resets, ['GracefulShutdown', 'On', 'ForceOff'])
+    await openDriver(bmc.power, { ...BMC, outlet: undefined }, driverDeps(directory)).send(
+      'network',
+    )
+    assert.equal(bmc.resets.at(-1), 'Once Pxe')
+    // Its certificate is its own: the fingerprint is told, and nothing else is sent.
+    const unknown = await run(`redfish:${bmc.origin}`, 'status')
+    assert.equal(unknown.isDone, false)
+    assert.match(unknown.note, /no authority vouches for the certificate/)
+    const other = await run(`redfish:${bmc.origin}#${'0'.repeat(64)}`, 'status')
+    assert.match(other.note, /showed another certificate/)
+    const stranger = { machine: { name: 'ci-a', power: bmc.power, user: 'eve' } }
+    assert.match((await run(bmc.power, 'off', stranger)).note, /refuses the user or the password/)
+    assert.doesNotMatch(said.join(''), new RegExp(BMC.password))
+  },
+)
 
 test(
   'power: ipmitool switches a machine, with the password in no list of processes',
-  {
-    skip: existsSync('/usr/bin/ipmi_sim')
-      ? false
-      : 'needs ipmi_sim and ipmitool (package openipmi)',
-  },
+  { skip: lacks('ipmi_sim', 'ipmitool') },
   async (t) => {
     const { directory, run } = beside(t)
     const { machine, isOn } = switchedMachine(directory)
@@ -141,7 +144,7 @@ test(
 
 test(
   'power: virsh switches a domain of libvirt',
-  { skip: existsSync('/usr/sbin/libvirtd') ? false : 'needs libvirtd and virsh' },
+  { skip: lacks('libvirtd', 'virsh') },
   async (t) => {
     const { directory, run } = beside(t)
     const uri = await testDomain(t, directory)
@@ -160,7 +163,7 @@ test(
 
 test(
   'power: a fence agent switches a machine, with the parameters that it is given',
-  { skip: existsSync('/usr/sbin/fence_ipmilan') ? false : 'needs fence agents and ipmi_sim' },
+  { skip: lacks('fence_ipmilan', 'ipmi_sim', 'ipmitool') },
   async (t) => {
     const { directory, run } = beside(t)
     const { machine, isOn } = switchedMachine(directory)

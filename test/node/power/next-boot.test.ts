@@ -1,12 +1,13 @@
 /** One start of another system: with the real programs of GRUB, and stand-ins for what asks the disk and the firmware. */
 import assert from 'node:assert/strict'
-import { execFileSync, spawnSync } from 'node:child_process'
+import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { entriesOfGrub, setNextBoot } from '../../../src/node/power/next-boot.ts'
+import { lacks } from '../../support/needs.ts'
 
 /** As update-grub writes it. */
 const CONFIG = `if [ "\${next_entry}" ] ; then
@@ -28,8 +29,6 @@ menuentry "Other" --id other {
 	linux /other
 }
 `
-
-const hasGrub = spawnSync('grub-reboot', ['--version']).status === 0
 
 function openMachine(
   t: TestContext,
@@ -68,17 +67,13 @@ test('next-boot: entries of GRUB have titles and ids, those of submenus too', ()
   ])
 })
 
-test(
-  'next-boot: GRUB is told what to start once',
-  { skip: hasGrub ? false : 'needs grub-reboot (Debian: grub2-common)' },
-  async (t) => {
-    const { start, chosen } = openMachine(t)
-    assert.equal(await start('Debian, with Linux 6.1'), 'Debian, with Linux 6.1 (GRUB)')
-    assert.equal(chosen(), 'next_entry=gnulinux-advanced-1>gnulinux-6.1')
-    assert.equal(await start('other'), 'Other (GRUB)')
-    assert.equal(chosen(), 'next_entry=other')
-  },
-)
+test('next-boot: GRUB is told what to start once', { skip: lacks('grub-reboot') }, async (t) => {
+  const { start, chosen } = openMachine(t)
+  assert.equal(await start('Debian, with Linux 6.1'), 'Debian, with Linux 6.1 (GRUB)')
+  assert.equal(chosen(), 'next_entry=gnulinux-advanced-1>gnulinux-6.1')
+  assert.equal(await start('other'), 'Other (GRUB)')
+  assert.equal(chosen(), 'next_entry=other')
+})
 
 test('next-boot: what the machine would stay in is refused', async (t) => {
   for (const [options, why] of [

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { giveMemoryBack, ownMemory } from '../../../src/node/process/give-back.ts'
 import { StepClock } from '../../store/support.ts'
+import { lacks } from '../../support/needs.ts'
 import { DIST } from '../../support/programs.ts'
 
 const MIB = 1024 * 1024
@@ -73,7 +74,7 @@ test('give back: a collection leaves less than there was', () => {
 test('give back: pages of freed buffers between living ones go back, where the addon is there', (context) => {
   const compiled = join(DIST, 'node/process')
   if (!existsSync(join(compiled, `addon-${process.arch}.node`)))
-    return context.skip('no C compiler')
+    return context.skip(lacks('cc') || 'the addon was not compiled')
   const module = join(import.meta.dirname, '../../../src/node/process')
   const script = `const addon = require(process.argv[1] + '/addon.ts').loadAddon(process.argv[2])
     const memory = require(process.argv[1] + '/give-back.ts').ownMemory(addon)

@@ -6,6 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { serviceUnit } from '../../../src/node/program/setup/service-unit.ts'
+import { lacks } from '../../support/needs.ts'
 
 const ANN = { isRoot: false, home: '/ann' }
 
@@ -37,11 +38,9 @@ test('service-unit: paths with what systemd would read as something else', () =>
   assert.match(text, /^ExecStart="\/opt\/a b\/100%%\/\$\$x\/\\"q\\"" run$/m)
 })
 
-const analyze = spawnSync('systemd-analyze', ['--version']).status === 0
-
 test(
   'service-unit: systemd-analyze finds nothing wrong',
-  { skip: analyze ? false : 'needs systemd-analyze (package systemd)' },
+  { skip: lacks('systemd-analyze') },
   () => {
     const directory = mkdtempSync(join(tmpdir(), 'mesh unit-'))
     try {

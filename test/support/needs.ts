@@ -1,0 +1,156 @@
+/**
+ * What tests need beyond npm, and where it comes from. A test says `{ skip: lacks('nginx') }`; `test/run.ts` ends with
+ * the command that installs what the skipped tests lack, and `.ci/run` installs all of it.
+ *
+ * As a program, it prints the Debian packages that this machine lacks.
+ */
+import { spawnSync } from 'node:child_process'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { findTool } from '../../src/build/tool-path.ts'
+
+/** Programs on PATH, or files by their absolute paths, with the Debian packages that provide them. */
+const PACKAGES = {
+  '/bin/busybox': 'busybox-static',
+  '/usr/bin/chromium': 'chromium',
+  '/usr/lib/ipxe/ipxe.efi': 'ipxe',
+  '/usr/share/OVMF/OVMF_CODE_4M.fd': 'ovmf',
+  'aarch64-linux-gnu-gcc': 'gcc-aarch64-linux-gnu libc6-dev-arm64-cross',
+  bash: 'bash',
+  bazel: 'bazel-bootstrap',
+  bwrap: 'bubblewrap',
+  bzip2: 'bzip2',
+  cc: 'gcc libc6-dev',
+  curl: 'curl',
+  dpkg: 'dpkg',
+  fence_ipmilan: 'fence-agents',
+  fish: 'fish',
+  'g++': 'g++',
+  gcc: 'gcc libc6-dev',
+  git: 'git',
+  'grub-reboot': 'grub2-common',
+  ip: 'iproute2',
+  ipmi_sim: 'openipmi',
+  ipmitool: 'ipmitool',
+  libvirtd: 'libvirt-daemon',
+  lintian: 'lintian',
+  make: 'make',
+  mmdebstrap: 'mmdebstrap arch-test',
+  nft: 'nftables',
+  nginx: 'nginx-light',
+  'nix-build': 'nix-bin',
+  openssl: 'openssl',
+  perl: 'perl-base',
+  promtool: 'prometheus',
+  ps: 'procps',
+  python3: 'python3',
+  'qemu-aarch64-static': 'qemu-user-static',
+  'qemu-system-x86_64': 'qemu-system-x86',
+  script: 'bsdutils',
+  setpriv: 'util-linux',
+  'systemd-analyze': 'systemd',
+  'systemd-notify': 'systemd',
+  unshare: 'util-linux',
+  virsh: 'libvirt-clients',
+  xz: 'xz-utils',
+  zsh: 'zsh',
+} as const
+
+type Program = keyof typeof PACKAGES
+
+const placeOf = (variable: string, name: string): string =>
+  process.env[variable] ?? join('/var/cache/mesh-tests', name)
+
+export const BARE = placeOf('MESH_TEST_BARE', 'bare')
+export const BOOT = placeOf('MESH_TEST_BOOT', 'boot')
+export const ARM64 = placeOf('MESH_TEST_ARM64', 'arm64')
+export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
+export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
+
+interface Made {
+  readonly isThere: () => boolean
+  /** Run by root in the checkout. */
+  readonly command: string
+  /** What the command itself needs. */
+  readonly after: readonly string[]
+}
+
+const has = (name: string): boolean =>
+  name.startsWith('/') ? existsSync(name) : findTool(name, process.env['PATH']) !== undefined
+
+/** What scripts of the checkout make, in the order in which they can be run. */
+const MADE = {
+  'the build users of Nix': {
+    // Only root builds as them.
+    isThere: () => process.geteuid?.() !== 0 || spawnSync('id', ['nixbld1']).status === 0,
+    command: 'scripts/nix-users.sh',
+    after: [],
+  },
+  'a bare userland': {
+    isThere: () => has(join(BARE, 'usr/bin/curl')),
+    command: `scripts/bare-userland.sh ${BARE}`,
+    after: ['mmdebstrap'],
+  },
+  'a boot userland': {
+    isThere: () => has(join(BOOT, 'usr/bin/busybox')),
+    command: `scripts/boot-userland.sh ${BARE} ${BOOT}`,
+    after: ['a bare userland', '/bin/busybox'],
+  },
+  'an arm64 userland': {
+    isThere: () => has(join(ARM64, 'usr/bin/gcc')),
+    command: `scripts/arm64-userland.sh ${ARM64}`,
+    after: ['mmdebstrap'],
+  },
+  'a newer make and ninja': {
+    isThere: () => has(join(NEWER_TOOLS, 'bin/make')),
+    command: `scripts/newer-tools.sh ${NEWER_TOOLS}`,
+    after: ['mmdebstrap'],
+  },
+  // It comes last, since Debian has no package of the micromamba that the script needs.
+  'a newer Bazel': {
+    isThere: () => has(NEWER_BAZEL),
+    command: `scripts/newer-bazel.sh ${join(NEWER_BAZEL, '..')}`,
+    after: [],
+  },
+} as const satisfies Record<string, Made>
+
+export type Need = Program | keyof typeof MADE
+
+const made: ReadonlyMap<string, Made> = new Map(Object.entries(MADE))
+const packages: ReadonlyMap<string, string> = new Map(Object.entries(PACKAGES))
+const PREFIX = 'not installed: '
+
+const isThere = (need: string): boolean => made.get(need)?.isThere() ?? has(need)
+
+/** The reason to skip a test that needs all of these; false where this machine has them. */
+export function lacks(...needs: readonly Need[]): string | false {
+  const lacking = needs.filter((need) => !isThere(need))
+  return lacking.length > 0 && `${PREFIX}${lacking.join(', ')}`
+}
+
+function packagesOf(needs: Iterable<string>): string[] {
+  const names = [...needs].flatMap((need) => packages.get(need)?.split(' ') ?? [])
+  return [...new Set(names)].toSorted()
+}
+
+/** A shell command for root that installs what these reasons of `lacks` name. Other reasons are ignored. */
+export function installCommand(reasons: readonly string[]): string | undefined {
+  const needs = new Set(
+    reasons.flatMap((reason) =>
+      reason.startsWith(PREFIX) ? reason.slice(PREFIX.length).split(', ') : [],
+    ),
+  )
+  for (const need of needs)
+    for (const before of made.get(need)?.after ?? []) if (!isThere(before)) needs.add(before)
+  const names = packagesOf(needs).join(' ')
+  const steps = [
+    ...(names === ''
+      ? []
+      : ['apt-get update', `apt-get install -y --no-install-recommends ${names}`]),
+    ...[...made].filter(([need]) => needs.has(need)).map(([, { command }]) => command),
+  ]
+  return steps.length === 0 ? undefined : steps.join(' && ')
+}
+
+if (import.meta.main)
+  console.log(packagesOf([...packages.keys()].filter((name) => !has(name))).join(' '))
