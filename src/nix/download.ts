@@ -2,6 +2,7 @@
 import { isSet } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
+import { encodeNix32 } from './nix32.ts'
 
 /** Builders that are no programs. */
 export const isBuiltin = ({ builder }: StoreDerivation): boolean => builder.startsWith('builtin:')
@@ -15,7 +16,7 @@ export interface Download {
   readonly isUnpacked: boolean
 }
 
-/** The sources that Guix has kept, by their content. */
+/** The sources that Guix has kept: `guix publish` serves them as `/file/NAME/sha256/HASH`, with HASH in Nix base 32. */
 const KEPT = 'https://ci.guix.gnu.org/file'
 
 /**
@@ -35,7 +36,7 @@ export function downloadOf(derivation: StoreDerivation, mirrors: string): Downlo
   const urls = written.length === 0 ? [url] : written.flatMap((each) => fromMirrors(each, mirrors))
   if (builder === 'builtin:download' && sha256 !== undefined) {
     const name = fixed.path.slice(fixed.path.lastIndexOf('/') + 34)
-    urls.push(`${KEPT}/${name}/sha256/${sha256}`)
+    urls.push(`${KEPT}/${name}/sha256/${encodeNix32(Buffer.from(sha256, 'hex'))}`)
   }
   return {
     urls,

@@ -18,9 +18,10 @@ import {
 import { refOfBytes } from '../wire/digest.ts'
 import { systemNamed } from '../wire/systems.ts'
 import { encodeTree, type Entry } from '../wire/tree.ts'
-import { Attributes, isSet } from './attributes.ts'
+import { Attributes } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import { printDerivation, type StoreDerivation } from './derivation-text.ts'
+import { isBuiltin } from './download.ts'
 import { baseOf, hashIn, nameOf } from './store-path.ts'
 
 /** What Hydra gives to builds that ask for nothing else. */
@@ -30,7 +31,7 @@ export const STORE_RUN: RunLimits = {
   maxSilentMs: 3600_000,
 }
 const NAME_CHARS_MAX = 100
-/** Processors of a build that says that it can use several. */
+/** The most CPUs of one build. */
 const CPUS_MAX = 64
 /** What Nix asks for that every machine of a mesh has, or that is said by the processors. */
 const PLAIN_FEATURES = new Set(['big-parallel', 'benchmark', 'nixos-test', 'uid-range'])
@@ -119,8 +120,13 @@ export function objectsDerivation(
 }
 
 function needsOf(derivation: StoreDerivation): Needs {
-  const asked = new Attributes(derivation).wordsOf('requiredSystemFeatures') ?? []
-  const isParallel = isSet(derivation, 'enableParallelBuilding') || asked.includes('big-parallel')
+  const attributes = new Attributes(derivation)
+  const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
+  // A derivation does not show that its builder is parallel: Guix has no attribute for it, and in nixpkgs the hooks of
+  // CMake, Meson and Cargo decide at build time. So a build gets the free CPUs unless it is known to be serial.
+  const isSerial =
+    attributes.wordsOf('enableParallelBuilding')?.join('') === '' && !asked.includes('big-parallel')
+  const isParallel = !isSerial && !isBuiltin(derivation)
   return {
     cpus: { min: 1, max: isParallel ? CPUS_MAX : 1 },
     memoryBytes: 0,

@@ -1,5 +1,7 @@
 with import ./prelude.nix; let
   source = builtins.toFile "greeting" "see ${bb}\n";
+  # The number of CPUs depends on the machine.
+  environment = "${bb} env | ${bb} sed 's/^NIX_BUILD_CORES=[1-9][0-9]*/NIX_BUILD_CORES=N/' | ${bb} sort";
 in rec {
   flat = mk "flat.txt" { outputHashMode = "flat"; outputHashAlgo = "sha1"; outputHash = "22596363b3de40b06f981fb85d82312e8c0ed511"; }
     "echo hello world > $out";
@@ -8,12 +10,12 @@ in rec {
   lib = mk "lib-1.0" { outputs = [ "out" "dev" "doc" ]; }
     "${bb} mkdir $out $dev $doc; echo lib > $out/lib; echo see $out > $dev/h; ${bb} cat ${source} > $doc/d";
   top = mk "top" { quote = "tab\there \"quoted\" back\\slash\nnewline"; d = lib.dev; inherit flat tree; } ''
-    echo made the top; ${bb} mkdir $out; ${bb} env | ${bb} sort > $out/env; ${bb} cat $flat $tree/f $d/h > $out/text
+    echo made the top; ${bb} mkdir $out; ${environment} > $out/env; ${bb} cat $flat $tree/f $d/h > $out/text
     ${bb} cat /etc/passwd /etc/group /etc/hosts > $out/etc; ${bb} id >> $out/etc; ${bb} hostname >> $out/etc
     ${bb} ln -s nowhere $out/link; ${bb} touch $out/run $out/odd; ${bb} chmod 610 $out/odd; ${bb} chmod 4755 $out/run || ${bb} chmod 755 $out/run
     if ${bb} mkdir /homeless-shelter; then echo it has a home >> $out/etc; fi'';
   files = mk "files" { big = "BIG"; passAsFile = [ "big" ]; exportReferencesGraph = [ "graph" lib.dev ]; }
-    "${bb} cat $bigPath graph > $out; ${bb} env | ${bb} sort >> $out";
+    "${bb} cat $bigPath graph > $out; ${environment} >> $out";
   attrs = mk "attrs" { __structuredAttrs = true; list = [ "a" "b c" ]; num = 3; flag = true; nested = { x = [ lib.dev ]; }; q = "it's";
     sorted = { "10" = "a"; "9" = "b"; }; big = 9007199254740993; real = 1.5; whole = 2.0; prefix = builtins.placeholder "out"; }
     ''out=$(${bb} sed -n 's/.*"outputs":{"out":"\([^"]*\)".*/\1/p' .attrs.json); ${bb} cat .attrs.json .attrs.sh > $out'';

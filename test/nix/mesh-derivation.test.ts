@@ -1,0 +1,60 @@
+/** How many CPUs a derivation of Nix or Guix gets, and where its download is looked for. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import type { StoreDerivation } from '../../src/nix/derivation-text.ts'
+import { downloadOf } from '../../src/nix/download.ts'
+import { meshDerivation, STORE_RUN } from '../../src/nix/mesh-derivation.ts'
+import { EMPTY_DIGEST } from '../../src/wire/digest.ts'
+
+const NIX = '/nix/store/qr9jjilsw13hka8ypvkj0vyjf49yyx7q-hello-2.10'
+const GUIX = '/gnu/store/hbdalsf5lpf01x4dcknwx6xbn6n5km6k-hello-2.10.tar.gz'
+/** The source of GNU Hello 2.10. */
+const HELLO_SHA256 = '31e066137a962676e89f69d1b65382de95a7ef7d914b8cb956f41ea72e0f516b'
+
+const derivationOf = (
+  path: string,
+  env: Readonly<Record<string, string>>,
+  builder = '/bin/sh',
+): StoreDerivation => ({
+  outputs: [
+    builder.startsWith('builtin:')
+      ? { name: 'out', path, algorithm: 'sha256', hash: HELLO_SHA256 }
+      : { name: 'out', path, algorithm: '', hash: '' },
+  ],
+  inputDerivations: [],
+  inputSources: [],
+  system: 'x86_64-linux',
+  builder,
+  args: [],
+  env: Object.entries(env),
+})
+
+test('mesh-derivation: a build may have many CPUs unless it is known to be serial', () => {
+  const recipe = { kind: 'file', digest: EMPTY_DIGEST, size: 0, executable: false } as const
+  const given = { name: 'hello', recipe, inputs: {}, run: STORE_RUN, where: '' }
+  for (const [derivation, max] of [
+    [derivationOf(GUIX, {}), 64],
+    [derivationOf(NIX, {}), 64],
+    [derivationOf(NIX, { enableParallelBuilding: '1' }), 64],
+    [derivationOf(NIX, { enableParallelBuilding: '' }), 1],
+    [derivationOf(NIX, { __json: '{"enableParallelBuilding":false}' }), 1],
+    [derivationOf(NIX, { enableParallelBuilding: '', requiredSystemFeatures: 'big-parallel' }), 64],
+    [derivationOf(GUIX, {}, 'builtin:download'), 1],
+  ] as const)
+    assert.deepEqual(
+      meshDerivation(derivation, given).needs.cpus,
+      { min: 1, max },
+      JSON.stringify(derivation),
+    )
+})
+
+test('download: the last URL of a Guix source has its hash in the base 32 of Nix', () => {
+  const url = 'https://ftp.gnu.org/gnu/hello/hello-2.10.tar.gz'
+  const derivation = derivationOf(GUIX, { url: `"${url}"` }, 'builtin:download')
+  // As the package definition of Guix has it.
+  const hash = '0ssi1wpaf7plaswqqjwigppsg5fyh99vdlb9kzl7c9lng89ndq1i'
+  assert.deepEqual(downloadOf(derivation, '')?.urls, [
+    url,
+    `https://ci.guix.gnu.org/file/hello-2.10.tar.gz/sha256/${hash}`,
+  ])
+})
