@@ -1,7 +1,9 @@
 /** One attempt as its worker holds it: the lease, the phase that it is in, and what is known of it so far. */
+import { appendFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import type { Phases } from '../../wire/facts.ts'
+import { encodeLogRecord } from '../../wire/log-record.ts'
 import type { Measured } from '../../wire/result.ts'
 import type { Lease, Limits, RunningAttempt } from '../../wire/work-messages.ts'
 import type { Build, BuildSpec } from '../executor.ts'
@@ -107,6 +109,14 @@ export class Attempt {
     this.#phase = phase
     this.#phaseSinceMs = nowMs
     this.#onPhase()
+  }
+
+  /** Adds a line to the log of an attempt that runs no builder. Readers of the live log get it at once. */
+  logLine(line: string): void {
+    const atMs = Math.max(0, Math.round(this.#clock.nowMs() - this.#phaseSinceMs))
+    const record = encodeLogRecord({ stream: 'mesh', atMs, bytes: Buffer.from(`${line}\n`) })
+    appendFileSync(this.logPath, record)
+    this.logGrew(this.#logBytes + record.byteLength)
   }
 
   logGrew(sizeBytes: number): void {

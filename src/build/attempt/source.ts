@@ -1,11 +1,9 @@
 /** An attempt that builds nothing: it fetches a declared source, and tells its log where from. */
-import { appendFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Action } from '../../wire/action.ts'
-import { encodeLogRecord } from '../../wire/log-record.ts'
 import type { Usage } from '../../wire/result.ts'
 import type { AttemptOutcome } from '../../wire/work-messages.ts'
 import { fetchSource, type FetchEnd } from '../builtin-fetch.ts'
@@ -30,7 +28,7 @@ export async function obtainSource(
   const startedMs = clock.nowMs()
   const path = join(directory, 'source')
   const options = { urls: lease.urls, mirrors, sha256: action.fetch, path, signal }
-  const end = await fetchLogged(clock, attempt, options)
+  const end = await fetchSource({ clock }, options, (line) => attempt.logLine(line))
   if (end.kind !== 'fetched') return outcomeOf(end)
   const ref = await store.putFile(path, { move: true })
   attempt.bytes.mirror += ref.size
@@ -39,21 +37,6 @@ export async function obtainSource(
     outputs: { out: { kind: 'file', ...ref, executable: false } },
     usage: { wallMs: Math.round(clock.nowMs() - startedMs), cpuMs: 0, maxRssBytes: 0 },
   }
-}
-
-/** Fetches a source. The log of the attempt tells what each address has answered. */
-export async function fetchLogged(
-  clock: Clock,
-  attempt: Attempt,
-  options: Parameters<typeof fetchSource>[1],
-): Promise<FetchEnd> {
-  const startedMs = clock.nowMs()
-  return await fetchSource({ clock }, options, (line) => {
-    const atMs = Math.round(clock.nowMs() - startedMs)
-    const record = encodeLogRecord({ stream: 'mesh', atMs, bytes: Buffer.from(`${line}\n`) })
-    appendFileSync(attempt.logPath, record)
-    attempt.logGrew(statSync(attempt.logPath).size)
-  })
 }
 
 export function outcomeOf({

@@ -10,9 +10,10 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { readerOf } from '../../store/read-blob.ts'
 import { unpacked } from '../../store/unpacked.ts'
 import { isDigest } from '../../wire/digest.ts'
+import { fetchSource } from '../builtin-fetch.ts'
 import type { Attempt } from './attempt.ts'
 import { failed } from './ends.ts'
-import { fetchLogged, outcomeOf, type SourceEnd } from './source.ts'
+import { outcomeOf, type SourceEnd } from './source.ts'
 import type { StoreBuild } from './store-build.ts'
 import { storeObjects } from './store-objects.ts'
 
@@ -36,13 +37,14 @@ export async function downloadObject(
   const place = join(directory, 'out', basename(output.path))
   await mkdir(join(directory, 'out'))
   const { urls, sha256 = '', isExecutable, isUnpacked } = download
-  const end = await fetchLogged(clock, attempt, {
+  const options = {
     urls,
     mirrors: [],
     sha256: isDigest(sha256) && !isUnpacked ? sha256 : undefined,
     path: isUnpacked ? source : place,
     signal,
-  })
+  }
+  const end = await fetchSource({ clock }, options, (line) => attempt.logLine(line))
   if (end.kind !== 'fetched') return outcomeOf(end)
   if (isUnpacked) {
     const archive = unpacked(

@@ -1,12 +1,10 @@
 /** Objects of Nix and Guix that exist already: out of the inputs of an action, or fetched from binary caches. */
-import { open } from 'node:fs/promises'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { closureOf, encodeClosure, type Closure } from '../../nix/closure.ts'
 import { parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Action } from '../../wire/action.ts'
-import { encodeLogRecord } from '../../wire/log-record.ts'
 import type { Entry } from '../../wire/tree.ts'
 import { fetchNar } from '../fetch-nar.ts'
 import type { Attempt } from './attempt.ts'
@@ -34,22 +32,17 @@ export async function fetchObjects(
 ): Promise<SourceEnd> {
   const startedMs = clock.nowMs()
   const known = new Map(inputs)
-  await using spool = await open(attempt.logPath, 'a')
-  const say = async (line: string): Promise<void> => {
-    const atMs = Math.round(clock.nowMs() - startedMs)
-    await spool.write(encodeLogRecord({ stream: 'mesh', atMs, bytes: Buffer.from(`${line}\n`) }))
-  }
   for (const info of infos) {
     const { path, nar, references, url } = info
     if (known.has(path)) continue
-    await say(`fetching ${url}`)
+    attempt.logLine(`fetching ${url}`)
     try {
       const entry = await fetchNar(store, info, attempt.signal)
       attempt.bytes.mirror += nar.sizeBytes
       known.set(path, { path, entry, nar, references: references.toSorted() })
     } catch (error) {
       attempt.signal.throwIfAborted()
-      await say(messageOf(error))
+      attempt.logLine(messageOf(error))
       // Another node may reach the cache.
       if (error instanceof MeshError && ['MESH0502', 'MESH0504'].includes(error.code))
         return { kind: 'infrastructure', code: 'MESH0504', message: error.message }

@@ -1,9 +1,11 @@
 /** Binary caches of others: the mesh takes from them what it lacks, and passes it on. */
 import assert from 'node:assert/strict'
-import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { once } from 'node:events'
+import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { createServer } from 'node:http'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { openMesh, submitted, type Mesh } from '../meshes.ts'
+import { openMesh, submitted, until, type Mesh } from '../meshes.ts'
 import { startNginx } from '../nginx.ts'
 import { openNix, type Nix } from './nix.ts'
 
@@ -100,6 +102,29 @@ test('nix: a cache that lies or breaks is told of', { timeout: 120_000 }, async 
     failed: 0,
     cancelled: 0,
   })
+
+  // While a cache does not send an archive, the log of the job names it.
+  const silent = createServer(({ url = '' }, response) => {
+    const file = join(cache.directory, url)
+    if (!existsSync(file)) response.writeHead(404).end()
+    else if (!url.startsWith('/nar/')) response.end(readFileSync(file))
+  }).listen(0, '127.0.0.1')
+  t.after(() => silent.close().closeAllConnections())
+  await once(silent, 'listening')
+  const address = silent.address()
+  assert(typeof address === 'object' && address !== null)
+  const flags = ['--upstream', `http://127.0.0.1:${address.port}`, '--upstream-key', cache.key]
+  const waiting = mesh.desk(
+    await mesh.start({ name: 'waiting', role: 'root,worker,store', args: flags }),
+  )
+  assert.equal((await waiting.mesh('submit', '--detach', nix.root + lib)).code, 0)
+  await until('the URL in the log', async () => {
+    const [job] = await waiting.jobs()
+    const { stdout, stderr } = await waiting.mesh('logs', job?.id ?? '')
+    return /fetching http:\S+\.nar/.exec(stdout + stderr) ?? undefined
+  })
+  silent.close().closeAllConnections()
+
   for (const name of readdirSync(join(cache.directory, 'nar'))) {
     const file = join(cache.directory, 'nar', name)
     writeFileSync(
