@@ -26,7 +26,7 @@ import { SourceHealth } from './fetch/source-health.ts'
 import { remember } from '../base/oldest.ts'
 import { orAborted } from '../base/or-aborted.ts'
 import { within } from './stall-limit.ts'
-import type { SwarmFetched, Swarms } from './swarm/swarms.ts'
+import type { Swarms } from './swarm/swarms.ts'
 
 /** Blobs, or batches of small ones, that are fetched at a time. */
 const FETCHES_AT_ONCE = 8
@@ -39,6 +39,8 @@ const TREE_BLOBS_MAX = 500_000
 /** Directories that are remembered, each of up to some 250 names: most jobs of a graph have the same ones. */
 const KNOWN_TREES_MAX = 200
 const KNOWN_TREE_BYTES_MAX = 16 * 1024
+/** How often a directory is fetched again that was evicted before it could be read. */
+const REFETCHES_MAX = 3
 
 /** Bytes by where they came from. */
 export interface FetchedBytes {
@@ -234,36 +236,26 @@ class StoreFetcher implements Fetcher {
     if (found === undefined) return undefined
     using _ = await this.#deps.reserve?.(ref)
     let mirrorBytes = 0
-    let receivedBytes = 0
-    const fetch = (): Promise<SwarmFetched> =>
-      swarms.fetch(ref, found.list, {
-        stages: [
-          // The peer that gave the list can be reached. It may be a store node that has just got the blob for this one.
-          async () => [
-            ...(found.source.kind === 'peer' ? [found.source] : []),
-            ...(options.hints ?? []),
-            ...((await located()).get(ref.digest) ?? []),
-          ],
-          async () => this.#mirrors,
+    const { end, localBytes } = await swarms.fetch(ref, found.list, {
+      stages: [
+        // The peer that gave the list can be reached. It may be a store node that has just got the blob for this one.
+        async () => [
+          ...(found.source.kind === 'peer' ? [found.source] : []),
+          ...(options.hints ?? []),
+          ...((await located()).get(ref.digest) ?? []),
         ],
-        signal: options.signal,
-        onBytes: ({ kind }, byteCount) => {
-          receivedBytes += byteCount
-          this.totals[kind] += byteCount
-          options.meter?.came(byteCount)
-          if (kind === 'mirror') mirrorBytes += byteCount
-        },
-      })
-    const first = await fetch()
-    let { end } = first
-    // A source that gave a part and was lost may be there again, as a laptop that has changed networks. The part is kept.
-    for (let before = 0; end === 'no sources' && receivedBytes > before;) {
-      before = receivedBytes
-      end = (await fetch()).end
-    }
+        async () => this.#mirrors,
+      ],
+      signal: options.signal,
+      onBytes: ({ kind }, byteCount) => {
+        this.totals[kind] += byteCount
+        options.meter?.came(byteCount)
+        if (kind === 'mirror') mirrorBytes += byteCount
+      },
+    })
     if (end === 'done') {
-      const mirror = Math.min(mirrorBytes, ref.size - first.localBytes)
-      return { local: first.localBytes, mirror, peer: ref.size - first.localBytes - mirror }
+      const mirror = Math.min(mirrorBytes, ref.size - localBytes)
+      return { local: localBytes, mirror, peer: ref.size - localBytes - mirror }
     }
     log.info({ digest: ref.digest, end }, 'blob is fetched whole: in parts it could not be had')
     if (end === 'list is wrong')
@@ -519,9 +511,15 @@ class StoreFetcher implements Fetcher {
         'MESH0210',
         `a tree claims ${ref.size} bytes, the limit is ${OBJECT_BYTES_MAX}`,
       )
-    for (;;) {
+    for (let refetches = 0; ; refetches++) {
       const bytes = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
       if (bytes !== undefined) return decodeTree(bytes)
+      if (refetches === REFETCHES_MAX)
+        throw new MeshError(
+          'MESH0503',
+          `the directory ${cidOf(ref.digest, 'object')} was fetched ${REFETCHES_MAX} more times, and the store lost it each time before it could be read`,
+          { hints: ['see what fills the store: mesh du'] },
+        )
       await this.fetch(ref, options) // evicted since it was fetched
     }
   }

@@ -594,3 +594,16 @@ test('fetcher: a tree that is none is refused', async () => {
     code: 'MESH0210',
   })
 })
+
+test('fetcher: a directory that the store loses again and again is given up', async () => {
+  const listing = encodeTree([])
+  const ref = refOf(listing)
+  const { store, fetcher } = setUp()
+  const source = new FakeSource('peer', () => pieces(listing))
+  store.read = async (digest) => void (await store.delete(digest))
+  await assert.rejects(
+    fetcher.fetchTrees([{ kind: 'dir', ...ref }], { hints: [source], signal: never }),
+    { code: 'MESH0503', message: /the store lost it each time/ },
+  )
+  assert.equal(source.asked.length, 4)
+})

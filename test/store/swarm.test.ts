@@ -239,6 +239,45 @@ test('swarm: a lone liar is found out, the next source is used', async () => {
   assert(node.health.isBanned(liar, 0))
 })
 
+for (const sendsParts of [true, false])
+  test(`swarm: the only source has a damaged copy: it is named and banned (parts: ${sendsParts})`, async () => {
+    await using mesh = new SwarmMesh()
+    const whole = source('mirror', { kind: 'mirror', bytes: damaged(2 * MIB), list: LIST })
+    const mirror: BlobSource = {
+      ...whole,
+      fetch: (ref, range) =>
+        sendsParts || range.lengthBytes === undefined
+          ? whole.fetch(ref, range)
+          : Promise.reject(new OnlyWhole()),
+    }
+    const node = await mesh.add('node', { mirrors: [mirror] })
+    await assert.rejects(node.fetcher.fetch(REF, { signal: never }), {
+      code: 'MESH0501',
+      message: /mirror: sent wrong bytes/,
+    })
+    assert.equal(node.health.report(mirror, 0).wrong, 1)
+    const receivedBytes = node.fetcher.totals.mirror
+    assert(receivedBytes <= (sendsParts ? 2 : 3) * REF.size, `${receivedBytes} bytes came`)
+  })
+
+test('swarm: a source that always breaks off within the first chunk is given up', async () => {
+  const clock = new StepClock()
+  await using mesh = new SwarmMesh()
+  const flaky: BlobSource = {
+    ...source('flaky', { kind: 'mirror', list: LIST }),
+    fetch: async (_, { offsetBytes }) =>
+      (async function* () {
+        yield WHOLE.subarray(offsetBytes, offsetBytes + 1_000)
+        throw new SourceError('failed', 'connection reset')
+      })(),
+  }
+  const node = await mesh.add('node', { clock, mirrors: [flaky] })
+  await assert.rejects(clock.run(node.fetcher.fetch(REF, { signal: never })), {
+    code: 'MESH0501',
+    message: /flaky: connection reset/,
+  })
+})
+
 test('swarm: with a forged list that adds up its source is banned, not the senders of chunks', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')

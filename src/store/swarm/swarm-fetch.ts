@@ -56,6 +56,9 @@ export interface SwarmFetchOptions {
 /** `done`: every chunk is here. Otherwise why not. */
 export type SwarmEnd = 'done' | 'no sources' | 'list is wrong'
 
+/** Neighbours that sent a wrong chunk, each with its sources. They stay out for all rounds of one fetch. */
+export type Liars = Map<string, readonly BlobSource[]>
+
 export class SwarmFetch implements Seeker {
   readonly #deps: SwarmFetchDeps
   readonly #swarm: Swarm
@@ -67,7 +70,7 @@ export class SwarmFetch implements Seeker {
   readonly #peers = new Map<string, SwarmPeer>()
   /** Taken in, by name. */
   readonly #sources = new Map<string, BlobSource>()
-  readonly #liars = new Map<string, readonly BlobSource[]>()
+  readonly #liars: Liars
   readonly #asks = new Map<number, AbortController>()
   readonly #writeRoom = new ByteWindow({ bytesMax: WRITES_MAX })
   readonly #cutter: ChunkCutter
@@ -97,12 +100,13 @@ export class SwarmFetch implements Seeker {
 
   constructor(
     deps: SwarmFetchDeps,
-    parts: { readonly swarm: Swarm; readonly partial: PartialBlob },
+    parts: { readonly swarm: Swarm; readonly partial: PartialBlob; readonly liars: Liars },
     options: SwarmFetchOptions,
   ) {
     this.#deps = deps
     this.#swarm = parts.swarm
     this.#partial = parts.partial
+    this.#liars = parts.liars
     this.#options = options
     this.#stages = options.stages
     this.#signal = AbortSignal.any([options.signal, this.#leaving.signal])
@@ -121,6 +125,7 @@ export class SwarmFetch implements Seeker {
     const onChunk = (chunk: number): unknown =>
       this.#swarm.core.got(chunk, this.#writing.get(chunk) ?? '')
     stack.use(this.#partial.onChunk(onChunk))
+    for (const liar of this.#liars.keys()) this.#swarm.ban(liar)
     stack.use(this.#swarm.seek(this))
     try {
       if (signal.aborted) onAbort()
@@ -266,7 +271,7 @@ export class SwarmFetch implements Seeker {
   }
 
   #know(peer: SwarmPeer): boolean {
-    if (this.#peers.has(peer.peerId)) return false
+    if (this.#peers.has(peer.peerId) || this.#liars.has(peer.peerId)) return false
     this.#peers.set(peer.peerId, peer)
     this.#swarm.core.know(peer.peerId)
     return true

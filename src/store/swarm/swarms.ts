@@ -10,11 +10,12 @@ import { encodeChunkList, type ChunkList } from '../../wire/chunk-list.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import type { SwarmDoor, SwarmLink, SwarmMessage } from '../cas/swarm-door.ts'
-import type { PartialBlobs } from '../partial/partial-blobs.ts'
+import type { PartialBlob, PartialBlobs } from '../partial/partial-blobs.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { Swarm } from './swarm.ts'
 import {
   SwarmFetch,
+  type Liars,
   type SwarmEnd,
   type SwarmFetchDeps,
   type SwarmFetchOptions,
@@ -60,32 +61,51 @@ export class Swarms implements SwarmDoor, Disposable {
    * next time if it fails. Throws MESH0503 for a full disk.
    */
   async fetch(ref: BlobRef, list: ChunkList, options: SwarmFetchOptions): Promise<SwarmFetched> {
-    const { partials, log } = this.#deps
-    await using partial = await partials.open(ref, list)
-    await partial.fillFromLocal()
-    const have = ChunkSet.fromBytes(partial.list.chunks.length, new Uint8Array(partial.bitmap()))
-    let localBytes = 0
-    for (const chunk of have) localBytes += partial.list.chunks[chunk]?.length ?? 0
-    options.signal.throwIfAborted()
+    const liars: Liars = new Map()
+    let localBytes: number | undefined
+    // A source that was lost may be back, as a laptop that has changed networks. So another round follows each one that
+    // added verified chunks. Wrong bytes and pieces of chunks are no progress, which bounds the rounds.
+    for (let bytesBefore = -1; ;) {
+      await using partial = await this.#deps.partials.open(ref, list)
+      await partial.fillFromLocal()
+      const have = ChunkSet.fromBytes(partial.list.chunks.length, new Uint8Array(partial.bitmap()))
+      let heldBytes = 0
+      for (const chunk of have) heldBytes += partial.list.chunks[chunk]?.length ?? 0
+      localBytes ??= heldBytes
+      options.signal.throwIfAborted()
+      if (heldBytes <= bytesBefore) return { end: 'no sources', localBytes }
+      bytesBefore = heldBytes
+      const end = await this.#complete({ partial, have, liars }, options)
+      if (end !== 'no sources') return { end, localBytes }
+    }
+  }
+
+  /** One round: fetches the missing chunks until all are here or no source is left. */
+  async #complete(
+    round: { readonly partial: PartialBlob; readonly have: ChunkSet; readonly liars: Liars },
+    options: SwarmFetchOptions,
+  ): Promise<SwarmEnd> {
+    const { partial, have, liars } = round
+    const { ref } = partial
     let fetch: SwarmFetch | undefined
     if (!have.isFull) {
       const swarm = this.#enter(partial.list, have)
-      fetch = new SwarmFetch(this.#deps, { swarm, partial }, options)
+      fetch = new SwarmFetch(this.#deps, { swarm, partial, liars }, options)
       const end = await fetch.run()
-      if (end !== 'done') return { end, localBytes }
+      if (end !== 'done') return end
     }
     try {
       await partial.finish()
     } catch (error) {
       this.#swarms.get(ref.digest)?.end()
       if (!(error instanceof MeshError) || error.code !== 'MESH0502') throw error
-      log.warn({ err: error }, 'chunk list was wrong')
-      return { end: 'list is wrong', localBytes }
+      this.#deps.log.warn({ err: error }, 'chunk list was wrong')
+      return 'list is wrong'
     }
     fetch?.judge()
     // Meanwhile nothing could be read, and members may have taken it that nothing is here.
     this.#swarms.get(ref.digest)?.tellAll()
-    return { end: 'done', localBytes }
+    return 'done'
   }
 
   #enter(list: ChunkList, have: ChunkSet): Swarm {
