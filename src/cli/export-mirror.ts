@@ -3,9 +3,10 @@
  * below trees, `<hex>.chunks` beside big ones, `ac/<hex>` for signed results.
  *
  * Each file appears whole, with the right sha256, or not at all, so that a server may serve the directory
- * meanwhile. What is there already is left, so that an export that broke off is simply repeated.
+ * meanwhile. A file that is there already is checked and kept, so repeating an export completes one that broke off,
+ * and repairs damaged files.
  */
-import { existsSync } from 'node:fs'
+import { createReadStream, existsSync } from 'node:fs'
 import { chmod, lstat, open, readdir, readFile, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
@@ -14,12 +15,22 @@ import { hasCode, isDiskFull, MeshError, messageOf } from '../base/errors.ts'
 import { randomId } from '../base/random.ts'
 import { formatSize, plural } from '../base/units.ts'
 import { makeDirectories } from '../files/make-directories.ts'
+import { checkedBytes } from '../files/checked-bytes.ts'
 import { collectBytes } from '../files/collect-bytes.ts'
+import { PIECE_BYTES } from '../files/file-io.ts'
 import { mapLimited } from '../files/map-limited.ts'
 import type { JobView } from '../wire/api.ts'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
 import { decodeChunkList, isChunked } from '../wire/chunk-list.ts'
-import { cidOf, Hasher, parseCid, sha256, type BlobRef, type Digest } from '../wire/digest.ts'
+import {
+  cidOf,
+  Hasher,
+  parseCid,
+  refOfBytes,
+  sha256,
+  type BlobRef,
+  type Digest,
+} from '../wire/digest.ts'
 import { decodeSignedResult, openResult } from '../wire/result.ts'
 import { Pin } from '../wire/storage.ts'
 import { blobOf, decodeTree, TREE_DEPTH_MAX, type Entry } from '../wire/tree.ts'
@@ -184,7 +195,7 @@ class Export {
       const bytes = await this.#writeTree(blob, path, isRoot)
       return decodeTree(bytes).map(({ entry: child }) => child)
     }
-    if (await isThere(path, blob.size)) this.#blobs.present++
+    if (await holds(path, blob)) this.#blobs.present++
     else await this.#writeBlob(blob, path)
     if (isChunked(blob.size)) await this.#writeChunkList(blob, `${path}.chunks`)
     return []
@@ -217,18 +228,7 @@ class Export {
   }
 
   async #writeBlob(ref: BlobRef, path: string): Promise<void> {
-    const hasher = new Hasher()
-    const checked = async function* (source: AsyncIterable<Uint8Array>) {
-      let size = 0
-      for await (const bytes of source) {
-        size += bytes.byteLength
-        if (size > ref.size) break
-        hasher.update(bytes)
-        yield bytes
-      }
-      if (size !== ref.size || hasher.digest() !== ref.digest) throw wrongBytes(ref.digest)
-    }
-    await this.#publish(path, checked(this.#deps.client.blob(ref)))
+    await this.#publish(path, checkedBytes(this.#deps.client.blob(ref), ref))
     this.#count(ref.size)
   }
 
@@ -239,9 +239,8 @@ class Export {
 
   /** A hint for clients that have another version of the blob; made by the daemon, if it makes any. */
   async #writeChunkList(ref: BlobRef, path: string): Promise<void> {
-    if (await isThere(path)) return
     const bytes = await this.#find(`/cas/${ref.digest}.chunks`, OBJECT_BYTES_MAX)
-    if (bytes === undefined) return
+    if (bytes === undefined || (await holds(path, refOfBytes(bytes)))) return
     const list = decodeChunkList(bytes)
     if (list.digest !== ref.digest || list.size !== ref.size)
       throw new MeshError(
@@ -309,11 +308,20 @@ class Export {
   }
 }
 
-/** A regular file, of that size where one is given. */
-async function isThere(path: string, sizeBytes?: number): Promise<boolean> {
+/** Whether the file has the bytes of the blob. */
+async function holds(path: string, { digest, size }: BlobRef): Promise<boolean> {
+  if (!(await isThere(path, size))) return false
+  const hasher = new Hasher()
+  for await (const bytes of createReadStream(path, { highWaterMark: PIECE_BYTES }))
+    hasher.update(bytes)
+  return hasher.digest() === digest
+}
+
+/** A regular file of that size. */
+async function isThere(path: string, sizeBytes: number): Promise<boolean> {
   try {
     const stat = await lstat(path)
-    return stat.isFile() && (sizeBytes === undefined || stat.size === sizeBytes)
+    return stat.isFile() && stat.size === sizeBytes
   } catch (error) {
     if (hasCode(error, 'ENOENT')) return false
     throw error

@@ -10,8 +10,9 @@ import { mkdir, rm, symlink } from 'node:fs/promises'
 import { join } from 'node:path'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
-import { cidOf, Hasher, type BlobRef } from '../wire/digest.ts'
+import type { BlobRef } from '../wire/digest.ts'
 import { decodeTree, TREE_DEPTH_MAX, type Entry } from '../wire/tree.ts'
+import { checkedBytes } from './checked-bytes.ts'
 import { collectBytes } from './collect-bytes.ts'
 import { mapLimited } from './map-limited.ts'
 
@@ -102,22 +103,8 @@ async function readWhole(read: ReadBlob, ref: Parameters<ReadBlob>[0]): Promise<
   return collectBytes(checked(read, ref), ref.size)
 }
 
-/** The bytes of the blob, followed by an error unless they were the right ones. Never more than its size. */
-async function* checked(read: ReadBlob, ref: Parameters<ReadBlob>[0]): AsyncGenerator<Uint8Array> {
-  const hasher = new Hasher()
-  let size = 0
+function checked(read: ReadBlob, ref: Parameters<ReadBlob>[0]): AsyncIterable<Uint8Array> {
   // An entry has more fields than a reference.
-  const { digest, isTree = false } = ref
-  for await (const bytes of read({ digest, size: ref.size, isTree })) {
-    size += bytes.byteLength
-    if (size > ref.size) break
-    hasher.update(bytes)
-    yield bytes
-  }
-  if (size !== ref.size || hasher.digest() !== ref.digest)
-    throw new MeshError(
-      'MESH0502',
-      `the bytes received for ${cidOf(ref.digest)} (${ref.size} bytes) are others`,
-      { where: cidOf(ref.digest) },
-    )
+  const { digest, size, isTree = false } = ref
+  return checkedBytes(read({ digest, size, isTree }), ref)
 }

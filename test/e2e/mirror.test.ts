@@ -275,6 +275,44 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
   })
 })
 
+test(
+  'mirror: a damaged large file on the only mirror is an error, and an export repairs it',
+  { timeout: 60_000, skip: lacks('nginx') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const origin = mesh.desk(await mesh.start({ name: 'origin', role: 'root,store' }))
+    const cid = await put(origin, origin.write('big', BIG))
+    const place = join(mesh.directory, 'mirror')
+    const exported = async (): Promise<number[]> => {
+      const ended = await origin.mesh('mirror', 'export', place, cid, '--json')
+      const { blobs, chunkLists } = Exported.parse(lastJson(ended))
+      return [blobs.written, chunkLists]
+    }
+    const damage = (path: string): void => writeFileSync(path, readFileSync(path).fill(7, 500, 504))
+    await exported()
+    const file = join(place, sharded(BIG_DIGEST))
+    damage(file)
+    await using nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
+      'root /srv/mesh;': `root ${place};`,
+    })
+    const args = ['--mirror', `${nginx.url}/`]
+    const desk = mesh.desk(await mesh.start({ name: 'away', role: 'root,store', args }))
+
+    const { code, message } = problem(await desk.mesh('get', cid, '-o', 'x', '--json'))
+    assert.equal(code, 'MESH0501')
+    assert(message.includes(`${nginx.url}/: sent wrong bytes`), message)
+    const [view] = MirrorView.array().parse(lastJson(await desk.mesh('mirror', 'ls', '--json')))
+    assert.deepEqual([view?.state, view?.wrong, view?.hits], ['suspended', 1, 0])
+    assert(view !== undefined && view.bytes <= 2 * BIG.byteLength, `${view?.bytes} bytes came`)
+
+    damage(`${file}.chunks`)
+    assert.deepEqual(await exported(), [1, 1])
+    assert.deepEqual(await exported(), [0, 0])
+    assert.equal((await desk.mesh('get', cid, '-o', 'x')).code, 0)
+    assert(readFileSync(join(desk.directory, 'x')).equals(BIG))
+  },
+)
+
 async function getsFrom(mesh: Mesh, url: string, cid: string): Promise<void> {
   const away = await mesh.start({ name: 'away', role: 'root,store', args: ['--mirror', `${url}/`] })
   const desk = mesh.desk(away)

@@ -3,6 +3,7 @@
  * they are written. Nothing of the file system here is touched.
  */
 import { MeshError } from '../../base/errors.ts'
+import { checkedBytes } from '../checked-bytes.ts'
 import { collectBytes } from '../collect-bytes.ts'
 import type { ReadBlob } from '../lay-out.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
@@ -18,7 +19,7 @@ export class Inside {
   readonly #trees = new Map<string, Tree>()
 
   constructor(read: ReadBlob, root: Entry) {
-    this.#read = read
+    this.#read = (ref) => checkedBytes(read(ref), ref)
     this.#root = root
   }
 

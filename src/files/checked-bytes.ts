@@ -1,0 +1,24 @@
+/** Checks the bytes of a blob against its digest and size while they are read. */
+import { MeshError } from '../base/errors.ts'
+import { cidOf, Hasher, type BlobRef } from '../wire/digest.ts'
+
+/** Passes on at most `ref.size` bytes. Throws MESH0502 after the last of them if they are not the blob. */
+export async function* checkedBytes(
+  source: AsyncIterable<Uint8Array>,
+  ref: BlobRef,
+): AsyncGenerator<Uint8Array> {
+  const hasher = new Hasher()
+  let size = 0
+  for await (const bytes of source) {
+    size += bytes.byteLength
+    if (size > ref.size) break
+    hasher.update(bytes)
+    yield bytes
+  }
+  if (size !== ref.size || hasher.digest() !== ref.digest)
+    throw new MeshError(
+      'MESH0502',
+      `the bytes received for ${cidOf(ref.digest)} (${ref.size} bytes) are others`,
+      { where: cidOf(ref.digest) },
+    )
+}
