@@ -87,7 +87,9 @@ export interface RunOptions {
 
 /** Our environment without settings that a person made for another daemon. No command leaves a warm process behind. */
 export function cleanEnv(more: Readonly<Record<string, string>> = {}): NodeJS.ProcessEnv {
-  const own = Object.entries(process.env).filter(([name]) => !name.startsWith('MESH_'))
+  const own = Object.entries(process.env).filter(
+    ([name]) => !name.startsWith('MESH_') || name === 'MESH_IGNORE_CHANGES',
+  )
   return { ...Object.fromEntries(own), MESH_WARM: '0', ...more }
 }
 

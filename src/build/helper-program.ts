@@ -27,6 +27,7 @@ const SOURCES = [
     'sweeper.c',
     'build-log.c',
     'spawner.c',
+    'file-watcher.c',
   ].map((name) => join(SOURCE_DIRECTORY, name)),
 ]
 

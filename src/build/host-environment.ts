@@ -29,8 +29,8 @@ const MULTIARCH: Readonly<Record<string, string>> = {
 export interface HostEnvironment {
   /** Without `tools` and `features`, which the node adds. Weakest isolation first. */
   readonly environments: readonly Environment[]
-  /** sha256 of the program that a build finds under this name; null where there is none. */
-  probeTool(name: string): Promise<Digest | null>
+  /** sha256 of the program that a build finds under this name in `path`, or in its default PATH; null for none. */
+  probeTool(name: string, path?: string): Promise<Digest | null>
 }
 
 /** The same, which can be looked at again. */
@@ -80,12 +80,13 @@ export async function openHostEnvironment(options: {
     get environments() {
       return environments
     },
-    probeTool: async (name) => (await hashes.digestsOf([toolPath(name)]))[0] ?? null,
+    probeTool: async (name, path) => (await hashes.digestsOf([toolPath(name, path)]))[0] ?? null,
     look,
   }
 }
 
-const toolPath = (name: string): string | undefined => findTool(ToolName.parse(name), buildPath())
+const toolPath = (name: string, path = buildPath()): string | undefined =>
+  findTool(ToolName.parse(name), path)
 
 /** Where packages put programs and what those need. */
 const placesOfPackages = (): string[] => [
@@ -122,7 +123,7 @@ async function fingerprint(
   const libcPath = libraryDirectories(system)
     .map((directory) => join(directory, LIBC_NAME))
     .find((path) => ifThere(() => statSync(path).isFile()))
-  const digests = await hashes.digestsOf([libcPath, ...BASE_TOOLS.map(toolPath)])
+  const digests = await hashes.digestsOf([libcPath, ...BASE_TOOLS.map((name) => toolPath(name))])
   const [libc, ...tools] = digests.map((digest) => (digest === null ? null : digestBytes(digest)))
   return sha256(
     encodeCbor({

@@ -120,22 +120,31 @@ export const CHANGES = 'changes'
 export function readHostLayout(directory: string): HostLayout {
   const root = join(directory, 'root')
   mkdirSync(root, { recursive: true })
-  const tools: SandboxMount[] = []
   const made = writeEtc(directory, 'etc', ETC)
   const storeEtc = {
     '/nix/store': writeEtc(directory, 'nix-etc', STORE_ETC['/nix/store']),
     '/gnu/store': writeEtc(directory, 'guix-etc', STORE_ETC['/gnu/store']),
   }
-  for (const path of NAMES) made.push(...hostTarget(path))
-  const profile = systemProfile()
-  if (profile === undefined) for (const path of TOOLS) tools.push(...hostPlace(path))
-  else tools.push(...profilePlaces(profile))
-  for (const path of settingsOfTools()) tools.push(...hostTarget(path))
+  made.push(...nameMounts())
+  const tools = toolMounts()
   const devices = DEVICES.map((name) => deviceAt(`/dev/${name}`))
   const network: SandboxMount[] = []
   // No build can change these, not even one in an image.
   for (const path of NETWORK) network.push(...hostTarget(path, 'file'))
   return { root, tools, etc: made, storeEtc, devices, network, ...outerIds() }
+}
+
+/** All files of the host that every build without an image sees. */
+export const hostMounts = (): SandboxMount[] => [...nameMounts(), ...toolMounts()]
+
+const nameMounts = (): SandboxMount[] => NAMES.flatMap((path) => hostTarget(path))
+
+function toolMounts(): SandboxMount[] {
+  const profile = systemProfile()
+  return [
+    ...(profile === undefined ? TOOLS.flatMap((path) => hostPlace(path)) : profilePlaces(profile)),
+    ...settingsOfTools().flatMap((path) => hostTarget(path)),
+  ]
 }
 
 function writeEtc(

@@ -19,7 +19,8 @@ import { HELPER_SOURCE, helperProgram } from './helper-program.ts'
 import { systemOfKernel } from './probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from './probe/trial-program.ts'
 import { RunningBuild, type BuildDeps } from './running-build.ts'
-import { BUILD_PATH, findTool } from './tool-path.ts'
+import { BUILD_PATH } from '../wire/action.ts'
+import { findTool } from './tool-path.ts'
 
 const TRIAL_MS = 20_000
 const UNFILTERED_EXIT = 6

@@ -1,7 +1,7 @@
 /** Where programs of the host are looked up: fixed places, so that no daemon's PATH decides about builds. */
-import { accessSync, constants, existsSync, statSync } from 'node:fs'
-import { join } from 'node:path'
-import { ifThere } from '../files/if-there.ts'
+import { existsSync } from 'node:fs'
+import { findOnPath } from '../files/find-program.ts'
+import { BUILD_PATH } from '../wire/action.ts'
 
 /** NixOS and Guix System have their programs here, and in /bin and /usr/bin nothing but `sh` and `env`. */
 const PROFILES = ['/run/current-system/sw', '/run/current-system/profile'] as const
@@ -16,25 +16,12 @@ export const SEARCH_PATH = [
 export const systemProfile = (): string | undefined =>
   PROFILES.find((profile) => existsSync(`${profile}/bin/sh`))
 
-/** Where a build looks its programs up (PATH of wire/action.ts). */
-export const BUILD_PATH = '/usr/bin:/bin'
-
-/** Where this machine has those programs. */
+/** Where this machine has the programs that a build finds in its default PATH. */
 export function buildPath(): string {
   const profile = systemProfile()
   return profile === undefined ? BUILD_PATH : `${profile}/bin`
 }
 
 /** The first executable file of that name, or undefined. */
-export function findTool(name: string, searchPath = SEARCH_PATH): string | undefined {
-  return searchPath
-    .split(':')
-    .map((directory) => join(directory, name))
-    .find((path) => ifThere(() => isProgram(path)))
-}
-
-function isProgram(path: string): boolean {
-  if (statSync(path, { throwIfNoEntry: false })?.isFile() !== true) return false
-  accessSync(path, constants.X_OK)
-  return true
-}
+export const findTool = (name: string, searchPath = SEARCH_PATH): string | undefined =>
+  findOnPath(name, searchPath)

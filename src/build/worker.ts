@@ -54,6 +54,7 @@ import { diskLimitOf } from './limit-failure.ts'
 import { shareOut, type Share } from './local-share.ts'
 import type { MaterialisedTrees } from './materialised.ts'
 import type { Runnable } from './probe/systems.ts'
+import type { Digest } from '../wire/digest.ts'
 
 /** With less than this free on its disk a build that fails has failed for want of room. */
 const DISK_FULL_BYTES = 256 * 1024
@@ -86,6 +87,8 @@ export interface WorkerDeps extends KeptLogsDeps {
   readonly untilRoom?: (sizeBytes: number, signal: AbortSignal) => Promise<void>
   /** How fast this machine is, as far as it is known. */
   readonly speed?: () => number
+  /** The digest of the host's files, if it is known and they have not changed since that time. */
+  readonly hostFilesSince?: (wallMs: number) => Digest | undefined
   /** Called whenever `running` or `finished` have changed. */
   readonly onChange: () => void
 }
@@ -477,7 +480,9 @@ export class Worker {
     const log = await this.#keptLogs.keepBuilt(attempt)
     this.#made.push({ atMs: this.#deps.clock.nowMs(), entries: Object.values(outputs) })
     if (this.#made.length > MADE_MAX) this.#made.shift()
-    const of = { action, outputs, log, usage, node: this.#options.name }
+    const { clock, hostFilesSince } = this.#deps
+    const hostFiles = hostFilesSince?.(clock.wallMs() - (clock.nowMs() - attempt.beganAtMs))
+    const of = { action, outputs, log, usage, node: this.#options.name, hostFiles }
     return { kind: 'built', result: signedResult(this.#deps, attempt.lease, of) }
   }
 }

@@ -141,7 +141,6 @@ export const COMMANDS: readonly CommandSpec[] = [
     examples: [
       ['mesh run -- gcc --version', 'no input, no output'],
       ['mesh run -o a.o -- gcc -c a.c -o a.o', 'a.c and its headers go in, a.o comes back'],
-      ['mesh run -i src -o dist -- sh src/build.sh', 'directories work as well'],
     ],
     options: [
       {
@@ -149,7 +148,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         short: 'i',
         value: 'PATH',
         repeatable: true,
-        text: 'a further input, kept at its relative path',
+        text: 'a further file or directory, kept at its relative path',
       },
       {
         name: 'out',
@@ -175,6 +174,8 @@ export const COMMANDS: readonly CommandSpec[] = [
         repeatable: true,
         text: 'in this image; several: layers, the uppermost first',
       },
+      { name: 'network', text: 'with network access; such a result is not cached' },
+      { name: 'no-cache', text: 'run it although its result is cached, and replace that' },
       { name: 'unsealed', text: 'also on nodes without a sandbox' },
       { name: 'keep-failed', text: 'if it fails, keep its directory: mesh get CID' },
     ],

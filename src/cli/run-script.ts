@@ -4,6 +4,9 @@
 export const carriedName = (variable: string): string =>
   variable === 'out' || variable === 'inputs' ? `mesh_own_${variable}` : variable
 
+/** The PATH of the command, where that of the derivation is another. */
+export const CARRIED_PATH = 'mesh_own_PATH'
+
 /**
  * $1 is the number of outputs, then come their paths, outer ones first, then the command. Inputs are read-only, from 1970:
  * copies are made writable. All get the same time, so that `make` takes no generated file for an old one, and it is one that
@@ -18,8 +21,8 @@ export const carriedName = (variable: string): string =>
  * one line names them: `$mesh_since` has the time of the inputs, so whatever is newer was written. An empty directory
  * is not searched, which saves three processes.
  */
-export const RUN_SCRIPT = `mesh_path=$PATH mesh_since=$out.since mesh_is_new= mesh_made=
-PATH=$PATH:/usr/bin:/bin
+export const RUN_SCRIPT = `mesh_path=\${${CARRIED_PATH}-$PATH} mesh_since=$out.since mesh_is_new= mesh_made=
+PATH=$mesh_path:/usr/bin:/bin
 if [ -n "\${inputs-}" ] && [ -z "\${MESH_RERUN-}" ]; then
   cp -RPp "$inputs/." . 2>/dev/null || { mesh_is_new=1; chmod -R u+w . && cp -RP "$inputs/." .; } || exit 125
   chmod -R u+w . || exit 125
@@ -39,7 +42,7 @@ done
 ( (
   [ -z "\${mesh_own_out+is}" ] || export out="$mesh_own_out"
   [ -z "\${mesh_own_inputs+is}" ] || export inputs="$mesh_own_inputs"
-  unset mesh_own_out mesh_own_inputs
+  unset mesh_own_out mesh_own_inputs ${CARRIED_PATH}
   PATH=$mesh_path
   exec "$@" 2>&3 3>&-
 ); exit $? ) 3>&2 2>/dev/null || exit

@@ -1,6 +1,6 @@
 /** Finds the file that a command would execute, before it is started. */
 import { accessSync, closeSync, constants, existsSync, openSync, readSync, statSync } from 'node:fs'
-import { resolve } from 'node:path'
+import { join, resolve } from 'node:path'
 
 /** How many bytes of a script the kernel reads to find its interpreter. */
 const HEAD_BYTES = 256
@@ -36,10 +36,18 @@ export function findProgram(
   return found
 }
 
+/** The first executable file of that name in the directories of `path`. */
+export const findOnPath = (name: string, path: string): string | undefined =>
+  path
+    .split(':')
+    .map((directory) => join(directory, name))
+    .find(isProgram)
+
 function isProgram(path: string): boolean {
   try {
+    if (statSync(path, { throwIfNoEntry: false })?.isFile() !== true) return false
     accessSync(path, constants.X_OK)
-    return statSync(path).isFile()
+    return true
   } catch {
     return false
   }

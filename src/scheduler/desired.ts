@@ -20,6 +20,7 @@ import type { NodeEntry } from './state/node-entry.ts'
 import { classOf } from './match/requirement-wire.ts'
 import { FETCH_FINGERPRINT } from './match/userlands.ts'
 import type { Parent } from './tree/parent.ts'
+import { programNameOf } from '../wire/tool-search.ts'
 
 /** Nodes to be avoided that a lease names. */
 const AVOID_MAX = 64
@@ -87,6 +88,7 @@ export class DesiredStates {
         const { tools: needed, programs, bindings } = requirement
         for (const tool of needed) want(environment, tool)
         for (const tool of programs) want(environment, tool)
+        for (const tool of programs) want(environment, programNameOf(tool))
         const bound = bindings.get(environment.system)
         if (bound !== undefined)
           for (const tool of Object.keys(bound.tools)) want(environment, tool)
@@ -119,6 +121,7 @@ export class DesiredStates {
         (id) => isOver(id) ?? relayOrders.isAcknowledged(id) ?? isForgotten,
       ),
       tools: [...tools],
+      searches: this.#ledger.searches.of(tools),
       classes: this.#classesFor(node, seq),
       ancestors: parent.ancestors,
       leaseMs: relayOrders.leaseMsFor(node),

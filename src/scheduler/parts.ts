@@ -72,6 +72,7 @@ import { UserlandChoice } from './queue/userland-choice.ts'
 import { Parent } from './tree/parent.ts'
 import { Report } from './tree/report.ts'
 import { RoomAbove } from './plan/room-above.ts'
+import { Freshness } from './work/freshness.ts'
 
 export interface SchedulerOptions {
   /** Peer id of the owner's own node. */
@@ -173,7 +174,8 @@ export function makeParts(options: SchedulerOptions) {
     requests,
   })
   const leases = new Leases(ledger, { occupancy, attempts })
-  const results = new Results(ledger, { lookups, steps, pins, verify, attempts })
+  const freshness = new Freshness(ledger)
+  const results = new Results(ledger, { freshness, lookups, steps, pins, verify, attempts })
   const startOver = new StartOver(ledger, { criticalPaths, steps, attempts })
   const goneNodes = new GoneNodes(ledger)
   const attendance = new Attendance(ledger, {
@@ -354,6 +356,7 @@ export function makeParts(options: SchedulerOptions) {
     missingInputs,
     outcomes,
     leases,
+    freshness,
     results,
     startOver,
     goneNodes,

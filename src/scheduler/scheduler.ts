@@ -32,6 +32,7 @@ import { isLive, type Job, type Request, type Step } from './state/model.ts'
 import type { NodeEntry, Relayed } from './state/node-entry.ts'
 import type { State } from './state/state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
+import type { Freshness } from './work/freshness.ts'
 
 /** After a restart nothing that ran before is given up for this long. */
 export const RECOVERY_MS = 30_000
@@ -134,6 +135,10 @@ export class Scheduler {
   get programSearch(): ProgramSearch {
     return this.#parts.programSearch
   }
+  /** Tells whether a cached result is still what a worker would build. */
+  get freshness(): Freshness {
+    return this.#parts.freshness
+  }
   /** Finished jobs that are built again to be compared. */
   get audits(): Audits {
     return this.#parts.audits
@@ -206,6 +211,7 @@ export class Scheduler {
     for (const event of events) this.#hear(event)
     parts.submissions.resume()
     parts.outcomes.resume()
+    parts.results.resume()
     settling.settle()
     parts.allotments.catchUp()
     parts.matcher.plan()
@@ -296,6 +302,7 @@ export class Scheduler {
         ledger.fact(event.fact)
         return
       case 'programs':
+        ledger.searches.add(event.searches ?? [])
         this.#parts.programSearch.ask(event.names)
         return
       case 'tick':

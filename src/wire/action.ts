@@ -23,6 +23,8 @@ import { OutputName, System, text, VariableName } from './names.ts'
 import { blobOf, compareNames, EntryWire, type Entry } from './tree.ts'
 
 export const BUILD_ROOT = '/build'
+/** Where a build looks its programs up, unless it sets PATH itself. */
+export const BUILD_PATH = '/usr/bin:/bin'
 const WORK_DIRECTORY = '/build/work'
 
 /** Canonical absolute path: no empty, `.` or `..` segment. */
@@ -99,7 +101,7 @@ export const encoded = (action: Action): EncodedAction => ({
 
 /** What every sealed build finds in its environment, before its own `env`. */
 const fixedEnv = (): Record<string, string> => ({
-  PATH: '/usr/bin:/bin',
+  PATH: BUILD_PATH,
   HOME: '/build/home',
   TMPDIR: '/build/tmp',
   LC_ALL: 'C',

@@ -77,6 +77,8 @@ export const Submission = z.object({
   waitLimitMs: WaitLimitMs.optional(),
   /** The trace that it belongs to. */
   traceparent: Traceparent.optional(),
+  /** The results of derivations with `run.cache = false` and no credentials replace the cached ones. */
+  replacesCached: z.boolean().optional(),
 })
 export type Submission = z.infer<typeof Submission>
 
@@ -325,6 +327,8 @@ export const NodeView = z.object({
   roles: z.array(Role),
   parent: z.string().nullable(),
   environments: z.array(EnvironmentJson),
+  /** Digests of the files that builds without an image can read there: one, or those of a subtree; none during a scan. */
+  hostFiles: z.array(DigestHex).optional(),
   capacity: ResourcesJson,
   allocated: ResourcesJson,
   /** Program version and protocol ids. */

@@ -4,6 +4,7 @@ import { forgetOldest } from '../base/oldest.ts'
 import { encodeCbor } from './cbor.ts'
 import { DigestBytes, DigestHex, digestBytes, sha256, type Digest } from './digest.ts'
 import { Feature, ImageName, System, text, ToolName } from './names.ts'
+import { programNameOf } from './tool-search.ts'
 
 /**
  * How strong the walls are, weakest first. `host`: none at all, builds in it are unsealed. `namespace`: a
@@ -52,6 +53,15 @@ export type Environment = z.infer<typeof EnvironmentWire>
 /** What is known of a tool: its digest, null where the host lacks it, undefined while it is not probed. Tools may be named like members of every object. */
 export function toolOf(userland: Pick<Userland, 'tools'>, tool: string): Digest | null | undefined {
   return Object.hasOwn(userland.tools, tool) ? userland.tools[tool] : undefined
+}
+
+/** Like `toolOf`, for the question whether a build finds the program: where an alias is missing, its plain name counts. */
+export function programOf(
+  userland: Pick<Userland, 'tools'>,
+  tool: string,
+): Digest | null | undefined {
+  const digest = toolOf(userland, tool)
+  return digest === null ? toolOf(userland, programNameOf(tool)) : digest
 }
 
 /** The part of a userland that a derivation with `tools` depends on; undefined while one is not probed yet. */

@@ -73,6 +73,8 @@ export const RequestWire = z.object({
   waitLimitMs: WaitLimitMs.optional(),
   /** The trace that it belongs to: for display, so that its user does not sign it. */
   traceparent: Traceparent.optional(),
+  /** As in a `Submission`. Its user does not sign it: older nodes drop the field, and would then refuse the signature. */
+  replacesCached: z.boolean().optional(),
   /** The owner's own request to build a finished job again elsewhere; whose result this is compared with. */
   audits: z.object({ job: JobId, vote: VoteWire }).optional(),
   submittedAtWall: wallMs,

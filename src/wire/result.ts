@@ -64,7 +64,13 @@ const resultSchema = <
 
 const ActionResultWire = resultSchema(DigestBytes, EntryWire, BlobRefWire)
 export const ActionResultJson = resultSchema(DigestHex, EntryJson, BlobRefJson)
-export type ActionResult = z.infer<typeof ActionResultWire>
+export type ActionResult = z.infer<typeof ActionResultWire> & {
+  /** Digest of the files of the host that the build could read, where its worker knew it. */
+  readonly hostFiles?: Digest | undefined
+}
+
+/** Older nodes refuse a signed result with an unknown field, so `hostFiles` is encoded as a tool of this name. */
+const HOST_FILES = '+host-files'
 
 /** The canonical bytes of a result with its signatures. */
 export const SignedResult = z.object({
@@ -77,7 +83,10 @@ export type SignedResult = z.infer<typeof SignedResult>
 const BUILDER_CONTEXT = Buffer.from('mesh result v1\0')
 const OWNER_CONTEXT = Buffer.from('mesh countersigned result v1\0')
 
-export function signResult(result: ActionResult, signer: Signer): SignedResult {
+export function signResult({ hostFiles, ...result }: ActionResult, signer: Signer): SignedResult {
+  const { userland } = result
+  if (userland !== null && hostFiles !== undefined)
+    result.userland = { ...userland, tools: { ...userland.tools, [HOST_FILES]: hostFiles } }
   const body = encodeObject(ActionResultWire, result)
   return { body, builder: signBytes(signer, Buffer.concat([BUILDER_CONTEXT, body])) }
 }
@@ -105,8 +114,12 @@ export function countersignAside(
 }
 
 /** The content of a result, without checking its signatures. Throws MESH0210. */
-export const claimOf = ({ body }: Pick<SignedResult, 'body'>): ActionResult =>
-  decodeCanonical(ActionResultWire, body, 'action result')
+export function claimOf({ body }: Pick<SignedResult, 'body'>): ActionResult {
+  const result = decodeCanonical(ActionResultWire, body, 'action result')
+  if (result.userland === null) return result
+  const { [HOST_FILES]: hostFiles, ...tools } = result.userland.tools
+  return hostFiles ? { ...result, userland: { ...result.userland, tools }, hostFiles } : result
+}
 
 /**
  * Opens a result whose builder's signature, and owner's where there is one or where `countersigned`

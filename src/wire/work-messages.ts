@@ -34,6 +34,8 @@ import { EntryWire } from './tree.ts'
 import { CertificateBytes } from './trust/certificate.ts'
 import { ProofBytes } from './trust/proof.ts'
 import { FACTS_TOLD_MAX, TRUST_FACTS_MAX, TrustFactBytes } from './trust/trust-fact.ts'
+import { HostFilesWire } from './host-files.ts'
+import { ToolSearch } from './tool-search.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
@@ -181,6 +183,8 @@ export const Lease = z.object({
   /** Only for `builtin:fetch`. */
   urls: z.array(text(4096)).max(16),
   terms: LeaseTerms.optional(),
+  /** The result is to be labelled with the state of the host's files; older versions cannot use such a result. */
+  wantsHostFiles: z.boolean().optional(),
   /** Given to the build; only where the user has a trace. */
   traceparent: Traceparent.optional(),
 })
@@ -394,6 +398,8 @@ const Sync = z.object({
   policy: PolicyWire.optional(),
   /** What it tells people of its machine; left out where the receiver has heard it. */
   facts: z.array(Fact).max(FACTS_MAX).optional(),
+  /** Left out by older versions, and by a machine that cannot watch its files. */
+  hostFiles: HostFilesWire.optional(),
 })
 export type SyncMessage = z.infer<typeof Sync>
 
@@ -411,6 +417,8 @@ const Desired = z.object({
   ack: z.array(AttemptId).max(RUNNING_MAX),
   /** Programs whose contents the child should hash. */
   tools: z.array(ToolName).max(TOOLS_WANTED_MAX),
+  /** The searches behind the aliases among them. */
+  searches: z.array(ToolSearch).max(TOOLS_WANTED_MAX).optional(),
   /** With FEATURE_TREE: the classes that wait here or above. */
   classes: z
     .array(z.object({ key: text(64), requirement: RequirementWire }))

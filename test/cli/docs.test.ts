@@ -52,10 +52,10 @@ test('docs: the permissions in security.md are those of the code (UPDATE_DOCS=1 
   assert.equal(page, made)
 })
 
-test('docs: every help has at most 24 lines of at most 110 columns', () => {
+test('docs: every help has at most 25 lines of at most 110 columns', () => {
   for (const command of COMMANDS) {
     const help = helpOf(command)
-    assert.ok(help.length <= 24, `${command.name}: ${help.length} lines`)
+    assert.ok(help.length <= 25, `${command.name}: ${help.length} lines`)
     for (const line of help) assert.ok(line.length <= 110, line)
   }
 })

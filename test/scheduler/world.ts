@@ -252,6 +252,7 @@ export class WorldNode {
   /** What all that it runs waits for. */
   waitsFor: string | undefined
   ahead: SyncMessage['ahead']
+  hostFiles: SyncMessage['hostFiles']
   /** Processors that its attempts use, as it was told last. */
   readonly allotments = new Map<string, number>()
   isConnected = false
@@ -362,6 +363,7 @@ export class WorldNode {
       ...(this.speed === undefined ? {} : { speed: this.speed }),
       ...(this.policy === undefined ? {} : { policy: this.policy }),
       ...(this.ahead === undefined ? {} : { ahead: this.ahead }),
+      hostFiles: this.hostFiles,
     }
     this.world.apply({
       type: 'sync',

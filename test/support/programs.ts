@@ -26,6 +26,10 @@ const SOURCES = [
 ]
 const UNUSED_MS_MAX = 60 * 60_000
 
+// Each of some hundred workers would scan /usr for a second, and a package that is installed meanwhile would turn their
+// cache hits into misses. test/e2e/host-files.test.ts runs without this.
+process.env['MESH_IGNORE_CHANGES'] ??= '/usr,/var/lib/dpkg'
+
 /** The directory `key` of the installations; `make` fills it when it is not there. */
 export async function installation(
   key: string,

@@ -6,7 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import { visible } from '../../base/odd-characters.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BUILD_ROOT, type Action } from '../../wire/action.ts'
-import { sha256, type BlobRef } from '../../wire/digest.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { signResult, type SignedResult, type Usage } from '../../wire/result.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { Entry } from '../../wire/tree.ts'
@@ -73,9 +73,10 @@ export function signedResult(
     readonly usage: Usage
     /** Name of this node. */
     readonly node: string
+    readonly hostFiles: Digest | undefined
   },
 ): SignedResult {
-  const { action, outputs, log, usage, node } = of
+  const { action, outputs, log, usage, node, hostFiles } = of
   return signResult(
     {
       v: 1,
@@ -87,6 +88,7 @@ export function signedResult(
       log,
       usage,
       userland: lease.userland,
+      hostFiles: lease.wantsHostFiles === true ? hostFiles : undefined,
       builder: {
         peerId: signer.peerId,
         name: node,

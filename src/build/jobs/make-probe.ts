@@ -3,7 +3,7 @@
  * and PATH. Once for each such environment.
  */
 import type { BuildSpec } from '../executor-protocol.ts'
-import { BUILD_PATH } from '../tool-path.ts'
+import { BUILD_PATH } from '../../wire/action.ts'
 import { makeStyleOf, type MakeStyle } from '../../jobs/make-style.ts'
 
 /** Environments remembered; when full, it starts anew. */

@@ -569,9 +569,11 @@ static int wall_in(struct spec *spec)
 }
 
 #include "spawner.c"
+#include "file-watcher.c"
 
-int main(void)
+int main(int count, char **arguments)
 {
+	if (getenv("MESH_WATCHER") != NULL && count > 1) watch_files(arguments + 1);
 	check(syscall(NR_CLOSE_RANGE, 3u, ~0u, CLOSE_ON_EXEC), "close_range (needs Linux 5.11)");
 	if (getenv("MESH_SPAWNER") != NULL) serve();
 	struct spec spec = {.id_map = -1};

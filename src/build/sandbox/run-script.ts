@@ -6,7 +6,7 @@ import { quote } from '../../base/quote.ts'
 import type { BuildSpec } from '../executor-protocol.ts'
 import { SCRIPT_DESCRIPTORS } from '../jobs/build-jobs.ts'
 import { INNER_ID, type HostLayout } from '../sandbox-layout.ts'
-import { BUILD_PATH } from '../tool-path.ts'
+import { BUILD_PATH } from '../../wire/action.ts'
 
 /** The command that gives up all rights and goes on with the script on descriptor 4. */
 export function sealArgs(layout: HostLayout, asRoot: boolean): string[] {

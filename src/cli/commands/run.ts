@@ -9,10 +9,9 @@
  */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import type { Timer } from '../../base/clock.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
-import { PRIORITY_DEFAULT, type JobView, type RequestView } from '../../wire/api.ts'
+import { PRIORITY_DEFAULT } from '../../wire/api.ts'
 import { ARGS_MAX, DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
 import { DerivationName, VariableName } from '../../wire/names.ts'
 import { SYSTEM_FORM, systemNamed } from '../../wire/systems.ts'
@@ -24,34 +23,32 @@ import { printJson, printLines, type Context } from '../context.ts'
 import { ingestPath } from '../graph-file/ingest-plan.ts'
 import { inImages } from '../image/in-images.ts'
 import { imageOf } from '../image/name-image.ts'
-import { readLog } from '../read-log.ts'
 import { errorJson } from '../../base/error-report.ts'
 import { errorLines, reportOf } from '../report-error.ts'
 import { checkWritable } from '../output-place.ts'
 import { commandFiles, isBelow, missingInput } from '../run-inputs.ts'
 import { bringBack } from '../run-outputs.ts'
 import { carriedName, RUN_SCRIPT } from '../run-script.ts'
-import { isSameReason } from '../same-reason.ts'
-import {
-  cancelOnInterrupt,
-  followRequest,
-  submitGraph,
-  tellUnanswered,
-  thisSystem,
-} from '../submission.ts'
+import { submitGraph, thisSystem } from '../submission.ts'
 import { paint, printableLine } from '../text/style.ts'
-import { formatSize, parseDuration, parseSize } from '../../base/units.ts'
+import { parseDuration, parseSize } from '../../base/units.ts'
 import { untilSteady } from '../until-steady.ts'
 import { Upload } from '../upload.ts'
 import { resultJson } from '../follow.ts'
+import { findOnPath } from '../../files/find-program.ts'
+import { CommandOutput } from '../run-log.ts'
+import {
+  EXIT_INTERRUPTED,
+  followRun,
+  type Followed,
+  type RunDeps,
+  type Submitted,
+} from '../run-follow.ts'
+import { withProgram } from '../run-program.ts'
 
 /** Exit codes beside those of the command, as `docker run`, `env` and shells have them. */
 const EXIT_MESH_FAILED = 125
-const EXIT_INTERRUPTED = 130
 const EXIT_NOT_FOUND = 127
-const TAIL_CHARS = 8 * 1024
-/** After this time a script is told as well why its command waits. */
-const LONG_WAIT_MS = 5_000
 
 export async function run(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args, { patienceMs: FOLLOW_PATIENCE_MS })
@@ -95,91 +92,50 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const notice = (text: string): void => {
     if (context.stderr.isTty) say(text)
   }
+  const program = args.operand(0)
+  const found = findOnPath(program, context.env['PATH'] ?? '')
   let sent: Entry | undefined
-  const accepted = await untilSteady(async () => {
-    const upload = new Upload()
-    sent = await packInputs(context, upload, inputs)
-    const described = describe(args, outputs, sent)
-    const derivation = inImages(described, images, args.text('system') === undefined)
-    for (const text of upload.leftOut) say(text)
-    return await submitGraph(
-      { client, context, upload },
-      {
-        graph: {
-          v: 1,
-          name: derivation.name,
-          derivations: [derivation],
-          wanted: [derivation.name],
+  const submit = (requiresProgram: boolean): Promise<Submitted> =>
+    untilSteady(async () => {
+      const upload = new Upload()
+      sent = await packInputs(context, upload, inputs)
+      const described = describe(args, outputs, sent)
+      const placed = inImages(described, images, args.text('system') === undefined)
+      const whole = withProgram(placed, program, found)
+      const derivation = requiresProgram ? whole : { ...whole, tools: [] }
+      if (requiresProgram) for (const text of upload.leftOut) say(text)
+      const { name } = derivation
+      const { id } = await submitGraph(
+        { client, context, upload },
+        {
+          graph: { v: 1, name, derivations: [derivation], wanted: [name] },
+          priority: PRIORITY_DEFAULT,
+          keepGoing: false,
+          noWait: false,
+          takesCopy: true,
+          replacesCached: args.flag('no-cache') && !args.flag('network'),
         },
-        priority: PRIORITY_DEFAULT,
-        keepGoing: false,
-        noWait: false,
-        takesCopy: true,
-      },
-      notice,
-    )
-  }, notice)
-  using interrupts = cancelOnInterrupt({ client, context }, accepted.id, {
-    onNotice: notice,
-    exit: EXIT_INTERRUPTED,
-  })
+        notice,
+      )
+      return { id, derivation }
+    }, notice)
   const output = new CommandOutput(client, context)
-  let job: JobView | undefined
-  let isFetching = false
-  let lastReason: JobView['why']
-  let longWait: Timer | undefined
-  using _ = { [Symbol.dispose]: () => longWait?.cancel() }
-  using unanswered = tellUnanswered(context.clock, say)
-  const ended = await followRequest(client, accepted.id, {
-    onEvent(event) {
-      if (event.type === 'notice') notice(event.text)
-      if (event.type !== 'job') return
-      unanswered[Symbol.dispose]()
-      job = event.job
-      output.show(job)
-      const { node, fetched } = job.attempts.at(-1) ?? {}
-      if (fetched !== undefined && !isFetching) {
-        isFetching = true
-        notice(`${node} is fetching ${formatSize(fetched.ofBytes)} of inputs`)
-      }
-      const { why, state } = job
-      if (state !== 'waiting') {
-        longWait?.cancel()
-        longWait = undefined
-      }
-      if (
-        state === 'waiting' &&
-        why !== undefined &&
-        why.class !== 'lookup' &&
-        !isSameReason(lastReason, why)
-      ) {
-        lastReason = why
-        // Always shown, since the job fails only after the wait limit.
-        if (why.class === 'unsatisfiable') say(`waiting: ${why.text}`)
-        else {
-          notice(`waiting: ${why.text}`)
-          longWait ??= context.clock.setTimer(LONG_WAIT_MS, () => {
-            if (!context.stderr.isTty) say(`waiting: ${lastReason?.text}`)
-          })
-        }
-      }
-    },
-    onNotice: notice,
-    signal: new AbortController().signal,
-  })
-  if (ended === undefined)
+  const deps = { client, context, output, say, notice }
+  // Where no worker has the program, the command runs anyway: the shell there gives the usual message and exit code.
+  const followed =
+    (await followRun(deps, await submit(true))) ?? (await followRun(deps, await submit(false)))
+  if (followed === undefined)
     throw new MeshError('MESH0001', 'the request was not followed to its end')
-  const code = await finish(
-    { client, context, output, say },
-    { request: ended, job },
-    { outputs, sent },
-  )
+  const { request: ended, job } = followed
+  const code = await finish(deps, followed, { outputs, sent })
+  if (job?.cached === true)
+    notice('this result is from the cache; --no-cache runs the command again')
   const hint =
     code === 0
       ? undefined
       : missingInput(context.cwd, args.operands, { inputs, stderr: output.stderrTail })
   if (hint !== undefined) say(hint)
-  const exitCode = interrupts.count > 0 && ended.state === 'cancelled' ? EXIT_INTERRUPTED : code
+  const exitCode = followed.isInterrupted && ended.state === 'cancelled' ? EXIT_INTERRUPTED : code
   // One line of its own, the last one, whatever the command printed.
   if (args.flag('json')) {
     if (output.isMidLine) await context.stdout.write('\n')
@@ -255,7 +211,7 @@ function describe(
     system: args.parsed('system', systemNamed, SYSTEM_FORM) ?? thisSystem(),
     hosts: [],
     variants: [],
-    network: false,
+    network: args.flag('network'),
     sealed: !args.flag('unsealed'),
     tools: [],
     needs: {
@@ -269,110 +225,17 @@ function describe(
       timeoutMs:
         args.parsed('timeout', parseDuration, 'a duration such as "30m"') ??
         DEFAULT_LIMITS.timeoutMs,
+      // What a command reads from the network is in no key.
+      ...(args.flag('network') || args.flag('no-cache') ? { cache: false } : {}),
       ...(args.flag('keep-failed') ? { keepFailed: true } : {}),
     },
   }
 }
 
-/** How far the log of one attempt was read. */
-interface Place {
-  readonly attempt: number | undefined
-  endBytes: number
-  /** Bytes of the command that were read, by stream. */
-  readonly seen: { stdout: number; stderr: number }
-}
-
-const beginOf = (attempt: number | undefined): Place => ({
-  attempt,
-  endBytes: 0,
-  seen: { stdout: 0, stderr: 0 },
-})
-
-/** Shows the log of the command while it runs. A further attempt shows only what goes beyond the earlier ones. */
-class CommandOutput {
-  readonly #client: Client
-  readonly #context: Context
-  readonly #shownBytes = { stdout: 0, stderr: 0 }
-  /** Whether stdout stands behind an unfinished line. */
-  isMidLine = false
-  /** The end of what was shown on stderr. */
-  stderrTail = ''
-  #place = beginOf(undefined)
-  #stop = new AbortController()
-  #reading: Promise<void> = Promise.resolve()
-
-  constructor(client: Client, context: Context) {
-    this.#client = client
-    this.#context = context
-  }
-
-  /** Begins with an attempt as soon as it builds. */
-  show(job: JobView): void {
-    const attempt = job.attempts.findLast(({ state }) => state === 'building')
-    if (attempt === undefined || attempt.n === this.#place.attempt) return
-    const place = beginOf(attempt.n)
-    this.#place = place
-    this.#stop.abort()
-    this.#stop = new AbortController()
-    const { signal } = this.#stop
-    const before = this.#reading
-    // Output that cannot be read live is read at the end.
-    this.#reading = before
-      .then(() => this.#read(job.id, place, { follow: true, signal }))
-      .catch(() => undefined)
-  }
-
-  /** The rest, once the job has ended: from its stored log, which is whole. */
-  async complete(job: JobView): Promise<void> {
-    // A cancelled command may run for two more seconds, in case that somebody else asks for it. Nobody waits here for that.
-    if (job.state === 'cancelled') this.#stop.abort()
-    await this.#reading
-    if (job.state === 'cancelled') return
-    const attempt = decisiveAttempt(job.attempts)?.n
-    const place = attempt === this.#place.attempt ? this.#place : beginOf(attempt)
-    if (place.endBytes === job.logBytes) return
-    await this.#read(job.id, place, { follow: false, signal: new AbortController().signal })
-  }
-
-  async #read(
-    job: string,
-    place: Place,
-    options: { readonly follow: boolean; readonly signal: AbortSignal },
-  ): Promise<void> {
-    const { attempt, endBytes: offsetBytes, seen } = place
-    const of = attempt === undefined ? {} : { attempt }
-    for await (const { stream, bytes, endBytes } of readLog(this.#client, this.#context, {
-      ...{ job, offsetBytes, ...of },
-      ...options,
-    })) {
-      // The last of them may stand for a part of the log that could not be read, and which is read at the end.
-      if (stream === 'mesh') continue
-      place.endBytes = endBytes ?? offsetBytes
-      const fresh = bytes.subarray(Math.max(0, this.#shownBytes[stream] - seen[stream]))
-      seen[stream] += bytes.byteLength
-      if (fresh.byteLength === 0) continue
-      this.#shownBytes[stream] += fresh.byteLength
-      await this.#context[stream].write(fresh)
-      if (stream === 'stdout') this.isMidLine = fresh.at(-1) !== 10
-      else this.stderrTail = (this.stderrTail + Buffer.from(fresh).toString()).slice(-TAIL_CHARS)
-    }
-  }
-}
-
 /** The exit code of the command, or that of our own failure. */
 async function finish(
-  {
-    client,
-    context,
-    output,
-    say,
-  }: {
-    readonly client: Client
-    readonly context: Context
-    readonly output: CommandOutput
-    readonly say: (text: string) => void
-  },
-  { request, job }: { readonly request: RequestView; readonly job: JobView | undefined },
+  { client, context, output, say }: RunDeps,
+  { request, job }: Followed,
   { outputs, sent }: { readonly outputs: readonly string[]; readonly sent: Entry | undefined },
 ): Promise<number> {
   if (request.state === 'done') {

@@ -69,6 +69,8 @@ export interface Config {
   readonly checks: readonly string[]
   /** Programs that tell facts of the machine. */
   readonly facts: readonly string[]
+  /** Files and trees of the host whose changes do not invalidate cached results. */
+  readonly ignoreChanges: readonly string[]
   /** Names of its own that derivations may require; with `-`: of the probes, not to be offered. */
   readonly features: readonly string[]
   /** The only systems that builds may be for; undefined: all whose programs run here. */
@@ -151,6 +153,7 @@ export function configOf(
     isolation: worker.isolation,
     checks: worker.checks,
     facts: worker.facts,
+    ignoreChanges: worker['ignore-changes'],
     features: worker.features,
     systems: worker.systems,
     images: worker.image,

@@ -78,6 +78,14 @@ export const SETTINGS: readonly SettingSpec[] = [
   },
   {
     section: 'worker',
+    key: 'ignore-changes',
+    flag: 'ignore-changes',
+    env: 'MESH_IGNORE_CHANGES',
+    value: 'PATH',
+    isList: true,
+  },
+  {
+    section: 'worker',
     key: 'features',
     flag: 'feature',
     env: 'MESH_FEATURES',

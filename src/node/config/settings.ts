@@ -32,6 +32,7 @@ const ALLOWED_PEERS_MAX = 10_000
 const CPUS_MAX = 4096
 const CHECKS_MAX = 8
 const FACT_PROGRAMS_MAX = 8
+const IGNORED_PATHS_MAX = 64
 const FEATURES_MAX = 32
 const SYSTEMS_MAX = 16
 /** The longest delay of a timer: 2^31 - 1 ms, 24 days. */
@@ -142,6 +143,11 @@ export const Settings = z.strictObject({
         .max(FACT_PROGRAMS_MAX)
         .default([])
         .describe('program that prints NAME=VALUE or feature NAME'),
+      'ignore-changes': z
+        .array(written(isCheckPath, 'an absolute path, not below /build'))
+        .max(IGNORED_PATHS_MAX)
+        .default([])
+        .describe('path in /usr whose changes leave cached results valid'),
       features: z
         .array(
           written(

@@ -25,6 +25,7 @@ export function requestFrom(
     takesCopy: submission.takesCopy,
     ...(submission.waitLimitMs === undefined ? {} : { waitLimitMs: submission.waitLimitMs }),
     ...(submission.traceparent === undefined ? {} : { traceparent: submission.traceparent }),
+    ...(submission.replacesCached === true ? { replacesCached: true } : {}),
     submittedAtWall: by.wallMs,
   }
 }

@@ -38,6 +38,7 @@ export function desiredMessage(
     cancel: [...desired.cancel],
     ack: [...desired.ack],
     tools: [...desired.tools],
+    ...(desired.searches.length === 0 ? {} : { searches: [...desired.searches] }),
     ...(desired.classes === undefined ? {} : { classes: [...desired.classes] }),
     ancestors: [{ peerId: self.peerId, name: self.name }, ...desired.ancestors].slice(
       0,
@@ -74,6 +75,7 @@ function leaseOf(
     urls: [...urls],
     hints,
     peers,
+    ...(attempt.userland === null ? {} : { wantsHostFiles: true }),
     ...(features.length === 0 ? {} : { features: [...features] }),
     ...(cpusMax > attempt.allotted ? { cpusMax } : {}),
     ...memoryLimitOf(attempt),

@@ -1,6 +1,7 @@
 /** What a submit of a graph would do now: what is cached, what would be built and where. */
 import type { Request, Step } from '../../scheduler/state/model.ts'
-import { soughtBy } from '../../scheduler/match/programs.ts'
+import type { Event } from '../../scheduler/state/events.ts'
+import { searchesIn, soughtBy } from '../../scheduler/match/programs.ts'
 import type { Scheduler } from '../../scheduler/scheduler.ts'
 import { cpusOf } from '../../scheduler/tree/subtree-offer.ts'
 import { makeRequest, topological } from '../../scheduler/state/make-request.ts'
@@ -25,10 +26,15 @@ const NOBODY = {
 /** The outputs of a derivation. */
 type Made = Readonly<Record<string, Entry>>
 
-async function cachedOutputs(actions: ActionCache, key: Digest): Promise<Made | undefined> {
+async function cachedOutputs(
+  { freshness }: Scheduler,
+  actions: ActionCache,
+  key: Digest,
+): Promise<Made | undefined> {
   for (const action of await actions.actionsOf(key)) {
     const cached = await actions.find(action)
-    if (cached?.result.jobKey === key) return cached.result.outputs
+    if (cached?.result.jobKey === key && freshness.isFresh(cached.result))
+      return cached.result.outputs
   }
   return undefined
 }
@@ -37,8 +43,10 @@ async function cachedOutputs(actions: ActionCache, key: Digest): Promise<Made | 
 const NODES_NAMED_MAX = 20
 
 /** Programs that derivations of the graph look for on their nodes. */
-export const programsIn = (graph: Graph): readonly string[] =>
-  soughtBy(makeRequest({ ...NOBODY, graph }, 0))
+export function programsIn(graph: Graph): Extract<Event, { type: 'programs' }> {
+  const request = makeRequest({ ...NOBODY, graph }, 0)
+  return { type: 'programs', names: soughtBy(request), searches: searchesIn(request) }
+}
 
 /** Whether a derivation that is not done matches no node. Quick beside `outlookOf`, which also looks for stored results. */
 export const mayBeHopeless = ({ explainer }: Scheduler, { steps }: Request): boolean =>
@@ -91,7 +99,7 @@ export async function dryRun(
     if (made.has(derivation.name)) continue
     const resolved = resolveDerivation(derivation, (name, output) => known.get(name)?.[output])
     const outputs =
-      resolved === undefined ? undefined : await cachedOutputs(actions, jobKey(resolved))
+      resolved === undefined ? undefined : await cachedOutputs(scheduler, actions, jobKey(resolved))
     if (outputs !== undefined) known.set(derivation.name, outputs)
     let inputBytes = 0
     const entries = [...Object.values(resolved?.inputs ?? {}), ...(resolved?.image ?? [])]

@@ -224,11 +224,11 @@ export class Owner {
   }
 
   /** Resolves when each connected node has reported which of the programs it has, or after `PROGRAMS_MS`. */
-  async learnPrograms(names: readonly string[]): Promise<void> {
+  async learnPrograms(question: Extract<Event, { type: 'programs' }>): Promise<void> {
     const { clock } = this.#deps
     const untilMs = clock.nowMs() + PROGRAMS_MS
-    this.apply({ type: 'programs', names })
-    while (!this.scheduler.programSearch.isKnown(names) && clock.nowMs() < untilMs)
+    this.apply(question)
+    while (!this.scheduler.programSearch.isKnown(question.names) && clock.nowMs() < untilMs)
       await sleep(clock, PROGRAMS_LOOK_MS)
   }
 

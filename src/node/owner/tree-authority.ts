@@ -260,7 +260,7 @@ class TreeAuthority implements Authority {
     const { owner } = this.#local
     // The node that hands the request over tries again, and by then the nodes here have reported which programs they
     // have.
-    owner.apply({ type: 'programs', names: programsIn(request.graph) })
+    owner.apply(programsIn(request.graph))
     return owner.scheduler.couldBuild(request)
   }
 

@@ -1,21 +1,38 @@
 /** Digests of the programs of this machine that derivations ask for; a program is hashed when it is first named. */
+import { watch, type FSWatcher } from 'node:fs'
 import type { Logger } from 'pino'
 import type { HostEnvironment } from '../../build/host-environment.ts'
 import type { Digest } from '../../wire/digest.ts'
+import { aliasOf, type ToolSearch } from '../../wire/tool-search.ts'
 
 /** Further names are not looked up. */
 const TOOLS_MAX = 4096
+/** In further directories of searches only `refresh` finds a change. */
+const WATCHED_DIRECTORIES_MAX = 256
 
-export class HashedTools {
-  readonly #host: Pick<HostEnvironment, 'probeTool'>
-  readonly #log: Logger
+export interface HashedToolsDeps {
+  readonly host: Pick<HostEnvironment, 'probeTool'>
+  readonly log: Logger
+  /** Called when `digests` has changed. */
+  readonly onChange: () => void
+}
+
+export class HashedTools implements Disposable {
+  readonly #deps: HashedToolsDeps
   #tools: ReadonlyMap<string, Digest | null> = new Map()
+  /** By alias. */
+  readonly #searches = new Map<string, ToolSearch>()
+  readonly #searchedNames = new Set<string>()
+  /** By directory. The PATH of a build without a sandbox may name any directory, also one that nothing else watches. */
+  readonly #watchers = new Map<string, FSWatcher>()
   /** Look-ups run one after the other. */
-  #last = Promise.resolve(false)
+  #last = Promise.resolve()
+  /** The refresh that has not begun yet. */
+  #nextRefresh: Promise<void> | undefined
+  #isDisposed = false
 
-  constructor(host: Pick<HostEnvironment, 'probeTool'>, log: Logger) {
-    this.#host = host
-    this.#log = log
+  constructor(deps: HashedToolsDeps) {
+    this.#deps = deps
   }
 
   /** Null for a program that this machine does not have. A change makes another map. */
@@ -23,43 +40,86 @@ export class HashedTools {
     return this.#tools
   }
 
-  /** Hashes the programs that are not known yet. Resolves to whether `digests` has changed. */
-  add(names: readonly string[]): Promise<boolean> {
-    this.#last = this.#last.then(() => this.#add(names))
-    return this.#last
+  /** Hashes the programs that are not known yet. `searches` explain the aliases among them. Never rejects. */
+  add(names: readonly string[], searches: readonly ToolSearch[] = []): Promise<void> {
+    return this.#queue(() => {
+      const learnt = searches.flatMap((search) => this.#learn(search))
+      return [...learnt, ...names.filter((name) => !this.#tools.has(name))]
+    })
   }
 
-  /** Hashes all known programs again, for packages may have been upgraded. Resolves to whether `digests` has changed. */
-  refresh(): Promise<boolean> {
+  /** Hashes all known programs again, for packages may have been upgraded. Never rejects. */
+  refresh(): Promise<void> {
+    this.#nextRefresh ??= this.#queue(() => {
+      this.#nextRefresh = undefined
+      // A directory may have been created or replaced since its watch was made.
+      this.#unwatch()
+      for (const search of this.#searches.values()) this.#watch(search)
+      return [...this.#tools.keys()]
+    })
+    return this.#nextRefresh
+  }
+
+  get hasSearches(): boolean {
+    return this.#searches.size > 0
+  }
+
+  #queue(choose: () => readonly string[]): Promise<void> {
     this.#last = this.#last.then(async () => {
-      let hasChanged = false
-      for (const [name, before] of this.#tools) {
-        const now = await this.#host.probeTool(name).catch(() => before)
-        if (now === before) continue
-        hasChanged = true
-        this.#set(name, now)
-      }
-      return hasChanged
+      const before = this.#tools
+      for (const tool of new Set(choose())) await this.#probe(tool)
+      if (this.#tools !== before) this.#deps.onChange()
     })
     return this.#last
   }
 
-  async #add(names: readonly string[]): Promise<boolean> {
-    let hasAdded = false
-    for (const name of names) {
-      if (this.#tools.has(name) || this.#tools.size >= TOOLS_MAX) continue
-      try {
-        this.#set(name, await this.#host.probeTool(name))
-        hasAdded = true
-      } catch (error) {
-        // The package may be being replaced at this moment. The scheduler names the program again in later messages.
-        this.#log.warn({ err: error, tool: name }, 'program could not be hashed')
-      }
+  async #probe(tool: string): Promise<void> {
+    if (!this.#tools.has(tool) && this.#tools.size >= TOOLS_MAX) return
+    const search = this.#searches.get(tool)
+    try {
+      const digest = await this.#deps.host.probeTool(search?.name ?? tool, search?.path)
+      if (digest !== this.#tools.get(tool)) this.#tools = new Map(this.#tools).set(tool, digest)
+    } catch (error) {
+      // The package may be being replaced at this moment. The scheduler names the program again in later messages.
+      this.#deps.log.warn({ err: error, tool }, 'program could not be hashed')
     }
-    return hasAdded
   }
 
-  #set(name: string, digest: Digest | null): void {
-    this.#tools = new Map(this.#tools).set(name, digest)
+  /** Returns the alias of a search that is new. */
+  #learn(search: ToolSearch): string[] {
+    const alias = aliasOf(search)
+    if (this.#searches.has(alias) || this.#searches.size >= TOOLS_MAX) return []
+    this.#searches.set(alias, search)
+    this.#searchedNames.add(search.name)
+    this.#watch(search)
+    return [alias]
+  }
+
+  #watch({ path }: ToolSearch): void {
+    for (const directory of path.split(':')) {
+      if (this.#isDisposed || this.#watchers.size >= WATCHED_DIRECTORIES_MAX) return
+      if (this.#watchers.has(directory)) continue
+      try {
+        const watcher = watch(directory, { persistent: false }, (_event, name) => {
+          if (name === null || this.#searchedNames.has(name)) void this.refresh()
+        })
+        this.#watchers.set(
+          directory,
+          watcher.on('error', () => watcher.close()),
+        )
+      } catch (error) {
+        this.#deps.log.debug({ err: error, directory }, 'directory of programs is not watched')
+      }
+    }
+  }
+
+  #unwatch(): void {
+    for (const watcher of this.#watchers.values()) watcher.close()
+    this.#watchers.clear()
+  }
+
+  [Symbol.dispose](): void {
+    this.#isDisposed = true
+    this.#unwatch()
   }
 }

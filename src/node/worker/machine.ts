@@ -161,8 +161,8 @@ export class Machine implements Disposable {
     return this.#shown
   }
 
-  probeTool(name: string): Promise<Digest | null> {
-    return this.#userland.probeTool(name)
+  probeTool(name: string, path?: string): Promise<Digest | null> {
+    return this.#userland.probeTool(name, path)
   }
 
   /** Applies changed settings. */
@@ -220,7 +220,11 @@ export class Machine implements Disposable {
     const nowMs = this.#deps.clock.nowMs()
     if (this.#end.signal.aborted || nowMs - this.#programsAtMs < PROGRAMS_MS) return false
     this.#programsAtMs = nowMs
-    if (!this.#userland.hasNews()) return false
+    return this.#userland.hasNews() && (await this.readPrograms())
+  }
+
+  /** Hashes the C library and the base tools again. Resolves to whether that has worked. */
+  async readPrograms(): Promise<boolean> {
     try {
       await this.#userland.look()
     } catch (error) {

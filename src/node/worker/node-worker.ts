@@ -36,6 +36,8 @@ import { Machine, machineOptions, type FirstLook } from './machine.ts'
 import { PolicyKeeper } from './policy-keeper.ts'
 import { openSensors } from './sensors/sensors.ts'
 import { Slots } from './slots.ts'
+import { HostFiles } from './host-files.ts'
+import { startFileWatcher } from '../../build/file-watcher.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock
@@ -107,6 +109,7 @@ export class NodeWorker implements AsyncDisposable {
   readonly #executor: Executor
   readonly #machine: Machine
   readonly #tools: HashedTools
+  readonly #hostFiles: HostFiles
   readonly #takers: TakerPool
   readonly #policy: PolicyKeeper
   readonly #slots: Slots
@@ -127,7 +130,19 @@ export class NodeWorker implements AsyncDisposable {
     this.#log = log
     this.#executor = executor
     this.#machine = machine
-    this.#tools = new HashedTools(machine, log)
+    const onChange = (): void => this.#onChange()
+    this.#tools = new HashedTools({ host: machine, log, onChange })
+    this.#hostFiles = new HostFiles({
+      clock,
+      log,
+      startWatcher: (listener) =>
+        startFileWatcher({ data: config.data, ignored: config.ignoreChanges }, listener),
+      readPrograms: async () => {
+        await machine.readPrograms()
+        await this.#tools.refresh()
+      },
+      onChange,
+    })
     this.images = new DeclaredImages(
       {
         clock,
@@ -135,7 +150,7 @@ export class NodeWorker implements AsyncDisposable {
         store,
         self: { peerId: signer.peerId, name: config.name },
         ask: deps.order,
-        onChange: () => this.#onChange(),
+        onChange,
       },
       config.images,
     )
@@ -158,6 +173,7 @@ export class NodeWorker implements AsyncDisposable {
         space: () => store.space(),
         untilRoom: (sizeBytes, signal) => untilRoom({ clock, store }, sizeBytes, signal),
         speed: () => this.#speed ?? 1,
+        hostFilesSince: (wallMs) => this.#hostFiles.digestSince(wallMs),
         onChange: () => this.#divide(),
         ...(config.checks.length === 0
           ? {}
@@ -191,16 +207,17 @@ export class NodeWorker implements AsyncDisposable {
       takers,
       capacity: () => machine.capacity,
       worker: this.builds,
-      onChange: () => this.#onChange(),
+      onChange,
     })
     machine.follow(() => {
       this.#policy.resized()
       this.#divide()
-      this.#tellWhenAdded(this.#tools.refresh())
+      void this.#tools.refresh()
     })
   }
 
   async start(): Promise<void> {
+    void this.#hostFiles.start()
     await this.#policy.start()
     await this.builds.start()
   }
@@ -215,9 +232,10 @@ export class NodeWorker implements AsyncDisposable {
   /** The worker's part of a sync message. */
   get report(): Pick<
     SyncMessage,
-    'environments' | 'capacity' | 'running' | 'finished' | 'speed' | 'policy'
+    'environments' | 'capacity' | 'running' | 'finished' | 'speed' | 'policy' | 'hostFiles'
   > {
     const { running, finished } = this.builds
+    const hostFiles = this.#hostFiles.report
     return {
       environments: this.environments,
       capacity: this.#slots.offered,
@@ -225,6 +243,7 @@ export class NodeWorker implements AsyncDisposable {
       finished,
       ...(this.#speed === undefined ? {} : { speed: this.#speed }),
       policy: this.#slots.note,
+      ...(hostFiles === undefined ? {} : { hostFiles }),
     }
   }
   /** The same list until something of it changes, so that no message has to be compared for it. */
@@ -240,7 +259,7 @@ export class NodeWorker implements AsyncDisposable {
   }
   /** What is wrong with the machine, or with the settings for it. */
   get problems(): readonly string[] {
-    const { notices } = this.#machine.offered
+    const notices = [...this.#machine.offered.notices, ...this.#hostFiles.problems]
     return this.obstacle === undefined ? notices : [this.obstacle, ...notices]
   }
   /** What is wrong, for people; empty for nothing. */
@@ -260,13 +279,14 @@ export class NodeWorker implements AsyncDisposable {
   take(message: DesiredMessage): boolean {
     if (!this.builds.take(message)) return false
     this.#policy.setSlots(message.slots)
-    if (message.tools.length > 0) this.#tellWhenAdded(this.#tools.add(message.tools))
+    if (message.tools.length > 0) void this.#tools.add(message.tools, message.searches)
     return true
   }
 
   /** Applies changed settings, and looks at the machine. */
   async reload(config: Config): Promise<void> {
     this.#policy.setPolicy(config.policy)
+    this.#hostFiles.scan()
     await this.#machine.declare(machineOptions(config))
   }
 
@@ -274,7 +294,7 @@ export class NodeWorker implements AsyncDisposable {
   beat(): void {
     this.#machine.lookAtDisk()
     this.#machine.lookAtNodes()
-    this.#tellWhenAdded(this.#lookAtPrograms())
+    void this.#lookAtPrograms()
   }
 
   /** Resolves when running builds have ended; no new ones are begun. */
@@ -294,6 +314,8 @@ export class NodeWorker implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.builds.stop()
     this.#policy[Symbol.dispose]()
+    this.#hostFiles[Symbol.dispose]()
+    this.#tools[Symbol.dispose]()
   }
 
   // ---- changes
@@ -309,14 +331,10 @@ export class NodeWorker implements AsyncDisposable {
     this.#onChange()
   }
 
-  async #lookAtPrograms(): Promise<boolean> {
-    return (await this.#machine.lookAtPrograms()) && (await this.#tools.refresh())
-  }
-
-  #tellWhenAdded(hashing: Promise<boolean>): void {
-    void hashing.then((hasChanged) => {
-      if (hasChanged) this.#onChange()
-    })
+  /** No watch sees it when a link on the way to a program is turned to another version. */
+  async #lookAtPrograms(): Promise<void> {
+    if ((await this.#machine.lookAtPrograms()) || this.#tools.hasSearches)
+      await this.#tools.refresh()
   }
 
   /**

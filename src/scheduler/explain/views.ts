@@ -273,6 +273,7 @@ export function nodeView(
     roles: [...node.record.roles],
     parent: parentName,
     environments: [...node.environments],
+    ...(node.hostFiles === undefined ? {} : { hostFiles: node.hostFiles.digests }),
     capacity: node.capacity,
     allocated: { ...node.allocated, cpus: busyCpusOf(node) },
     versions: { mesh: node.version.mesh, protocols: [...node.version.protocols] },

@@ -3,13 +3,14 @@
  * disagree.
  */
 import { formatSize } from '../../base/units.ts'
-import { toolOf, type Environment, type Userland } from '../../wire/environment.ts'
+import { programOf, toolOf, type Environment, type Userland } from '../../wire/environment.ts'
 import { hasFeature, isEmulated, isStronger, strongestOf } from './isolation.ts'
 import { doesServe, hasWalls, systemServes, wallsWanted } from './job-places.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { sameUserland, lacksProgram } from './userlands.ts'
+import { programNameOf } from '../../wire/tool-search.ts'
 
 const NOT_PROBED = 'not probed yet'
 /** The walls of a node that runs the system in images alone. */
@@ -243,14 +244,17 @@ function checkUserland(requirement: Requirement, environment: Environment, check
   if (environment.isolation === 'image') return
   const { tools, programs } = requirement
   for (const tool of programs.length === 0 ? tools : new Set([...tools, ...programs])) {
-    const digest = toolOf(environment, tool)
+    const digest = programOf(environment, tool)
     // A tool that no derivation declares may still be an input, or be found elsewhere in the sandbox: the build will
     // show it.
     const isNeeded = programs.includes(tool)
     const isLacking = isNeeded && digest === null
     const ok = digest !== undefined && !isLacking
+    // A program with an alias is listed under its plain name too, which says nothing more once it is known.
+    if (ok && !isNeeded && tools.some((other) => other !== tool && programNameOf(other) === tool))
+      continue
     check(
-      `tool ${tool}`,
+      `tool ${programNameOf(tool)}`,
       ok,
       isLacking,
       () => (isNeeded ? 'yes' : 'known'),
@@ -275,7 +279,7 @@ function checkUserland(requirement: Requirement, environment: Environment, check
         ? 'the same'
         : same === undefined
           ? 'not probed yet'
-          : `another (${differing()} differs)`,
+          : `another (${programNameOf(differing())} differs)`,
   )
 }
 

@@ -11,7 +11,9 @@ import { PROGRAMS_MAX } from '../../wire/work-messages.ts'
 import { placesOf } from './job-places.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { toolsOf, withPrograms } from './requirements.ts'
+import { withPrograms } from './requirements.ts'
+import { builderOf, declaredOf, searchesOf, toolsOf } from './tools.ts'
+import type { ToolSearch } from '../../wire/tool-search.ts'
 
 /** How many programs nodes are asked for without a waiting job. */
 export const ASKED_MAX = 64
@@ -39,7 +41,8 @@ function declaredIn({ steps }: Request): Declared {
     if (imageFor(derivation, { system, machine: system }).length > 0) continue
     const programs = declared.get(system) ?? new Set()
     declared.set(system, programs)
-    for (const tool of derivation.tools) if (programs.size < PROGRAMS_MAX / 2) programs.add(tool)
+    for (const tool of declaredOf(derivation))
+      if (programs.size < PROGRAMS_MAX / 2) programs.add(tool)
   }
   return new Map([...declared].map(([system, programs]) => [system, [...programs].toSorted()]))
 }
@@ -55,6 +58,15 @@ export function soughtBy({ steps }: Request): readonly string[] {
     if (derivation.fetch === undefined && !isBoxed(derivation))
       for (const tool of [...derivation.tools, ...toolsOf(derivation)]) programs.add(tool)
   return [...programs].slice(0, ASKED_MAX)
+}
+
+/** The searches in directories of their own that derivations of the request name. */
+export function searchesIn({ steps }: Request): ToolSearch[] {
+  const searches = new Map<string, ToolSearch>()
+  for (const { derivation } of steps.values())
+    for (const search of searchesOf(derivation))
+      searches.set(`${search.name} ${search.path}`, search)
+  return [...searches.values()]
 }
 
 /**
@@ -75,10 +87,9 @@ export function withWished(
     if (system !== undefined) ofAll = withPrograms(ofAll, programsOf(request, system))
   }
   const wished = ofAll === requirement || isPossible(ofAll) ? ofAll : requirement
-  // Nodes report the job's builder among their programs, unless every userland has it. With a PATH of its own the
-  // derivation may use another builder.
-  const builder = requirement.tools.filter((tool) => !first?.tools.includes(tool))
-  if (builder.length === 0 || first?.env['PATH'] !== undefined) return wished
-  const withBuilder = withPrograms(wished, builder)
+  // Nodes report the job's builder among their programs, unless every userland has it.
+  const builder = first && builderOf(first)
+  if (builder === undefined || !requirement.tools.includes(builder)) return wished
+  const withBuilder = withPrograms(wished, [builder])
   return withBuilder === wished || isPossible(withBuilder) ? withBuilder : wished
 }

@@ -17,6 +17,7 @@ interface Recent extends Pick<
   'builder' | 'system' | 'hosts' | 'sealed' | 'tools' | 'needs'
 > {
   readonly hasImage: boolean
+  readonly path: string | undefined
   readonly requirement: Requirement
 }
 
@@ -39,7 +40,8 @@ export class RecentRequirements {
     const requirement = this.#make(step)
     const { builder, system, hosts, sealed, tools, needs } = derivation
     const hasImage = hasImageOf(derivation)
-    this.#all.unshift({ builder, system, hosts, sealed, tools, needs, hasImage, requirement })
+    const path = derivation.env['PATH']
+    this.#all.unshift({ builder, system, hosts, sealed, tools, needs, hasImage, path, requirement })
     if (this.#all.length > RECENT_REQUIREMENTS_MAX) this.#all.pop()
     return requirement
   }
@@ -55,6 +57,7 @@ function asksTheSame(derivation: Derivation, recent: Recent): boolean {
   const { needs } = derivation
   return (
     derivation.builder === recent.builder &&
+    derivation.env['PATH'] === recent.path &&
     derivation.system === recent.system &&
     derivation.sealed === recent.sealed &&
     hasImageOf(derivation) === recent.hasImage &&

@@ -5,6 +5,7 @@ import { sha256 } from '../../wire/digest.ts'
 import type { Lease, RequirementWire } from '../../wire/work-messages.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { makeRequirement } from './requirements.ts'
+import { programNameOf } from '../../wire/tool-search.ts'
 
 const names = new WeakMap<Requirement, string>()
 
@@ -21,9 +22,11 @@ export function requirementToWire({
   key: _key,
   bindings,
   places,
-  programs,
+  programs: all,
   ...parts
 }: Requirement): RequirementWire {
+  // An older relay would take an alias for a missing program. The node that grants checks the environment of each offer.
+  const programs = all.filter((program) => programNameOf(program) === program)
   return {
     hosts: [...parts.hosts],
     isFetch: parts.isFetch,

@@ -1,6 +1,6 @@
 /** Makes the requirement of a job out of what its waiters ask for. */
 import { remember } from '../../base/oldest.ts'
-import { BASE_TOOLS, type Userland } from '../../wire/environment.ts'
+import type { Userland } from '../../wire/environment.ts'
 import { hostsOf, BUILTIN_FETCH } from '../../wire/derivation.ts'
 import { placesOf } from './job-places.ts'
 import { comparedFor, comparedMachine } from '../state/votes.ts'
@@ -9,20 +9,7 @@ import { RecentRequirements } from './recent-requirements.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
 import type { Step } from '../state/model.ts'
-
-/** Programs whose contents are part of the job's fingerprint, beyond BASE_TOOLS: the declared ones and the builder. */
-export function toolsOf(derivation: {
-  readonly tools: readonly string[]
-  readonly builder: string
-}): string[] {
-  const tools = new Set(derivation.tools)
-  const program =
-    /^(?:\/usr)?\/bin\/([A-Za-z0-9_+][A-Za-z0-9_+.-]{0,63})$/.exec(derivation.builder)?.[1] ??
-    derivation.builder
-  if (/^[A-Za-z0-9_+][A-Za-z0-9_+.-]{0,63}$/.test(program)) tools.add(program)
-  for (const tool of BASE_TOOLS) tools.delete(tool)
-  return [...tools].toSorted()
-}
+import { declaredOf, toolsOf } from './tools.ts'
 
 const recent = new RecentRequirements((step) => requirementOfAll([step]))
 
@@ -61,7 +48,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     sealed: derivation.sealed && !isFetch,
     features: [...features].toSorted(),
     tools: isFetch ? [] : toolsOf(derivation),
-    programs: isFetch ? [] : [...new Set(derivation.tools)].toSorted(),
+    programs: isFetch ? [] : declaredOf(derivation),
     cpusMin,
     cpusMax,
     memoryBytes,

@@ -2,6 +2,7 @@
 import {
   userlandFor,
   fingerprintOf,
+  programOf,
   toolOf,
   type Environment,
   type Userland,
@@ -66,7 +67,7 @@ function hasOrTells(
   environment: Environment,
 ): boolean {
   return programs.every((program) => {
-    const digest = toolOf(environment, program)
+    const digest = programOf(environment, program)
     return digest === undefined ? connected : digest !== null
   })
 }
@@ -78,7 +79,7 @@ const hostsFrom = ({ environments }: NodeEntry, system: string): readonly Enviro
 export const lacksProgram = (
   programs: readonly string[],
   environment: Pick<Environment, 'tools'>,
-): boolean => programs.some((program) => toolOf(environment, program) === null)
+): boolean => programs.some((program) => programOf(environment, program) === null)
 
 /** Whether all of `want` is the same in `have`; undefined while `have` has not told it all. */
 export function sameUserland(want: Userland, have: Userland): boolean | undefined {

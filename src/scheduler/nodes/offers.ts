@@ -9,6 +9,7 @@ import type { Seat } from './kinds.ts'
 import { classOf } from '../match/requirement-wire.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { EMULATION_SPEED } from '../state/estimates.ts'
+import { lacksProgram } from '../match/userlands.ts'
 
 /**
  * The fastest environment of the subtree that could start a job of the class now (`now`), or that matches and is busy
@@ -43,7 +44,8 @@ export function speedOfOffer(
 
 /** The subtree has judged everything else. */
 function isServedBy(requirement: Requirement, environment: Environment): boolean {
-  return environmentFor(requirement, { environments: [environment] }) !== undefined
+  if (environmentFor(requirement, { environments: [environment] }) === undefined) return false
+  return environment.isolation === 'image' || !lacksProgram(requirement.programs, environment)
 }
 
 /** Grants that a subtree has not confirmed: its offers do not know of them yet. */

@@ -13,7 +13,8 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import { anySeatOf, roomOf, type Profile, type Seat } from '../nodes/kinds.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { fitsBinding, mayServe } from '../match/userlands.ts'
-import { makeRequirement, requirementOf, toolsOf, withoutBindings } from '../match/requirements.ts'
+import { makeRequirement, requirementOf, withoutBindings } from '../match/requirements.ts'
+import { toolsOf } from '../match/tools.ts'
 
 /** Requests with more different requirements than this are judged by the first ones. */
 const REQUIREMENTS_MAX = 64

@@ -28,3 +28,10 @@ export function mayUseRun({ derivation, request }: Step, job: Job): boolean {
 export function takesStored(job: Job): boolean {
   return !job.rebuild && !job.isPrivate
 }
+
+/** Whether the result of the job goes into the action cache. */
+export function isCacheable(job: Job): boolean {
+  if (!job.isPrivate) return true
+  if (job.credentials.length > 0) return false
+  return [...job.waiters].some(({ request }) => request.wire.replacesCached === true)
+}

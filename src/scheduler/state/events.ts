@@ -21,6 +21,7 @@ import type { ImageFact } from './images.ts'
 import type { Below } from './members.ts'
 import type { Attempt, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
+import type { ToolSearch } from '../../wire/tool-search.ts'
 
 /** When something happens: the machine's two clocks, and the owner's count of blob bytes moved. */
 export interface Moment {
@@ -82,7 +83,7 @@ export type Event =
   /** Nodes that were known before the restart. */
   | { type: 'remembered'; nodes: readonly Seen[] }
   /** Asks the nodes which of these programs they have. */
-  | { type: 'programs'; names: readonly string[] }
+  | { type: 'programs'; names: readonly string[]; searches?: readonly ToolSearch[] }
   | { type: 'tick' }
 
 /** Of a node that is not connected. */
@@ -185,6 +186,7 @@ export interface Desired {
   readonly cancel: readonly string[]
   readonly ack: readonly string[]
   readonly tools: readonly string[]
+  readonly searches: readonly ToolSearch[]
   /** Undefined where the node knows them. */
   readonly classes: readonly NamedClass[] | undefined
   /** This node's parent, and so on up to the root. */

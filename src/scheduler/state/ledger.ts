@@ -11,6 +11,7 @@ import { Members } from './members.ts'
 import type { Job, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import { State } from './state.ts'
+import { Searches } from './searches.ts'
 
 /** Effects that facts and marks do not give by themselves. */
 type Errand = Extract<Effect, { type: 'lookup' | 'commit' | 'found' | 'copy' | 'check' }>
@@ -36,6 +37,7 @@ export class Ledger {
   /** Nodes below the children. */
   readonly members = new Members()
   readonly marks = new Marks()
+  readonly searches = new Searches()
   /** Peer id of the owner's own node, which all others are connected to. */
   readonly selfId: string
   readonly hasParents: boolean

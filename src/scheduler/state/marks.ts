@@ -25,6 +25,8 @@ export class Marks {
   readonly requests = new Marked<Request>()
   /** Grows when a node comes to run, or no longer runs, jobs that it could not, or could, run before. */
   fleetVersion = 0
+  /** Grows when a node reports another state of its files. */
+  hostFilesVersion = 0
 
   /** The attempts or the resources of the node have changed. */
   node(node: NodeEntry): void {

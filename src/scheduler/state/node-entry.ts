@@ -17,6 +17,7 @@ import type {
   RunningAttempt,
 } from '../../wire/work-messages.ts'
 import type { Attempt } from './model.ts'
+import type { HostFilesWire } from '../../wire/host-files.ts'
 
 /** A child with its own worker, or the worker of this daemon itself. */
 export interface NodeEntry {
@@ -54,6 +55,8 @@ export interface NodeEntry {
   policy?: PolicyWire | undefined
   /** Facts that the node reported of its machine. */
   facts?: readonly Fact[] | undefined
+  /** The state of the files that builds can read there; undefined where the node reports none. */
+  hostFiles?: HostFilesWire | undefined
   /** Reserved by live attempts. */
   readonly allocated: { cpus: number; memoryBytes: number; diskBytes: number }
   /** Free processors that are kept for what runs here and has less than it claims. */

@@ -90,6 +90,7 @@ export class Parent {
       wayOf(ancestors) !== wayOf(this.#ancestors)
     this.#ancestors = ancestors
     this.#tools = message.tools
+    this.#ledger.searches.add(message.searches ?? [])
     // Nodes below hear of new tools and ancestors at once.
     if (isNews) this.#ledger.tellAll()
     // The parent leaves the classes out if they have not changed.

@@ -20,6 +20,7 @@ import type { Requirement } from '../state/requirement.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import { unconfirmedOf } from '../nodes/offers.ts'
 import type { LeasesAhead } from './leases-ahead.ts'
+import { HOST_STATES_MAX, type HostFilesWire } from '../../wire/host-files.ts'
 
 /** Environments that a subtree tells of; further ones get nothing from above. */
 const ENVIRONMENTS_MAX = 64
@@ -41,6 +42,7 @@ type Offered = Pick<
   | 'policy'
   | 'facts'
   | 'away'
+  | 'hostFiles'
 >
 
 /** What waits above this node, and what was sent down already. */
@@ -122,6 +124,7 @@ function ownOffer(ledger: Ledger, drains: Drains, { leasesAhead }: Above): Offer
     speed: self.speed,
     ...(self.policy === undefined ? {} : { policy: self.policy }),
     ...(self.facts === undefined ? {} : { facts: [...self.facts] }),
+    ...(self.hostFiles === undefined ? {} : { hostFiles: self.hostFiles }),
   }
 }
 
@@ -169,6 +172,17 @@ function jointOffer(ledger: Ledger, { classes, heldCount }: Above): Offered {
     environments: places.environments,
     capacity,
     bundle: { slots: Math.max(0, slots), cpus, offers: offers.slice(0, 2 * CLASSES_MAX) },
+    hostFiles: hostFilesOf(workers),
+  }
+}
+
+function hostFilesOf(workers: readonly NodeEntry[]): HostFilesWire {
+  const reports = workers.map(({ hostFiles }) => hostFiles)
+  const digests = new Set(reports.flatMap((report) => report?.digests ?? []))
+  return {
+    digests: [...digests].slice(0, HOST_STATES_MAX),
+    isScanning: reports.some((report) => report?.isScanning === true),
+    isPartial: reports.some((report) => report === undefined || report.isPartial === true),
   }
 }
 

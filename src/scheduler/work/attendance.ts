@@ -18,6 +18,7 @@ import type { Event, Seen } from '../state/events.ts'
 import { isLive, isOfEarlierLife, runnerOf, type Attempt } from '../state/model.ts'
 import type { BundleOffer, BundleOfferItem, NodeEntry } from '../state/node-entry.ts'
 import { sameEnvironments } from '../match/same-environments.ts'
+import { sameHostFiles } from '../../wire/host-files.ts'
 import { bind } from './bind.ts'
 import { causeOfLoss } from './poison.ts'
 import type { Below } from '../state/members.ts'
@@ -140,6 +141,8 @@ export class Attendance {
     node.running = new Set()
     node.finished.clear()
     node.toldClasses = undefined
+    // The files may have changed while the node was offline.
+    this.#setHostFiles(node, { digests: [], isScanning: true })
     node.lastSyncMs = this.#ledger.moment.nowMs
     node.lastSeenWall = this.#ledger.moment.wallMs
     this.#parts.stores.cameUp(record)
@@ -149,6 +152,11 @@ export class Attendance {
     this.#reserveLive(node)
     for (const attempt of [...node.attempts]) this.#parts.occupancy.release(node, attempt)
     this.#ledger.marks.node(node)
+  }
+
+  #setHostFiles(node: NodeEntry, hostFiles: NodeEntry['hostFiles']): void {
+    node.hostFiles = hostFiles
+    this.#ledger.marks.hostFilesVersion += 1
   }
 
   /** What the journal says that the node runs takes room there until its lease ends. */
@@ -207,6 +215,8 @@ export class Attendance {
     if (!sameEnvironments(node.environments, message.environments))
       node.environments = message.environments
     node.away = message.away
+    if (!sameHostFiles(node.hostFiles, message.hostFiles))
+      this.#setHostFiles(node, message.hostFiles)
     node.capacity = message.capacity
     node.policy = message.policy
     node.facts = message.facts ?? node.facts

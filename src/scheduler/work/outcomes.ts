@@ -19,6 +19,7 @@ import { isLive, runnerOf, sameOutputs, type Attempt, type Job, type Step } from
 import type { NodeEntry } from '../state/node-entry.ts'
 import { voteOf, voteOfAttempt } from '../state/votes.ts'
 import { fitsStep } from '../match/userlands.ts'
+import { isCacheable } from '../state/credentials.ts'
 
 /** A job that a subtree had no room for is granted again after this: the subtree has reported its room by then. */
 const RETURNED_MS = 100
@@ -193,7 +194,7 @@ export class Outcomes {
       return
     }
     const { peerId } = runnerOf(attempt)
-    if (job.isPrivate) this.#ledger.ask({ type: 'found', peerId, result })
+    if (!isCacheable(job)) this.#ledger.ask({ type: 'found', peerId, result })
     else if (finished.outcome.kind === 'built')
       this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
     this.#parts.attempts.end(attempt, 'done', null, finished)

@@ -11,7 +11,7 @@ import type { AttemptOutcome, FinishedAttempt } from '../../wire/work-messages.t
 import type { Ledger } from '../state/ledger.ts'
 import { isLive, runnerOf, type Attempt, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { ASKED_MAX, soughtBy } from '../match/programs.ts'
+import { ASKED_MAX, searchesIn, soughtBy } from '../match/programs.ts'
 
 type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
 
@@ -47,6 +47,11 @@ export class ProgramSearch {
     this.#ledger = ledger
   }
 
+  recover(): void {
+    for (const request of this.#ledger.state.requests.values())
+      if (request.state === 'active') this.#ledger.searches.add(searchesIn(request))
+  }
+
   /** Programs that nodes should look for now. */
   get asked(): IterableIterator<string> {
     const { nowMs } = this.#ledger.moment
@@ -77,6 +82,7 @@ export class ProgramSearch {
 
   /** Asks the nodes for the programs that the new request declares; `takeReady` gives it when they are known. */
   prepare(request: Request): void {
+    this.#ledger.searches.add(searchesIn(request))
     const programs = soughtBy(request)
     this.#preparing.set(request, this.#ledger.moment.nowMs + ANSWER_MS)
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)

@@ -8,11 +8,24 @@ import type { Pins } from './pins.ts'
 import type { Verify } from './verify.ts'
 import type { Attempts } from './attempts.ts'
 import { takesStored } from '../state/credentials.ts'
-import { isLive } from '../state/model.ts'
+import { isLive, type Job } from '../state/model.ts'
 import { votesWantedBy } from '../state/votes.ts'
 import { fitsStep } from '../match/userlands.ts'
+import type { Freshness } from './freshness.ts'
+
+/** How long a lookup waits for a worker that scans its files, and for workers to reconnect after a restart. */
+const WAIT_MS = { scanning: 30_000, returning: 5_000 }
+const STALE_NOTICE =
+  'some jobs are built again: their cached results are from a worker whose files (/usr) have changed since, or which is offline'
+
+/** A lookup whose results cannot be judged yet. */
+interface Held {
+  readonly results: readonly ActionResult[]
+  readonly sinceMs: number
+}
 
 interface Parts {
+  readonly freshness: Freshness
   readonly lookups: Lookups
   readonly steps: Steps
   readonly pins: Pins
@@ -23,6 +36,10 @@ interface Parts {
 export class Results {
   readonly #ledger: Ledger
   readonly #parts: Parts
+  readonly #held = new Map<string, Held>()
+  /** The version of the verdicts by which the held lookups were judged last. */
+  #version = 0
+  nextDeadlineMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger, parts: Parts) {
     this.#ledger = ledger
@@ -39,12 +56,50 @@ export class Results {
     })
   }
 
-  lookedUp(id: string, told: readonly ActionResult[]): void {
+  lookedUp(id: string, told: readonly ActionResult[], sinceMs = this.#ledger.moment.nowMs): void {
     const job = this.#ledger.state.jobs.get(id)
     if (job === undefined || job.phase !== 'lookup') return
-    this.#parts.lookups.ended(job)
+    const { freshness, lookups } = this.#parts
+    lookups.ended(job)
+    const results = this.#trusted(told)
+    const untilMs = sinceMs + this.#waitMsFor(results)
+    if (untilMs > this.#ledger.moment.nowMs) {
+      this.#held.set(id, { results, sinceMs })
+      this.nextDeadlineMs = Math.min(this.nextDeadlineMs, untilMs)
+      return
+    }
+    const fresh = results.filter((result) => freshness.isFresh(result))
+    if (fresh.length === 0 && results.length > 0) this.#explainMiss(job)
+    this.#use(job, fresh)
+  }
+
+  /** Judges the held lookups again if a worker has reported, or their time is over. */
+  resume(): void {
+    if (this.#held.size === 0) return
+    const { version } = this.#parts.freshness
+    if (version === this.#version && this.#ledger.moment.nowMs < this.nextDeadlineMs) return
+    this.#version = version
+    const held = [...this.#held]
+    this.#held.clear()
+    this.nextDeadlineMs = Number.POSITIVE_INFINITY
+    for (const [id, { results, sinceMs }] of held) this.lookedUp(id, results, sinceMs)
+  }
+
+  #waitMsFor(results: readonly ActionResult[]): number {
+    const verdicts = results.map((result) => this.#parts.freshness.judge(result))
+    if (verdicts.includes('fresh')) return 0
+    if (verdicts.includes('scanning')) return WAIT_MS.scanning
+    return verdicts.includes('returning') ? WAIT_MS.returning : 0
+  }
+
+  #explainMiss({ waiters }: Job): void {
+    for (const { request } of waiters)
+      if (!request.notices.includes(STALE_NOTICE)) this.#ledger.notice(request, STALE_NOTICE)
+  }
+
+  #use(job: Job, results: readonly ActionResult[]): void {
     const passedOver: ActionResult[] = []
-    for (const result of this.#trusted(told)) {
+    for (const result of results) {
       const takers = [...job.waiters].filter((step) => this.#parts.steps.mayUse(step, result))
       if (takers.length === 0) passedOver.push(result)
       const few = takers.filter((step) => votesWantedBy(step) <= 1)
@@ -59,7 +114,8 @@ export class Results {
 
   /** Another owner has a result for the same job: steps that wait for it here use it. */
   found(told: readonly ActionResult[]): void {
-    for (const result of this.#trusted(told)) this.#found(result)
+    for (const result of this.#trusted(told))
+      if (this.#parts.freshness.isFresh(result)) this.#found(result)
   }
 
   #found(result: ActionResult): void {

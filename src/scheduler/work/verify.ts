@@ -35,6 +35,7 @@ import {
   votesWantedBy,
 } from '../state/votes.ts'
 import { bind } from './bind.ts'
+import { isCacheable } from '../state/credentials.ts'
 
 type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
 
@@ -123,7 +124,7 @@ export class Verify {
     this.#ledger.ask({ type: 'found', peerId: runner.peerId, result })
     attempts.end(attempt, 'done', null, finished)
     const isComplete = job.votes.length >= job.votesWanted && dissenterOf(job.votes) === undefined
-    const isForOthers = !isAuditJob(job) && !job.isPrivate
+    const isForOthers = !isAuditJob(job) && isCacheable(job)
     if (isComplete && finished.outcome.kind === 'built' && isForOthers)
       this.#ledger.ask({
         type: 'commit',
@@ -186,7 +187,7 @@ export class Verify {
       this.#parts.endedAudits.compared(job, 'equal')
       return
     }
-    if (votes.length > 1 && !job.isPrivate)
+    if (votes.length > 1 && isCacheable(job))
       this.#ledger.fact({ type: 'verified', action: first.action, votes: [...votes] })
     const { action, outputs, userland, log, node, system } = first
     const made = { action, outputs, userland, exitCode: 0, log, builder: { ...node, system } }

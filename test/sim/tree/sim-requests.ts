@@ -47,7 +47,7 @@ export class SimRequests {
     if (this.owns(request.id) || this.#uplink === undefined) return true
     if (this.#uplink.isUp || !this.#isHead) return false
     if (this.#uplink.isTop) return true
-    this.#driver.apply({ type: 'programs', names: programsIn(request.graph) })
+    this.#driver.apply(programsIn(request.graph))
     return this.#driver.scheduler.couldBuild(request)
   }
 

@@ -1,0 +1,86 @@
+/** The programs of the host that a derivation names: its builder and `needs.tools`, each where its PATH finds it. */
+import { BUILD_PATH } from '../../wire/action.ts'
+import type { Derivation } from '../../wire/derivation.ts'
+import { BASE_TOOLS } from '../../wire/environment.ts'
+import { ToolName } from '../../wire/names.ts'
+import {
+  aliasOf,
+  programNameOf,
+  SEARCH_PATH_CHARS_MAX,
+  SEARCHED_NAME_CHARS_MAX,
+  type ToolSearch,
+} from '../../wire/tool-search.ts'
+
+/** Older nodes accept no longer list in a requirement. */
+const TOOLS_MAX = 257
+const DEFAULT_DIRECTORIES = BUILD_PATH.split(':')
+/** The directories of the host that the sandbox mounts. */
+const IN_SANDBOX = /^\/(?:usr|bin|sbin|lib\w*|nix\/store|gnu\/store)(?:\/|$)/
+const IN_BUILD = /^\/build(?:\/|$)/
+
+export type ToolUser = Pick<Derivation, 'builder' | 'tools' | 'env' | 'variants' | 'sealed'>
+
+/** Programs whose contents are part of the job's fingerprint, beyond BASE_TOOLS; sorted. */
+export function toolsOf(derivation: ToolUser): string[] {
+  const builder = builderOf(derivation)
+  const named = [...declaredOf(derivation), ...(builder === undefined ? [] : [builder])]
+  const tools = new Set([...named.map(programNameOf), ...named])
+  for (const tool of BASE_TOOLS) tools.delete(tool)
+  return [...tools].slice(0, TOOLS_MAX).toSorted()
+}
+
+/** The programs that the node must have, by name or alias; sorted. */
+export function declaredOf(derivation: ToolUser): string[] {
+  const searches = declaredSearches(derivation)
+  return [...new Set(searches.map(toolNameOf))].toSorted()
+}
+
+/** The builder by name or alias; undefined where it is no program of the host. */
+export function builderOf(derivation: ToolUser): string | undefined {
+  const search = builderSearch(derivation)
+  return search && toolNameOf(search)
+}
+
+/** The searches behind the aliases of the derivation. */
+export function searchesOf(derivation: ToolUser): ToolSearch[] {
+  const builder = builderSearch(derivation)
+  return [...declaredSearches(derivation), ...(builder ? [builder] : [])].filter(hasAlias)
+}
+
+function declaredSearches(derivation: ToolUser): ToolSearch[] {
+  if (derivation.tools.length === 0) return []
+  const path = pathOf(derivation)
+  return derivation.tools.map((name) => ({ name, path }))
+}
+
+function builderSearch(derivation: ToolUser): ToolSearch | undefined {
+  const { builder } = derivation
+  const at = builder.lastIndexOf('/')
+  const name = builder.slice(at + 1)
+  if (!ToolName.safeParse(name).success) return undefined
+  if (at === -1) return { name, path: pathOf(derivation) }
+  const directory = builder.slice(0, at)
+  if (DEFAULT_DIRECTORIES.includes(directory)) return { name, path: BUILD_PATH }
+  const search = { name, path: directory }
+  return isOfHost(directory, derivation) && hasAlias(search) ? search : undefined
+}
+
+/** The directories of the host in the PATH of the derivation and of its variants. */
+function pathOf(derivation: ToolUser): string {
+  const paths = [...derivation.variants, derivation].flatMap(({ env }) => env['PATH'] ?? [])
+  const own = paths.flatMap((path) => path.split(':')).filter((one) => isOfHost(one, derivation))
+  if (own.every((directory) => DEFAULT_DIRECTORIES.includes(directory))) return BUILD_PATH
+  const others = derivation.env['PATH'] === undefined ? DEFAULT_DIRECTORIES : []
+  return [...new Set([...own, ...others])].join(':')
+}
+
+const isOfHost = (directory: string, { sealed }: ToolUser): boolean =>
+  sealed ? IN_SANDBOX.test(directory) : directory.startsWith('/') && !IN_BUILD.test(directory)
+
+const hasAlias = ({ name, path }: ToolSearch): boolean =>
+  path !== BUILD_PATH &&
+  path.length <= SEARCH_PATH_CHARS_MAX &&
+  name.length <= SEARCHED_NAME_CHARS_MAX
+
+const toolNameOf = (search: ToolSearch): string =>
+  hasAlias(search) ? aliasOf(search) : search.name

@@ -1,0 +1,18 @@
+/** The searches behind the aliases of programs (wire/tool-search.ts), from requests and from the parent. */
+import { remember } from '../../base/oldest.ts'
+import { aliasOf, type ToolSearch } from '../../wire/tool-search.ts'
+
+const SEARCHES_MAX = 4096
+
+export class Searches {
+  readonly #byAlias = new Map<string, ToolSearch>()
+
+  add(searches: Iterable<ToolSearch>): void {
+    for (const search of searches) remember(this.#byAlias, aliasOf(search), search, SEARCHES_MAX)
+  }
+
+  /** The searches of those tools that are known aliases. */
+  of(tools: Iterable<string>): ToolSearch[] {
+    return [...tools].flatMap((tool) => this.#byAlias.get(tool) ?? [])
+  }
+}

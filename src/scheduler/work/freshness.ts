@@ -1,0 +1,87 @@
+/**
+ * Whether a cached result is still what a worker would build. A build without an image can read all of its host's /usr,
+ * so its result is labelled with a digest of those files, and is a cache hit only while some worker reports that digest.
+ *
+ * The digest is no part of the userland that a request is bound to: machines with the same compilers and declared tools
+ * build one request together, whatever else they have installed.
+ */
+import type { Digest } from '../../wire/digest.ts'
+import type { ActionResult } from '../../wire/result.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+
+/** `scanning` and `returning`: the answer depends on a worker that is scanning its files, or has not reconnected yet. */
+export type Verdict = 'fresh' | 'stale' | 'scanning' | 'returning'
+
+interface Workers {
+  readonly digests: ReadonlySet<Digest>
+  readonly isScanning: boolean
+  /** Some report no state, or there are none: nothing speaks against a result without a label. */
+  readonly isPartial: boolean
+  /** No worker is connected, and some that are offline have reported no state since this node started. */
+  readonly isUnknown: boolean
+  /** This node has just restarted, and some workers are not back yet. */
+  readonly isReturning: boolean
+}
+
+export class Freshness {
+  readonly #ledger: Ledger
+  #known: { readonly version: number; readonly workers: Workers } | undefined
+
+  constructor(ledger: Ledger) {
+    this.#ledger = ledger
+  }
+
+  /** Grows whenever a verdict may have changed. */
+  get version(): number {
+    const { marks, hasJustRestarted } = this.#ledger
+    return marks.fleetVersion + marks.hostFilesVersion + (hasJustRestarted ? 0 : 1)
+  }
+
+  /** The answer for a caller that cannot wait. */
+  isFresh(result: ActionResult): boolean {
+    const verdict = this.judge(result)
+    return verdict === 'fresh' || (verdict === 'returning' && this.#workers().isUnknown)
+  }
+
+  judge({ userland, hostFiles, builder, endedAtWallMs, usage }: ActionResult): Verdict {
+    if (userland === null) return 'fresh'
+    const workers = this.#workers()
+    if (hostFiles !== undefined && workers.digests.has(hostFiles)) return 'fresh'
+    const node = this.#ledger.nodes.get(builder.peerId)
+    const own = node?.connected === true ? node.hostFiles : undefined
+    if (own?.sinceWallMs !== undefined) {
+      // An older version gave no label, and neither does a worker before its first scan has ended.
+      const isUnchanged = own.sinceWallMs < endedAtWallMs - usage.wallMs
+      return hostFiles === undefined && isUnchanged ? 'fresh' : 'stale'
+    }
+    if (hostFiles === undefined && own === undefined && workers.isPartial) return 'fresh'
+    if (workers.isScanning) return 'scanning'
+    if (workers.isReturning) return 'returning'
+    return workers.isUnknown ? 'fresh' : 'stale'
+  }
+
+  #workers(): Workers {
+    const { version } = this
+    if (this.#known?.version !== version) this.#known = { version, workers: this.#survey() }
+    return this.#known.workers
+  }
+
+  /** Without a connected worker, the last reports of those that are offline count. */
+  #survey(): Workers {
+    const all = [...this.#ledger.nodes.values()].filter((node) => node.environments.length > 0)
+    const connected = all.filter((node) => node.connected)
+    const counted = connected.length > 0 ? connected : all
+    const isSilent = ({ hostFiles }: NodeEntry): boolean => hostFiles === undefined
+    const isUnknown = connected.length === 0 && (all.length === 0 || all.some(isSilent))
+    return {
+      digests: new Set(counted.flatMap(({ hostFiles }) => hostFiles?.digests ?? [])),
+      isScanning: connected.some(({ hostFiles }) => hostFiles?.isScanning === true),
+      isPartial:
+        isUnknown || counted.some((node) => isSilent(node) || node.hostFiles?.isPartial === true),
+      isUnknown,
+      isReturning:
+        this.#ledger.hasJustRestarted && all.some((node) => !node.connected && isSilent(node)),
+    }
+  }
+}
