@@ -77,6 +77,15 @@ test('full-disk: an owner without room waits for it', { timeout: 120_000 }, asyn
   await mesh.start({ name: 'w1', role: 'worker,store', listen: 'none', cpus: 4, parents: [root] })
   const desk = mesh.desk(root)
   await desk.untilReady('w1')
+  const token = (await desk.mesh('token', 'create', '--uses', '2', '--quiet')).stdout.trim()
+  await run(MESH_NODE, [
+    'join',
+    '--data',
+    join(mesh.directory, 'stolen'),
+    '--name',
+    'stolen',
+    token,
+  ])
   const filler = join(data, 'filler')
   spawnSync('dd', ['if=/dev/zero', `of=${filler}`, 'bs=4096'])
   desk.write(
@@ -90,9 +99,13 @@ test('full-disk: an owner without room waits for it', { timeout: 120_000 }, asyn
     return now !== undefined && now.problems.length > 0 ? now : undefined
   })
   assert.match(status.problems.join(), /journal.*no space|journal.*ENOSPC/i)
+  const refused = await desk.mesh('nodes', 'revoke', 'stolen', '--json')
+  assert.deepEqual([refused.code, problem(refused).code], [73, 'MESH0503'])
+  assert.match(problem(refused).message, /^stolen is revoked .* root could not store that: ENOSPC/)
   rmSync(filler)
   const ended = await following.ended
   assert.equal(ended.code, 0, ended.stderr)
+  assert.equal((await desk.mesh('nodes', 'revoke', 'stolen')).code, 0)
   assert.deepEqual((await desk.ask(Status, '/api/status'))?.problems, [])
 })
 

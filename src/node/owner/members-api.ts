@@ -120,7 +120,7 @@ export class MembersApi {
     return this.#desk.members.map((member) => this.#memberView(member))
   }
 
-  /** Resolves when it is durable, and what the member ran or made is on its way to be made elsewhere. */
+  /** Resolves when it is durable, and what the member ran or made is on its way to be made elsewhere. Throws MESH0503 or MESH0505 for a revocation that holds but is not stored. */
   async revoke(
     name: string,
     call: UserCall,
@@ -136,7 +136,12 @@ export class MembersApi {
       )
     const { reason, sinceWallMs, rebuild } = order
     const revocation = await desk.revoke(member, { reason, sinceWallMs, by: byOf(call) })
-    await owner.applyDurably({ ...revokedEvent(revocation), rebuild })
+    // On a full disk the journal waits for room, and the user is told first.
+    const applied = owner.applyDurably({ ...revokedEvent(revocation), rebuild })
+    await this.#deps.trust.checkStored(
+      `${member.name} is revoked and the connected members are told`,
+    )
+    await applied
     const { state } = owner.scheduler
     const tokens = desk.tokensOf(member).filter(({ revokedBy }) => revokedBy !== undefined)
     return {

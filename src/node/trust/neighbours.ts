@@ -20,7 +20,7 @@ export interface NeighboursDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly book: TrustBook
-  /** Resolves when what was new is on disk. */
+  /** Resolves when all that the book holds was stored, or could not be: only then is it sent. */
   readonly take: (facts: readonly Bytes[]) => Promise<void>
 }
 

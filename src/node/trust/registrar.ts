@@ -2,6 +2,7 @@
  * The root's desk for members: makes join tokens, gives certificates for them, renews and revokes. Nobody else has
  * the key for that.
  */
+import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
 import { derivedId, type Random } from '../../base/random.ts'
@@ -45,16 +46,19 @@ const FORGET_MS = 400 * 24 * 3600_000
 export interface RegistrarDeps {
   readonly clock: Clock
   readonly random: Random
+  readonly log: Logger
   readonly register: Register
   readonly book: TrustBook
   /** The newest one: it may be replaced while the node runs. */
   readonly authority: () => AuthorityKey
-  /** Takes in what the authority says, and has it told to everybody. Resolves when it is on disk. */
+  /** Takes in what the authority says, and has it told to everybody. Resolves when it was stored, or could not be. */
   readonly proclaim: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
 }
 
 /** Who is asked for: by what people call it. */
 type Named = { readonly holder: string; readonly name: string }
+
+type PolicySettings = Pick<Policy, 'builders' | 'agree' | 'openLogs'>
 
 interface RevocationOrder {
   readonly reason: string
@@ -66,6 +70,8 @@ export class Registrar {
   readonly #deps: RegistrarDeps
   readonly #certificateMs: number
   readonly #selfName: () => string
+  /** As configured. */
+  #policy: PolicySettings | undefined
 
   constructor(
     deps: RegistrarDeps,
@@ -301,10 +307,12 @@ export class Registrar {
   }
 
   /** Join tokens that a member knows: what it or a user of its machine has made, and what it joined by. */
-  tokensOf({ holder, name }: Named): StoredToken[] {
-    const { tokens, members } = this.#deps.register
-    const joinedBy = members.get(holder)?.token
-    return [...tokens.values()].filter(
+  tokensOf(
+    { holder, name }: Named,
+    among: readonly StoredToken[] = [...this.#deps.register.tokens.values()],
+  ): StoredToken[] {
+    const joinedBy = this.#deps.register.members.get(holder)?.token
+    return among.filter(
       ({ id, by, uses }) =>
         isOf(by, { user: name }) || id === joinedBy || uses.some((use) => use.holder === holder),
     )
@@ -315,17 +323,39 @@ export class Registrar {
    * nothing. Throws MESH0211, MESH0604.
    */
   async revoke(member: Named, order: RevocationOrder): Promise<Revocation> {
-    const { clock, register, proclaim } = this.#deps
     if (this.isOutdated) throw outdatedKey()
     const revocation = this.#revocationOf(member, order)
     const isNew = revocation !== this.#deps.book.revocationOf(member.holder)
-    const proclaimed = isNew ? proclaim([this.#sign(revocation)]) : undefined
+    const proclaimed = isNew ? this.#deps.proclaim([this.#sign(revocation)]) : undefined
     // Not before: until then it may make more of them.
-    const tokens = this.tokensOf(member)
-      .filter((token) => stateOf(token, clock.wallMs()) === 'usable')
-      .map((token) => ({ ...token, revokedBy: order.by }))
-    await Promise.all([proclaimed, tokens.length > 0 && register.put({ tokens })])
+    await Promise.all([proclaimed, this.endTokens([{ ...member, by: order.by }])])
     return revocation
+  }
+
+  /** Ends the usable join tokens of revoked members. A write that fails is made up for at the next start. */
+  async endTokens(revocations: readonly Pick<Revocation, 'holder' | 'by'>[]): Promise<void> {
+    const { clock, log, register } = this.#deps
+    const usable = this.tokens.filter((token) => stateOf(token, clock.wallMs()) === 'usable')
+    const tokens = revocations.flatMap(({ holder, by }) => {
+      // The name of a member that was forgotten may belong to another one by now.
+      const member = register.members.get(holder)
+      if (member === undefined) return []
+      return this.tokensOf(member, usable).map((token) => ({ ...token, revokedBy: by }))
+    })
+    if (tokens.length === 0) return
+    await register
+      .put({ tokens })
+      .catch((error: unknown) => log.warn({ err: error }, 'ended join tokens were not stored'))
+  }
+
+  /**
+   * Acts on facts that are new here. After a restore from a backup, members bring back what this root said later: its
+   * revocations hold again, and its policy gives way to the one that is configured now.
+   */
+  async answer(facts: readonly TrustFact[]): Promise<void> {
+    await this.endTokens(facts.filter((fact) => fact.type === 'revocation'))
+    if (this.#policy !== undefined && facts.some(({ type }) => type === 'policy'))
+      await this.setPolicy(this.#policy)
   }
 
   /**
@@ -366,7 +396,8 @@ export class Registrar {
   }
 
   /** Says it to everybody, if that is new. */
-  async setPolicy(policy: Pick<Policy, 'builders' | 'agree' | 'openLogs'>): Promise<void> {
+  async setPolicy(policy: PolicySettings): Promise<void> {
+    this.#policy = policy
     const { book, clock, proclaim } = this.#deps
     const before = book.policy
     const isSame =

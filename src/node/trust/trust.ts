@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
+import { isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { TrustBook } from '../../wire/trust/trust-book.ts'
 import { encodeObject } from '../../wire/cbor.ts'
@@ -23,6 +24,7 @@ import { Registrar } from './registrar.ts'
 const FACTS_FILE = 'trust-facts'
 /** How many addresses of one parent are kept; those that it reported last come first. */
 const PARENT_ADDRESSES_MAX = 4
+const REPAIR = 'make room on the disk or repair it, and the node stores them within seconds'
 const StoredFacts = z.array(TrustFactBytes).max(TRUST_FACTS_MAX)
 type Bytes = Uint8Array<ArrayBuffer>
 /** What the authority said. */
@@ -102,7 +104,10 @@ export class Trust implements AsyncDisposable {
   #registrar: Registrar | undefined
   #certificate: { readonly bytes: Bytes; readonly says: Certificate } | undefined
   readonly #facts: PrivateFile
-  #saving: Promise<unknown> = Promise.resolve()
+  /** The last write of the facts; never rejects. */
+  #saving: Promise<void> = Promise.resolve()
+  /** Why that write failed. */
+  #unsaved: { readonly error: unknown } | undefined
 
   constructor(
     deps: TrustDeps,
@@ -147,13 +152,14 @@ export class Trust implements AsyncDisposable {
   }
 
   async #openDesk(book: TrustBook): Promise<void> {
-    const { clock, random, signer } = this.#deps
+    const { clock, random, log, signer } = this.#deps
     const { register: directory, certificateMs, name } = this.#options
     const register = this.#stack.use(await openRegister(directory))
     this.#registrar = new Registrar(
       {
         clock,
         random,
+        log,
         register,
         book,
         authority: () => this.#key,
@@ -162,6 +168,7 @@ export class Trust implements AsyncDisposable {
       { certificateMs, selfName: () => name },
     )
     if (book.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
+    await this.#registrar.endTokens(book.revocations)
     this.#use(await this.#registrar.ownCertificate(signer.peerId))
   }
 
@@ -194,9 +201,16 @@ export class Trust implements AsyncDisposable {
   }
 
   problems(): string[] {
-    if (this.#registrar?.isOutdated !== true) return []
-    const { message, hints } = outdatedKey()
-    return [[message, ...hints].join('; ')]
+    const problems: string[] = []
+    if (this.#registrar?.isOutdated === true) {
+      const { message, hints } = outdatedKey()
+      problems.push([message, ...hints].join('; '))
+    }
+    if (this.#unsaved !== undefined)
+      problems.push(
+        `the newest revocations or policy are in force, but not stored: ${messageOf(this.#unsaved.error)}; ${REPAIR}`,
+      )
+    return problems
   }
 
   /** Calls back with what is new of what the authority says. */
@@ -205,18 +219,49 @@ export class Trust implements AsyncDisposable {
     return { [Symbol.dispose]: () => void this.#listeners.delete(listener) }
   }
 
-  /** Takes in what neighbours, or the authority here, say. Resolves when what was new is on disk. */
+  /**
+   * Takes in what neighbours, or the authority here, say. New facts hold here at once, are stored, and are then passed
+   * to the listeners. They are passed on also if the write fails: a full disk is no reason to let a revoked member in.
+   * Resolves when no write is under way, so the caller may send what the book holds.
+   */
   async take(said: readonly Bytes[]): Promise<void> {
     const taken = this.#book?.take(said) ?? []
-    if (taken.length === 0) return
-    // A full disk is no reason to let somebody in.
-    for (const listener of this.#listeners) listener(taken)
-    await this.#save()
+    if (taken.length > 0) {
+      await this.#save()
+      for (const listener of this.#listeners) listener(taken)
+      await this.#registrar?.answer(taken.map(({ fact }) => fact))
+    }
+    for (let last; last !== this.#saving; await last) last = this.#saving
+  }
+
+  /** Tries a failed write again. Throws MESH0503 or MESH0505 if it still fails; `done` says what holds nevertheless. */
+  async checkStored(done: string): Promise<void> {
+    await (this.#unsaved === undefined ? this.#saving : this.#save())
+    if (this.#unsaved === undefined) return
+    const { error } = this.#unsaved
+    throw new MeshError(
+      isDiskFull(error) ? 'MESH0503' : 'MESH0505',
+      `${done}, but ${this.name} could not store that: ${messageOf(error)}`,
+      {
+        where: join(this.#options.identity, FACTS_FILE),
+        cause: error,
+        hints: ['make room on that disk or repair it, then give the same command again'],
+      },
+    )
   }
 
   /** One write at a time, each with all that is known by then. */
-  #save(): Promise<unknown> {
-    this.#saving = this.#facts.write(() => encodeObject(StoredFacts, [...(this.#book?.kept ?? [])]))
+  #save(): Promise<void> {
+    this.#saving = this.#facts
+      .write(() => encodeObject(StoredFacts, [...(this.#book?.kept ?? [])]))
+      .then(
+        () => void (this.#unsaved = undefined),
+        (error: unknown) => {
+          if (this.#unsaved === undefined)
+            this.#deps.log.error({ err: error }, 'revocations and policy could not be stored')
+          this.#unsaved = { error }
+        },
+      )
     return this.#saving
   }
 
@@ -257,11 +302,12 @@ export class Trust implements AsyncDisposable {
   }
 
   /**
-   * Renews the certificate when a third of its validity is over, or when its validity has not begun, since the clock of
+   * Repeats a write that failed. Renews the certificate when a third of its validity is over, or when its validity has not begun, since the clock of
    * the root was ahead when it signed. A member gets the new certificate from the root with `ask`.
    */
   async beat(ask: (certificate: Bytes) => Promise<Bytes>): Promise<void> {
     const { clock, signer, log } = this.#deps
+    if (this.#unsaved !== undefined) await this.#save()
     const held = this.#certificate
     if (held === undefined) return
     const { notBeforeWallMs, notAfterWallMs, issuer } = held.says
@@ -303,7 +349,7 @@ export class Trust implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#saving.catch(() => undefined)
+    await this.#saving
     await this.#stack.disposeAsync()
   }
 }

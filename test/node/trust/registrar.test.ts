@@ -18,6 +18,7 @@ import {
   REVOCATION,
   say,
 } from '../../wire/trust/samples.ts'
+import { log } from './meshes.ts'
 
 const CERTIFICATE_MS = 30 * DAY_MS
 const OTHER = signerOf('other')
@@ -45,6 +46,7 @@ class Desk {
     {
       clock: this.clock,
       random: systemRandom(),
+      log,
       register: this.register,
       book: this.book,
       authority: () => ({ mesh: FIRST.peerId, signer: FIRST, successions: [] }),

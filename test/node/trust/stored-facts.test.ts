@@ -1,0 +1,100 @@
+/** Revocations and the policy on disk: stored before they are sent, sent on a full disk too, and learnt back. */
+import assert from 'node:assert/strict'
+import { cpSync, existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { test, type TestContext } from 'node:test'
+import { identityDirectory } from '../../../src/node/process/identity.ts'
+import { StepClock } from '../../store/support.ts'
+import { copyDirectory } from '../../support/copy-directory.ts'
+import { memberOf, registrarOf, rootOf, tokenOf } from './meshes.ts'
+
+type Node = Awaited<ReturnType<typeof rootOf>>
+
+const ORDER = { reason: 'lost', sinceWallMs: 0, by: 'ann' }
+const clock = new StepClock()
+
+async function opened(t: TestContext, opening: Promise<Node>): Promise<Node> {
+  const node = await opening
+  t.after(async () => {
+    await node.trust[Symbol.asyncDispose]()
+    rmSync(node.directory, { recursive: true, force: true })
+  })
+  return node
+}
+
+const fileOf = ({ directory }: Node): string => join(identityDirectory(directory), 'trust-facts')
+const hasStored = (node: Node, name: string): boolean =>
+  existsSync(fileOf(node)) && readFileSync(fileOf(node)).includes(name)
+
+test('stored-facts: a revocation is on disk before it is passed on or asked for', async (t) => {
+  const root = await opened(t, rootOf({ clock }))
+  await opened(t, memberOf(root, { clock, name: 'stolen' }))
+  const stored: boolean[] = []
+  root.trust.onFacts(() => stored.push(hasStored(root, 'stolen')))
+  const desk = registrarOf(root.trust)
+  const revoking = desk.revoke(desk.find('stolen'), ORDER)
+  // A neighbour that compares is answered after this.
+  await root.trust.take([])
+  stored.push(hasStored(root, 'stolen'))
+  await revoking
+  assert.deepEqual(stored, [true, true])
+})
+
+test('stored-facts: a revocation that cannot be stored is passed on, reported, and stored later', async (t) => {
+  const root = await opened(t, rootOf({ clock }))
+  await opened(t, memberOf(root, { clock, name: 'stolen' }))
+  // No file can take the place of a directory.
+  mkdirSync(fileOf(root))
+  const told: string[] = []
+  root.trust.onFacts((facts) => told.push(...facts.map(({ fact }) => fact.type)))
+  const desk = registrarOf(root.trust)
+  for (let time = 0; time < 2; time++) {
+    await desk.revoke(desk.find('stolen'), ORDER)
+    await assert.rejects(root.trust.checkStored('stolen is revoked'), {
+      code: 'MESH0505',
+      message: /^stolen is revoked, but root could not store that: EISDIR/,
+    })
+  }
+  assert.deepEqual(told, ['revocation'])
+  assert.match(root.trust.problems().join(), /are in force, but not stored: EISDIR/)
+  rmSync(fileOf(root), { recursive: true })
+  await root.trust.beat(() => assert.fail('a root asks nobody'))
+  assert.deepEqual([hasStored(root, 'stolen'), root.trust.problems()], [true, []])
+})
+
+test('stored-facts: a restored root keeps its configured policy against a later one that members know', async (t) => {
+  const strict = { builders: ['ci'], agree: 2, openLogs: false }
+  const first = await opened(t, rootOf({ clock }))
+  const member = await opened(t, memberOf(first, { clock, name: 'w1' }))
+  await registrarOf(first.trust).setPolicy(strict)
+  await first.trust[Symbol.asyncDispose]()
+  const backup = `${first.directory}-backup`
+  copyDirectory(first.directory, backup)
+  const later = await opened(t, rootOf({ clock, directory: first.directory }))
+  await registrarOf(later.trust).setPolicy({ builders: [], agree: 1, openLogs: true })
+  await member.trust.take(later.trust.book?.facts ?? [])
+
+  const restored = await opened(t, rootOf({ clock, directory: backup }))
+  await registrarOf(restored.trust).setPolicy(strict)
+  await restored.trust.take(member.trust.book?.facts ?? [])
+  await member.trust.take(restored.trust.book?.facts ?? [])
+  for (const { trust } of [restored, member])
+    assert.partialDeepStrictEqual(trust.book?.policy, strict)
+})
+
+test('stored-facts: tokens of a revoked member end at the next start if a crash came in between', async (t) => {
+  const root = await opened(t, rootOf({ clock }))
+  await opened(t, memberOf(root, { clock, name: 'stolen', order: { uses: 5 } }))
+  await tokenOf(root)
+  await root.trust[Symbol.asyncDispose]()
+  const crashed = `${root.directory}-crashed`
+  copyDirectory(root.directory, crashed)
+  const desk = registrarOf((await opened(t, rootOf({ clock, directory: root.directory }))).trust)
+  await desk.revoke(desk.find('stolen'), ORDER)
+  cpSync(fileOf(root), fileOf({ ...root, directory: crashed }))
+  const { tokens } = registrarOf((await opened(t, rootOf({ clock, directory: crashed }))).trust)
+  assert.deepEqual(Object.fromEntries(tokens.map((one) => [one.usesMax, one.revokedBy])), {
+    1: undefined,
+    5: 'ann',
+  })
+})
