@@ -163,7 +163,10 @@ test('own-record: what is said later has a higher number, also when the clock wa
 test('peer-book: only what a node signed itself is used, and the newest of it', () => {
   const lines: string[] = []
   const book = new PeerBook(
-    { log: pino({}, { write: (line: string) => void lines.push(line) }) },
+    {
+      clock: new WallClock(1_000),
+      log: pino({}, { write: (line: string) => void lines.push(line) }),
+    },
     { loopback: 'here' },
   )
   const https = { http: 'https://10.0.0.7:7420' }
@@ -184,9 +187,29 @@ test('peer-book: only what a node signed itself is used, and the newest of it', 
   assert.equal(lines.length, 1)
 })
 
+test('peer-book: a node that was restored from a backup is found at its new address', async () => {
+  await using place = await temporary()
+  const nowWallMs = Date.UTC(2026, 0, 1)
+  const clock = new WallClock(nowWallMs)
+  const book = new PeerBook({ clock, log }, { loopback: 'there' })
+  const startAt = async (http: string): Promise<string | null | undefined> => {
+    const sign = await openRecordSigner({ clock, signer: NODE }, place)
+    return book.find(sign({ ...FACTS, http }))?.http
+  }
+  await startAt('http://127.0.0.1:1')
+  const backup = await readFile(join(place.directory, 'record-seq'))
+  // One start with a clock that is a day ahead puts all later numbers ahead.
+  clock.wall += 24 * 3600_000
+  await openRecordSigner({ clock, signer: NODE }, place)
+  clock.wall = nowWallMs + 60_000
+  assert.equal(await startAt('http://127.0.0.1:2'), 'http://127.0.0.1:2')
+  await writeFile(join(place.directory, 'record-seq'), backup)
+  assert.equal(await startAt('http://127.0.0.1:3'), 'http://127.0.0.1:3')
+})
+
 test('peer-book: loopback addresses are those of their own machine', () => {
   const find = (facts: Partial<PeerFacts>, here: string) => {
-    const found = new PeerBook({ log }, { loopback: here }).find(
+    const found = new PeerBook({ clock: new WallClock(1_000), log }, { loopback: here }).find(
       signRecord({ ...FACTS, ...facts }, 1, NODE),
     )
     return [found?.http, found?.addresses]
@@ -205,7 +228,7 @@ test('peer-book: loopback addresses are those of their own machine', () => {
   assert.deepEqual(find({ http: 'http://10.0.0.7:7420' }, 'there'), [null, addresses])
   assert.deepEqual(find({ http: 'no URL' }, 'there'), [null, addresses])
   const { tls: _, ...bare } = { ...FACTS, http: 'https://10.0.0.7:7420' }
-  const book = new PeerBook({ log }, { loopback: 'here' })
+  const book = new PeerBook({ clock: new WallClock(1_000), log }, { loopback: 'here' })
   assert.equal(book.find(signRecord(bare, 1, NODE))?.http, null)
 })
 

@@ -51,7 +51,7 @@ export async function openDataPlane(
     loopbackId(),
   ])
   const tokens = new Tokens({ clock, log, ask }, { holder: peerId, certificate: tls.digest })
-  const book = new PeerBook({ log }, { loopback })
+  const book = new PeerBook({ clock, log }, { loopback })
   return {
     tls,
     tokens,

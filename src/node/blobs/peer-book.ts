@@ -3,6 +3,7 @@
  * what it said, and without addresses that lead elsewhere from this machine.
  */
 import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
 import { remember } from '../../base/oldest.ts'
 import type { Digest } from '../../wire/digest.ts'
 import { isSignedByItself, type PeerRecord } from '../../wire/peer-record.ts'
@@ -16,15 +17,25 @@ const WARNED_MAX = 1_000
 interface Page {
   readonly signed: PeerRecord
   readonly usable: PeerRecord
+  /**
+   * Its number was ahead of the time when it arrived. A node numbers a record by its clock or, if that is more, after
+   * the last number on its disk. After a restore from a backup it may therefore use a lower number than this one.
+   */
+  readonly isAhead: boolean
 }
 
 export class PeerBook {
+  readonly #clock: Clock
   readonly #log: Logger
   readonly #loopback: string
   readonly #pages = new Map<string, Page>()
   readonly #warned = new Set<string>()
 
-  constructor(deps: { readonly log: Logger }, own: { readonly loopback: string }) {
+  constructor(
+    deps: { readonly clock: Clock; readonly log: Logger },
+    own: { readonly loopback: string },
+  ) {
+    this.#clock = deps.clock
     this.#log = deps.log
     this.#loopback = own.loopback
   }
@@ -38,8 +49,9 @@ export class PeerBook {
       this.#warn(record)
       return known?.usable
     }
-    if (known !== undefined && seqOf(known.signed) >= seqOf(record)) return this.#keep(known)
-    return this.#keep({ signed: record, usable: usableOf(record, this.#loopback) })
+    if (known?.isAhead === false && seqOf(known.signed) >= seqOf(record)) return this.#keep(known)
+    const isAhead = seqOf(record) > this.#clock.wallMs()
+    return this.#keep({ signed: record, usable: usableOf(record, this.#loopback), isAhead })
   }
 
   #keep(page: Page): PeerRecord {

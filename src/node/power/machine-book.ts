@@ -310,9 +310,13 @@ export class MachineBook {
 
   /** Ends a command that came too late, or whose first half was not done. */
   #isOver(command: StoredCommand): boolean {
-    if (command.state !== 'waiting') return false
     const before = this.#commands.get(command.after ?? '')
     const isLate = command.atWallMs + COMMAND_MS < this.#deps.clock.wallMs()
+    if (command.state !== 'waiting') {
+      // This book may be from a backup, and the command done long ago.
+      if (isLate) this.#end(command, 'dropped', 'its node has not reported its end within a day')
+      return isLate
+    }
     if (isLate) this.#end(command, 'dropped', 'its node has not fetched it within a day')
     else if (before?.state === 'dropped' || before?.state === 'failed')
       this.#end(command, 'dropped', 'the machine was not switched off before')

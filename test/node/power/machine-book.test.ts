@@ -170,3 +170,17 @@ test('machines: a node switches its own alone, and nothing before its jobs have 
   )
   assert.equal(book.nextOf('a')?.state, 'running')
 })
+
+test('machines: a command that was running in an old backup is not run again', async (t) => {
+  const { book, clock, open } = await openBook(t, { a: 'ipmi:10.0.0.1' })
+  await order(book, 'off', 'a')
+  assert.deepEqual((await taken(book)).words, ['off a'])
+  clock.step(DAY_MS + 1)
+  const restored = await open()
+  clock.step(QUIET_MS)
+  assert.deepEqual((await taken(restored)).words, [])
+  assert.deepEqual(
+    restored.commands.map(({ state, note }) => [state, note]),
+    [['dropped', 'its node has not reported its end within a day']],
+  )
+})
