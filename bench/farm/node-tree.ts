@@ -177,7 +177,8 @@ class InnerNode implements Below {
 
   start(): void {
     this.#parent?.attach(this, [FEATURE_TREE])
-    if (this.#parent !== undefined) this.apply({ type: 'uplink-up', peerId: this.#parent.peerId })
+    if (this.#parent !== undefined)
+      this.apply({ type: 'uplink-up', peerId: this.#parent.peerId, boot: '1' })
     this.#request()
     this.belowChanged()
   }

@@ -104,7 +104,6 @@ export interface WorkerOptions {
 
 /** What the granter says in one message. */
 export interface Orders {
-  readonly epoch: number
   readonly grants: readonly Lease[]
   readonly limits: readonly { readonly attempt: string; readonly limits: Limits }[]
   readonly cancel: readonly string[]
@@ -132,7 +131,6 @@ export class Worker {
   readonly #tasks = new Set<Promise<void>>()
   /** Oldest first. */
   readonly #made: { readonly atMs: number; readonly entries: readonly Entry[] }[] = []
-  #epoch = 0
   #slots: number | undefined
   #telling: Timer | undefined
 
@@ -210,10 +208,8 @@ export class Worker {
     return [...this.#finished.values()]
   }
 
-  /** Does what the granter says. False, and nothing done, for one whose epoch is over. */
-  take(orders: Orders): boolean {
-    if (orders.epoch < this.#epoch) return false
-    this.#epoch = orders.epoch
+  /** Does what the granter says. */
+  take(orders: Orders): void {
     for (const lease of orders.grants) this.#begin(lease)
     for (const { attempt: id, limits } of orders.limits) {
       const attempt = this.#running.get(id)
@@ -232,7 +228,6 @@ export class Worker {
     // While an attempt runs, the message about its next change also tells that outcomes are gone.
     if (orders.grants.length > 0 || (ackedCount > 0 && this.#running.size === 0))
       this.#changedSoon()
-    return true
   }
 
   /** Leases that wait for a processor of this machine: what they take is brought meanwhile. */

@@ -163,10 +163,11 @@ export class Scheduler {
     const parts = this.#parts
     const { ledger } = parts
     ledger.begin(moment)
-    ledger.fact({ type: 'epoch', epoch: this.state.epoch + 1 })
-    for (const part of this.#recovering) part.recover()
     // Before its first life ended no node was here that could come back.
-    if (this.state.epoch > 1) ledger.recoveringUntilMs = moment.nowMs + RECOVERY_MS
+    if (this.state.epoch > 0) ledger.recoveringUntilMs = moment.nowMs + RECOVERY_MS
+    // The journal may be a restored one, and the clock may be wrong: the epoch grows if either of them is right.
+    ledger.fact({ type: 'epoch', epoch: Math.max(this.state.epoch + 1, Math.floor(moment.wallMs)) })
+    for (const part of this.#recovering) part.recover()
     for (const jobs of this.state.openJobs.values()) for (const job of jobs) this.#recoverJob(job)
     // A crash may have come between a pin and the joins of its dependents, or before a request was closed.
     for (const request of this.state.requests.values()) {
@@ -278,7 +279,7 @@ export class Scheduler {
         this.#parts.results.found(event.results)
         return
       case 'uplink-up':
-        relays.up(event.peerId)
+        relays.up(event)
         return
       case 'uplink-down':
         relays.down(event.isRing)
@@ -348,6 +349,11 @@ export class Scheduler {
   /** Nodes above this one, its parent first. */
   get ancestors(): readonly NodeRef[] {
     return this.#parts.parent.ancestors
+  }
+
+  /** Whether the orders of the connected parent are refused, because a later process of it was heard before. */
+  get isParentRefused(): boolean {
+    return this.#parts.parent.isRefused
   }
 
   /** When the leases of the parent end, unless they are renewed; undefined without one. */

@@ -164,7 +164,7 @@ export const OUTCOMES_MAX = 32
 export const LEARNT_ITEMS_MAX = 256
 
 export const Fact = z.discriminatedUnion('type', [
-  /** The node began to grant anew; lower epochs are fenced off. */
+  /** The node was started: the time of that in ms, or the last epoch plus one if that is more. */
   z.object({ type: z.literal('epoch'), epoch: count }),
   z.object({ type: z.literal('accepted'), request: RequestWire }),
   /** No further byte is needed from the submitter. */

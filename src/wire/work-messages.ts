@@ -329,6 +329,8 @@ const Hello = z.object({
   boot: text(64),
   /** Of the granting side; 0 from a node that grants nothing. */
   epoch: count,
+  /** How long the process has been running; left out by older versions. */
+  upMs: count.optional(),
 })
 
 /** What a whole subtree could take, by requirement class. */

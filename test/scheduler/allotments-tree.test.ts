@@ -44,7 +44,7 @@ class Middle {
       ackSeq: 0,
     }))
     for (const machine of this.machines) this.#apply(upOf(machine.name))
-    this.#apply({ type: 'uplink-up', peerId: peerOf('root') })
+    this.#apply({ type: 'uplink-up', peerId: peerOf('root'), boot: '1' })
     world.apply(upOf(name))
     this.turn()
   }

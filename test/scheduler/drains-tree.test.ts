@@ -27,7 +27,7 @@ class Tree {
       version: { mesh: '0', protocols: [], features: [FEATURE_TREE] },
       boot: '1',
     })
-    this.middle.apply({ type: 'uplink-up', peerId: TOP })
+    this.middle.apply({ type: 'uplink-up', peerId: TOP, boot: '1' })
   }
 
   /** Everybody hears everybody, until nothing is new. */

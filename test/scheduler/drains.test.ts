@@ -170,7 +170,7 @@ test('drains: those of a node above hold here until it says otherwise', () => {
     atWall: 1,
     leftMs: null,
   }
-  world.apply({ type: 'uplink-up', peerId: peerOf('parent') })
+  world.apply({ type: 'uplink-up', peerId: peerOf('parent'), boot: '1' })
   hearDrains(world, 1, [above])
   assert.equal(node.entry.state, 'drained')
   assert.deepEqual(node.receive()?.drains.length, 1)

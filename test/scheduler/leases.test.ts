@@ -210,10 +210,11 @@ test('scheduler: nothing leaves under an epoch that is not durable', () => {
 test('scheduler: each start of the owner has a higher epoch', () => {
   const world = new World()
   const node = world.node('n1')
-  assert.equal(node.receive()?.epoch, 1)
+  const first = node.receive()?.epoch ?? NaN
+  // The clock stands still.
   world.restart()
   node.up()
-  assert.equal(node.receive()?.epoch, 2)
+  assert.equal(node.receive()?.epoch, first + 1)
 })
 
 test('scheduler: after a restart of the owner running attempts are adopted', () => {

@@ -140,7 +140,7 @@ function grant(node: TreeNode, parent: TreeNode, lease: Lease): void {
     type: 'desired',
     seq: 10_000,
     ackSeq: 1,
-    epoch: 1,
+    epoch: parent.scheduler.state.epoch,
     grants: [lease],
     limits: [],
     cancel: [],
@@ -246,7 +246,7 @@ test('relays: what a parent says that names nobody above it can be passed on', (
   const record = { peerId: peerOf('leaf'), name: 'leaf', roles: [], addresses: [], http: null }
   const version = { mesh: '0', protocols: [] }
   scheduler.apply({ type: 'node-up', record, version, boot: '1' }, moment)
-  scheduler.apply({ type: 'uplink-up', peerId: peerOf('old') }, moment)
+  scheduler.apply({ type: 'uplink-up', peerId: peerOf('old'), boot: '1' }, moment)
   const message: DesiredMessage = {
     type: 'desired',
     seq: 1,

@@ -43,6 +43,8 @@ const MESSAGES_MAX = 2_000
 
 export class TreeWorld {
   nowMs = 1_000
+  /** Starts of all nodes. */
+  bootCount = 0
   readonly nodes: TreeNode[] = []
   /** By the id of the attempt. */
   readonly results = new Map<string, ActionResult>()
@@ -100,6 +102,8 @@ export class TreeNode {
   isSyncing = true
   /** True: nothing that it says arrives, and nothing arrives here. */
   isSilent = false
+  /** Its wall clock is wrong by so much. */
+  wallSkewMs = 0
   scheduler: Scheduler
   readonly running = new Map<string, Lease>()
   readonly finished = new Map<string, FinishedAttempt>()
@@ -135,7 +139,7 @@ export class TreeNode {
   // ---- its life
 
   start(): void {
-    this.#boot += 1
+    this.#boot = this.world.bootCount += 1
     this.#take(() => this.scheduler.recover(this.#moment))
     const record = {
       peerId: this.peerId,
@@ -186,7 +190,7 @@ export class TreeNode {
       version: { mesh: '0', protocols: [], features: [FEATURE_TREE] },
       boot: String(this.#boot),
     })
-    this.apply({ type: 'uplink-up', peerId: parent.peerId })
+    this.apply({ type: 'uplink-up', peerId: parent.peerId, boot: String(parent.#boot) })
     this.#isUplinkAsked = true
   }
 
@@ -206,7 +210,11 @@ export class TreeNode {
   // ---- what happens to it
 
   get #moment() {
-    return { nowMs: this.world.nowMs, wallMs: 1_000_000_000 + this.world.nowMs, ownBlobBytes: 0 }
+    return {
+      nowMs: this.world.nowMs,
+      wallMs: 1_000_000_000 + this.world.nowMs + this.wallSkewMs,
+      ownBlobBytes: 0,
+    }
   }
 
   apply(event: Event): void {

@@ -64,6 +64,7 @@ export class Links {
     },
   ) {
     this.#deps = deps
+    const startedAtMs = deps.clock.nowMs()
     this.#hello = () => ({
       type: 'hello',
       features: [
@@ -79,6 +80,7 @@ export class Links {
       record: own.record(),
       boot: own.boot,
       epoch: own.epoch(),
+      upMs: Math.floor(deps.clock.nowMs() - startedAtMs),
     })
   }
 

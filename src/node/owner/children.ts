@@ -40,6 +40,14 @@ interface ChildrenDeps {
   readonly judge: (record: PeerRecord, by: Standing) => Standing
 }
 
+const NAMES_SHOWN = 5
+
+function ignoredBy(names: readonly string[], self: string): string {
+  const more = names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : ''
+  const who = `${names.slice(0, NAMES_SHOWN).join(', ')}${more}`
+  return `the orders of ${self} are ignored by ${who}, as happens after contact with a later start of ${self}: if a copy of ${self} runs elsewhere, stop one of the two; then restart ${who}`
+}
+
 export class Children {
   readonly #deps: ChildrenDeps
   readonly #children = new Map<string, Child>()
@@ -54,7 +62,15 @@ export class Children {
   }
 
   problems(): string[] {
-    return this.#twins.problems(this.#deps.owner.moment().nowMs)
+    const { owner, self } = this.#deps
+    const ignoring = [...this.#children.keys()].flatMap((peerId) => {
+      const node = owner.scheduler.nodes.get(peerId)
+      return node?.ignoresOrders === true ? [node.record.name] : []
+    })
+    return [
+      ...this.#twins.problems(owner.moment().nowMs),
+      ...(ignoring.length === 0 ? [] : [ignoredBy(ignoring, self().name)]),
+    ]
   }
 
   /** Throws MESH0115 where another machine is connected with the identity of this one. */
@@ -142,7 +158,13 @@ export class Children {
         const told = allowedSync(message, standingOf(link.peerId), policy())
         const jobCount = owner.endedBy(link.peerId, told)
         if (jobCount > 0) onWork(link.peerId, jobCount)
+        const node = owner.scheduler.nodes.get(link.peerId)
+        const wasIgnoring = node?.ignoresOrders
         owner.sync(link.peerId, told)
+        if (wasIgnoring === false && node?.ignoresOrders === true) {
+          const reason = ignoredBy([record.name], this.#deps.self().name)
+          log.warn({ peer: link.peerId, node: record.name, reason }, 'node ignores orders')
+        }
       },
       onCall: (any, options) => {
         const call = fromChild(any)

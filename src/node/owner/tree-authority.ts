@@ -189,7 +189,8 @@ class TreeAuthority implements Authority {
   }
   problems(): string[] {
     const own = this.#local.problems()
-    return this.#uplink.link() === undefined ? [...own, 'the root is not reached'] : own
+    const { problem } = this.#uplink
+    return problem === undefined ? own : [...own, problem]
   }
 
   attach(link: PeerLink): LinkHandlers {

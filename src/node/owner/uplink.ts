@@ -96,6 +96,14 @@ export class Uplink implements AsyncDisposable {
     return this.#parents.status()
   }
 
+  /** Why this node gets no work from above, with what to do; undefined while it does. */
+  get problem(): string | undefined {
+    if (this.#session === undefined) return 'the root is not reached'
+    if (!this.#deps.scheduler.isParentRefused) return undefined
+    const { name } = this.#session.link.remote.record
+    return `this node refuses the orders of its parent ${name}, because it has worked for a later start of ${name} than the one that answers now: two copies of ${name} have been running. Stop the one that is not meant to run; if this is the right one, restart ${name}`
+  }
+
   isKnownAbove(peerId: string): boolean {
     return this.#session?.state.isKnownAbove(peerId) === true
   }
@@ -141,7 +149,8 @@ export class Uplink implements AsyncDisposable {
     const state = new UplinkSession(scheduler, peerId, link.peerId)
     const session: Session = { link, state, isTelling: false }
     this.#session = session
-    apply({ type: 'uplink-up', peerId: link.peerId })
+    const { boot, upMs } = link.remote
+    apply({ type: 'uplink-up', peerId: link.peerId, boot, upMs })
     void link.closed.then((reason) => {
       if (this.#session !== session) return
       this.#session = undefined
@@ -190,17 +199,21 @@ export class Uplink implements AsyncDisposable {
   #take(message: DesiredMessage): void {
     const session = this.#session
     if (session === undefined) return
-    const { clock, apply, onWay } = this.#deps
+    const { clock, log, scheduler, apply, onWay } = this.#deps
     if (this.#lastSeq !== undefined && message.ackSeq >= this.#lastSeq) this.#left.resolve()
     const heard = session.state.take(message, clock.nowMs())
     switch (heard.kind) {
       case 'loop':
         session.link.close(heard.reason)
         return
-      case 'orders':
+      case 'orders': {
+        const wasRefused = scheduler.isParentRefused
         apply(heard.event)
+        if (!wasRefused && scheduler.isParentRefused)
+          log.warn({ epoch: message.epoch, reason: this.problem }, 'orders of the parent refused')
         if (heard.isOtherWay) onWay(session.link.peerId)
         return
+      }
     }
   }
 

@@ -275,12 +275,10 @@ export class NodeWorker implements AsyncDisposable {
 
   // ---- what should be
 
-  /** False, and nothing done, for a message of an epoch that is over. */
-  take(message: DesiredMessage): boolean {
-    if (!this.builds.take(message)) return false
+  take(message: DesiredMessage): void {
+    this.builds.take(message)
     this.#policy.setSlots(message.slots)
     if (message.tools.length > 0) void this.#tools.add(message.tools, message.searches)
-    return true
   }
 
   /** Applies changed settings, and looks at the machine. */

@@ -78,7 +78,7 @@ export class OwnNode {
   take(message: DesiredMessage): void {
     this.#facts.heard(message.ackSeq)
     if (message.seq <= this.#ackSeq) return
-    if (this.#deps.worker?.take(message) === false) return
+    this.#deps.worker?.take(message)
     this.#ackSeq = message.seq
   }
 

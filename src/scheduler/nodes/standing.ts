@@ -1,5 +1,5 @@
 /**
- * The state of a node: its own report, unless it is drained, in quarantine, or refuses all jobs.
+ * The state of a node: its own report, unless it is drained, ignores orders, is in quarantine, or refuses all jobs.
  */
 import type { NodeState } from '../../wire/api.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -49,6 +49,8 @@ export class Standing {
     if (drain !== undefined)
       return { state: isIdle(node) ? 'drained' : 'draining', note: drainNote(drain) }
     if (node.told.state === 'draining') return node.told
+    if (node.ignoresOrders)
+      return { state: 'full', note: 'it ignores the orders of its parent: see mesh status there' }
     const quarantined = this.#parts.quarantine.of(node)
     if (quarantined !== undefined) return { state: 'quarantined', note: quarantined.reason }
     const refusal = this.#parts.refusals.ofNode(node.peerId)

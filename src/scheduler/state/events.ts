@@ -65,7 +65,7 @@ export type Event =
   /** A child tells of the nodes below it. */
   | { type: 'below'; peerId: string; below: Below }
   /** The connection to the parent. */
-  | { type: 'uplink-up'; peerId: string }
+  | ({ type: 'uplink-up' } & ParentProcess)
   /** `isRing`: it was left because it led back to this node. */
   | { type: 'uplink-down'; isRing: boolean }
   /** The desired state from the parent; `sentAtMs` is when the sync that it answers was sent. */
@@ -199,4 +199,13 @@ export interface Desired {
   readonly slots: Pick<DesiredMessage, 'slots' | 'slotOrders'>
   /** Attempts below the node that come before others of their machine. */
   readonly claims: NonNullable<DesiredMessage['claims']>
+}
+
+/** What a parent says of its process when a connection begins. */
+export interface ParentProcess {
+  readonly peerId: string
+  /** Random at each start. */
+  readonly boot: string
+  /** How long it has been running. Earlier versions do not say. */
+  readonly upMs?: number | undefined
 }

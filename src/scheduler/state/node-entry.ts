@@ -34,6 +34,10 @@ export interface NodeEntry {
   ackSeq: number
   /** `seq` of the last message to it that it has taken in. */
   heardSeq: number
+  /** When its first message on this connection arrived. */
+  firstSyncMs: number
+  /** It keeps reporting, and has accepted no message on this connection. It gets no jobs. */
+  ignoresOrders: boolean
   note: string
   /** The last report of the node, before drains and quarantine are applied. */
   told: {

@@ -2,23 +2,28 @@
  * The parent of this node: the connection, how long its leases last, and what it named last. A node without a parent has
  * one all the same, which is not connected and names nothing.
  */
-import { remember } from '../../base/oldest.ts'
 import { LEASE_MS, type DesiredMessage } from '../../wire/work-messages.ts'
 import type { NodeRef } from '../../wire/facts.ts'
 import type { Requirement } from '../state/requirement.ts'
+import type { ParentProcess } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { requirementFromWire } from '../match/requirement-wire.ts'
+import { Fence, type MetProcess } from './fence.ts'
 
 /** A lease that is passed on ends so much earlier than this node's own lease. */
 const NESTING_MS = 1_000
-/** The number of parents whose epochs are remembered. */
-const GRANTERS_MAX = 64
+
+interface Connection {
+  readonly process: MetProcess
+  ackSeq: number
+  leaseUntilMs: number
+  isRefused: boolean
+}
 
 export class Parent {
   readonly #ledger: Ledger
-  /** By peer id of the parent that granted. */
-  readonly #epochs = new Map<string, number>()
-  #connection: { readonly peerId: string; ackSeq: number; leaseUntilMs: number } | undefined
+  readonly #fence = new Fence()
+  #connection: Connection | undefined
   #classes: ReadonlyMap<string, Requirement> = new Map()
   #tools: readonly string[] = []
   #ancestors: readonly NodeRef[] = []
@@ -31,6 +36,10 @@ export class Parent {
 
   get isConnected(): boolean {
     return this.#connection !== undefined
+  }
+  /** The connected process is stale, and its orders are refused. */
+  get isRefused(): boolean {
+    return this.#connection?.isRefused === true
   }
   /** `seq` of its last message; undefined without a connection. */
   get ackSeq(): number | undefined {
@@ -53,10 +62,11 @@ export class Parent {
     return this.#tools
   }
 
-  connected(peerId: string): void {
+  connected(parent: ParentProcess): void {
     this.disconnected()
-    const leaseUntilMs = this.#ledger.moment.nowMs + LEASE_MS
-    this.#connection = { peerId, ackSeq: 0, leaseUntilMs }
+    const { nowMs } = this.#ledger.moment
+    const process = this.#fence.meet(parent, nowMs)
+    this.#connection = { process, ackSeq: 0, leaseUntilMs: nowMs + LEASE_MS, isRefused: false }
   }
 
   disconnected(): void {
@@ -77,10 +87,9 @@ export class Parent {
    */
   hear(peerId: string, message: DesiredMessage, sentAtMs: number): number | undefined {
     const connection = this.#connection
-    if (connection?.peerId !== peerId || message.seq <= connection.ackSeq) return undefined
-    // An earlier life of the parent does not grant any more.
-    if (message.epoch < (this.#epochs.get(peerId) ?? 0)) return undefined
-    remember(this.#epochs, peerId, message.epoch, GRANTERS_MAX)
+    if (connection?.process.peerId !== peerId || message.seq <= connection.ackSeq) return undefined
+    connection.isRefused = !this.#fence.admits(connection.process, message.epoch)
+    if (connection.isRefused) return undefined
     connection.ackSeq = message.seq
     const leaseUntilMs = sentAtMs + Math.min(LEASE_MS, message.leaseMs ?? LEASE_MS)
     connection.leaseUntilMs = Math.max(connection.leaseUntilMs, leaseUntilMs)

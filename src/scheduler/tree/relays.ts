@@ -17,6 +17,7 @@ import {
   type Limits,
   type RunningAttempt,
 } from '../../wire/work-messages.ts'
+import type { ParentProcess } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
 import type { NodeSlots } from '../nodes/node-slots.ts'
@@ -68,8 +69,8 @@ export class Relays {
     return this.#parts.relayTable
   }
 
-  up(peerId: string): void {
-    this.#parts.parent.connected(peerId)
+  up(process: ParentProcess): void {
+    this.#parts.parent.connected(process)
     this.#parts.parent.tell()
   }
 

@@ -42,9 +42,9 @@ export class Report {
 
   /** The daemon was restarted: the machines below report the attempts that ran before. */
   recover(): void {
-    const { takesChildren, state } = this.#ledger
-    if (takesChildren && state.epoch > 1)
-      this.#recoveringUntilMs = this.#ledger.moment.nowMs + RECOVERY_MS
+    const { takesChildren, moment, recoveringUntilMs } = this.#ledger
+    if (takesChildren && moment.nowMs < recoveringUntilMs)
+      this.#recoveringUntilMs = moment.nowMs + RECOVERY_MS
   }
 
   /** The sync message to the parent; undefined without one. */

@@ -26,6 +26,9 @@ import { buildersOf } from '../state/votes.ts'
 
 /** How long a node may say that it does not know yet what runs below it. */
 const RECOVERING_MS_MAX = 30_000
+/** A node that still has acknowledged nothing so long after its first report ignores this one. */
+const IGNORED_MS = 15_000
+
 interface Parts {
   readonly goneNodes: GoneNodes
   readonly refusals: Refusals
@@ -92,6 +95,8 @@ export class Attendance {
       lastSeenWall: this.#ledger.moment.wallMs,
       ackSeq: 0,
       heardSeq: 0,
+      firstSyncMs: 0,
+      ignoresOrders: false,
       note: '',
       told: { state: 'ready', note: '' },
       isStuck: false,
@@ -138,6 +143,7 @@ export class Attendance {
     // Nothing is granted before its first sync tells what it has and what it runs.
     node.ackSeq = 0
     node.heardSeq = 0
+    node.ignoresOrders = false
     node.running = new Set()
     node.finished.clear()
     node.toldClasses = undefined
@@ -206,6 +212,8 @@ export class Attendance {
     const { nowMs } = this.#ledger.moment
     const hadEnvironments = node.environments.length
     const isAnswered = !this.#isMereProgress(node, message)
+    if (node.ackSeq === 0) node.firstSyncMs = nowMs
+    node.ignoresOrders = message.ackSeq === 0 && nowMs - node.firstSyncMs >= IGNORED_MS
     node.ackSeq = message.seq
     node.heardSeq = message.ackSeq
     node.lastSyncMs = nowMs
@@ -258,6 +266,8 @@ export class Attendance {
           )
         else if (!isTold && isOfEarlierLife(attempt) && nowMs >= node.recoveringUntilMs)
           this.#parts.attempts.giveBack(attempt, `${node.record.name} does not know of it`)
+        else if (!isTold && !wasTold && node.ignoresOrders)
+          this.#parts.attempts.giveBack(attempt, `${node.record.name} ignores orders`)
       }
       this.#parts.occupancy.release(node, attempt)
     }

@@ -135,7 +135,7 @@ async function open(
         urls: [],
         ...changes,
       }
-      worker.take({ epoch: 1, grants: [lease], limits: [], cancel: [], ack: [] })
+      worker.take({ grants: [lease], limits: [], cancel: [], ack: [] })
       return attempt
     },
     async ended(attempt) {
@@ -201,7 +201,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
       const mark = uniqueSleep()
       const given = scene.begin(`sleep ${mark}`)
       await until('it runs', async () => (await processesWith(mark)).length > 0)
-      worker.take({ epoch: 1, grants: [], limits: [], cancel: [given], ack: [] })
+      worker.take({ grants: [], limits: [], cancel: [given], ack: [] })
       assert.equal((await scene.ended(given)).kind, 'cancelled')
       assert.deepEqual(filesWith(TOKEN, scene.directory), [])
 

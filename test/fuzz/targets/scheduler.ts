@@ -303,7 +303,7 @@ function playOrders(dice: Dice): void {
   const apply = (event: Event): void =>
     take(scheduler.apply(event, { nowMs, wallMs: 1e9 + nowMs, ownBlobBytes: 0 }))
   take(scheduler.recover({ nowMs, wallMs: 1e9, ownBlobBytes: 0 }))
-  apply({ type: 'uplink-up', peerId: parentId })
+  apply({ type: 'uplink-up', peerId: parentId, boot: '1' })
   const session = new UplinkSession(scheduler, selfId, parentId)
   const child = peerOf('child')
   const record = { peerId: child, name: 'child', roles: [], addresses: [], http: null }

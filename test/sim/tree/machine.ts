@@ -53,6 +53,18 @@ export class Disk {
     }
   }
 
+  /** A backup. */
+  copy(): Disk {
+    const copy = new Disk()
+    copy.facts.push(...this.facts)
+    copy.seen = this.seen
+    for (const [id, request] of this.outbox) copy.outbox.set(id, request)
+    for (const [key, results] of this.results) copy.results.set(key, new Map(results))
+    for (const name of ['accepted', 'granted', 'ended'] as const)
+      for (const id of this[name]) copy[name].add(id)
+    return copy
+  }
+
   keep(result: ActionResult, signed: SignedResult): void {
     const results = this.results.get(result.jobKey) ?? new Map<Digest, SignedResult>()
     results.set(result.action, signed)

@@ -44,7 +44,6 @@ export class SimBuilder {
   /** Attempts whose outcome was acknowledged: they must never come back. */
   readonly #acked = new Set<string>()
   readonly #probed = new Set<string>()
-  #epoch = 0
   #isDead = false
 
   constructor(world: TreeWorld, machine: Machine, building: Building, onChange: () => void) {
@@ -87,11 +86,8 @@ export class SimBuilder {
     return { ...environment, tools: Object.fromEntries(tools) }
   }
 
-  /** False for a granter whose epoch is over. */
-  take(message: DesiredMessage): boolean {
-    const { epoch, grants, limits, cancel, ack, tools, allotments } = message
-    if (epoch < this.#epoch) return false
-    this.#epoch = epoch
+  take(message: DesiredMessage): void {
+    const { grants, limits, cancel, ack, tools, allotments } = message
     let hasChanged = false
     for (const lease of grants) hasChanged = this.#begin(lease) || hasChanged
     for (const { attempt, cpus } of allotments ?? []) {
@@ -115,7 +111,6 @@ export class SimBuilder {
     }
     this.#probe(tools)
     if (hasChanged) this.#onChange()
-    return true
   }
 
   #probe(tools: readonly string[]): void {

@@ -84,7 +84,7 @@ export class SimChildren {
       if (!this.#driver.isAlive) return
       const message = this.#message(this.#machine.peerId, (this.#ownDesiredSeq += 1))
       if (message === undefined || message.seq <= this.#ownAckSeq) return
-      if (this.builder?.take(message) === false) return
+      this.builder?.take(message)
       this.#ownAckSeq = message.seq
     })
   }

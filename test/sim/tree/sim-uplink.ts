@@ -127,7 +127,7 @@ export class SimUplink {
     this.#world.trace(() => `${this.#machine.name} reached ${end.remote.name}`)
     this.#session = session
     this.#errors.delete(end.remote.name)
-    this.#driver.apply({ type: 'uplink-up', peerId: end.remoteId })
+    this.#driver.apply({ type: 'uplink-up', peerId: end.remoteId, boot: end.remote.boot })
     this.request()
     this.belowChanged()
     this.#handlers.onWay()

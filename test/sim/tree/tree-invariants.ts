@@ -79,6 +79,12 @@ export class History {
     this.#peaks.delete(machine.name)
   }
 
+  /** The node has forgotten which epochs it used, and which results it took. */
+  onRestore({ peerId }: Machine): void {
+    for (const known of [this.#lives, this.#commits])
+      for (const key of known.keys()) if (key.startsWith(`${peerId} `)) known.delete(key)
+  }
+
   /** Nothing that hangs on a fact leaves before the fact is on the disk, and no two lives grant under one epoch. */
   onDesired(granter: Machine, peerId: string, message: DesiredMessage): void {
     const { disk, boot } = granter

@@ -26,7 +26,7 @@ import { Machine, type MachineSpec } from './machine.ts'
 import { Network } from './network.ts'
 import { makeTopology, SHAPES, type Shape } from './topology.ts'
 import { TreeProcess } from './tree-process.ts'
-import { DRAINED, gentleTrouble, trouble } from './troubles.ts'
+import { DRAINED, gentleTrouble, restore, trouble } from './troubles.ts'
 import type { TreeWorld } from './world.ts'
 import { requirementOf } from '../../../src/scheduler/match/requirements.ts'
 
@@ -56,6 +56,8 @@ export interface TreeOptions {
   readonly isEncoded?: boolean
   /** Many requests wait for a node for some seconds, or not at all. */
   readonly isHasty?: boolean
+  /** The root and one other node are restored from backups. For the mood `rough`. */
+  readonly hasRestores?: boolean
   /** What there is and what is asked for, instead of what the seed gives. Invariants are looked at now and then only. */
   readonly farm?: { readonly specs: readonly MachineSpec[]; readonly plans: readonly Plan[] }
   readonly onTrace?: (line: string) => void
@@ -182,6 +184,9 @@ export class TreeSimulation implements TreeWorld {
       this.clock.setTimer(client.plan.atMs - this.clock.nowMs(), () => this.#submit(client))
     if (this.mood === 'gentle') this.#gentleTroubleSoon()
     if (this.mood === 'rough') this.#troubleSoon(this.dice.pick([500, 1_500, 5_000]))
+    if (this.mood === 'rough' && this.#options.hasRestores === true)
+      for (const machine of [...this.machines.slice(0, 1), this.dice.pick(this.machines.slice(1))])
+        this.clock.setTimer(this.dice.between(5_000, 30_000), () => restore(this, machine))
     const isFarm = this.#options.farm !== undefined
     const roughMs = isFarm ? FARM_ROUGH_MS : ROUGH_MS
     this.#runUntil(roughMs, () => false)
@@ -291,6 +296,8 @@ export class TreeSimulation implements TreeWorld {
 
   afterEvent(machine: Machine, scheduler: Scheduler): void {
     this.#applied += 1
+    // A machine runs one process at a time, so no parent is ever stale.
+    this.check(!scheduler.isParentRefused, () => `${machine.name} refuses its parent`)
     if (this.#options.farm === undefined || this.#applied % LOOK_EVERY === 0)
       checkNode(this, machine, scheduler)
     if (this.#options.isHasty === true) this.#patience.look(scheduler)

@@ -144,6 +144,14 @@ test('tree: nobody waits longer for a node than their request allows', () => {
   runSeeds(4_000, 12, { workerCount: 5, isHasty: true })
 })
 
+test('tree: all invariants hold when nodes are restored from backups', () => {
+  const lines: string[] = []
+  const onTrace = (line: string): void => void lines.push(line)
+  const reports = runSeeds(5_000, 8, { mood: 'rough', workerCount: 4, hasRestores: true, onTrace })
+  assert(lines.filter((line) => line.endsWith('is restored from a backup')).length > 8)
+  assert(total(reports, ({ requests }) => requests.done) > 8)
+})
+
 test('tree: seeds that once broke an invariant do so no more', () => {
   for (const [seed, shape, mood, workerCount] of REGRESSIONS)
     new TreeSimulation({ seed, shape, mood, workerCount }).run()

@@ -94,6 +94,27 @@ function loseDisk(sim: TreeSimulation, machine: Machine): void {
   sim.clock.setTimer(sim.dice.between(1_000, 20_000), () => sim.start(machine))
 }
 
+/** A backup is made of a node, which is started twice more and then restored from it. Its clock may be set back. */
+export function restore(sim: TreeSimulation, machine: Machine): void {
+  const { dice, clock } = sim
+  const { peerId } = machine
+  const backup = machine.disk.copy()
+  for (const atMs of [dice.between(0, 2_000), dice.between(5_000, 8_000)])
+    clock.setTimer(atMs, () => restart(sim, machine, dice.between(100, 1_000)))
+  clock.setTimer(dice.between(12_000, 20_000), () => {
+    if (machine.peerId !== peerId) return
+    const requests = machine.process?.driver.scheduler.state.requests.keys() ?? []
+    const known = new Set([...requests, ...machine.disk.accepted, ...machine.disk.outbox.keys()])
+    sim.kill(machine)
+    sim.trace(() => `${machine.name} is restored from a backup`)
+    machine.disk = backup
+    if (dice.chance(0.5)) machine.wallSkewMs -= 7_200_000
+    sim.history.onRestore(machine)
+    sim.forgot(machine, (id) => known.has(id))
+    clock.setTimer(dice.between(100, 5_000), () => sim.start(machine))
+  })
+}
+
 function drain(sim: TreeSimulation, machine: Machine): void {
   const { dice, clock } = sim
   const { process } = machine
