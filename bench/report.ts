@@ -4,6 +4,7 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { join } from 'node:path'
 import { z } from 'zod'
+import { RELEASED_COMMIT } from '../scripts/released-commit.ts'
 import type { Figures } from './subject.ts'
 
 const RESULTS = join(import.meta.dirname, 'results')
@@ -41,6 +42,7 @@ function commitOf(): string {
 export function circumstances(): Readonly<Record<string, string | number>> {
   return {
     commit: commitOf(),
+    released: RELEASED_COMMIT.slice(0, 12),
     date: new Date().toISOString(),
     cpu: cpus()[0]?.model ?? 'unknown',
     cores: cpus().length,

@@ -2,8 +2,8 @@
  * Makes `test/fixtures/released`: the program of a released version, and data directories that it left behind.
  *
  * `test/compat` lets both work with the version of the checkout. The keys and the secret in the data are test keys:
- * no machine trusts them. Run it as `node scripts/released.ts [COMMIT]` in a checkout with history, and only to take a
- * newer release: the fixture is worth something because it does not change.
+ * no machine trusts them. After a release, change `released-commit.ts` and run `node scripts/released.ts` in a checkout
+ * with history. It replaces the program and adds the data; the data of earlier releases stays, since it must still open.
  */
 import { spawnSync, type SpawnSyncOptions } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -15,7 +15,6 @@ import { bundle } from './bundle.ts'
 import { lastJson, openCluster, run, type Cluster, type Daemon, type Finished } from './cluster.ts'
 import { RELEASED_COMMIT } from './released-commit.ts'
 
-const COMMIT = process.argv[2] ?? RELEASED_COMMIT
 const ROOT = join(import.meta.dirname, '..')
 const FIXTURES = join(ROOT, 'test/fixtures/released')
 /** A certificate that ended would shut the worker of the data directories out. The longest life there is. */
@@ -81,7 +80,9 @@ try {
   mkdirSync(FIXTURES, { recursive: true })
   const source = join(scratch, 'source')
   mkdirSync(source)
-  command('tar', ['x', '-C', source], { input: command('git', ['archive', COMMIT], { cwd: ROOT }) })
+  command('tar', ['x', '-C', source], {
+    input: command('git', ['archive', RELEASED_COMMIT], { cwd: ROOT }),
+  })
   command('npm', ['ci', '--ignore-scripts', '--no-audit', '--no-fund'], { cwd: source })
   const program = join(scratch, 'program')
   await bundle(source, program)
@@ -91,7 +92,12 @@ try {
   await using cluster = await openCluster('mesh-released', { programs: join(program, 'bin') })
   await leaveData(cluster, join(program, 'bin'))
   // The rest is of running daemons, or compiled for this machine.
-  pack(cluster.directory, 'data', ['told.json', 'graph.mesh.toml', 'root', 'w1'], LEFT_OUT)
+  pack(
+    cluster.directory,
+    `data-${RELEASED_COMMIT.slice(0, 7)}`,
+    ['told.json', 'graph.mesh.toml', 'root', 'w1'],
+    LEFT_OUT,
+  )
 } finally {
   rmSync(scratch, { recursive: true, force: true })
 }

@@ -4,9 +4,10 @@ import { readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson, run, type Finished } from '../../scripts/cluster.ts'
+import { RELEASED_COMMIT } from '../../scripts/released-commit.ts'
 import { openMesh, submitted, type Daemon } from '../e2e/meshes.ts'
 import { PROGRAMS } from '../support/programs.ts'
-import { releasedPrograms, unpackData } from './released.ts'
+import { releasedPrograms, RELEASES, unpackData } from './released.ts'
 
 const GRAPH = `mesh = 1
 [derivation.fresh]
@@ -18,14 +19,18 @@ sealed = false
 
 const released = await releasedPrograms()
 
-for (const [title, rootPrograms, workerPrograms] of [
-  ['this version goes on with the data of the released one', PROGRAMS, PROGRAMS],
-  ['a released worker builds for a root of this version', PROGRAMS, released],
-  ['a worker of this version builds for a released root', released, PROGRAMS],
+const last = RELEASED_COMMIT.slice(0, 7)
+
+for (const [title, release, rootPrograms, workerPrograms] of [
+  ...RELEASES.map(
+    (of) => [`this version goes on with the data of ${of}`, of, PROGRAMS, PROGRAMS] as const,
+  ),
+  ['a released worker builds for a root of this version', last, PROGRAMS, released],
+  ['a worker of this version builds for a released root', last, released, PROGRAMS],
 ] as const)
   test(`compat: ${title}`, { timeout: 120_000 }, async (t) => {
     await using mesh = await openMesh(t)
-    const told = unpackData(mesh.directory)
+    const told = unpackData(release, mesh.directory)
     const root = await mesh.start({
       name: 'root',
       role: 'root',

@@ -1,7 +1,7 @@
-/** What `scripts/released.ts` kept of a released version: its programs, and data directories that it left behind. */
+/** What `scripts/released.ts` kept: the programs of the last release, and data directories that each release left behind. */
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
-import { mkdirSync, readFileSync, symlinkSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { brotliDecompressSync } from 'node:zlib'
 import { z } from 'zod'
@@ -48,8 +48,13 @@ export async function releasedPrograms(): Promise<string> {
   return join(home, 'bin')
 }
 
-/** Lays the data directories `root` and `w1` out below `directory`; gives what the client said of them. */
-export function unpackData(directory: string): z.infer<typeof Told> {
-  unpack(readFileSync(join(FIXTURES, 'data.tar.br')), directory)
+/** The short commits of all releases whose data directories are kept. */
+export const RELEASES: readonly string[] = readdirSync(FIXTURES).flatMap(
+  (name) => /^data-(\w+)\.tar\.br$/.exec(name)?.[1] ?? [],
+)
+
+/** Lays the data directories `root` and `w1` of a release out below `directory`; gives what its client said of them. */
+export function unpackData(release: string, directory: string): z.infer<typeof Told> {
+  unpack(readFileSync(join(FIXTURES, `data-${release}.tar.br`)), directory)
   return Told.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))
 }
