@@ -6,12 +6,11 @@
  * with history. It replaces the program and adds the data; the data of earlier releases stays, since it must still open.
  */
 import { spawnSync, type SpawnSyncOptions } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { brotliCompressSync, constants } from 'node:zlib'
 import { z } from 'zod'
-import { bundle } from './bundle.ts'
 import { lastJson, openCluster, run, type Cluster, type Daemon, type Finished } from './cluster.ts'
 import { RELEASED_COMMIT } from './released-commit.ts'
 
@@ -19,6 +18,7 @@ const ROOT = join(import.meta.dirname, '..')
 const FIXTURES = join(ROOT, 'test/fixtures/released')
 /** A certificate that ended would shut the worker of the data directories out. The longest life there is. */
 const ROOT_ARGS = ['--certificate-life', '3650d']
+const PACKED = ['bin', 'dist', 'package.json']
 const LEFT_OUT = ['*.sock', 'node.json', 'spare', 'lock', 'LOCK', 'w1/sandbox']
 
 const GRAPH = `mesh = 1
@@ -85,8 +85,14 @@ try {
   })
   command('npm', ['ci', '--ignore-scripts', '--no-audit', '--no-fund'], { cwd: source })
   const program = join(scratch, 'program')
-  await bundle(source, program)
-  pack(program, 'program', ['bin', 'dist', 'package.json'])
+  // As its own package has it: without the compiled helpers, benches would compare with a slower program.
+  command(process.execPath, ['scripts/build.ts'], { cwd: source })
+  for (const path of PACKED)
+    cpSync(join(source, path), join(program, path), {
+      recursive: true,
+      filter: (file) => !file.endsWith('.d.ts'),
+    })
+  pack(program, 'program', PACKED)
   // The packages that are not in the bundle.
   symlinkSync(join(source, 'node_modules'), join(program, 'node_modules'))
   await using cluster = await openCluster('mesh-released', { programs: join(program, 'bin') })
