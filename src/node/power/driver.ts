@@ -1,5 +1,6 @@
 /** What all ways to switch a machine have in common. */
 import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
 
 /**
  * `shutdown` asks the system that runs there, `off` cuts the power. `network` has the machine start from the network the
@@ -30,4 +31,14 @@ export interface PowerDriver {
   /** Undefined while it cannot tell. */
   isOn(): Promise<boolean | undefined>
   send(verb: PowerVerb): Promise<void>
+}
+
+/** A controller cannot do it now, and has said when to ask again. */
+export class BusyError extends MeshError {
+  readonly afterMs: number
+
+  constructor(message: string, afterMs: number) {
+    super('MESH0606', message)
+    this.afterMs = afterMs
+  }
 }

@@ -3,9 +3,11 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomFraction, type Random } from '../../base/random.ts'
 import type { PowerTask } from '../../wire/machines.ts'
-import type { PowerDriver } from './driver.ts'
+import { BusyError, type PowerDriver } from './driver.ts'
 
 const TRIES_MAX = 5
+/** All tries have to fit into the time of a command. */
+const RETRY_AFTER_MS_MAX = 60_000
 /** How long a machine may take to show its new state. */
 const SWITCH_MS = 30_000
 /** What a system has to shut down in, before its machine is switched off all the same. */
@@ -30,7 +32,6 @@ interface Order extends Pick<PowerTask, 'isForced' | 'isAgain'> {
 
 /** Throws the error of the last try. */
 export async function obey(driver: PowerDriver, order: Order, deps: ObeyDeps): Promise<Obeyed> {
-  const { clock, random, signal } = deps
   const { action, isAgain } = order
   // To wake a machine twice does no harm; what else was begun is not done again unseen.
   if (isAgain && (action === 'interrupt' || (action === 'off' && !driver.hasStatus)))
@@ -38,14 +39,19 @@ export async function obey(driver: PowerDriver, order: Order, deps: ObeyDeps): P
       'MESH0606',
       `nobody knows whether "${action}" was done: the node beside the machine ended meanwhile`,
     )
+  return await retried(() => tryOnce(driver, order, deps), deps)
+}
+
+async function retried<T>(work: () => Promise<T>, { clock, random, signal }: ObeyDeps): Promise<T> {
   for (let tries = 1; ; tries += 1) {
     try {
-      return await tryOnce(driver, order, deps)
+      return await work()
     } catch (error) {
       if (tries === TRIES_MAX || signal.aborted || isFinal(error)) throw error
       // Controllers of a whole rack may be tried at once.
       const pauseS = tries + randomFraction(random) * (2 ** tries - tries)
-      await sleep(clock, 1000 * pauseS, signal)
+      const askedMs = error instanceof BusyError ? Math.min(error.afterMs, RETRY_AFTER_MS_MAX) : 0
+      await sleep(clock, Math.max(1000 * pauseS, askedMs), signal)
     }
   }
 }
@@ -82,7 +88,7 @@ async function tryOnce(
 
 /** Whatever runs there ends. */
 export async function startFromNetwork(driver: PowerDriver, deps: ObeyDeps): Promise<void> {
-  if (driver.verbs.includes('network')) await driver.send('network')
+  if (driver.verbs.includes('network')) await retried(() => driver.send('network'), deps)
   const how = { isForced: true, isAgain: false }
   // What can only be woken is off, or was restarted by hand.
   if (driver.verbs.includes('off')) await obey(driver, { action: 'off', ...how }, deps)

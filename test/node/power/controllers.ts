@@ -2,6 +2,7 @@
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import type { OutgoingHttpHeaders } from 'node:http'
 import { createServer, type Server } from 'node:https'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
@@ -36,6 +37,10 @@ export async function redfishService(
   t: TestContext,
   directory: string,
   { user, password }: { readonly user: string; readonly password: string },
+  /** Answers requests in the place of the service, where it gives an answer. */
+  instead: (
+    line: string,
+  ) => readonly [status: number, headers: OutgoingHttpHeaders] | undefined = () => undefined,
 ): Promise<Bmc & { readonly origin: string }> {
   const { key, cert, pin } = certificate(directory)
   const path = '/redfish/v1/Systems/437XR1138R2'
@@ -48,9 +53,12 @@ export async function redfishService(
       response.end(body === undefined ? '' : JSON.stringify(body))
     }
     if (request.headers.authorization !== expected) return answer(401)
-    if (request.url === '/redfish/v1/Systems')
+    const other = instead(`${request.method} ${request.url}`)
+    if (other !== undefined) return void response.writeHead(...other).end()
+    const url = request.url?.replace(/\/$/, '')
+    if (url === '/redfish/v1/Systems')
       return answer(200, { Members: [{ '@odata.id': path }], 'Members@odata.count': 1 })
-    if (request.url === path && request.method === 'GET') {
+    if (url === path && request.method === 'GET') {
       looksLeft -= 1
       const state = bmc.isOn === looksLeft <= 0 ? 'On' : 'Off'
       return answer(200, {
@@ -64,8 +72,8 @@ export async function redfishService(
         },
       })
     }
-    const isBoot = request.url === path && request.method === 'PATCH'
-    if (!isBoot && (request.url !== reset || request.method !== 'POST')) return answer(404)
+    const isBoot = url === path && request.method === 'PATCH'
+    if (!isBoot && (url !== reset || request.method !== 'POST')) return answer(404)
     let body = ''
     request.setEncoding('utf8').on('data', (text: string) => (body += text))
     request.on('end', () => {

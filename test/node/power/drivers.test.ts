@@ -118,6 +118,63 @@ test(
   },
 )
 
+/** Waits for the pause between two tries, lets it pass, and gives its length. */
+async function passPause(clock: ManualClock): Promise<number> {
+  // The other timer is the five minutes that a command may take.
+  const pauseMs = await until('a pause', async () =>
+    clock.pendingMs().length > 1 ? Math.min(...clock.pendingMs()) : undefined,
+  )
+  clock.step(pauseMs)
+  return pauseMs
+}
+
+test(
+  'power: a busy Redfish service is asked again, five times, when it says',
+  { skip: lacks('openssl') },
+  async (t) => {
+    const clock = new ManualClock(Date.parse('2030-01-01T00:00:00Z'))
+    const { directory, start, outcomeOf, broken } = beside(t, clock)
+    const busy = ['Tue, 01 Jan 2030 00:00:30 GMT', '20', '86400']
+    const bmc = await redfishService(t, directory, BMC, () => {
+      const after = busy.shift()
+      return after === undefined ? undefined : [503, { 'retry-after': after }]
+    })
+    const id = start(bmc.power, 'status')
+    for (const expectedMs of [30_000, 20_000, 60_000])
+      assert.equal(await passPause(clock), expectedMs)
+    assert.deepEqual(await outcomeOf(id), { isDone: true, isOn: true, note: 'on' })
+
+    busy.push(...Array.from({ length: 6 }, () => '1'))
+    const other = start(bmc.power, 'status')
+    for (let pauses = 0; pauses < 4; pauses += 1) await passPause(clock)
+    assert.match((await outcomeOf(other)).note, /Systems answers 503: Service Unavailable$/)
+    assert.deepEqual([busy.length, [...broken]], [1, [other]])
+  },
+)
+
+test(
+  'power: redirects of a Redfish service are followed within its origin alone',
+  { skip: lacks('openssl') },
+  async (t) => {
+    const { directory } = beside(t)
+    let to = (path: string): string | undefined => (path.endsWith('/') ? undefined : `${path}/`)
+    const bmc = await redfishService(t, directory, BMC, (line) => {
+      const location = to(line.split(' ')[1] ?? '')
+      return location === undefined ? undefined : [308, { location }]
+    })
+    const driver = openDriver(bmc.power, { ...BMC, outlet: undefined }, driverDeps(directory))
+    await driver.send('off')
+    assert.deepEqual(bmc.resets, ['ForceOff'])
+    to = (path) => path
+    await assert.rejects(driver.isOn(), /redirects more than 5 times/)
+    const asked: string[] = []
+    const { origin } = await redfishService(t, directory, BMC, (line) => void asked.push(line))
+    to = (path) => `${origin}${path}`
+    await assert.rejects(driver.isOn(), { code: 'MESH0604', message: /refers to another origin/ })
+    assert.deepEqual(asked, [])
+  },
+)
+
 test(
   'power: ipmitool switches a machine, with the password in no list of processes',
   { skip: lacks('ipmi_sim', 'ipmitool') },

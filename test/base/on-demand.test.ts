@@ -1,0 +1,20 @@
+/** What is opened on demand is opened once, and a failure is not its last word. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { onDemand } from '../../src/base/on-demand.ts'
+
+test('on demand: calls share an attempt, a failure is tried again, a success is kept', async () => {
+  let count = 0
+  const { get, ifOpen } = onDemand(async () => {
+    count += 1
+    if (count === 1) throw new Error('not now')
+    return count
+  })
+  assert.equal(await ifOpen(), undefined)
+  const failed = await Promise.allSettled([get(), get(), ifOpen()])
+  assert.deepEqual(
+    failed.map(({ status }) => status),
+    ['rejected', 'rejected', 'fulfilled'],
+  )
+  assert.deepEqual([await get(), await get(), await ifOpen(), count], [2, 2, 2, 2])
+})
