@@ -103,6 +103,10 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
     /^(?:node|cli|build)\/(?:.*-)?main\.ts$/,
     'return, and let main end the process',
   ],
+  // The next three keep the error of one peer or one file from ending the process, or from being remembered.
+  [/\bcreateSocket\(/, /^node\/power\/udp-socket\.ts$/, 'use bindUdp, which listens for errors'],
+  [/\.pipe\((?!z\.)/, /^$/, 'use pipeline(): pipe() does not pass errors on'],
+  [/\?\?= import\(/, /^$/, 'use onDemand, which tries again after a failure'],
   [/^import \{ z \}/m, /^$/, 'import * as z, or the bundle gets all fifty languages of zod'],
   [/\bTODO\b|\bFIXME\b|\bXXX\b/, /^$/, 'resolve it, or file an issue'],
   [/@ts-(?:ignore|nocheck|expect-error)\b/, /^$/, 'say it in types'],

@@ -6,20 +6,13 @@
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
+import { onDemand } from '../base/on-demand.ts'
 
 /** Pieces of work in one window at speed 1. Arbitrary, but speeds of nodes of all versions are compared: it stays. */
 const REFERENCE_PIECES = 500
 
-let measured: Promise<number> | undefined
-
 /** Measures once in a process. Resolves to a positive number; rejects when the thread cannot be started. */
-export function measureSpeed(): Promise<number> {
-  measured ??= measure().catch((error: unknown) => {
-    measured = undefined
-    throw error
-  })
-  return measured
-}
+export const measureSpeed: () => Promise<number> = onDemand(measure).get
 
 async function measure(): Promise<number> {
   const program = join(import.meta.dirname, `speed-thread${extname(import.meta.filename)}`)

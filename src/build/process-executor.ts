@@ -4,12 +4,13 @@
  * When that process dies its builds end as failures of the infrastructure, what they left running is
  * killed, and it is started again.
  */
-import { spawn, type ChildProcessByStdio } from 'node:child_process'
+import { type ChildProcessByStdio } from 'node:child_process'
 import { getCompileCacheDir } from 'node:module'
 import { dirname, extname, join } from 'node:path'
 import type { Readable, Writable } from 'node:stream'
 import type { Clock, Timer } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
+import { spawnPiped } from '../files/spawn-piped.ts'
 import {
   decodeReport,
   encodeLine,
@@ -182,10 +183,17 @@ class ProcessExecutor implements Executor {
   }
 
   #launch(): void {
+    try {
+      this.#spawn()
+    } catch (error) {
+      this.#exited = this.#onExit(messageOf(error), { isKilled: false })
+    }
+  }
+
+  #spawn(): void {
     // Ours, if there is one: it halves the start-up. Below it each version of Node has a directory.
     const compiled = getCompileCacheDir()
-    const child = spawn(process.execPath, [this.#program, this.#argument], {
-      stdio: ['pipe', 'pipe', 'pipe'],
+    const child = spawnPiped(process.execPath, [this.#program, this.#argument], {
       env: {
         PATH: SEARCH_PATH,
         ...(compiled === undefined ? {} : { NODE_COMPILE_CACHE: dirname(compiled) }),
@@ -196,9 +204,6 @@ class ProcessExecutor implements Executor {
     this.#child = child
     const lines = new LineDecoder()
     let stderr = ''
-    child.stdin.on('error', () => {
-      // It is gone: `close` follows and tells.
-    })
     child.stderr.setEncoding('utf8').on('data', (piece: string) => {
       stderr = (stderr + piece).slice(-STDERR_CHARS_MAX)
     })

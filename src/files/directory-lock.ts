@@ -30,6 +30,8 @@ async function hold(name: string): Promise<Disposable> {
   const waiting: Socket[] = []
   const server = createServer((socket) => waiting.push(socket.on('error', () => undefined)))
   await once(server.listen(name), 'listening')
+  // A waiter that is not accepted tries again.
+  server.on('error', () => undefined)
   return {
     [Symbol.dispose]() {
       server.close()

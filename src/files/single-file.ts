@@ -1,7 +1,7 @@
 /** mesh as one file that a machine needs nothing else for: a short script, and behind it the packed installation. */
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { Readable } from 'node:stream'
+import { pipeline, Readable } from 'node:stream'
 import { createGzip } from 'node:zlib'
 import { Hasher, sha256 } from '../wire/digest.ts'
 import { installationFiles, NODE_PROGRAMS, type Arch } from './installation.ts'
@@ -40,11 +40,11 @@ export async function singleFile(root: string, options: SingleFileOptions): Prom
   const text = script.replaceAll(/@([A-Z]+)@/g, (_, name: string) => values[name] ?? '')
   if (Buffer.byteLength(text) >= SCRIPT_BYTES) throw new Error('the script is too long')
   head.write(text)
-  const packed = Readable.from(tarOf(files)).pipe(createGzip())
   return Readable.from(
     (async function* () {
       yield head
-      yield* packed
+      // An error of the source also destroys the compressor, whose reader gets it.
+      yield* pipeline(Readable.from(tarOf(files)), createGzip(), () => undefined)
     })(),
   )
 }

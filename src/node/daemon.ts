@@ -8,6 +8,7 @@
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { deadline, type Clock, type Timer } from '../base/clock.ts'
+import { onDemand } from '../base/on-demand.ts'
 import { NODE_FILE, type NodeFile } from '../wire/node-file.ts'
 import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
@@ -15,7 +16,7 @@ import { handOver, ROOT_AWAY_MS_MAX } from './blobs/hand-over.ts'
 import { MakeWay } from './blobs/make-way.ts'
 import type { Config } from './config/config.ts'
 import { isLoopback, parseListenAddress } from './config/config-values.ts'
-import type { MetricsSource, openMetrics } from './doors/metrics.ts'
+import type { MetricsSource } from './doors/metrics.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { Logs } from './logs/logs.ts'
 import { openParts, type Ground, type NodeParts } from './node-parts.ts'
@@ -145,11 +146,8 @@ async function openApi(
 
 /** Most nodes are never asked for metrics, and measuring the event loop wakes an idle one each second. */
 function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
-  let opening: Promise<ReturnType<typeof openMetrics>> | undefined
-  return async () => {
-    opening ??= import('./doors/metrics.ts').then((module) => module.openMetrics(source))
-    return (await opening).metrics()
-  }
+  const opening = onDemand(async () => (await import('./doors/metrics.ts')).openMetrics(source))
+  return async () => (await opening.get()).metrics()
 }
 
 /** What others know of this node's blobs and results follows its store from now on. */

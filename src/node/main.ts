@@ -14,7 +14,7 @@ import { openTerminal } from './program/setup/terminal.ts'
 
 process.stdout.on('error', (error) => {
   // Nobody reads any more; a daemon goes on without.
-  if (!hasCode(error, 'EPIPE')) throw error
+  if (!hasCode(error, 'EPIPE', 'ECONNRESET')) throw error
 })
 // Perhaps a file on a full disk. There is nowhere to say so.
 process.stderr.on('error', () => undefined)

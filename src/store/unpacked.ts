@@ -1,7 +1,8 @@
 /** Archives as binary caches have them: compressed in one of many ways. */
-import { spawn } from 'node:child_process'
-import { pipeline, Readable } from 'node:stream'
+import type { ChildProcessWithoutNullStreams } from 'node:child_process'
+import { pipeline, type Readable } from 'node:stream'
 import { MeshError } from '../base/errors.ts'
+import { spawnPiped } from '../files/spawn-piped.ts'
 import { decoded } from './http-body.ts'
 
 /** What Node itself decodes, by the names that caches use. */
@@ -28,23 +29,24 @@ export function unpacked(body: Readable, compression: string): AsyncIterable<Uin
     body.destroy()
     throw new MeshError('MESH0504', `the compression ${JSON.stringify(compression)} is not known`)
   }
-  const child = spawn(program, args, { stdio: ['pipe', 'pipe', 'ignore'] })
+  const child = spawnPiped(program, args)
+  child.stderr.resume()
   // It ends early when nobody reads any more, and its input is then of no use.
   pipeline(body, child.stdin, () => undefined)
-  return outputOf(program, child, body)
-}
-
-async function* outputOf(
-  program: string,
-  child: ReturnType<typeof spawn>,
-  body: Readable,
-): AsyncGenerator<Uint8Array> {
   const ended = new Promise<string | undefined>((resolve) => {
     child.once('error', (error) => resolve(`${program} cannot be started: ${error.message}`))
     child.once('close', (code) => resolve(code === 0 ? undefined : `${program} ended with ${code}`))
   })
+  return outputOf(child, ended, body)
+}
+
+async function* outputOf(
+  child: ChildProcessWithoutNullStreams,
+  ended: Promise<string | undefined>,
+  body: Readable,
+): AsyncGenerator<Uint8Array> {
   try {
-    for await (const piece of child.stdout ?? Readable.from([])) yield piece
+    for await (const piece of child.stdout) yield piece
     const problem = await ended
     // Then the program has only missed the rest.
     if (problem !== undefined && body.errored instanceof MeshError) throw body.errored

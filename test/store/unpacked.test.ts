@@ -7,6 +7,7 @@ import { MeshError } from '../../src/base/errors.ts'
 import { collectBytes } from '../../src/files/collect-bytes.ts'
 import { unpacked } from '../../src/store/unpacked.ts'
 import { lacks } from '../support/needs.ts'
+import { turnOver } from './support.ts'
 
 test(
   'unpacked: a body that breaks fails with its own error, not with that of the program',
@@ -26,3 +27,15 @@ test(
     })
   },
 )
+
+test('unpacked: a program that is not installed is an error for the reader, also for a late one', async (t) => {
+  const path = process.env['PATH']
+  t.after(() => (process.env['PATH'] = path))
+  process.env['PATH'] = '/nonexistent'
+  const archive = unpacked(Readable.from(['packed']), 'lz4')
+  await turnOver()
+  await assert.rejects(collectBytes(archive, 100), {
+    code: 'MESH0504',
+    message: /lz4 cannot be started/,
+  })
+})

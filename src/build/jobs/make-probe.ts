@@ -41,7 +41,10 @@ export class MakeProbe {
   }
 
   async #probe(trial: Omit<BuildSpec, 'attempt' | 'directory'>, key: string): Promise<MakeStyle> {
-    const end = await this.#run(trial)
+    const end = await this.#run(trial).catch((error: unknown) => {
+      this.#known.delete(key)
+      throw error
+    })
     if (end.kind === 'absent') return makeStyleOf(undefined)
     if (end.kind === 'exited') return makeStyleOf(end.code === 0 ? end.stdout : '')
     // It could not be asked: the next build asks again, and this one is told of nothing.

@@ -33,6 +33,8 @@ export function startPlain(
     cwd: plain.cwd,
     detached: true,
   })
+  // Before `stdio` is used: a child for which there were no descriptors has none, and its error must be heard.
+  const ended = endOf(child)
   for (const fd of stdio.slice(DESCRIPTORS[0])) if (typeof fd === 'number') closeSync(fd)
   const gate = gated === undefined ? undefined : child.stdio[3]
   const isHeld = gate !== null && gate !== undefined && 'write' in gate
@@ -42,7 +44,7 @@ export function startPlain(
     })
   return {
     pid: child.pid,
-    ended: endOf(child),
+    ended,
     release() {
       if (isHeld) gate.end('go\n')
     },

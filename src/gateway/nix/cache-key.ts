@@ -2,6 +2,7 @@
 import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { remember } from '../../base/oldest.ts'
+import { onDemand } from '../../base/on-demand.ts'
 import { publicKeyIn, signText } from '../../nix/narinfo.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import { publicKeyOf, signBytes, type Signer } from '../../wire/signature.ts'
@@ -53,7 +54,6 @@ export function cacheKeys(
   { signer, seed }: { readonly signer: Signer; readonly seed: Uint8Array },
   nix: NixKey = ownKey(node, signer),
 ): CacheKeys {
-  let guix: Promise<GuixSigner> | undefined
   const signatures = new Map<string, string>()
   return {
     nix: {
@@ -66,11 +66,8 @@ export function cacheKeys(
         return signed
       },
     },
-    guix() {
-      guix ??= import('../../nix/guix-signature.ts').then(
-        (module) => new module.GuixSigner(node, seed),
-      )
-      return guix
-    },
+    guix: onDemand(
+      async () => new (await import('../../nix/guix-signature.ts')).GuixSigner(node, seed),
+    ).get,
   }
 }

@@ -5,6 +5,7 @@
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
+import { onDemand } from '../../base/on-demand.ts'
 import { hashIn } from '../../nix/store-path.ts'
 import { isDamage, condemnCache, openCache, type Database } from '../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../wire/cbor.ts'
@@ -26,7 +27,8 @@ export class ObjectIndex implements AsyncDisposable {
   readonly #log: Logger
   readonly #directory: string
   readonly #countMax: number
-  #opening: Promise<Database> | undefined
+  /** Opened when it is first needed: most nodes never see a store. */
+  readonly #database = onDemand(() => this.#open())
   #nextSequence = 0
   #count = 0
   #last: Promise<unknown> = Promise.resolve()
@@ -37,9 +39,8 @@ export class ObjectIndex implements AsyncDisposable {
     this.#countMax = options.countMax ?? OBJECTS_MAX
   }
 
-  /** Opened when it is first needed: most nodes never see a store. */
-  #database(): Promise<Database> {
-    this.#opening ??= openCache({ log: this.#log }, { directory: this.#directory }, async (db) => {
+  #open(): Promise<Database> {
+    return openCache({ log: this.#log }, { directory: this.#directory }, async (db) => {
       const [last] = await db.keys({ ...ORDER, limit: 1, reverse: true }).all()
       const [first] = await db.keys({ ...ORDER, limit: 1 }).all()
       this.#nextSequence = last === undefined ? 0 : sequenceOf(last) + 1
@@ -47,13 +48,12 @@ export class ObjectIndex implements AsyncDisposable {
       this.#count = first === undefined ? 0 : this.#nextSequence - sequenceOf(first)
       return db
     })
-    return this.#opening
   }
 
   /** Those that are known, by the hashes in their names. */
   async find(hashes: readonly string[]): Promise<IndexedObject[]> {
     try {
-      const db = await this.#database()
+      const db = await this.#database.get()
       return hashes.flatMap((hash) => {
         const bytes = db.getSync(objectKey(hash))
         if (bytes === undefined) return []
@@ -76,7 +76,7 @@ export class ObjectIndex implements AsyncDisposable {
   }
 
   async #write(objects: readonly IndexedObject[]): Promise<void> {
-    const db = await this.#database()
+    const db = await this.#database.get()
     const batch = db.batch()
     for (const { path, closure } of objects) {
       const key = objectKey(hashIn(path))
@@ -97,12 +97,13 @@ export class ObjectIndex implements AsyncDisposable {
 
   async #condemn(error: unknown): Promise<void> {
     this.#log.warn({ err: error, directory: this.#directory }, 'the index of store objects failed')
-    if (isDamage(error) && this.#opening !== undefined) condemnCache(await this.#opening)
+    const db = isDamage(error) ? await this.#database.ifOpen() : undefined
+    if (db !== undefined) condemnCache(db)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#last
-    const db = await this.#opening?.catch(() => undefined)
+    const db = await this.#database.ifOpen()
     await db?.close()
   }
 }

@@ -51,7 +51,11 @@ export class StoreRelay implements Relay, Disposable {
 
   /** Without waiting for the others, which cannot be used. */
   use(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
-    return (this.#used ??= this.#ask(others))
+    this.#used ??= this.#ask(others).catch((error: unknown) => {
+      this.#used = undefined
+      throw error
+    })
+    return this.#used
   }
 
   async #ask(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {

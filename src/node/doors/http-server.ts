@@ -445,7 +445,7 @@ async function streamTo(
       reply.raw.destroy()
     } else sendProblem(reply, error, log)
   } finally {
-    await iterator.return?.()
+    await iterator.return?.().catch((err: unknown) => log.debug({ err }, 'stream did not close'))
   }
 }
 

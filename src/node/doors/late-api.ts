@@ -1,14 +1,14 @@
 /** Opens the API of a node at its first request. Its router takes time and memory, and most workers are never asked. */
 import type { RequestListener } from 'node:http'
+import { onDemand } from '../../base/on-demand.ts'
 import type { Api, ApiDoor, DoorName } from './http-server.ts'
 
 export function lateApi(door: ApiDoor): Api {
-  let opening: Promise<Api> | undefined
+  const opening = onDemand(async () => (await import('./http-server.ts')).openApi(door))
   const listener =
     (name: DoorName): RequestListener =>
     (request, response) => {
-      opening ??= import('./http-server.ts').then(({ openApi }) => openApi(door))
-      opening.then(
+      opening.get().then(
         (api) => {
           // The body of a client that has left meanwhile would never end.
           if (!response.destroyed) api[name](request, response)
@@ -24,7 +24,7 @@ export function lateApi(door: ApiDoor): Api {
     shared: listener('shared'),
     tcp: listener('tcp'),
     async [Symbol.asyncDispose]() {
-      const api = await opening?.catch(() => undefined)
+      const api = await opening.ifOpen()
       await api?.[Symbol.asyncDispose]()
     },
   }

@@ -134,5 +134,10 @@ async function passLog(
   log: AsyncIterable<Uint8Array>,
   onLog: (bytes: Uint8Array) => void,
 ): Promise<void> {
-  for await (const bytes of printedIn(log)) onLog(bytes)
+  try {
+    for await (const bytes of printedIn(log)) onLog(bytes)
+  } catch (error) {
+    // The build goes on without its log, and nobody may be waiting for this promise yet.
+    onLog(Buffer.from(`mesh: the rest of the log cannot be read: ${messageOf(error)}\n`))
+  }
 }

@@ -6,6 +6,7 @@ import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { withLastResult } from '../../base/last-result.ts'
+import { onDemand } from '../../base/on-demand.ts'
 import type { Random } from '../../base/random.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { Config } from '../config/config.ts'
@@ -80,13 +81,13 @@ export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors>
           http2(socket) {
             if (reapi === undefined) socket.destroy()
             else
-              reapi().then(
-                (take) => take(socket),
-                (error: unknown) => {
+              reapi()
+                // The client may have left while the module was loaded.
+                .then((take) => (socket.destroyed ? undefined : take(socket)))
+                .catch((error: unknown) => {
                   log.error({ err: error }, 'the Remote Execution API could not be opened')
                   socket.destroy()
-                },
-              )
+                })
           },
           metrics: async () => (await opened?.metrics()) ?? '',
           failing: () => (opened === undefined ? ['this node is starting'] : failingOf(opened)),
@@ -119,8 +120,7 @@ export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors>
       opened = parts
       const door = apiDoorOf({ ...parts, config, web: access, sessions, http: url })
       const api = closing.use(lateApi(door))
-      let loaded: ReturnType<NonNullable<typeof reapi>> | undefined
-      reapi = () => (loaded ??= import('./reapi.ts').then(({ openReapi }) => openReapi(door)))
+      reapi = onDemand(async () => (await import('./reapi.ts')).openReapi(door)).get
       web.api = api.tcp
       closing.use(await listenOnSocket(api.own, { path: socket }))
       if (config.sharedSocket !== undefined)

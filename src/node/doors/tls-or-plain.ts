@@ -12,6 +12,7 @@ import { createServer as createTlsServer, type Server as TlsServer } from 'node:
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { networkOf } from '../../base/network-of.ts'
+import { guarded } from './guarded.ts'
 
 /** Content type of the first record of TLS (RFC 8446, 5.1). */
 const TLS_HANDSHAKE = 22
@@ -152,14 +153,14 @@ function openHttp(
       keepAliveTimeout: KEEP_ALIVE_MS,
       connectionsCheckingInterval: Math.ceil(limits.headersMs / 4),
     },
-    (request, response) => {
+    guarded((request, response) => {
       response.once('finish', () => {
         if (request.complete) return
         const timer = clock.setTimer(limits.restMs, () => request.destroy())
         request.once('close', () => timer.cancel())
       })
       listener(request, response)
-    },
+    }),
   )
   http.timeout = limits.idleMs
   return http

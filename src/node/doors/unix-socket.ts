@@ -4,6 +4,7 @@ import { chmod, chown, rm, stat } from 'node:fs/promises'
 import { createServer, type RequestListener } from 'node:http'
 import { dirname } from 'node:path'
 import { MeshError, messageOf } from '../../base/errors.ts'
+import { guarded } from './guarded.ts'
 
 /** Clients come back for their next question. */
 const KEEP_ALIVE_MS = 72_000
@@ -16,7 +17,13 @@ export async function listenOnSocket(
   { path, isShared = false }: { readonly path: string; readonly isShared?: boolean },
 ): Promise<AsyncDisposable> {
   // What is sent takes as long as it takes: builds have big inputs.
-  const server = createServer({ keepAliveTimeout: KEEP_ALIVE_MS, requestTimeout: 0 }, listener)
+  const server = createServer(
+    { keepAliveTimeout: KEEP_ALIVE_MS, requestTimeout: 0 },
+    guarded(listener),
+  )
+  server.on('error', () => {
+    // One client was not accepted, and is told so by its own socket.
+  })
   if (isShared) server.maxConnections = CONNECTIONS_MAX
   try {
     await rm(path, { force: true })

@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { onDemand, type OnDemand } from '../../base/on-demand.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { parseWith } from '../../wire/cbor.ts'
 import { JOIN_TOKEN, PowerWork, type PowerReport, type PowerTask } from '../../wire/machines.ts'
@@ -62,8 +63,7 @@ export class PowerController implements AsyncDisposable {
   #asking: Promise<void> | undefined
   #isAskedAgain = false
   #isFinishing = false
-  #openProvisioner: (() => Promise<Provisioner>) | undefined
-  #provisioner: Promise<Provisioner> | undefined
+  #provisioner: OnDemand<Provisioner> | undefined
   #again: Timer | undefined
 
   constructor(deps: PowerControllerDeps) {
@@ -73,7 +73,7 @@ export class PowerController implements AsyncDisposable {
 
   /** Opens what machines start from that start from the network, when the first one does. */
   useProvisioner(open: () => Promise<Provisioner>): void {
-    this.#openProvisioner = open
+    this.#provisioner = onDemand(open)
   }
 
   /** The root may have something to do, or may not know yet what was done. */
@@ -122,7 +122,7 @@ export class PowerController implements AsyncDisposable {
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     await Promise.all(this.#running.values())
     await Promise.all(this.#watches.values().map((watch) => watch.done))
-    const provisioner = await this.#provisioner
+    const provisioner = await this.#provisioner?.ifOpen()
     await provisioner?.[Symbol.asyncDispose]()
   }
 
@@ -206,7 +206,7 @@ export class PowerController implements AsyncDisposable {
     if (action !== 'provision') return await obey(driver, { ...task, action }, deps)
     if (start === undefined || token === undefined)
       throw new MeshError('MESH0604', 'the root does not say what the machine is to start from')
-    const provisioner = await (this.#provisioner ??= this.#openProvisioner?.())
+    const provisioner = await this.#provisioner?.get()
     if (provisioner === undefined) throw new MeshError('MESH0108', 'the node is starting')
     const { name, macs } = task.machine
     await provisioner.provision(
@@ -236,7 +236,10 @@ export class PowerController implements AsyncDisposable {
       this.#consoles.set(name, line)
       this.look()
     }
-    const watch = { stop: () => stopping.abort(), done: read() }
+    const done = read().catch((err: unknown) =>
+      this.#deps.log.warn({ err, machine: name }, 'a console cannot be read'),
+    )
+    const watch = { stop: () => stopping.abort(), done }
     this.#watches.set(name, watch)
     return fatal.signal
   }

@@ -1,7 +1,7 @@
 /** Runs a program that switches a machine: it has little time, and leaves no process behind. */
-import { spawn } from 'node:child_process'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
+import { spawnPiped } from '../../files/spawn-piped.ts'
 import { signalTree } from '../../proc/signal-processes.ts'
 
 /** Of what it prints; the rest is read and dropped. */
@@ -34,12 +34,11 @@ export function runProgram(
     path,
   }: { readonly clock: Clock; readonly signal: AbortSignal; readonly path: string },
 ): Promise<ProgramEnd> {
-  signal.throwIfAborted()
   return new Promise((resolve, reject) => {
-    const child = spawn(program, args, {
+    signal.throwIfAborted()
+    const child = spawnPiped(program, args, {
       // Nothing of the node's own environment is for it.
       env: { PATH: path, LC_ALL: 'C', ...env },
-      stdio: ['pipe', 'pipe', 'pipe'],
       detached: true,
     })
     let output = ''
@@ -49,8 +48,6 @@ export function runProgram(
     }
     child.stdout.setEncoding('utf8').on('data', read)
     child.stderr.setEncoding('utf8').on('data', read)
-    // It may end without reading.
-    child.stdin.on('error', () => undefined)
     child.stdin.end(input)
     const stop = (): void => {
       const { pid } = child

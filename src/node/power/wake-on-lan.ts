@@ -1,10 +1,9 @@
 /** Wakes a machine by its network card: the packet has the address of the card sixteen times. */
-import { createSocket } from 'node:dgram'
 import { networkInterfaces } from 'node:os'
-import { promisify } from 'node:util'
 import { MeshError } from '../../base/errors.ts'
 import type { PowerDriver } from './driver.ts'
 import type { PowerAddress } from './power-address.ts'
+import { bindUdp } from './udp-socket.ts'
 
 const EVERYBODY = '255.255.255.255'
 const TIMES = 16
@@ -25,9 +24,8 @@ export function wakeOnLan({
         ...Array.from({ length: TIMES }, () => card),
       ])
       const hosts = host === EVERYBODY ? broadcastAddresses() : [host]
-      const socket = createSocket('udp4')
       try {
-        await promisify<void>((done) => socket.bind(0, () => done(null)))()
+        await using socket = await bindUdp({ port: 0 })
         socket.setBroadcast(true)
         for (const one of hosts)
           await new Promise<void>((resolve, reject) => {
@@ -37,8 +35,6 @@ export function wakeOnLan({
         throw new MeshError('MESH0606', `no packet could be sent to ${hosts.join(', ')}`, {
           cause: error,
         })
-      } finally {
-        socket.close()
       }
     },
   }

@@ -2,6 +2,8 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
+import { createSocket } from 'node:dgram'
+import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -12,8 +14,9 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { cpioOf, fileEntry, MODE } from '../../../src/node/power/boot/cpio.ts'
 import { answerTo, readQuestion } from '../../../src/node/power/boot/dhcp.ts'
 import { TftpServer } from '../../../src/node/power/boot/tftp.ts'
-import { freePort } from '../../e2e/meshes.ts'
+import { freePort, until } from '../../e2e/meshes.ts'
 import { lacks } from '../../support/needs.ts'
+import { ManualClock } from '../manual-clock.ts'
 
 /** As a network card asks that has PXE of its own. */
 function question(options: readonly (readonly [code: number, value: Uint8Array])[]): Buffer {
@@ -112,4 +115,22 @@ test('boot: an archive is what cpio reads', { skip: lacks('/bin/busybox') }, asy
   assert.equal(readFileSync(join(directory, 'link'), 'utf8'), '12345')
   const modes = execFileSync('stat', ['-c', '%a %n', 'a', 'a/program', 'a/odd'], { cwd: directory })
   assert.equal(modes.toString(), '755 a\n755 a/program\n644 a/odd\n')
+})
+
+test('boot: a TFTP client that disappears ends its own transfer, and the next one is served', async () => {
+  const [clock, port, file] = [new ManualClock(), await freePort(), randomBytes(2_000)]
+  using server = await TftpServer.open({ clock, read: async () => file }, '127.0.0.1', port)
+  void server
+  for (let clients = 0; clients < 2; clients += 1) {
+    const socket = createSocket('udp4')
+    socket.send('\0\x01loader\0octet\0', port, '127.0.0.1')
+    const [block] = await once(socket, 'message')
+    assert.deepEqual(block, Buffer.concat([Buffer.from([0, 3, 0, 1]), file.subarray(0, 512)]))
+    await socket[Symbol.asyncDispose]()
+    // The block is sent again, and the kernel answers "port unreachable".
+    clock.step(1_000)
+    await until('the end of the transfer', async () =>
+      clock.pendingMs().length === 0 ? true : undefined,
+    )
+  }
 })

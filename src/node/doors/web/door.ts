@@ -10,6 +10,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { networkOf } from '../../../base/network-of.ts'
+import { onDemand } from '../../../base/on-demand.ts'
 import { TokenBuckets, type BucketOptions } from '../../../base/token-bucket.ts'
 import { collectBytes } from '../../../files/collect-bytes.ts'
 import { decodeObject, encodeObject } from '../../../wire/cbor.ts'
@@ -69,7 +70,8 @@ export class WebDoor {
   readonly #deps: WebDoorDeps
   readonly #questions = new TokenBuckets(QUESTIONS)
   readonly #greetings = new TokenBuckets(GREETINGS)
-  #assets: Promise<Assets> | undefined
+  /** Made when somebody opens a page. */
+  readonly #loadAssets = onDemand(loadAssets).get
   #downloadCount = 0
 
   constructor(deps: WebDoorDeps) {
@@ -164,15 +166,6 @@ export class WebDoor {
     } finally {
       this.#downloadCount -= 1
     }
-  }
-
-  /** Made once, when somebody opens a page. */
-  #loadAssets(): Promise<Assets> {
-    this.#assets ??= loadAssets().catch((error: unknown) => {
-      this.#assets = undefined
-      throw error
-    })
-    return this.#assets
   }
 
   async #asset(

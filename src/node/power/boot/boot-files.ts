@@ -102,9 +102,9 @@ export class BootImages {
     }
     const draft = join(this.#directory, `new-${name}`)
     const hasher = new Hasher()
-    const packed = Readable.from(cpioOf(this.#files(image, ''))).pipe(createGzip({ level: 1 }))
     await pipeline(
-      packed,
+      Readable.from(cpioOf(this.#files(image, ''))),
+      createGzip({ level: 1 }),
       async function* (source: AsyncIterable<Buffer>) {
         for await (const bytes of source) {
           hasher.update(bytes)

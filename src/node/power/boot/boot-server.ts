@@ -2,7 +2,7 @@
  * Gives machines that start from the network their first files. It answers only those that somebody has ordered to be
  * provisioned, and listens only while there are some.
  */
-import { createSocket, type Socket } from 'node:dgram'
+import type { Socket } from 'node:dgram'
 import { once } from 'node:events'
 import { createReadStream } from 'node:fs'
 import { readFile, stat } from 'node:fs/promises'
@@ -13,6 +13,7 @@ import { pipeline } from 'node:stream/promises'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import type { Clock } from '../../../base/clock.ts'
+import { bindUdp } from '../udp-socket.ts'
 import { storedEntry, type BootFiles, type StoredFile } from './boot-files.ts'
 import { cpioOf, fileEntry, MODE, type CpioEntry } from './cpio.ts'
 import { answerTo, readQuestion, type BootQuestion } from './dhcp.ts'
@@ -68,13 +69,14 @@ export class BootServer implements AsyncDisposable {
   /** Resolves when the machine has fetched everything. Throws MESH0604 where the ports are taken. */
   async serve(machine: BootMachine, signal: AbortSignal): Promise<void> {
     const fetched = Promise.withResolvers<void>()
-    const onAbort = (): void => fetched.reject(signal.reason)
+    const onAbort = (): void => fetched.resolve()
     signal.addEventListener('abort', onAbort, { once: true })
     for (const mac of machine.macs) this.#waiting.set(mac, { machine, done: fetched.resolve })
     try {
       await (this.#open ??= this.#listen())
       signal.throwIfAborted()
       await fetched.promise
+      signal.throwIfAborted()
     } finally {
       signal.removeEventListener('abort', onAbort)
       for (const mac of machine.macs)
@@ -100,9 +102,14 @@ export class BootServer implements AsyncDisposable {
       const asked = await this.#bind(stack, EVERYBODY, PORT.dhcp)
       const proxy = await this.#bind(stack, address, PORT.proxy)
       for (const socket of [asked, proxy])
-        socket.on('message', (message, from) =>
-          this.#hear(socket, message, from.port, from.address),
-        )
+        socket.on('message', (message, from) => {
+          try {
+            this.#hear(socket, message, from.port, from.address)
+          } catch (error) {
+            // Nothing can be sent to port 0, or by a socket that is being closed.
+            this.#deps.log.info({ err: error, from }, 'a machine was not answered')
+          }
+        })
       const read = (path: string): Promise<Buffer | undefined> => this.#loader(path)
       stack.use(await TftpServer.open({ clock: this.#deps.clock, read }, address, PORT.tftp))
       const server = createServer((request, response) => {
@@ -114,6 +121,7 @@ export class BootServer implements AsyncDisposable {
       stack.defer(() => closed(server))
       server.listen(port, address)
       await once(server, 'listening')
+      server.on('error', (err) => this.#deps.log.warn({ err }, 'connection was not accepted'))
       return stack
     } catch (error) {
       this.#open = undefined
@@ -133,10 +141,8 @@ export class BootServer implements AsyncDisposable {
   }
 
   async #bind(stack: AsyncDisposableStack, address: string, port: number): Promise<Socket> {
-    const socket = createSocket({ type: 'udp4', reuseAddr: true })
+    const socket = await bindUdp({ address, port, isShared: true })
     stack.defer(() => void socket.close())
-    socket.bind(port, address)
-    await once(socket, 'listening')
     return socket
   }
 

@@ -1,7 +1,8 @@
 /** Gives small files to network cards, which fetch iPXE by TFTP (RFC 1350, 2347 to 2349). Reads only, and only what it is told. */
-import { createSocket, type RemoteInfo, type Socket } from 'node:dgram'
+import type { RemoteInfo, Socket } from 'node:dgram'
 import { once } from 'node:events'
 import type { Clock } from '../../../base/clock.ts'
+import { bindUdp } from '../udp-socket.ts'
 
 const CODE = { read: 1, data: 3, acknowledge: 4, error: 5, options: 6 } as const
 const BLOCK_BYTES = 512
@@ -21,6 +22,9 @@ export class TftpServer implements Disposable {
   readonly #socket: Socket
   readonly #address: string
   readonly #transfers = new Set<Socket>()
+  /** With those whose sockets are still being bound. */
+  #transferCount = 0
+  #isClosed = false
 
   private constructor(deps: TftpDeps, socket: Socket, address: string) {
     this.#deps = deps
@@ -33,31 +37,32 @@ export class TftpServer implements Disposable {
   }
 
   static async open(deps: TftpDeps, address: string, port: number): Promise<TftpServer> {
-    const socket = createSocket('udp4')
-    socket.bind(port, address)
-    await once(socket, 'listening')
-    return new TftpServer(deps, socket, address)
+    return new TftpServer(deps, await bindUdp({ address, port }), address)
   }
 
   [Symbol.dispose](): void {
+    this.#isClosed = true
     for (const socket of [this.#socket, ...this.#transfers]) socket.close()
+    this.#transfers.clear()
   }
 
   async #take(message: Buffer, from: RemoteInfo): Promise<void> {
     const [path = '', , ...options] = message.toString('latin1', 2).split('\0')
-    if (message.readUInt16BE() !== CODE.read || this.#transfers.size >= TRANSFERS_MAX) return
-    const socket = createSocket('udp4')
-    this.#transfers.add(socket)
+    if (message.readUInt16BE() !== CODE.read || this.#transferCount >= TRANSFERS_MAX) return
+    this.#transferCount += 1
+    let socket: Socket | undefined
     try {
-      socket.bind(0, this.#address)
-      await once(socket, 'listening')
+      socket = await bindUdp({ address: this.#address, port: 0 })
+      this.#transfers.add(socket)
+      if (this.#isClosed) return
       socket.connect(from.port, from.address)
       await once(socket, 'connect')
       const file = await this.#deps.read(path)
       if (file === undefined) socket.send(packet(CODE.error, 1, Buffer.from('no such file\0')))
       else await this.#send(socket, file, optionsIn(options))
     } finally {
-      if (this.#transfers.delete(socket)) socket.close()
+      this.#transferCount -= 1
+      if (socket !== undefined && this.#transfers.delete(socket)) socket.close()
     }
   }
 
@@ -90,21 +95,22 @@ export class TftpServer implements Disposable {
     return false
   }
 
-  /** False where the other side gives up, undefined where it is silent. */
+  /** False where the other side gives up or is gone, undefined where it is silent. */
   #answer(socket: Socket, block: number): Promise<boolean | undefined> {
     return new Promise((resolve) => {
       const end = (answer: boolean | undefined): void => {
         timer.cancel()
-        socket.off('message', hear)
+        socket.off('message', hear).off('error', gone).off('close', gone)
         resolve(answer)
       }
+      const gone = (): void => end(false)
       const hear = (message: Buffer): void => {
         const code = message.byteLength < 4 ? CODE.error : message.readUInt16BE()
         if (code === CODE.error) end(false)
         else if (code === CODE.acknowledge && message.readUInt16BE(2) === block) end(true)
       }
       const timer = this.#deps.clock.setTimer(ANSWER_MS, () => end(undefined))
-      socket.on('message', hear)
+      socket.on('message', hear).on('error', gone).on('close', gone)
     })
   }
 }
