@@ -199,7 +199,7 @@ const TABLE = {
     'a file or tree cannot be stored',
     EXIT.usage,
     false,
-    'Only files, directories and symbolic links with valid UTF-8 names can be inputs or outputs: no devices or pipes, and no sockets. Sockets below a directory that you give are left out, with a notice.',
+    'Only files, directories and symbolic links with valid UTF-8 names can be inputs or outputs: no devices or pipes, and no sockets. Sockets below a directory that you give are left out, with a notice. An archive or a container image is refused if a checksum fails or a part is missing.',
   ),
   MESH0208: entry(
     'two outputs would be written to one place',

@@ -986,10 +986,11 @@ export const COMMANDS: readonly CommandSpec[] = [
         'mesh image put debian-12 rootfs.tar.zst',
         'a directory, tar, docker save, OCI layout, - or CID',
       ],
+      ['docker save debian:12 | mesh image put debian:12 -', 'builds in it get its Env'],
       ['mesh image capture gcc make --name cc', 'tools of this machine, with all that they need'],
     ],
     options: [
-      { name: 'system', value: 'SYSTEM', text: 'put: what it is for (default: found by looking)' },
+      { name: 'system', value: 'SYSTEM', text: 'put: what it is for; chooses among platforms' },
       { name: 'skip-unreadable', text: 'put: leave out what this user may not read' },
       {
         name: 'package',

@@ -1,18 +1,19 @@
 /**
  * Images that have names: root file systems, as trees in the store, that builds ask for.
  *
- * The names are at the owner of requests, in its journal; the API below is answered by it from any node.
+ * NAME is an `ImageReference`. The names are at the owner of requests, in its journal; the API below is answered by it from any node.
  *
  * | method and path | body → answer |
  * |---|---|
- * | GET /api/images | → ImageView[], by name |
+ * | GET /api/images | → ImageView[], by name and without `env` |
  * | GET /api/images/NAME | → ImageView |
  * | POST /api/images/NAME | ImageOrder → ImageView, once the name is durable |
  * | POST /api/images/NAME/remove | → ImageView, the one that was removed |
  */
 import * as z from 'zod'
 import { DigestBytes, DigestHex, Size, type Digest } from './digest.ts'
-import { ImageName, NodeName, PeerId, System, text } from './names.ts'
+import { ImageReference } from './image-reference.ts'
+import { ImageName, NodeName, PeerId, System, text, VariableName } from './names.ts'
 
 /** Names that an owner keeps. */
 export const IMAGES_MAX = 1_000
@@ -21,7 +22,17 @@ export const IMAGE_BYTES_MAX = 64 * 1024 ** 3
 /** Files, directories and links of one image. */
 export const IMAGE_ENTRIES_MAX = 2_000_000
 
+/** Of the names and values of an image's variables together. */
+const IMAGE_ENV_BYTES_MAX = 64 * 1024
+
 const count = z.int().min(0)
+
+export const ImageEnv = z
+  .record(VariableName, text(IMAGE_ENV_BYTES_MAX))
+  .refine(
+    (env) => Buffer.byteLength(Object.entries(env).flat().join('=')) <= IMAGE_ENV_BYTES_MAX,
+    `expected at most ${IMAGE_ENV_BYTES_MAX} bytes of variables`,
+  )
 
 const about = <D extends z.ZodType<Digest>>(digest: D) => ({
   /** Of its tree, which is a directory. */
@@ -33,6 +44,8 @@ const about = <D extends z.ZodType<Digest>>(digest: D) => ({
   label: text(64),
   sizeBytes: count,
   fileCount: count,
+  /** The variables that builds in it get; left out where it has none. Older owners and clients drop them. */
+  env: ImageEnv.optional(),
   /** The node that was asked to take it in, and so has it. */
   from: z.object({ peerId: PeerId, name: NodeName }),
 })
@@ -40,6 +53,8 @@ const about = <D extends z.ZodType<Digest>>(digest: D) => ({
 /** An image in the journal. */
 export const NamedImage = z.object({
   name: ImageName,
+  /** What people call it, where the name was made from a reference. */
+  reference: ImageReference.optional(),
   ...about(DigestBytes),
   /** Counts the trees that the name has had. */
   version: z.int().min(1),
@@ -58,6 +73,7 @@ export type ImageOrder = z.infer<typeof ImageOrder>
 
 export const ImageView = z.object({
   name: ImageName,
+  reference: ImageReference.optional(),
   ...about(DigestHex),
   cid: z.string(),
   version: z.int().min(1),

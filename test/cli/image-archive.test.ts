@@ -22,7 +22,8 @@ import fc from 'fast-check'
 import { MeshError } from '../../src/base/errors.ts'
 import { encodeFolder, type Folder } from '../../src/cli/folder.ts'
 import { FileProgress } from '../../src/cli/image/progress.ts'
-import { readArchive, readLayout, Spool } from '../../src/cli/image/read-archive.ts'
+import { readArchive } from '../../src/cli/image/read-archive.ts'
+import { Spool } from '../../src/cli/image/spool.ts'
 import { Upload } from '../../src/cli/upload.ts'
 import { collectBytes } from '../../src/files/collect-bytes.ts'
 import { LeftOut } from '../../src/files/image/left-out.ts'
@@ -31,6 +32,7 @@ import { sha256 } from '../../src/wire/digest.ts'
 import type { Entry } from '../../src/wire/tree.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { lacks } from '../support/needs.ts'
+import { legacySave, tarOf as packed } from './container-image.ts'
 import { SILENT } from './silent-output.ts'
 import { END, header } from './tar-archive.ts'
 
@@ -58,16 +60,17 @@ async function* pieces(bytes: Uint8Array, length = 1000): AsyncGenerator<Uint8Ar
 async function take(
   bytes: Uint8Array,
   length?: number,
-  limits?: Parameters<typeof readArchive>[2],
+  limits?: Parameters<typeof readArchive>[3],
 ): Promise<{ entry: Entry; upload: Upload; leftOut: LeftOut; spool: Spool }> {
   const upload = new Upload()
   const leftOut = new LeftOut()
   const spool = new Spool()
   const progress = new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read')
   try {
-    const entry = await readArchive(
+    const { entry } = await readArchive(
       { upload, leftOut, progress, spool },
       pieces(bytes, length),
+      { reference: 'x', system: undefined, defaultSystem: 'x86_64-linux' },
       limits,
     )
     return { entry, upload, leftOut, spool }
@@ -95,7 +98,7 @@ for (const format of ['gnu', 'pax'] as const)
     assert.ok(Buffer.from(await collectBytes(blob.open(), big.byteLength)).equals(big))
   })
 
-test('image-archive: layers of docker save and of an OCI layout are one over the other', async () => {
+test('image-archive: layers of docker save are one over the other', async () => {
   const lower = Buffer.concat([
     ...[header('bin/sh', { body: 'shell' }), header('bin/ls', { body: 'list' })],
     ...[header('etc/old/a', { body: 'a' }), header('etc/keep', { body: 'keep' }), END],
@@ -111,49 +114,16 @@ test('image-archive: layers of docker save and of an OCI layout are one over the
     ]),
   )
   first[Symbol.dispose]()
-  const packed = (...parts: readonly (readonly [path: string, body: Buffer | string])[]): Buffer =>
-    Buffer.concat([...parts.map(([path, body]) => header(path, { body: body.toString() })), END])
-  const layers = [
-    ['1/layer.tar', lower],
-    ['2/layer.tar', upper],
-  ] as const
-  const list = [{ Config: 'c.json', RepoTags: ['a:1'], Layers: layers.map(([path]) => path) }]
-  const saved = await take(packed(...layers, ['manifest.json', JSON.stringify(list)]))
+  const saved = await take(packed(legacySave([lower, upper])))
   using _ = saved.spool
   assert.deepEqual(saved.entry, expected)
   assert.equal(saved.upload.find(sha256('list')), undefined)
-  const twice = JSON.stringify([
-    { ...list[0], Layers: [...layers.map(([path]) => path), '3/layer.tar'] },
-  ])
-  const link = header('3/layer.tar', { type: '2', target: '../2/layer.tar' })
-  const linked = await take(Buffer.concat([link, packed(...layers, ['manifest.json', twice])]))
+  const twice = legacySave([lower, upper, upper])
+  twice.delete('2/layer.tar')
+  const link = header('2/layer.tar', { type: '2', target: '../1/layer.tar' })
+  const linked = await take(Buffer.concat([link, packed(twice)]))
   linked.spool[Symbol.dispose]()
   assert.deepEqual(linked.entry, expected)
-
-  const layout = join(directory, 'layout')
-  mkdirSync(join(layout, 'blobs/sha256'), { recursive: true })
-  const blob = (bytes: Buffer | string): { digest: string } => {
-    const digest = sha256(bytes)
-    writeFileSync(join(layout, 'blobs/sha256', digest), bytes)
-    return { digest: `sha256:${digest}` }
-  }
-  const manifest = blob(JSON.stringify({ layers: [blob(gzipSync(lower)), blob(upper)] }))
-  const note = { ...blob('{}'), platform: { os: 'unknown', architecture: 'unknown' } }
-  const image = { ...manifest, platform: { os: 'linux', architecture: 'arm64' } }
-  const inner = blob(JSON.stringify({ manifests: [image, note] }))
-  writeFileSync(join(layout, 'oci-layout'), '{"imageLayoutVersion":"1.0.0"}')
-  writeFileSync(join(layout, 'index.json'), JSON.stringify({ manifests: [inner] }))
-  using spool = new Spool()
-  const progress = new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read')
-  const to = { upload: new Upload(), leftOut: new LeftOut(), progress, spool }
-  assert.deepEqual(await readLayout(to, layout), expected)
-  writeFileSync(join(layout, 'blobs/sha256', sha256(upper)), '')
-  await assert.rejects(readLayout(to, layout), /the layer \S+ is damaged/)
-
-  const both = packed(['manifest.json', JSON.stringify([...list, ...list])])
-  await assert.rejects(take(both), /there are 2 images, and one is expected/)
-  const torn = packed(['manifest.json', JSON.stringify(list)])
-  await assert.rejects(take(torn), /the image names "1\/layer.tar", which it does not have/)
 })
 
 test('image-archive: a layer writes through the links above its files, and its directories replace them', async () => {
@@ -188,11 +158,7 @@ test('image-archive: a layer writes through the links above its files, and its d
     [[file('ring/new')], [lib, old, header('ring', { type: '5' }), file('ring/new')]],
   ]
   for (const [at, [upper, merged]] of cases.entries()) {
-    const saved = [
-      header('1', { body: tar([lib, old, ...others]).toString() }),
-      header('2', { body: tar(upper).toString() }),
-      header('manifest.json', { body: '[{"Layers":["1","2"]}]' }),
-    ]
+    const saved = [packed(legacySave([tar([lib, old, ...others]), tar(upper)]))]
     assert.deepEqual(await entryOf(saved), await entryOf([...others, ...merged]), `case ${at}`)
   }
 })

@@ -13,7 +13,8 @@ import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { outputsUsedBy, planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { Upload } from '../../src/cli/upload.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
+import { makeAction } from '../../src/wire/action.ts'
+import { resolveDerivation, type Derivation, type Place } from '../../src/wire/derivation.ts'
 import { cidOf, sha256 } from '../../src/wire/digest.ts'
 import type { ImageView } from '../../src/wire/images.ts'
 
@@ -27,6 +28,12 @@ const SYSTEMS: Readonly<Record<string, string>> = {
   'debian-12': 'x86_64-linux',
   'debian-12-arm': 'aarch64-linux',
   tools: 'any',
+  'golang:1': 'x86_64-linux',
+  'cross:1': 'any',
+}
+const ENVS: Readonly<Record<string, Record<string, string>>> = {
+  'golang:1': { PATH: '/go/bin', CC: 'gcc', GOPATH: '/go', out: '/out', src: '/src' },
+  'cross:1': { CC: 'cross-gcc', LANG: 'C.UTF-8' },
 }
 const digestOf = (name: string): ImageView['digest'] => sha256(Buffer.from(name))
 const named = (name: string): { kind: string; entry: unknown } => ({
@@ -66,6 +73,7 @@ async function derivationsOf(
           ...{ name, digest, size: 100, cid: cidOf(digest, 'object'), system, label: '' },
           ...{ sizeBytes: 0, fileCount: 0, version: 1, by: '', at: '', stores: [] },
           from: { peerId: '', name: '' },
+          env: ENVS[name],
         }
       },
     },
@@ -239,4 +247,56 @@ test('image-graph: generators say it with names, paths, CIDs and outputs', async
   )
   assert.deepEqual(a?.variants[0]?.image, [named('debian-12-arm')])
   assert.equal(a?.variants[0]?.machine, 'x86_64-linux')
+})
+
+/** The variables of a build there that an image or the file may set. */
+function envAt(derivation: Derivation | undefined, place: Place): Record<string, string> {
+  const resolved = resolveDerivation(derivation ?? assert.fail(), () => undefined) ?? assert.fail()
+  const { HOME: _, TMPDIR: __, TZ: ___, ...env } = makeAction(resolved, place, digestOf('')).env
+  return env
+}
+
+test('image-graph: variables of images lie below those of the derivation, its inputs and its outputs', async () => {
+  const [derivation] = await derivationsOf(`mesh = 1
+[derivation.a]
+builder = "sh"
+env.GOPATH = "/mine"
+inputs.src = { path = "archive.tar" }
+needs.image = ["cross:1", "golang:1"]
+`)
+  assert.deepEqual(envAt(derivation, { system: 'x86_64-linux' }), {
+    ...{ PATH: '/go/bin', CC: 'cross-gcc', GOPATH: '/mine', LANG: 'C.UTF-8', LC_ALL: '' },
+    ...{ src: '/build/in/src', out: '/build/out/out' },
+  })
+})
+
+test('image-graph: a variant has the variables of the image that it runs in, and of no other', async () => {
+  const [derivation] = await derivationsOf(`mesh = 1
+[derivation.a]
+builder = "sh"
+env.GOPATH = "/mine"
+needs.image = "golang:1"
+[[derivation.a.when]]
+host = "aarch64-linux"
+image = "cross:1"
+[[derivation.a.when]]
+host = "riscv64-linux"
+image = []
+[[derivation.a.when]]
+host = "x86_64-linux"
+machine = "aarch64-linux"
+env.CC = "emulated"
+`)
+  const plain = { PATH: '/usr/bin:/bin', LC_ALL: 'C', GOPATH: '/mine', out: '/build/out/out' }
+  const inGo = { ...plain, PATH: '/go/bin', CC: 'gcc', src: '/src' }
+  for (const [place, env] of [
+    [{ system: 'x86_64-linux' }, inGo],
+    [
+      { system: 'x86_64-linux', machine: 'aarch64-linux' },
+      { ...inGo, CC: 'emulated' },
+    ],
+    [{ system: 'aarch64-linux' }, { ...plain, CC: 'cross-gcc', LANG: 'C.UTF-8', LC_ALL: '' }],
+    [{ system: 'riscv64-linux' }, plain],
+  ] as const)
+    assert.deepEqual(envAt(derivation, place), env, JSON.stringify(place))
 })

@@ -7,7 +7,17 @@ export const END = Buffer.alloc(2 * BLOCK)
 /** One header of a tar archive, with what follows it. */
 export function header(
   path: string,
-  { type = '0', target = '', body = '', mode = '0000644' } = {},
+  {
+    type = '0',
+    target = '',
+    body = '',
+    mode = '0000644',
+  }: {
+    readonly type?: string
+    readonly target?: string
+    readonly body?: Buffer | string
+    readonly mode?: string
+  } = {},
 ): Buffer {
   const head = Buffer.alloc(BLOCK)
   head.write(path, 0, 100)
@@ -17,8 +27,8 @@ export function header(
   head.write(target, 157, 100)
   head.write('ustar\u000000', 257, 'latin1')
   const padded = Buffer.alloc(Math.ceil(body.length / BLOCK) * BLOCK)
-  padded.write(body)
-  return withCheckSums(Buffer.concat([head, padded]))
+  Buffer.from(body).copy(padded)
+  return Buffer.concat([withCheckSums(head), padded])
 }
 
 /** Makes every header right again, so that what was changed in it is believed. */

@@ -148,3 +148,15 @@ test('image: what this user may not read is refused with the way out, or left ou
   assert.match(hints.join(), /fakeroot.*--skip-unreadable/)
   assert.deepEqual(counts, { unreadable: 1 })
 })
+
+test('image: a file whose bytes are not those of its digest tells nothing about the image', async () => {
+  const { entry, read: intact } = await read(rootOf('damaged'))
+  const damaged: ReadBlob = async function* (ref) {
+    for await (const piece of intact(ref))
+      yield Buffer.from(
+        Buffer.from(piece).toString('latin1').replace('ID=debian', 'ID=ubuntu'),
+        'latin1',
+      )
+  }
+  await assert.rejects(describeImage(damaged, entry, undefined), { code: 'MESH0502' })
+})

@@ -1,24 +1,32 @@
 /** `mesh image`: root file systems that builds run in: put, ls, show, rm, and capture, which makes one of this machine's tools. */
-import { existsSync, statSync } from 'node:fs'
-import { join, resolve } from 'node:path'
+import { statSync } from 'node:fs'
+import { resolve } from 'node:path'
 import * as z from 'zod'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { parseCid } from '../../wire/digest.ts'
 import { ImageView } from '../../wire/images.ts'
-import { ImageName } from '../../wire/names.ts'
-import type { Entry } from '../../wire/tree.ts'
 import { openClient, type Client } from '../client.ts'
 import type { Arguments } from '../command.ts'
 import { printJson, printLines, type Context } from '../context.ts'
 import { imageLines, imageShowLines } from '../image/image-views.ts'
 import { LeftOut } from '../../files/image/left-out.ts'
 import { describeImage } from '../../files/image/describe.ts'
-import { nameImage, readerOf, systemOption } from '../image/name-image.ts'
+import { checkImageName, nameImage, readerOf, systemOption } from '../image/name-image.ts'
 import { FileProgress } from '../image/progress.ts'
-import { archiveAt, readArchive, readLayout, Spool } from '../image/read-archive.ts'
+import type { WantedImage } from '../image/oci/choose-image.ts'
+import {
+  archiveAt,
+  isLayout,
+  readArchive,
+  readLayout,
+  type ImageSink,
+  type ReadImage,
+} from '../image/read-archive.ts'
+import { Spool } from '../image/spool.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
 import { viewOptions } from '../query-views.ts'
+import { thisSystem } from '../submission.ts'
 import { Upload } from '../upload.ts'
 import { entryOfCid } from './objects.ts'
 
@@ -40,8 +48,8 @@ async function capture(context: Context, args: Arguments): Promise<number> {
 }
 
 async function put(context: Context, args: Arguments): Promise<number> {
-  const [name = '', path] = operandsOf(args, 'put', ['NAME', 'PATH'])
-  checkName(name)
+  const [name = '', path = ''] = operandsOf(args, 'put', ['NAME', 'PATH'])
+  checkImageName(name)
   const system = systemOption(args.text('system'))
   using client = await openClient(context, args)
   using spool = new Spool()
@@ -49,44 +57,48 @@ async function put(context: Context, args: Arguments): Promise<number> {
   const leftOut = new LeftOut()
   const progress = new FileProgress(context, 'read')
   const to = { upload, leftOut, progress, spool }
-  let entry: Entry
+  const wanted = { reference: name, system, defaultSystem: thisSystem() }
+  let read: ReadImage
   try {
-    entry = await readImage(context, client, to, path ?? '', args)
+    read = await readImage({ context, client, args }, to, path, wanted)
   } finally {
     await progress.end()
   }
-  const described = await describeImage(readerOf(upload, client), entry, system)
+  const { entry, env = {}, warnings } = read
+  for (const warning of warnings) await context.stderr.write(`warning: ${warning}\n`)
+  const described = {
+    ...(await describeImage(readerOf(upload, client), entry, system, read.system)),
+    ...(Object.keys(env).length === 0 ? {} : { env }),
+  }
   await upload.send(client, (text) => void context.stderr.write(`${text}\n`))
   const view = await nameImage({ client, context }, name, described)
   const { line } = leftOut
   if (line !== undefined) await context.stderr.write(`${line}\n`)
-  if (args.flag('json')) await printJson(context.stdout, { ...view, leftOut: leftOut.counts })
+  if (args.flag('json'))
+    await printJson(context.stdout, { ...view, leftOut: leftOut.counts, warnings })
   else await context.stdout.write(`${view.cid}\n`)
   return EXIT.ok
 }
 
-interface To {
-  readonly upload: Upload
-  readonly leftOut: LeftOut
-  readonly progress: FileProgress
-  readonly spool: Spool
-}
-
 /** PATH is a directory, an archive, `-` for an archive on stdin, or the CID of a tree. */
 async function readImage(
-  context: Context,
-  client: Client,
-  to: To,
+  {
+    context,
+    client,
+    args,
+  }: { readonly context: Context; readonly client: Client; readonly args: Arguments },
+  to: ImageSink,
   path: string,
-  args: Arguments,
-): Promise<Entry> {
-  if (path === '-') return readArchive(to, context.stdin)
+  wanted: WantedImage,
+): Promise<ReadImage> {
+  if (path === '-') return readArchive(to, context.stdin, wanted)
   const full = resolve(context.cwd, path)
   const isDirectory = isDirectoryAt(full)
-  if (isDirectory === undefined && parseCid(path) !== undefined) return entryOfCid(client, path)
+  if (isDirectory === undefined && parseCid(path) !== undefined)
+    return { entry: await entryOfCid(client, path), warnings: [] }
   if (isDirectory === undefined) throw new MeshError('MESH0205', `${full} does not exist`)
-  if (!isDirectory) return readArchive(to, archiveAt(full))
-  if (existsSync(join(full, 'oci-layout'))) return readLayout(to, full)
+  if (!isDirectory) return readArchive(to, archiveAt(full), wanted)
+  if (isLayout(full)) return readLayout(to, full, wanted)
   const { sink } = to.upload
   const counting = {
     ...sink,
@@ -96,9 +108,10 @@ async function readImage(
       return ref
     },
   }
-  return readDirectory({ sink: counting, leftOut: to.leftOut }, full, {
+  const entry = await readDirectory({ sink: counting, leftOut: to.leftOut }, full, {
     skipsUnreadable: args.flag('skip-unreadable'),
   })
+  return { entry, warnings: [] }
 }
 
 /** Undefined where there is nothing. */
@@ -137,7 +150,7 @@ async function rm(context: Context, args: Arguments): Promise<number> {
   if (args.flag('json')) await printJson(context.stdout, view)
   else
     await context.stdout.write(
-      `${view.name} is no image any more; ${view.cid} stays while jobs need it\n`,
+      `${view.reference ?? view.name} is no image any more; ${view.cid} stays while jobs need it\n`,
     )
   return EXIT.ok
 }
@@ -153,10 +166,4 @@ function operandsOf(args: Arguments, verb: string, names: readonly string[]): re
       : `mesh image ${verb}: ${JSON.stringify(operands[names.length])} is one argument too many`,
     { hints: [`mesh image ${[verb, ...names].join(' ')}`] },
   )
-}
-
-function checkName(name: string): void {
-  const parsed = ImageName.safeParse(name)
-  if (parsed.success) return
-  throw new MeshError('MESH0002', `${JSON.stringify(name)}: ${parsed.error.issues[0]?.message}`)
 }

@@ -1,6 +1,7 @@
 /** `mesh machine`: what the mesh can switch on and off. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
+import { imageNameOf } from '../../wire/image-reference.ts'
 import { formatDuration, listSome } from '../../base/units.ts'
 import { macOf, MachineView, PowerView, type MachineOrder } from '../../wire/machines.ts'
 import { openClient, type Client } from '../client.ts'
@@ -48,7 +49,8 @@ function started(
   const value = args.text(option)
   if (value === undefined)
     throw new MeshError('MESH0002', `mesh machine ${verb}: --${option} is missing`, { hints })
-  const order = verb === 'boot' ? { entry: value } : { image: value === 'none' ? null : value }
+  const order =
+    verb === 'boot' ? { entry: value } : { image: value === 'none' ? null : imageNameOf(value) }
   return client.send(z.array(PowerView), 'POST', `${path}/${verb}`, order)
 }
 

@@ -2,7 +2,8 @@
 import * as z from 'zod'
 import { LAYERS_MAX } from '../../wire/derivation.ts'
 import { parseCid } from '../../wire/digest.ts'
-import { ImageName, text } from '../../wire/names.ts'
+import { ImageReference } from '../../wire/image-reference.ts'
+import { text } from '../../wire/names.ts'
 
 /** How strong the walls must be at least. */
 export const IsolationNeed = z.enum(['host', 'namespace', 'image'])
@@ -22,7 +23,7 @@ const LayerObject = z.union([
   z.strictObject({ output: text(256).min(1) }),
 ])
 type LayerObject = z.infer<typeof LayerObject>
-const Layer = z.union([ImageName, LayerObject], { error: EXPECTED })
+const Layer = z.union([ImageReference, LayerObject], { error: EXPECTED })
 export type Layer = z.infer<typeof Layer>
 
 export const ImageNeed = z.union([Layer, z.array(Layer).max(LAYERS_MAX)], { error: EXPECTED })

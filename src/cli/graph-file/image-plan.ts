@@ -106,18 +106,20 @@ export interface LayerContext {
   readonly imageOf: (name: string) => Promise<ImageView>
 }
 
-/** A layer with its tree, and the system of a named one. */
+/** A layer with its tree, and the system and the variables of a named one. */
 export async function readLayer(
   context: LayerContext,
   layer: PlannedLayer,
-): Promise<{ readonly ref: InputRef; readonly system: string | undefined }> {
+): Promise<
+  { readonly ref: InputRef; readonly system: string | undefined } & Pick<ImageView, 'env'>
+> {
   if (layer.kind === 'output') {
     const { derivation, output } = layer
     return { ref: { kind: 'output', derivation, output }, system: undefined }
   }
   if (layer.kind === 'image') {
-    const { digest, size, system } = await context.imageOf(layer.name)
-    return { ref: { kind: 'entry', entry: { kind: 'dir', digest, size } }, system }
+    const { digest, size, system, env } = await context.imageOf(layer.name)
+    return { ref: { kind: 'entry', entry: { kind: 'dir', digest, size } }, system, env }
   }
   const { at } = layer
   const entry = 'cid' in at ? await context.entryOfCid(at.cid) : await readPath(context, at.path)

@@ -9,6 +9,7 @@ import { hostsOf, type Graph, type InputRef } from '../../wire/derivation.ts'
 import { TREE_ENTRIES_MAX, type Entry } from '../../wire/tree.ts'
 import type { ImageView } from '../../wire/images.ts'
 import { composeTree } from '../compose-tree.ts'
+import { envOfLayers, withImageEnv } from '../image/image-env.ts'
 import type { Upload } from '../upload.ts'
 import { checkSystems } from './check-systems.ts'
 import type { Input } from './description.ts'
@@ -57,8 +58,8 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
   ): Promise<InputRef[]> => {
     const refs: InputRef[] = []
     for (const layer of layers) {
-      const { path, ...what } = layer
-      const key = JSON.stringify(what)
+      const { path } = layer
+      const key = keyOf(layer)
       const reading = knownLayers.get(key) ?? readLayer(context, layer)
       knownLayers.set(key, reading)
       try {
@@ -74,21 +75,18 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
     }
     return refs
   }
-  /** That of the lowest layer whose system is known. */
-  const systemOf = async (layers: readonly PlannedLayer[]): Promise<string | undefined> => {
-    for (const layer of layers.toReversed()) {
-      const { path: _, ...what } = layer
-      const read = await knownLayers.get(JSON.stringify(what))
-      if (read?.system !== undefined && read.system !== 'any') return read.system
-    }
-    return undefined
-  }
+  /** What `convertLayers` has read of them. */
+  const readOf = (
+    layers: readonly PlannedLayer[],
+  ): Promise<Awaited<ReturnType<typeof readLayer>>[]> =>
+    Promise.all(layers.flatMap((layer) => knownLayers.get(keyOf(layer)) ?? []))
   const derivations: Graph['derivations'] = []
   for (const derivation of plan.derivations) {
     const { image, inputs, ...rest } = derivation
     const hosts = hostsOf(derivation)
     const variants = []
-    for (const { image: own, ...variant } of derivation.variants)
+    const variantEnvs = []
+    for (const { image: own, ...variant } of derivation.variants) {
       variants.push({
         ...variant,
         inputs: await convertAll(variant.inputs),
@@ -96,13 +94,17 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
           ? {}
           : { image: await convertLayers(own, derivation, [variant.host]) }),
       })
+      variantEnvs.push(own && envOfLayers(await readOf(own)))
+    }
     const withOwn = new Set(
       derivation.variants.filter((one) => one.image !== undefined).map(({ host }) => host),
     )
     const others = hosts.filter((host) => !withOwn.has(host))
     const layers = image && (await convertLayers(image, derivation, others))
-    const system = await systemOf(image ?? [])
-    derivations.push({
+    const read = image === undefined ? [] : await readOf(image)
+    // That of the lowest layer whose system is known.
+    const system = read.findLast((layer) => (layer.system ?? 'any') !== 'any')?.system
+    const converted = {
       ...rest,
       // What depends on no machine runs where the programs of its image do.
       ...(hosts.length === 1 && hosts[0] === 'any' && system !== undefined
@@ -111,11 +113,17 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
       inputs: await convertAll(inputs),
       variants,
       ...(layers === undefined ? {} : { image: layers }),
-    })
+    }
+    derivations.push(
+      withImageEnv(converted, { env: envOfLayers(read), system, variants: variantEnvs }),
+    )
   }
   checkSystems(context.located, plan)
   return { v: 1, name, derivations, wanted: [...plan.wanted] }
 }
+
+/** Equal for layers that name the same thing at different lines. */
+const keyOf = (layer: PlannedLayer): string => JSON.stringify({ ...layer, path: undefined })
 
 /** What is known about a file gets the line that names it. */
 function located(

@@ -2,13 +2,14 @@
 import { formatSize } from '../../base/units.ts'
 import type { ImageView } from '../../wire/images.ts'
 import { since, type ViewOptions } from '../query-views.ts'
+import { printableLine } from '../text/style.ts'
 import { table } from '../text/table.ts'
 
 export function imageLines(images: readonly ImageView[], options: ViewOptions): string[] {
   if (images.length === 0) return ['no image has a name yet: mesh image put NAME PATH']
   return table(
     [
-      { header: 'NAME', cell: ({ name }) => name },
+      { header: 'NAME', cell: ({ name, reference }) => reference ?? name },
       { header: 'SYSTEM', cell: ({ system }) => system },
       { header: 'LABEL', cell: ({ label }) => label, spare: 3 },
       { header: 'SIZE', cell: ({ sizeBytes }) => formatSize(sizeBytes), align: 'right' },
@@ -32,17 +33,21 @@ export function imageLines(images: readonly ImageView[], options: ViewOptions): 
 }
 
 export function imageShowLines(view: ImageView): string[] {
+  const name = view.reference ?? view.name
   const rows: readonly (readonly [string, string])[] = [
-    ['name', view.name],
+    ['name', name],
     ['cid', view.cid],
     ['system', view.system],
     ['label', view.label],
     ['size', formatSize(view.sizeBytes)],
     ['files', String(view.fileCount)],
+    ...Object.entries(view.env ?? {}).map(
+      (pair) => ['env', printableLine(pair.join('='))] as const,
+    ),
     ['version', String(view.version)],
     ['put', `${view.at} by ${view.by}, at ${view.from.name}`],
     ['kept on', keptOn(view)],
-    ['used by', `needs.image = "${view.name}" in a derivation, mesh run --image ${view.name}`],
+    ['used by', `needs.image = "${name}" in a derivation, mesh run --image ${name}`],
   ]
   return rows.filter(([, value]) => value !== '').map(([key, value]) => `${key.padEnd(9)} ${value}`)
 }

@@ -2,6 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Derivation } from '../../wire/derivation.ts'
 import type { ImageView } from '../../wire/images.ts'
+import { envOfLayers, withImageEnv } from './image-env.ts'
 
 /** Without a system of its own it is built for that of the image. Throws MESH0002 where they differ. */
 export function inImages(
@@ -24,5 +25,5 @@ export function inImages(
     kind: 'entry' as const,
     entry: { kind: 'dir' as const, digest, size },
   }))
-  return { ...derivation, system, image }
+  return withImageEnv({ ...derivation, system, image }, { env: envOfLayers(images) })
 }

@@ -1,6 +1,7 @@
 /** Gives a tree a name: sends what the daemon lacks, tells the owner, and waits until a store node has it. */
 import { sleep } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
+import { ImageReference } from '../../wire/image-reference.ts'
 import { Status } from '../../wire/api.ts'
 import { SYSTEM_FORM, systemNamed } from '../../wire/systems.ts'
 import { ImageView, type ImageOrder } from '../../wire/images.ts'
@@ -31,14 +32,27 @@ export function systemOption(text: string | undefined): string | undefined {
   throw new MeshError('MESH0002', `--system ${text}: expected ${SYSTEM_FORM}`)
 }
 
+/** Throws MESH0002. */
+export function checkImageName(name: string): void {
+  const { error } = ImageReference.safeParse(name)
+  if (error !== undefined)
+    throw new MeshError('MESH0002', `${JSON.stringify(name)}: ${error.issues[0]?.message}`)
+}
+
+type Named = Described & Pick<ImageOrder, 'env'>
+
 interface Way {
   readonly client: Client
   readonly context: Context
 }
 
 /** Tells the user where no store node has it. */
-export async function nameImage(way: Way, name: string, image: Described): Promise<ImageView> {
+export async function nameImage(way: Way, name: string, image: Named): Promise<ImageView> {
   const view = await untilStored(way, name, image)
+  if (image.env !== undefined && view.env === undefined)
+    await way.context.stderr.write(
+      `warning: builds do not get the image's Env (${Object.keys(image.env).join(', ')}), since the root runs an older version: upgrade it, and put the image again\n`,
+    )
   if (view.stores.length === 0)
     await way.context.stderr.write(
       `no store node has it yet: ${view.problem ?? 'it is on its way'}; until then it is on ${view.from.name} alone\n`,
@@ -49,7 +63,7 @@ export async function nameImage(way: Way, name: string, image: Described): Promi
 async function untilStored(
   { client, context }: Way,
   name: string,
-  image: Described,
+  image: Named,
 ): Promise<ImageView> {
   const status = await client.json(Status, '/api/status')
   const from = { peerId: status.peerId, name: status.name }

@@ -4,37 +4,28 @@
  *
  * So a hostile archive can neither climb out nor follow a link out; what it may cost is bounded.
  */
-import {
-  existsSync,
-  createReadStream,
-  openSync,
-  closeSync,
-  unlinkSync,
-  mkdtempSync,
-  rmdirSync,
-} from 'node:fs'
+import { createReadStream, existsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { tmpdir } from 'node:os'
 import { MeshError } from '../../base/errors.ts'
-import { formatSize } from '../../base/units.ts'
-import { readAt, writeAllAt, PIECE_BYTES } from '../../files/file-io.ts'
+import { isOfSystem, type LeftOut } from '../../files/image/left-out.ts'
 import type { IngestedBlob } from '../../files/ingest.ts'
-import { Hasher, type Digest } from '../../wire/digest.ts'
-import { IMAGE_BYTES_MAX, IMAGE_ENTRIES_MAX } from '../../wire/images.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { IMAGE_ENTRIES_MAX } from '../../wire/images.ts'
 import { isSegment, TARGET_BYTES_MAX, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
 import { encodeFolder, type Folder } from '../folder.ts'
 import type { Upload } from '../upload.ts'
-import { isOfSystem, type LeftOut } from '../../files/image/left-out.ts'
-import { layersOf, type OpenPart } from './layers.ts'
+import { parseEnv } from './image-env.ts'
+import { chooseImage, type WantedImage } from './oci/choose-image.ts'
+import { systemOf } from './oci/manifests.ts'
+import { readLayers } from './oci/read-layers.ts'
+import { savedImages, type OpenFile } from './oci/saved-images.ts'
 import { openArchive } from './open-archive.ts'
 import { overlay, throughLinks } from './overlay.ts'
 import type { FileProgress } from './progress.ts'
+import type { Spool } from './spool.ts'
 import { readTar, type TarItem } from './tar-reader.ts'
 
-/** Contents gather up to so much before they are written. */
-const WRITE_BYTES = 4 * 1024 * 1024
-
-interface Parts {
+export interface ImageSink {
   readonly upload: Upload
   readonly leftOut: LeftOut
   readonly progress: FileProgress
@@ -45,35 +36,58 @@ interface Limits {
   readonly entriesMax?: number
 }
 
-/** Of files, or of what `docker save` and OCI tools write: then its layers are put together. */
+export interface ReadImage {
+  readonly entry: Entry
+  readonly warnings: readonly string[]
+  /** What the config of a container image says. */
+  readonly env?: Readonly<Record<string, string>>
+  readonly system?: string | undefined
+}
+
+/** An archive of files, or of a container image: then its layers are put together. */
 export async function readArchive(
-  to: Parts,
+  to: ImageSink,
   source: AsyncIterable<Uint8Array>,
+  wanted: WantedImage,
   limits: Limits = {},
-): Promise<Entry> {
+): Promise<ReadImage> {
   const reader = new FilesReader(to, limits)
-  const root = await reader.read(source)
+  const warnings: string[] = []
+  const root = await reader.read(openArchive(source), { warn: (text) => warnings.push(text) })
   if (root.size === 0) throw new MeshError('MESH0207', 'the archive is empty')
   const isPacked =
     (root.has('manifest.json') || root.has('oci-layout')) && !root.has('usr') && !root.has('bin')
-  return isPacked ? reader.unpack((path) => reader.open(root, path)) : reader.finish(root)
+  if (!isPacked) return { entry: reader.finish(root), warnings }
+  // Digests show that a container image is complete, however its archive ends.
+  return reader.unpack((path) => reader.open(root, path), wanted)
 }
 
-/** A directory as OCI tools write it, with the file `oci-layout`. */
-export function readLayout(to: Parts, directory: string): Promise<Entry> {
+/** Whether the directory is an OCI layout, an unpacked `docker save`, or what skopeo writes to `dir:`. */
+export function isLayout(directory: string): boolean {
+  const has = (name: string): boolean => isFile(join(directory, name))
+  return has('oci-layout') || (has('manifest.json') && (has('repositories') || has('version')))
+}
+
+export function readLayout(
+  to: ImageSink,
+  directory: string,
+  wanted: WantedImage,
+): Promise<ReadImage> {
   return new FilesReader(to, {}).unpack((path) => {
     const full = join(directory, ...segmentsOf(path))
-    return existsSync(full) ? archiveAt(full) : undefined
-  })
+    return isFile(full) ? archiveAt(full) : undefined
+  }, wanted)
 }
 
+const isFile = (path: string): boolean => existsSync(path) && statSync(path).isFile()
+
 class FilesReader {
-  readonly #to: Parts
+  readonly #to: ImageSink
   readonly #entriesMax: number
   readonly #blobs = new Map<Digest, IngestedBlob>()
   #count = 0
 
-  constructor(to: Parts, { entriesMax = IMAGE_ENTRIES_MAX }: Limits) {
+  constructor(to: ImageSink, { entriesMax = IMAGE_ENTRIES_MAX }: Limits) {
     this.#to = to
     this.#entriesMax = entriesMax
   }
@@ -85,14 +99,17 @@ class FilesReader {
   }
 
   /** With `lower` the archive is a layer: its paths go through links, and its hard links may name files of `lower`. */
-  async read(source: AsyncIterable<Uint8Array>, lower?: Folder): Promise<Folder> {
+  async read(
+    tar: AsyncIterable<Uint8Array>,
+    { lower, warn }: { readonly lower?: Folder; readonly warn?: (text: string) => void },
+  ): Promise<Folder> {
     const { leftOut, progress, spool } = this.#to
     const root: Folder = new Map()
     const placeOf = (path: string): string[] =>
       lower === undefined
         ? segmentsOf(path)
         : segmentsOf(throughLinks(segmentsOf(path), { upper: root, lower }).join('/'))
-    for await (const { item, body } of readTar(openArchive(source))) {
+    for await (const { item, body } of readTar(tar, warn)) {
       const segments = placeOf(item.path)
       const relative = segments.join('/')
       this.#onEntry()
@@ -140,11 +157,16 @@ class FilesReader {
       : this.#blobs.get(entry.digest)?.open()
   }
 
-  async unpack(open: OpenPart): Promise<Entry> {
+  async unpack(open: OpenFile, wanted: WantedImage): Promise<ReadImage> {
+    const { image, warnings } = chooseImage(await savedImages(open, wanted.system), wanted)
+    const { env, warnings: ofEnv } = parseEnv(image.env)
     let root: Folder = new Map()
-    for (const layer of await layersOf(open)) root = overlay(root, await this.read(layer(), root))
+    await readLayers(image, async (tar) => {
+      root = overlay(root, await this.read(tar, { lower: root }))
+    })
     if (root.size === 0) throw new MeshError('MESH0207', 'the image is empty')
-    return this.finish(root)
+    const system = systemOf({ ...image.platform, variant: undefined })
+    return { entry: this.finish(root), warnings: [...warnings, ...ofEnv], env, system }
   }
 
   /** Sends what the tree has, and nothing that only a lower layer had. */
@@ -225,62 +247,6 @@ function linkedEntry(
     'MESH0207',
     `${JSON.stringify(path)} is a hard link to ${JSON.stringify(target)}, which does not come before it`,
   )
-}
-
-/** Contents of many files in one nameless file. Dispose of it when they have been sent. */
-export class Spool implements Disposable {
-  readonly #file: number
-  #pieces: Uint8Array[] = []
-  #gatheredBytes = 0
-  #writtenBytes = 0
-
-  constructor() {
-    const directory = mkdtempSync(join(tmpdir(), 'mesh-image-'))
-    const path = join(directory, 'contents')
-    this.#file = openSync(path, 'wx+', 0o600)
-    unlinkSync(path)
-    rmdirSync(directory)
-  }
-
-  /** Throws MESH0211 beyond what an image may have. */
-  async add(body: AsyncIterable<Uint8Array>): Promise<Parameters<Upload['add']>[0]> {
-    const at = this.#writtenBytes + this.#gatheredBytes
-    const hasher = new Hasher()
-    for await (const piece of body) {
-      hasher.update(piece)
-      this.#pieces.push(Buffer.from(piece))
-      this.#gatheredBytes += piece.byteLength
-      if (this.#writtenBytes + this.#gatheredBytes > IMAGE_BYTES_MAX)
-        throw new MeshError('MESH0211', `the image is larger than ${formatSize(IMAGE_BYTES_MAX)}`)
-      if (this.#gatheredBytes >= WRITE_BYTES) await this.flush()
-    }
-    const size = this.#writtenBytes + this.#gatheredBytes - at
-    const ref = { digest: hasher.digest(), size }
-    return { ref, open: () => this.#read(at, size) }
-  }
-
-  async flush(): Promise<void> {
-    const pieces = this.#pieces
-    const at = this.#writtenBytes
-    this.#writtenBytes += this.#gatheredBytes
-    this.#pieces = []
-    this.#gatheredBytes = 0
-    await writeAllAt(this.#file, pieces, at)
-  }
-
-  async *#read(from: number, size: number): AsyncGenerator<Uint8Array> {
-    for (let at = from; at < from + size;) {
-      const buffer = Buffer.allocUnsafe(Math.min(PIECE_BYTES, from + size - at))
-      const count = await readAt(this.#file, buffer, at)
-      if (count === 0) throw new MeshError('MESH0207', 'contents of the archive were lost')
-      at += count
-      yield buffer.subarray(0, count)
-    }
-  }
-
-  [Symbol.dispose](): void {
-    closeSync(this.#file)
-  }
 }
 
 /** The bytes of the archive at `path`. */

@@ -6,6 +6,7 @@
  * tar, "Basic Tar Format".
  */
 import { MeshError } from '../../base/errors.ts'
+import { formatSize } from '../../base/units.ts'
 import { expandSparse, isRightMap, type SparseMap } from './sparse-file.ts'
 
 export interface TarItem {
@@ -21,10 +22,17 @@ const BLOCK = 512
 /** Of a long name, and of one pax header. */
 const META_BYTES_MAX = 1024 * 1024
 const SPARSE_PARTS_MAX = 1_000_000
+/** What may follow the last entry. */
+const TRAILER_BYTES_MAX = 1024 ** 3
+const ZEROS = Buffer.alloc(64 * 1024)
 
-/** The body of an item must be read before the next one is asked for; what is left of it is skipped. */
+/**
+ * The body of an item must be read before the next one is asked for; what is left of it is skipped. The source is read
+ * to its end, where a decompressor checks its checksum. `warn` is told of signs that entries were lost.
+ */
 export async function* readTar(
   source: AsyncIterable<Uint8Array>,
+  warn: (text: string) => void = () => undefined,
 ): AsyncGenerator<{ readonly item: TarItem; readonly body: AsyncIterable<Uint8Array> }> {
   const bytes = new Bytes(source)
   let pax: ReadonlyMap<string, string> = new Map()
@@ -33,8 +41,9 @@ export async function* readTar(
   let longTarget: string | undefined
   for (;;) {
     const head = await bytes.take(BLOCK)
-    // An archive ends with two empty blocks, or without them at the end of the stream.
-    if (head === undefined || head.every((byte) => byte === 0)) return
+    if (head === undefined)
+      return warn('the archive has no end marker: if it was cut off, its later files are missing')
+    if (head.every((byte) => byte === 0)) return await readTrailer(bytes, warn)
     checkSum(head)
     const size = pax.has('size') ? Number(pax.get('size')) : numberAt(head, 124, 12)
     if (!Number.isSafeInteger(size) || size < 0) throw broken('a size is no number')
@@ -64,8 +73,28 @@ export async function* readTar(
     longTarget = undefined
     yield { item, body: map === undefined ? body : expandSparse(body, map) }
     await body.skip()
-    await bytes.skip((BLOCK - (stored % BLOCK)) % BLOCK)
+    // umoci ends a layer with the last byte of its last file.
+    if (await bytes.hasMore()) await bytes.skip((BLOCK - (stored % BLOCK)) % BLOCK)
   }
+}
+
+/** Reads what follows an empty block. Throws MESH0211 where that has no end. */
+async function readTrailer(bytes: Bytes, warn: (text: string) => void): Promise<void> {
+  const endBytes = bytes.position
+  let hasData = false
+  while (await bytes.hasMore()) {
+    const piece = await bytes.some(ZEROS.byteLength)
+    hasData ||= !piece.equals(ZEROS.subarray(0, piece.byteLength))
+    if (bytes.position - endBytes > TRAILER_BYTES_MAX)
+      throw new MeshError(
+        'MESH0211',
+        `the archive goes on for more than ${formatSize(TRAILER_BYTES_MAX)} after its end marker`,
+      )
+  }
+  if (hasData)
+    warn(
+      `the archive has data after the empty block at byte ${endBytes - BLOCK}, which ends it: a header is damaged or archives were concatenated, and the later files are missing`,
+    )
 }
 
 /** Throws MESH0207 for a map that does not fit its file. */
@@ -269,6 +298,8 @@ class Body implements AsyncIterable<Uint8Array> {
 class Bytes {
   readonly #source: AsyncIterator<Uint8Array>
   #piece: Buffer = Buffer.alloc(0)
+  /** Bytes that were taken. */
+  position = 0
 
   constructor(source: AsyncIterable<Uint8Array>) {
     this.#source = source[Symbol.asyncIterator]()
@@ -276,15 +307,16 @@ class Bytes {
 
   /** At least one byte and at most `bytesMax`. */
   async some(bytesMax: number): Promise<Buffer> {
-    if (!(await this.#fill())) throw broken('it ends too early')
+    if (!(await this.hasMore())) throw broken('it ends too early')
     const piece = this.#piece.subarray(0, bytesMax)
     this.#piece = this.#piece.subarray(piece.byteLength)
+    this.position += piece.byteLength
     return piece
   }
 
   /** Exactly `length`; undefined where the stream ends before its first byte. */
   async take(length: number): Promise<Buffer | undefined> {
-    if (!(await this.#fill())) return undefined
+    if (!(await this.hasMore())) return undefined
     const pieces: Buffer[] = []
     for (let left = length; left > 0; left -= pieces.at(-1)?.byteLength ?? 0)
       pieces.push(await this.some(left))
@@ -304,7 +336,7 @@ class Bytes {
     for (let left = length; left > 0;) left -= (await this.some(left)).byteLength
   }
 
-  async #fill(): Promise<boolean> {
+  async hasMore(): Promise<boolean> {
     while (this.#piece.byteLength === 0) {
       const next = await this.#source.next()
       if (next.done === true) return false

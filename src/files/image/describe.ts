@@ -18,19 +18,20 @@ const WIDE: Readonly<Record<string, string>> = {
 }
 
 /**
- * `system` is the system that the user gave, if any. Throws MESH0203 where the system cannot be determined or the
+ * `system` is the system that the user gave, if any; `declared` counts where neither that nor a program tells it. Throws MESH0203 where the system cannot be determined or the
  * programs are for another one, MESH0207 for an entry that is not a directory.
  */
 export async function describeImage(
   read: ReadBlob,
   entry: Entry,
   system: string | undefined,
+  declared?: string,
 ): Promise<Described> {
   if (entry.kind !== 'dir') throw new MeshError('MESH0207', 'an image is a directory')
   const inside = new Inside(read, entry)
   const found = await recognise(inside)
   const [first] = found.systems
-  const known = system ?? first
+  const known = system ?? first ?? declared
   if (known === undefined)
     throw new MeshError(
       'MESH0203',

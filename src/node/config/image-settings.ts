@@ -1,13 +1,13 @@
 /** `[[worker.image]]`: root file systems of this machine that builds may have. */
 import { isAbsolute } from 'node:path'
 import * as z from 'zod'
-import { ImageName } from '../../wire/names.ts'
+import { imageNameOf, ImageReference } from '../../wire/image-reference.ts'
 import { KnownSystem } from '../../wire/systems.ts'
 
 const DECLARED_MAX = 16
 
 const DeclaredImage = z.strictObject({
-  name: ImageName.describe('what derivations call it'),
+  name: ImageReference.describe('what derivations call it'),
   path: z
     .string()
     .max(4096)
@@ -25,7 +25,7 @@ export const DeclaredImages = z
   .array(DeclaredImage)
   .max(DECLARED_MAX)
   .refine(
-    (images) => new Set(images.map(({ name }) => name)).size === images.length,
+    (images) => new Set(images.map(({ name }) => imageNameOf(name))).size === images.length,
     'two images have one name',
   )
   .default([])

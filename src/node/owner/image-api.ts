@@ -1,11 +1,12 @@
 /** The part of the owner's API that names images: `/api/images`, see wire/images.ts. */
+import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import type { ImageFact, Images } from '../../scheduler/state/images.ts'
 import { parseWith } from '../../wire/cbor.ts'
 import { cidOf } from '../../wire/digest.ts'
+import { imageNameOf, ImageReference, parseReference } from '../../wire/image-reference.ts'
 import { ImageOrder, IMAGES_MAX, type ImageView, type NamedImage } from '../../wire/images.ts'
-import { ImageName } from '../../wire/names.ts'
 import { may } from '../../wire/trust/roles.ts'
 import { denied, isOf } from '../trust/denied.ts'
 import { bodyOf, byOf, type UserCall } from './user-call.ts'
@@ -35,7 +36,8 @@ export class ImageApi {
   }
 
   list(): ImageView[] {
-    return this.#deps.images.list().map((image) => this.#view(image))
+    // With their variables, all images would not fit into one answer.
+    return this.#deps.images.list().map((image) => this.#view({ ...image, env: undefined }))
   }
 
   /** Throws MESH0601 with the nearest names. */
@@ -45,9 +47,10 @@ export class ImageApi {
 
   async put(name: string, call: UserCall): Promise<ImageView> {
     const { images, wallMs, record, onChange } = this.#deps
-    const known = parseWith(ImageName, name, 'name of an image')
+    const { text: known } = parseReference(parseWith(ImageReference, name, 'name of an image'))
+    const stored = imageNameOf(known)
     const { isNew = false, ...order } = parseWith(ImageOrder, bodyOf(call), 'image')
-    const before = images.find(known)
+    const before = images.find(stored)
     if (isNew && before !== undefined && before.digest !== order.digest)
       throw new MeshError(
         'MESH0604',
@@ -58,12 +61,23 @@ export class ImageApi {
       throw new MeshError('MESH0211', `${IMAGES_MAX} images have names, and that is the limit`, {
         hints: ['see them: mesh image ls', 'take a name away: mesh image rm NAME'],
       })
-    if (before !== undefined && before.digest !== order.digest) mayChange(before, call)
-    // Said again it is nothing new.
-    if (before?.digest !== order.digest || before.system !== order.system) {
-      const version = (before?.version ?? 0) + 1
-      const by = byOf(call)
-      await record({ type: 'image-set', name: known, ...order, version, by, atWall: wallMs() })
+    const isSame =
+      before?.digest === order.digest &&
+      before.system === order.system &&
+      isDeepStrictEqual(before.env ?? {}, order.env ?? {})
+    // A node that declares the same files does not take the variables of the image away.
+    const isKept = isNew && before?.env !== undefined
+    if (!isSame && !isKept) {
+      if (before !== undefined) mayChange(before, call)
+      await record({
+        type: 'image-set',
+        name: stored,
+        ...(known === stored ? {} : { reference: known }),
+        ...order,
+        version: (before?.version ?? 0) + 1,
+        by: byOf(call),
+        atWall: wallMs(),
+      })
     }
     onChange()
     return this.find(known)
@@ -81,9 +95,9 @@ export class ImageApi {
 
   #found(name: string): NamedImage {
     const { images } = this.#deps
-    const image = images.find(name)
+    const image = images.find(imageNameOf(name))
     if (image !== undefined) return image
-    const names = images.list().map((one) => one.name)
+    const names = images.list().map((one) => one.reference ?? one.name)
     throw new MeshError('MESH0601', `there is no image ${JSON.stringify(name)}`, {
       hints:
         names.length === 0
@@ -97,6 +111,7 @@ export class ImageApi {
     const { stores, problem } = this.#deps.keeper.of(image.digest)
     return {
       name: rest.name,
+      ...(rest.reference === undefined ? {} : { reference: rest.reference }),
       digest: rest.digest,
       size: rest.size,
       cid: cidOf(rest.digest, 'object'),
@@ -104,6 +119,7 @@ export class ImageApi {
       label: rest.label,
       sizeBytes: rest.sizeBytes,
       fileCount: rest.fileCount,
+      ...(rest.env === undefined ? {} : { env: rest.env }),
       from: rest.from,
       version: rest.version,
       by: rest.by,

@@ -13,6 +13,7 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { NodeRef } from '../../wire/facts.ts'
 import { Problem } from '../../wire/api.ts'
 import type { Digest } from '../../wire/digest.ts'
+import { imageNameOf } from '../../wire/image-reference.ts'
 import type { ImageOrder } from '../../wire/images.ts'
 import type { ApiAnswer } from '../../wire/work-messages.ts'
 import type { DeclaredImage } from '../config/image-settings.ts'
@@ -109,8 +110,9 @@ export class DeclaredImages implements AsyncDisposable {
       const { digest, size } = entry
       this.#held.use(store.leases.use([{ digest, size, kind: 'dir' }]))
       const image = await describeImage(readerOf(store), entry, system)
-      const others = this.#ready.filter((ready) => ready.name !== name)
-      this.#ready = [...others, { name, system: image.system, digest }]
+      const stored = imageNameOf(name)
+      const others = this.#ready.filter((ready) => ready.name !== stored)
+      this.#ready = [...others, { name: stored, system: image.system, digest }]
       this.#deps.onChange()
       const { sizeBytes } = image
       const ms = clock.nowMs() - beganAtMs
@@ -135,7 +137,10 @@ export class DeclaredImages implements AsyncDisposable {
     const { peerId, name: node } = self
     const order: ImageOrder = { ...image, from: { peerId, name: node }, isNew: true }
     for (;;) {
-      const { status, body } = await ask(`/api/images/${name}`, JSON.stringify(order))
+      const { status, body } = await ask(
+        `/api/images/${encodeURIComponent(name)}`,
+        JSON.stringify(order),
+      )
       signal.throwIfAborted()
       if (status === 200) {
         log.info({ image: name, digest: image.digest }, 'image has its name')

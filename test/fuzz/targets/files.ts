@@ -10,7 +10,8 @@ import { parseDescription } from '../../../src/cli/graph-file/parse-description.
 import { planGraph, type Plan } from '../../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../../src/cli/graph-file/toml.ts'
 import { FileProgress } from '../../../src/cli/image/progress.ts'
-import { readArchive, Spool } from '../../../src/cli/image/read-archive.ts'
+import { readArchive } from '../../../src/cli/image/read-archive.ts'
+import { Spool } from '../../../src/cli/image/spool.ts'
 import { readTar } from '../../../src/cli/image/tar-reader.ts'
 import { Upload } from '../../../src/cli/upload.ts'
 import { parseElf } from '../../../src/files/elf.ts'
@@ -21,6 +22,7 @@ import { checkGraph } from '../../../src/scheduler/state/check-request.ts'
 import { Submission } from '../../../src/wire/api.ts'
 import { encodeObject, parseWith } from '../../../src/wire/cbor.ts'
 import { GraphJson, GraphWire } from '../../../src/wire/derivation.ts'
+import { legacySave, tarOf } from '../../cli/container-image.ts'
 import { SILENT } from '../../cli/silent-output.ts'
 import { END, header, withCheckSums } from '../../cli/tar-archive.ts'
 import { elfFile } from '../../files/elf-file.ts'
@@ -111,7 +113,7 @@ export const FILES: readonly Decoder[] = [
   {
     name: 'image-archive',
     form: BYTES,
-    samples: [TAR, gzipSync(TAR), zstdCompressSync(TAR)],
+    samples: [TAR, gzipSync(TAR), zstdCompressSync(TAR), tarOf(legacySave([TAR]))],
     async run(bytes) {
       using spool = new Spool()
       await readArchive(
@@ -122,6 +124,7 @@ export const FILES: readonly Decoder[] = [
           spool,
         },
         piecesOf(withCheckSums(bytes)),
+        { reference: 'x', system: undefined, defaultSystem: 'x86_64-linux' },
       )
     },
     testIterations: 40,

@@ -62,6 +62,41 @@ test('image-api: a name gets a tree, then another; what is said again is nothing
   assert.equal(names.changes, 4)
 })
 
+test('image-api: a reference names an image in each of its spellings', async () => {
+  const { api } = new Names()
+  await api.put('docker.io/library/debian:12', call(order('one')))
+  assert.partialDeepStrictEqual(api.find('debian:12'), {
+    name: 'debian+12',
+    reference: 'debian:12',
+  })
+  assert.throws(() => api.find('debian:13'), {
+    message: /"debian:13"/,
+    hints: ['did you mean debian:12?', 'list them: mesh image ls'],
+  })
+  await api.remove('docker://debian:12', call({}))
+  assert.deepEqual(api.list(), [])
+})
+
+test('image-api: other variables or another system are another image, which not everybody may put', async () => {
+  const { api } = new Names()
+  await api.put('cc', call(order('one')))
+  const env = { CC: 'gcc' }
+  assert.partialDeepStrictEqual(await api.put('cc', call(order('one', { env }))), {
+    env,
+    version: 2,
+  })
+  assert.partialDeepStrictEqual(await api.put('cc', call(order('one', { isNew: true }))), {
+    env,
+    version: 2,
+  })
+  const principal = { user: 'other/local', roles: ['client'], tags: [] } as const
+  for (const more of [{ env: { CC: 'evil' } }, {}, { env, system: 'any' }])
+    await assert.rejects(
+      api.put('cc', { ...call(order('one', more)), principal }),
+      codeOf('MESH0603'),
+    )
+})
+
 test('image-api: what is only to be new leaves another tree alone', async () => {
   const names = new Names()
   await names.api.put('cc', call(order('one')))

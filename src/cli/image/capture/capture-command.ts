@@ -6,7 +6,6 @@ import { ingest } from '../../../files/ingest.ts'
 import { layOut, type ReadBlob } from '../../../files/lay-out.ts'
 import { mapLimited } from '../../../files/map-limited.ts'
 import { refOfBytes } from '../../../wire/digest.ts'
-import { ImageName } from '../../../wire/names.ts'
 import { encodeTree, type Entry } from '../../../wire/tree.ts'
 import { openClient } from '../../client.ts'
 import type { Arguments } from '../../command.ts'
@@ -17,7 +16,7 @@ import { checkWritable } from '../../output-place.ts'
 import { table } from '../../text/table.ts'
 import { announce, Upload } from '../../upload.ts'
 import { describeImage } from '../../../files/image/describe.ts'
-import { nameImage, systemOption } from '../name-image.ts'
+import { checkImageName, nameImage, systemOption } from '../name-image.ts'
 import { FileProgress } from '../progress.ts'
 import { captureTools } from './capture.ts'
 import type { Picked } from './picked.ts'
@@ -37,8 +36,7 @@ export async function capture(context: Context, args: Arguments): Promise<number
     })
   if (name !== undefined && out !== undefined)
     throw new MeshError('MESH0002', 'mesh image capture: --name and --out exclude each other')
-  if (name !== undefined && !ImageName.safeParse(name).success)
-    throw new MeshError('MESH0002', `--name ${name}: 1-64 of a-z 0-9 _ . + -`)
+  if (name !== undefined) checkImageName(name)
   const system = systemOption(args.text('system'))
   const { clock, env } = context
   const { picked, warnings } = await captureTools({ clock }, tools, {

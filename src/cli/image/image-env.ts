@@ -1,0 +1,82 @@
+/**
+ * The variables of images (`Env` of a container image).
+ *
+ * The client writes them into the derivation. So they are part of its key, and a worker of any version applies them.
+ */
+import { MeshError } from '../../base/errors.ts'
+import { hostsOf, type Derivation } from '../../wire/derivation.ts'
+import { ImageEnv, type ImageView } from '../../wire/images.ts'
+import { VariableName } from '../../wire/names.ts'
+
+type Env = Derivation['env']
+
+/** Reads `NAME=VALUE`. Throws MESH0211 for more than an image may have. */
+export function parseEnv(entries: readonly string[]): {
+  readonly env: Env
+  readonly warnings: readonly string[]
+} {
+  const env: Env = {}
+  const warnings: string[] = []
+  for (const entry of entries) {
+    const [name = '', ...value] = entry.split('=')
+    if (value.length > 0 && VariableName.safeParse(name).success) env[name] = value.join('=')
+    else
+      warnings.push(
+        `builds do not get ${JSON.stringify(name)} of the image's Env: it is not a valid variable`,
+      )
+  }
+  const { error } = ImageEnv.safeParse(env)
+  if (error !== undefined)
+    throw new MeshError('MESH0211', `the Env of the image: ${error.issues[0]?.message}`)
+  return { env, warnings }
+}
+
+/** The variables of layers, which come with the uppermost first. An upper one overrides a lower one. */
+export function envOfLayers(layers: readonly Pick<ImageView, 'env'>[]): Env {
+  const env: Env = Object.fromEntries(
+    layers.toReversed().flatMap((layer) => Object.entries(layer.env ?? {})),
+  )
+  // Builds have LC_ALL=C, which would override the locale of the image. Empty counts as unset.
+  const hasLocale = Object.keys(env).some((name) => name === 'LANG' || name.startsWith('LC_'))
+  return hasLocale ? { LC_ALL: '', ...env } : env
+}
+
+/**
+ * Adds the variables of its images to a derivation, below its own variables, inputs and outputs. `variants` has those
+ * of each variant with an image of its own. `system` is that of the derivation's image. Throws MESH0203.
+ */
+export function withImageEnv(
+  derivation: Derivation,
+  images: {
+    readonly env: Env
+    readonly system?: string | undefined
+    readonly variants?: readonly (Env | undefined)[]
+  },
+): Derivation {
+  const below = (env: Env, inputs: Derivation['inputs'] = {}): Env => {
+    const isOwn = (name: string): boolean =>
+      derivation.outputs.includes(name) ||
+      [derivation.env, derivation.inputs, inputs].some((own) => Object.hasOwn(own, name))
+    return Object.fromEntries(Object.entries(env).filter(([name]) => !isOwn(name)))
+  }
+  if (derivation.variants.length === 0)
+    return { ...derivation, env: { ...below(images.env), ...derivation.env } }
+  // A variant cannot unset a variable of the derivation. So each gets those of its image, and each host gets a variant.
+  const variants = derivation.variants.map((variant, at) => ({
+    ...variant,
+    env: { ...below(images.variants?.[at] ?? images.env, variant.inputs), ...variant.env },
+  }))
+  const env = below(images.env)
+  for (const named of Object.keys(env).length === 0 ? [] : hostsOf(derivation)) {
+    const host = named === 'any' ? images.system : named
+    if (host === undefined)
+      throw new MeshError(
+        'MESH0203',
+        `${derivation.name} has "when" and an image with variables, and neither says which system it is built on`,
+        { hints: ['list the systems: needs.host = ["x86_64-linux"]'] },
+      )
+    if (!variants.some((variant) => variant.host === host && variant.machine === undefined))
+      variants.push({ host, args: [], env, inputs: {} })
+  }
+  return { ...derivation, variants }
+}

@@ -1,0 +1,161 @@
+/**
+ * Reads indexes, manifests and configs of OCI and Docker images, wherever their bytes come from.
+ * Source: https://github.com/opencontainers/image-spec
+ */
+import * as z from 'zod'
+import { MeshError } from '../../../base/errors.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import { systemNamed } from '../../../wire/systems.ts'
+import { OciDigest, readDocument, type Content } from './content.ts'
+
+/** Layers of one image, and entries of one index. */
+const PARTS_MAX = 1_000
+/** Indexes and manifests that are read to find one image. */
+const MANIFESTS_MAX = 1_000
+
+/** Go writes `null` for an empty list. */
+export const listOf = <T>(item: z.ZodType<T>): z.ZodType<T[]> =>
+  z
+    .array(item)
+    .max(PARTS_MAX)
+    .nullish()
+    .transform((list) => list ?? [])
+
+const Platform = z.object({
+  os: z.string().default(''),
+  architecture: z.string().default(''),
+  variant: z.string().optional(),
+})
+export type Platform = z.infer<typeof Platform>
+
+const Descriptor = z.object({
+  mediaType: z.string().optional(),
+  digest: OciDigest,
+  size: z.int().min(0).optional(),
+  platform: Platform.nullish(),
+  annotations: z.record(z.string(), z.string()).nullish(),
+})
+export type Descriptor = z.infer<typeof Descriptor>
+
+const Index = z.object({ manifests: listOf(Descriptor) })
+const Manifest = z.object({ config: Descriptor, layers: listOf(Descriptor) })
+const Config = Platform.extend({
+  config: z.object({ Env: listOf(z.string()) }).nullish(),
+  rootfs: z.object({ diff_ids: listOf(OciDigest) }),
+})
+
+const CONFIG_TYPE = /^application\/vnd\.(?:oci\.image\.config|docker\.container\.image)\.v1\+json$/
+const NAME_ANNOTATIONS = ['io.containerd.image.name', 'org.opencontainers.image.ref.name']
+
+/** Where the bytes of an image are: a directory, an archive or a registry. What it gives is checked by the reader. */
+export interface ContentSource {
+  has(descriptor: Descriptor): boolean
+  /** `manifest` is an index as well. Throws MESH0207 for what it does not have. */
+  open(descriptor: Descriptor, kind: ContentKind): AsyncIterable<Uint8Array>
+}
+type ContentKind = 'manifest' | 'config' | 'layer'
+
+/** How an image was found. */
+interface Origin {
+  /** References and bare tags. */
+  readonly names: readonly string[]
+  /** Of its manifest and of the indexes above that. */
+  readonly digests: readonly string[]
+  readonly platform?: Platform | undefined
+}
+
+export interface ContainerImage extends Origin {
+  /** The digest of its config, which covers its files and settings. */
+  readonly id: string
+  readonly platform: Platform
+  /** `NAME=VALUE`. */
+  readonly env: readonly string[]
+  /** The lowest first. They are not read yet. */
+  readonly layers: readonly Content[]
+  /** The digest of each layer without its compression. */
+  readonly diffIds: readonly string[]
+}
+
+/** `linux/arm/v7`. */
+export const platformText = ({ os, architecture, variant = '' }: Platform): string =>
+  [os, architecture, variant].filter((part) => part !== '').join('/')
+
+/** Undefined for another operating system, and for a variant that not all machines of the system run. */
+export const systemOf = (platform: Platform): string | undefined =>
+  systemNamed(platformText(platform).replace(/\/v1$/, ''))
+
+/** Reads the config. Throws MESH0207, and MESH0210 for a config without the digests of its layers. */
+export async function imageOfParts(
+  parts: { readonly config: Content; readonly layers: readonly Content[] },
+  origin: Origin,
+): Promise<ContainerImage> {
+  const { value, digest } = await readDocument(parts.config)
+  const { config, rootfs, ...platform } = parseWith(Config, value, parts.config.what)
+  return {
+    ...origin,
+    id: digest,
+    platform: origin.platform ?? platform,
+    env: config?.Env ?? [],
+    layers: parts.layers,
+    diffIds: rootfs.diff_ids,
+  }
+}
+
+/**
+ * The images that an index or a manifest leads to. Of an index that has `system`, the other platforms are not read.
+ * Throws MESH0207, MESH0210 and MESH0211.
+ */
+export function imagesBelow(
+  source: ContentSource,
+  top: Content,
+  system: string | undefined,
+): Promise<ContainerImage[]> {
+  let manifestCount = 0
+  const contentOf = (descriptor: Descriptor, kind: ContentKind): Content => ({
+    what: `the ${kind} ${descriptor.digest}`,
+    digest: descriptor.digest,
+    size: descriptor.size,
+    open: () => source.open(descriptor, kind),
+  })
+  const isWanted = ({ platform }: Pick<Descriptor, 'platform'>): boolean =>
+    system !== undefined && systemOf(platform ?? { os: '', architecture: '' }) === system
+
+  async function visit(content: Content, above: Origin): Promise<ContainerImage[]> {
+    if (++manifestCount > MANIFESTS_MAX)
+      throw new MeshError('MESH0211', `the image has more than ${MANIFESTS_MAX} manifests`)
+    const { value, digest } = await readDocument(content)
+    const origin = { ...above, digests: [...above.digests, digest] }
+    if (!isIndex(value)) {
+      const { config, layers } = parseWith(Manifest, value, content.what)
+      if (config.mediaType !== undefined && !CONFIG_TYPE.test(config.mediaType)) return []
+      if (mayBeMissing(origin) && !source.has(config)) return []
+      const parts = layers.map((layer) => contentOf(layer, 'layer'))
+      return [await imageOfParts({ config: contentOf(config, 'config'), layers: parts }, origin)]
+    }
+    const entries = parseWith(Index, value, content.what).manifests.filter(isImage)
+    const hasWanted = entries.some(isWanted)
+    const images: ContainerImage[] = []
+    for (const entry of entries) {
+      const names = NAME_ANNOTATIONS.flatMap((key) => entry.annotations?.[key] ?? [])
+      const platform = entry.platform ?? undefined
+      if (hasWanted && platform !== undefined && !isWanted(entry) && names.length === 0) continue
+      const below = { digests: origin.digests, names: [...origin.names, ...names], platform }
+      if (mayBeMissing(below) && !source.has(entry)) continue
+      images.push(...(await visit(contentOf(entry, 'manifest'), below)))
+    }
+    return images
+  }
+
+  /** `docker save` writes the whole index of an image, but only the platforms that were pulled. */
+  const mayBeMissing = (origin: Origin): boolean =>
+    origin.platform !== undefined && !isWanted(origin)
+
+  return visit(top, { names: [], digests: [] })
+}
+
+const isIndex = (value: unknown): boolean =>
+  typeof value === 'object' && value !== null && 'manifests' in value
+
+/** An index may list other things too, such as the attestations of BuildKit, whose platform is `unknown`. */
+const isImage = ({ mediaType = 'manifest', platform }: Descriptor): boolean =>
+  /manifest|index/.test(mediaType) && platform?.os !== 'unknown'

@@ -1,0 +1,36 @@
+/** Reads the layers of an image, each once, and checks them before and after decompression. */
+import { MeshError } from '../../../base/errors.ts'
+import { openArchive } from '../open-archive.ts'
+import { DigestCheck } from './content.ts'
+import type { ContainerImage } from './manifests.ts'
+
+/**
+ * Gives `take` the tar archive of each layer, the lowest first. A layer is checked after `take` has read it, so nothing
+ * may be kept unless this resolves. Throws MESH0207.
+ */
+export async function readLayers(
+  { layers, diffIds }: ContainerImage,
+  take: (tar: AsyncIterable<Uint8Array>) => Promise<void>,
+): Promise<void> {
+  if (layers.length !== diffIds.length)
+    throw new MeshError(
+      'MESH0207',
+      `the image is damaged: its manifest has ${layers.length} layers, and its config has ${diffIds.length}`,
+    )
+  for (const [at, layer] of layers.entries()) {
+    const packed = new DigestCheck(layer.open(), layer)
+    const what = `the content of ${layer.what}`
+    const tar = new DigestCheck(openArchive(packed), { what, digest: diffIds[at] })
+    try {
+      await take(tar)
+    } catch (error) {
+      if (!(error instanceof MeshError) || error.code !== 'MESH0207') throw error
+      // A wrong digest says more than what the reader made of the bytes.
+      await packed.finish()
+      const { code, message, hints } = error
+      throw new MeshError(code, `${layer.what}: ${message}`, { hints, cause: error })
+    }
+    await packed.finish()
+    await tar.finish()
+  }
+}

@@ -1,0 +1,83 @@
+/**
+ * Finds the images in files, as tools save them:
+ *
+ * - an OCI layout: `index.json`, and all else in `blobs/ALGORITHM/HEX`;
+ * - `docker save`: `manifest.json` lists paths. Since Docker 25 the same files are an OCI layout as well;
+ * - `dir:` of skopeo, podman and buildah: `manifest.json` is a manifest or an index, and all else lies beside it.
+ */
+import * as z from 'zod'
+import { MeshError } from '../../../base/errors.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import { readDocument, type Content } from './content.ts'
+import {
+  imageOfParts,
+  imagesBelow,
+  listOf,
+  type ContainerImage,
+  type ContentSource,
+  type Descriptor,
+} from './manifests.ts'
+
+/** The bytes at a path, which are read when they are asked for; undefined where there is no file. */
+export type OpenFile = (path: string) => AsyncIterable<Uint8Array> | undefined
+
+const DockerManifest = listOf(
+  z.object({ Config: z.string(), RepoTags: listOf(z.string()), Layers: listOf(z.string()) }),
+)
+
+/** Paths that contain the digest of their file. Other names of layers are ids, or digests of something else. */
+const BLOB_PATH = /^blobs\/(sha256|sha512)\/([0-9a-f]+)$/
+const CONFIG_PATH = /^(?:sha256:)?([0-9a-f]{64})(?:\.json)?$/
+
+/** An image may come more than once. Throws MESH0207, MESH0210 and MESH0211. */
+export async function savedImages(
+  open: OpenFile,
+  system: string | undefined,
+): Promise<ContainerImage[]> {
+  const source = sourceIn(open)
+  const images: ContainerImage[] = []
+  if (open('manifest.json') !== undefined) {
+    const top = fileAt(open, 'manifest.json', 'the file')
+    const { value } = await readDocument(top)
+    if (!Array.isArray(value)) return imagesBelow(source, top, system)
+    // These come first, so their lists of layers count, as for `docker load`.
+    for (const { Config, RepoTags, Layers } of parseWith(DockerManifest, value, top.what)) {
+      const [, hex] = CONFIG_PATH.exec(Config) ?? []
+      const config = fileAt(open, Config, 'the config')
+      const parts = {
+        config: hex === undefined ? config : { ...config, digest: `sha256:${hex}` },
+        layers: Layers.map((path) => fileAt(open, path, 'the layer')),
+      }
+      images.push(await imageOfParts(parts, { names: RepoTags, digests: [] }))
+    }
+    if (open('index.json') === undefined) return images
+  }
+  return [...images, ...(await imagesBelow(source, fileAt(open, 'index.json', 'the file'), system))]
+}
+
+function fileAt(open: OpenFile, path: string, kind: string): Content {
+  const [, algorithm, hex] = BLOB_PATH.exec(path) ?? []
+  const what = `${kind} ${JSON.stringify(path)}`
+  return {
+    what,
+    digest: hex === undefined ? undefined : `${algorithm}:${hex}`,
+    open: () => open(path) ?? missing(what),
+  }
+}
+
+function sourceIn(open: OpenFile): ContentSource {
+  const find = ({ digest }: Descriptor): AsyncIterable<Uint8Array> | undefined => {
+    const [algorithm, hex = ''] = digest.split(':')
+    return open(`blobs/${algorithm}/${hex}`) ?? open(hex) ?? open(`${hex}.manifest.json`)
+  }
+  return {
+    has: (descriptor) => find(descriptor) !== undefined,
+    open: (descriptor, kind) => find(descriptor) ?? missing(`the ${kind} ${descriptor.digest}`),
+  }
+}
+
+function missing(what: string): never {
+  throw new MeshError('MESH0207', `${what} is missing from the image`, {
+    hints: ['save or copy the image again, with the platform that you want'],
+  })
+}

@@ -1,0 +1,69 @@
+/** Holds the contents of the files of an image until they are sent: one behind the other, in a temporary file. */
+import { closeSync, mkdtempSync, openSync, rmdirSync, unlinkSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { MeshError } from '../../base/errors.ts'
+import { formatSize } from '../../base/units.ts'
+import { readAt, writeAllAt, PIECE_BYTES } from '../../files/file-io.ts'
+import { Hasher } from '../../wire/digest.ts'
+import { IMAGE_BYTES_MAX } from '../../wire/images.ts'
+import type { Upload } from '../upload.ts'
+
+/** Contents gather up to so much before they are written. */
+const WRITE_BYTES = 4 * 1024 * 1024
+
+/** Dispose of it when the contents have been sent. */
+export class Spool implements Disposable {
+  readonly #file: number
+  #pieces: Uint8Array[] = []
+  #gatheredBytes = 0
+  #writtenBytes = 0
+
+  constructor() {
+    const directory = mkdtempSync(join(tmpdir(), 'mesh-image-'))
+    const path = join(directory, 'contents')
+    this.#file = openSync(path, 'wx+', 0o600)
+    unlinkSync(path)
+    rmdirSync(directory)
+  }
+
+  /** Throws MESH0211 beyond what an image may have. */
+  async add(body: AsyncIterable<Uint8Array>): Promise<Parameters<Upload['add']>[0]> {
+    const at = this.#writtenBytes + this.#gatheredBytes
+    const hasher = new Hasher()
+    for await (const piece of body) {
+      hasher.update(piece)
+      this.#pieces.push(Buffer.from(piece))
+      this.#gatheredBytes += piece.byteLength
+      if (this.#writtenBytes + this.#gatheredBytes > IMAGE_BYTES_MAX)
+        throw new MeshError('MESH0211', `the image is larger than ${formatSize(IMAGE_BYTES_MAX)}`)
+      if (this.#gatheredBytes >= WRITE_BYTES) await this.flush()
+    }
+    const size = this.#writtenBytes + this.#gatheredBytes - at
+    const ref = { digest: hasher.digest(), size }
+    return { ref, open: () => this.#read(at, size) }
+  }
+
+  async flush(): Promise<void> {
+    const pieces = this.#pieces
+    const at = this.#writtenBytes
+    this.#writtenBytes += this.#gatheredBytes
+    this.#pieces = []
+    this.#gatheredBytes = 0
+    await writeAllAt(this.#file, pieces, at)
+  }
+
+  async *#read(from: number, size: number): AsyncGenerator<Uint8Array> {
+    for (let at = from; at < from + size;) {
+      const buffer = Buffer.allocUnsafe(Math.min(PIECE_BYTES, from + size - at))
+      const count = await readAt(this.#file, buffer, at)
+      if (count === 0) throw new MeshError('MESH0207', 'contents of the archive were lost')
+      at += count
+      yield buffer.subarray(0, count)
+    }
+  }
+
+  [Symbol.dispose](): void {
+    closeSync(this.#file)
+  }
+}
