@@ -19,7 +19,7 @@ import { dirname, join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import { hasCode } from '../base/errors.ts'
 import type { BuildSpec, StorePlace } from './executor-protocol.ts'
-import { CHANGES, WRITABLE } from './sandbox-layout.ts'
+import { CHANGES, OVERLAY_SCRATCH, WRITABLE } from './sandbox-layout.ts'
 
 /** Entries between two turns of the event loop. */
 const BATCH = 500
@@ -33,6 +33,7 @@ export function makeAttemptDirectory(
 ): void {
   if ((spec.image?.layers ?? []).length > 0)
     mkdirSync(join(spec.directory, CHANGES), { mode: 0o700 })
+  if (spec.overlay !== undefined) mkdirSync(join(spec.directory, OVERLAY_SCRATCH), { mode: 0o700 })
   for (const name of WRITABLE) {
     const path = join(spec.directory, name)
     if (!existsSync(path)) makeWritable(path, owner)

@@ -109,6 +109,8 @@ export interface BuildSpec {
   readonly inputs: readonly BuildInput[]
   /** With isolation `image`, and only then. */
   readonly image?: ImageRoot | undefined
+  /** A directory of this host that /build/out starts with, copy-on-write. It needs a sandbox that has images. */
+  readonly overlay?: string | undefined
   /** Devices of this host that it may use, as absolute paths. */
   readonly devices?: readonly string[] | undefined
   readonly network: boolean
@@ -211,6 +213,7 @@ const Spec: z.ZodType<BuildSpec> = z
           .optional(),
       })
       .optional(),
+    overlay: HostPath.optional(),
     devices: z.array(HostPath).max(16).optional(),
     network: z.boolean(),
     limits: Limits,

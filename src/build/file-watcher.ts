@@ -1,5 +1,4 @@
 /** Runs sandbox/file-watcher.c over the files of the host that a build without an image can read. */
-import { spawn } from 'node:child_process'
 import { realpathSync, statSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { ifThere } from '../files/if-there.ts'
@@ -8,6 +7,7 @@ import { sha256, type Digest } from '../wire/digest.ts'
 import { helperProgram } from './helper-program.ts'
 import { hostMounts } from './sandbox-layout.ts'
 import { prepareDirectory } from './sandbox.ts'
+import { spawnPiped } from '../files/spawn-piped.ts'
 
 export interface Scan {
   /** Of the name, type, mode, size and times of every file. */
@@ -47,9 +47,8 @@ export async function startFileWatcher(
     ...roots.map((path) => `+${path}`),
     ...skipped.map((path) => `-${path}`),
   ]
-  const child = spawn(program, args, {
+  const child = spawnPiped(program, args, {
     env: { MESH_WATCHER: '1' },
-    stdio: ['pipe', 'pipe', 'ignore'],
     // ^C in the terminal of the daemon must not end the watcher while builds still finish.
     detached: true,
   })

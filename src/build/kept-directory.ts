@@ -69,14 +69,45 @@ export async function prepareKept(
   return { path, sizeBytes }
 }
 
-/** Removes what no tree can hold. */
-async function clean(root: string): Promise<{ sizeBytes: number; leftOut: string[] }> {
+/**
+ * The same for an action of the Remote Execution API, whose client is owed its output `out` whatever its size. One that was
+ * killed has not moved its outputs there, so the directory where it worked is kept too, if that is within the limits.
+ */
+export async function prepareKeptOutputs(
+  directory: string,
+  { sizeBytesMax, wasKilled }: { readonly sizeBytesMax: number; readonly wasKilled: boolean },
+): Promise<KeptDirectory> {
+  const [path, out] = [join(directory, KEPT), join(directory, KEPT, 'out')]
+  await mkdir(out, { recursive: true, mode: 0o700 })
+  const take = async (name: string, entriesMax: number): Promise<number> => {
+    const from = join(directory, 'out', name)
+    if (lstatSync(from, { throwIfNoEntry: false })?.isDirectory() !== true) return 0
+    await takeOwnership(from)
+    const { sizeBytes } = await clean(from, entriesMax)
+    if (name === 'work' && sizeBytes > sizeBytesMax) return 0
+    await rename(from, join(out, name))
+    return sizeBytes
+  }
+  const outputBytes = await take('out', Number.POSITIVE_INFINITY)
+  try {
+    return { path, sizeBytes: outputBytes + (wasKilled ? await take('work', ENTRIES_MAX) : 0) }
+  } catch (error) {
+    if (error instanceof NotKept) return { path, sizeBytes: outputBytes }
+    throw error
+  }
+}
+
+/** Removes what no tree can hold. Throws NotKept for too many entries. */
+async function clean(
+  root: string,
+  entriesMax = ENTRIES_MAX,
+): Promise<{ sizeBytes: number; leftOut: string[] }> {
   const leftOut: string[] = []
   const pending: { path: Buffer; depth: number }[] = [{ path: Buffer.from(root), depth: 0 }]
   let sizeBytes = 0
   let count = 0
   for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
-    if (++count > ENTRIES_MAX) throw new NotKept(`it has more than ${ENTRIES_MAX} entries`)
+    if (++count > entriesMax) throw new NotKept(`it has more than ${entriesMax} entries`)
     if (count % BATCH === 0) await setImmediate()
     const why = whyNot(next.path, next.depth)
     if (typeof why === 'string') {

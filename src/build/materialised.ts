@@ -14,13 +14,20 @@ import type { Clock } from '../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 import { mapLimited, nextTurn } from '../files/map-limited.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/workers/file-workers.ts'
-import type { FileEntry, LaidDirectory, LaidOut, LaySource } from '../files/workers/lay-job.ts'
+import type {
+  FileEntry,
+  LaidDirectory,
+  LaidOut,
+  LayInput,
+  LaySource,
+} from '../files/workers/lay-job.ts'
 import type { BlobStore } from '../store/blob-store.ts'
 import { diskError } from '../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
-import { cidOf, type BlobRef, type Digest } from '../wire/digest.ts'
+import { cidOf, type BlobRef } from '../wire/digest.ts'
 import { TREE_DEPTH_MAX, type Entry } from '../wire/tree.ts'
 import { EqualFiles } from './equal-files.ts'
+import { CopyPool } from './copy-pool.ts'
 
 /** Names in all kept trees together, and bytes that their links hold on the disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -40,12 +47,26 @@ const BYTES_PER_LISTING_BYTE = 128
 const JOBS_AT_ONCE = 4
 /** Like the store's files: a build must not see when its inputs came. */
 const FILE_TIME_SECONDS = 1
+/** The time in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
+const WRITABLE_TIME_SECONDS = 315_619_200
 
 /** A new file, sharing its bytes where the file system can. */
 const CLONE = constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE
 
 /** A symbolic link has no bytes to mount: the executor makes it itself out of its target. */
 type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
+
+type DirEntry = Extract<Entry, { kind: 'dir' }>
+/** `writable` trees have links too, to copies. */
+type How = 'link' | 'writable' | 'copy'
+
+interface TreesOptions {
+  readonly directory: string
+  readonly entriesMax?: number
+  readonly bytesMax?: number
+  /** The identity of builds, on a machine whose sandbox can mount overlays. */
+  readonly writableBy?: { readonly uid: number; readonly gid: number } | undefined
+}
 
 interface Materialised {
   /** A read-only file, or a directory of hard links: only to be mounted read-only. */
@@ -57,6 +78,10 @@ interface Materialised {
 export interface MaterialisedTrees extends AsyncDisposable {
   /** Everything must be in the store. Throws MESH0501 for what is not, MESH0503 for a full disk. */
   acquire(entry: MountableEntry): Promise<Materialised>
+  /** Whether `acquireWritable` may be called. */
+  readonly hasWritable: boolean
+  /** Like `acquire`, with files that belong to the build and have writable modes: only to be the lower layer of an overlay. */
+  acquireWritable(entry: DirEntry): Promise<Materialised>
   /** Removes all that nobody uses: their links keep evicted blobs on the disk. */
   trim(): Promise<void>
   /**
@@ -71,7 +96,7 @@ export interface MaterialisedTrees extends AsyncDisposable {
 /** Takes `directory` for itself, and empties it. It is on the file system of the store, for hard links. */
 export async function openMaterialised(
   deps: TreesDeps,
-  options: { readonly directory: string; readonly entriesMax?: number; readonly bytesMax?: number },
+  options: TreesOptions,
 ): Promise<MaterialisedTrees> {
   const trees = new Trees(deps, options)
   await trees.clear()
@@ -101,23 +126,24 @@ class Trees implements MaterialisedTrees {
   readonly #directory: string
   readonly #entriesMax: number
   readonly #bytesMax: number
-  /** Least recently used first. */
-  readonly #kept = new Map<Digest, KeptTree>()
-  readonly #making = new Map<Digest, Promise<KeptTree>>()
+  readonly #writableBy: TreesOptions['writableBy']
+  readonly #pool: CopyPool
+  /** By `keyOf`; least recently used first. */
+  readonly #kept = new Map<string, KeptTree>()
+  readonly #making = new Map<string, Promise<KeptTree>>()
   #entryCount = 0
   #bytes = 0
   #temporaries = 0
   #distrustCount = 0
   #removing: Promise<void> = Promise.resolve()
 
-  constructor(
-    deps: TreesDeps,
-    options: {
-      readonly directory: string
-      readonly entriesMax?: number
-      readonly bytesMax?: number
-    },
-  ) {
+  constructor(deps: TreesDeps, options: TreesOptions) {
+    this.#writableBy = options.writableBy
+    this.#pool = new CopyPool({
+      clock: deps.clock,
+      newPath: () => this.#newTemporary(),
+      remove: (path) => this.#discard(path),
+    })
     this.#clock = deps.clock
     this.#store = deps.store
     this.#log = deps.log
@@ -147,17 +173,29 @@ class Trees implements MaterialisedTrees {
       if (path === undefined) throw missing(entry)
       return { path, release: () => undefined }
     }
-    let tree = this.#kept.get(entry.digest)
+    return await this.#acquire(entry, 'link')
+  }
+
+  get hasWritable(): boolean {
+    return this.#writableBy !== undefined
+  }
+
+  acquireWritable(entry: DirEntry): Promise<Materialised> {
+    return this.#acquire(entry, 'writable')
+  }
+
+  async #acquire(entry: DirEntry, how: How): Promise<Materialised> {
+    const key = keyOf(entry, how)
+    let tree = this.#kept.get(key)
     if (tree !== undefined && this.#clock.nowMs() - tree.madeAtMs >= TREE_BELIEVED_MS) {
-      this.#forget(entry.digest, tree)
+      this.#forget(key, tree)
       tree = undefined
     }
     // Again when it was evicted between its making and our turn.
-    while (tree === undefined || this.#kept.get(entry.digest) !== tree)
-      tree = await this.#make(entry)
+    while (tree === undefined || this.#kept.get(key) !== tree) tree = await this.#make(entry, how)
     tree.useCount++
-    this.#kept.delete(entry.digest)
-    this.#kept.set(entry.digest, tree)
+    this.#kept.delete(key)
+    this.#kept.set(key, tree)
     let isReleased = false
     return {
       path: tree.path,
@@ -165,35 +203,37 @@ class Trees implements MaterialisedTrees {
         if (isReleased) return
         isReleased = true
         tree.useCount--
-        if (this.#kept.get(entry.digest) !== tree) this.#removeUnused(tree)
+        if (this.#kept.get(key) !== tree) this.#removeUnused(tree)
         this.#evict()
       },
     }
   }
 
-  async #make(entry: MountableEntry): Promise<KeptTree> {
-    const existing = this.#making.get(entry.digest)
+  async #make(entry: DirEntry, how: How): Promise<KeptTree> {
+    const key = keyOf(entry, how)
+    const existing = this.#making.get(key)
     if (existing !== undefined) return existing
-    const making = this.#makeTree(entry).finally(() => this.#making.delete(entry.digest))
-    this.#making.set(entry.digest, making)
+    const making = this.#makeTree(entry, how).finally(() => this.#making.delete(key))
+    this.#making.set(key, making)
     return making
   }
 
-  async #makeTree(entry: MountableEntry): Promise<KeptTree> {
+  async #makeTree(entry: DirEntry, how: How): Promise<KeptTree> {
+    const key = keyOf(entry, how)
     const temporary = this.#newTemporary()
     // The path is new each time: a tree that is no longer given out may still be in use.
-    const path = join(this.#directory, 'tree', `${entry.digest}.${this.#temporaries}`)
+    const path = join(this.#directory, 'tree', `${key}.${this.#temporaries}`)
     const madeAtMs = this.#clock.nowMs()
     const distrustCount = this.#distrustCount
     try {
-      const { entryCount, bytes } = await this.#lay(entry, temporary, 'link')
+      const { entryCount, bytes } = await this.#lay(entry, temporary, how)
       renameSync(temporary, path)
       const tree = { path, madeAtMs, entryCount, bytes, useCount: 0 }
       this.#entryCount += tree.entryCount
       this.#bytes += tree.bytes
-      this.#kept.set(entry.digest, tree)
+      this.#kept.set(key, tree)
       // A blob was found damaged while the tree was made, and the tree may have a link to it.
-      if (this.#distrustCount !== distrustCount) this.#forget(entry.digest, tree)
+      if (this.#distrustCount !== distrustCount) this.#forget(key, tree)
       return tree
     } catch (error) {
       await runJob(this.#workers, 'remove-tree', temporary)
@@ -202,7 +242,7 @@ class Trees implements MaterialisedTrees {
   }
 
   /** The directory and all that is in it, level by level. After a failure the caller removes what there is. */
-  async #lay(ref: BlobRef, path: string, how: 'link' | 'copy'): Promise<LaidTree> {
+  async #lay(ref: BlobRef, path: string, how: How): Promise<LaidTree> {
     mkdirSync(path, { mode: 0o700 })
     const tree: LaidTree = { entryCount: 0, bytes: 0 }
     const equal = new EqualFiles()
@@ -222,27 +262,30 @@ class Trees implements MaterialisedTrees {
     return tree
   }
 
-  async #layBatch(
-    batch: LaidOut['below'],
-    how: 'link' | 'copy',
-    equal: EqualFiles,
-  ): Promise<LaidOut> {
+  async #layBatch(batch: LaidOut['below'], how: How, equal: EqualFiles): Promise<LaidOut> {
     const directories: LaidDirectory[] = []
     for (const { path, ref } of batch) {
       const tree = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
       if (tree === undefined) throw missing(ref)
       directories.push({ path, tree })
     }
-    const timeSeconds = FILE_TIME_SECONDS
+    const owner = how === 'writable' ? this.#writableBy : undefined
+    const input: LayInput = {
+      directories,
+      how: how === 'copy' ? 'copy' : 'link',
+      timeSeconds: owner === undefined ? FILE_TIME_SECONDS : WRITABLE_TIME_SECONDS,
+      writable: owner && { ...owner, pool: this.#pool.open() },
+    }
     const listingBytes = batch.reduce((sum, { ref }) => sum + ref.size, 0)
     const isFew = how === 'link' && listingBytes <= LINKED_HERE_BYTES_MAX
     const workers = isFew ? inlineFileWorkers() : this.#workers
     const workBytes = how === 'link' ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
-    const job = workers.start('lay-directories', { directories, how, timeSeconds }, workBytes)
+    const job = workers.start('lay-directories', input, workBytes)
     try {
       let step = await job.next()
       while (step.kind === 'part')
         step = await job.next(await this.#sourcesOf(step.part.files, equal))
+      this.#pool.added(step.result.pooled)
       return step.result
     } catch (error) {
       // One that is gone although it was there twice: somebody evicts as fast as we ask.
@@ -292,34 +335,39 @@ class Trees implements MaterialisedTrees {
 
   trim(): Promise<void> {
     this.#evict({ entries: 0, bytes: 0 })
+    this.#pool.clear()
     return this.#removing
   }
 
   /** Removes unused trees, least recently used first, while there are more. */
   #evict(max = { entries: this.#entriesMax, bytes: this.#bytesMax }): void {
-    for (const [digest, tree] of this.#kept) {
+    for (const [key, tree] of this.#kept) {
       if (this.#entryCount <= max.entries && this.#bytes <= max.bytes) return
-      if (tree.useCount === 0) this.#forget(digest, tree)
+      if (tree.useCount === 0) this.#forget(key, tree)
     }
   }
 
   distrust(): void {
     this.#distrustCount++
-    for (const [digest, tree] of this.#kept) this.#forget(digest, tree)
+    this.#pool.clear()
+    for (const [key, tree] of this.#kept) this.#forget(key, tree)
   }
 
   /** New builds do not get this tree any more; builds that use it keep it. */
-  #forget(digest: Digest, tree: KeptTree): void {
-    this.#kept.delete(digest)
+  #forget(key: string, tree: KeptTree): void {
+    this.#kept.delete(key)
     this.#entryCount -= tree.entryCount
     this.#bytes -= tree.bytes
     this.#removeUnused(tree)
   }
 
   #removeUnused(tree: KeptTree): void {
-    if (tree.useCount > 0) return
+    if (tree.useCount === 0) this.#discard(tree.path)
+  }
+
+  #discard(path: string): void {
     const temporary = this.#newTemporary()
-    renameSync(tree.path, temporary)
+    renameSync(path, temporary)
     this.#remove(temporary)
   }
 
@@ -335,6 +383,9 @@ class Trees implements MaterialisedTrees {
     await this.#removing
   }
 }
+
+const keyOf = ({ digest }: DirEntry, how: How): string =>
+  how === 'link' ? digest : `${digest}.${how}`
 
 interface LaidTree {
   entryCount: number

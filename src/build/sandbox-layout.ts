@@ -115,6 +115,8 @@ export const CONTROL = 'control'
 export const WRITABLE = ['work', 'out', 'home', 'tmp'] as const
 /** Directory of an attempt for what its build changes in its image. */
 export const CHANGES = 'changes'
+/** Directory of an attempt that overlayfs needs for `BuildSpec.overlay`. */
+export const OVERLAY_SCRATCH = 'overlay'
 
 /** Looks at the host and writes the made-up files of /etc below `directory`. */
 export function readHostLayout(directory: string): HostLayout {

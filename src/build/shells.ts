@@ -123,7 +123,7 @@ export class Shells {
     cleanup.use(hold(entriesOfAction(action)))
     await obtainInputs(obtain, action, { name: env['MESH_JOB'] ?? 'the job', signal })
     const { inputs, image } = cleanup.use(
-      await layInputs({ trees, systems: machine.systems }, action, host),
+      await layInputs({ trees, systems: machine.systems }, action, host, { mayOverlay: false }),
     )
     return {
       attempt: 'shell',

@@ -55,6 +55,7 @@ import { shareOut, type Share } from './local-share.ts'
 import type { MaterialisedTrees } from './materialised.ts'
 import type { Runnable } from './probe/systems.ts'
 import type { Digest } from '../wire/digest.ts'
+import { OVERLAID_VARIABLE } from '../wire/remote-action.ts'
 
 /** With less than this free on its disk a build that fails has failed for want of room. */
 const DISK_FULL_BYTES = 256 * 1024
@@ -376,8 +377,8 @@ export class Worker {
     attempt.credentials = credentials
     signal.throwIfAborted()
     attempt.enter('building')
-    const { inputs, image } = laid
-    const given = { inputs, image, credentials }
+    const { inputs, image, overlay } = laid
+    const given = { inputs, image, overlay, credentials }
     const { usage, ...done } = await this.#execute(attempt, action, { ...given, storeBuild })
     attempt.measured = measuredOf(done, usage, speed?.())
     attempt.enter('uploading')
@@ -407,7 +408,7 @@ export class Worker {
     {
       storeBuild,
       ...given
-    }: Pick<BuildSpec, 'inputs' | 'image' | 'credentials'> & {
+    }: Pick<BuildSpec, 'inputs' | 'image' | 'overlay' | 'credentials'> & {
       readonly storeBuild: StoreBuild | undefined
     },
   ): ReturnType<Executor['start']>['outcome'] {
@@ -430,6 +431,7 @@ export class Worker {
               MESH_NODE: this.#options.name,
               MESH_SYSTEM: action.system,
               ...(lease.traceparent === undefined ? {} : { TRACEPARENT: lease.traceparent }),
+              ...(given.overlay === undefined ? {} : { [OVERLAID_VARIABLE]: '1' }),
               ...(given.credentials === undefined ? {} : { CREDENTIALS_DIRECTORY }),
             },
             cwd: action.cwd,

@@ -8,9 +8,9 @@ import type { IndexedObject } from './nix/object-index.ts'
 export interface Requests {
   /** Resolves when the mesh has it. */
   submit(id: string, submission: unknown): Promise<void>
-  cancel(id: string): Promise<unknown>
-  /** A question to the API. */
-  ask(path: string): Promise<ApiAnswer>
+  cancel(id: string): Promise<ApiAnswer>
+  /** A question to the API; a POST if it has a body. */
+  ask(path: string, body?: string): Promise<ApiAnswer>
   events(id: string, signal: AbortSignal): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
   /** Lets all nodes find what was uploaded here. */

@@ -77,3 +77,5 @@ export function fixedPath(
   const inner = hash('sha256', `fixed:out:${algorithm}:${hex}:`, 'hex')
   return makePath(store, 'output:out', inner, name)
 }
+
+export const isDerivation = (path: string): boolean => path.endsWith('.drv')

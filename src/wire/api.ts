@@ -705,3 +705,7 @@ export const Problem = z.object({
   hints: z.array(z.string()).default([]),
 })
 export type Problem = z.infer<typeof Problem>
+
+/** Changes whenever a result that was a cache hit may be none any more. */
+export const CacheStamp = z.object({ stamp: z.string() })
+export type CacheStamp = z.infer<typeof CacheStamp>

@@ -26,11 +26,13 @@ export const ObjectPlaces = z.object({
       }),
     )
     .max(OBJECTS_ASKED_MAX),
+  /** Derivations whose logs are known, and belong to other users. */
+  withheld: z.array(text(512)).max(OBJECTS_ASKED_MAX).optional(),
 })
 export type ObjectPlaces = z.infer<typeof ObjectPlaces>
 
 /** What a client has put into the store of a node. */
-export const NewObjects = ObjectPlaces.extend({ node: PeerId })
+export const NewObjects = ObjectPlaces.pick({ objects: true }).extend({ node: PeerId })
 export type NewObjects = z.infer<typeof NewObjects>
 
 /** What a node tells its users: where in the mesh an object is, or what a binary cache says of it. */

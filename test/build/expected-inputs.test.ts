@@ -50,6 +50,8 @@ function expecting(obtain: Obtain) {
       laid.push(entry)
       return { path: '/nowhere', release: () => undefined }
     },
+    hasWritable: false,
+    acquireWritable: () => assert.fail(),
     trim: async () => undefined,
     copyOut: async () => undefined,
     distrust: () => undefined,

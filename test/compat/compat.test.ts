@@ -7,6 +7,8 @@ import { lastJson, run, type Finished } from '../../scripts/cluster.ts'
 import { RELEASED_COMMIT } from '../../scripts/released-commit.ts'
 import { openMesh, submitted, type Daemon } from '../e2e/meshes.ts'
 import { PROGRAMS } from '../support/programs.ts'
+import { checkActions, SMALL_LOGS } from '../gateway/reapi/action-cases.ts'
+import { RemoteClient } from '../gateway/reapi/remote-client.ts'
 import { releasedPrograms, RELEASES, unpackData } from './released.ts'
 
 const GRAPH = `mesh = 1
@@ -90,3 +92,21 @@ for (const [title, release, rootPrograms, workerPrograms] of [
     assert.equal((await client(root, 'logs', `${request}/fresh`)).stdout, 'said\n')
     assert.partialDeepStrictEqual(await ask(root, 'status'), { v: 1, name: 'root', problems: [] })
   })
+
+test(
+  'compat: a released worker runs the actions of this version',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    await mesh.start({
+      name: 'w1',
+      role: 'worker',
+      parents: [root],
+      args: SMALL_LOGS,
+      programs: released,
+    })
+    await using client = new RemoteClient(root.file.http ?? '')
+    await checkActions(client)
+  },
+)

@@ -112,7 +112,7 @@ export class Bench implements AsyncDisposable {
       self,
       survey,
       images,
-      objects: { find: async () => [], take: async () => undefined },
+      objects: { find: async () => ({ objects: [] }), take: async () => undefined },
       members: (this.#members ??= await this.#openMembers()),
       machines: await MachineBook.open(
         { clock, random: systemRandom() },

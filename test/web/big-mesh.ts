@@ -111,7 +111,7 @@ export async function openBigMesh(readLog: ApiDoor['readLog'] = unasked): Promis
     storage: { clock, store, node: 'root', directory: place.path, obtain: unasked },
   }
   const api = stack.use(await openApi(door))
-  web.api = api.tcp
+  web.api = api
   const gate = new Gate(
     { clock, tokens: { issuer: undefined, first: Promise.resolve() }, isRevoked: () => false },
     { isOpen: false },

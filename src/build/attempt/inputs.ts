@@ -15,6 +15,7 @@ import type { ImageRoot } from '../executor-protocol.ts'
 import { imageRoot } from '../image-root.ts'
 import type { MaterialisedTrees } from '../materialised.ts'
 import type { Runnable } from '../probe/systems.ts'
+import { ACTION_INPUTS, isRemoteAction } from '../../wire/remote-action.ts'
 
 /** Sets of holders that one attempt fetches from at a time. */
 const HOLDERS_AT_ONCE = 8
@@ -108,6 +109,7 @@ export interface LaidInputs extends Disposable {
   readonly inputs: readonly BuildInput[]
   /** Undefined for the host's own tools. */
   readonly image: ImageRoot | undefined
+  readonly overlay: string | undefined
 }
 
 /** All must be in the store. `host` is the system of the environment. Throws MESH0501 for what is not, MESH0505 where this machine cannot enter the image. */
@@ -115,6 +117,7 @@ export async function layInputs(
   { trees, systems }: { readonly trees: MaterialisedTrees; readonly systems: readonly Runnable[] },
   action: Action,
   host: string,
+  { mayOverlay = true }: { readonly mayOverlay?: boolean } = {},
 ): Promise<LaidInputs> {
   using held = new DisposableStack()
   const pathOf = async (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> => {
@@ -123,7 +126,15 @@ export async function layInputs(
     return materialised.path
   }
   const inputs: BuildInput[] = []
-  for (const [path, entry] of action.inputs)
+  const isOverlaid = mayOverlay && trees.hasWritable && isRemoteAction(action)
+  let overlay: string | undefined
+  for (const [path, entry] of action.inputs) {
+    if (isOverlaid && path === ACTION_INPUTS && entry.kind === 'dir') {
+      const writable = await trees.acquireWritable(entry)
+      held.defer(() => writable.release())
+      overlay = writable.path
+      continue
+    }
     inputs.push({
       path,
       source:
@@ -131,9 +142,10 @@ export async function layInputs(
           ? { kind: 'symlink', target: entry.target }
           : { kind: entry.kind, hostPath: await pathOf(entry) },
     })
+  }
   const image = action.image && (await rootOf(action.image, host, { systems, pathOf }))
   const kept = held.move()
-  return { inputs, image, [Symbol.dispose]: () => kept.dispose() }
+  return { inputs, image, overlay, [Symbol.dispose]: () => kept.dispose() }
 }
 
 async function rootOf(

@@ -14,9 +14,11 @@ import { AttemptId } from '../../wire/names.ts'
 import type { AttemptOutcome } from '../../wire/work-messages.ts'
 import { closeLog, tailOf } from '../attempt-log.ts'
 import type { AttemptRecord, AttemptRecords } from '../attempt-records.ts'
-import { NotKept, prepareKept } from '../kept-directory.ts'
+import { NotKept, prepareKept, prepareKeptOutputs } from '../kept-directory.ts'
 import { lastLine } from '../last-line.ts'
 import type { Attempt } from './attempt.ts'
+import type { Failed } from './ends.ts'
+import { isRemoteAction } from '../../wire/remote-action.ts'
 
 /** The end of the log that is sent with a failure. */
 const LOG_TAIL_BYTES = 8 * 1024
@@ -74,7 +76,7 @@ export class KeptLogs {
       if (ended.kind === 'built') return ended
       const kept =
         ended.kind === 'failed' && attempt.limits.keepFailed === true
-          ? await this.#keepDirectory(attempt)
+          ? await this.#keepDirectory(attempt, ended)
           : null
       const outcome: AttemptOutcome =
         ended.kind === 'failed' && kept !== null
@@ -113,7 +115,10 @@ export class KeptLogs {
   }
 
   /** Null where it cannot be kept: the build has failed for its own reason, which is told all the same. */
-  async #keepDirectory({ id, directory, lease, logPath }: Attempt): Promise<AttemptRecord['kept']> {
+  async #keepDirectory(
+    { id, directory, lease, logPath }: Attempt,
+    { code }: Failed,
+  ): Promise<AttemptRecord['kept']> {
     const { records, store, log } = this.#deps
     if (records === undefined) return null
     const { job, name } = lease
@@ -121,12 +126,18 @@ export class KeptLogs {
       if (lease.credentials !== undefined)
         throw new NotKept('its build was given credentials, which may be in it')
       const action = decodeAction(lease.action)
-      const { path, sizeBytes } = await prepareKept(directory, { id, job, name }, action, {
-        sizeBytesMax: records.treeBytesMax,
-      })
+      const sizeBytesMax = records.treeBytesMax
+      const { path, sizeBytes } = isRemoteAction(action)
+        ? await prepareKeptOutputs(directory, { sizeBytesMax, wasKilled: code !== 'MESH0401' })
+        : await prepareKept(directory, { id, job, name }, action, { sizeBytesMax })
       const entry = await store.putTree(path)
       if (entry.kind !== 'dir') return null
-      return { digest: entry.digest, size: entry.size, treeBytes: sizeBytes }
+      // Large outputs of one action must not push all logs out.
+      return {
+        digest: entry.digest,
+        size: entry.size,
+        treeBytes: Math.min(sizeBytes, sizeBytesMax),
+      }
     } catch (error) {
       const line = `its directory is not kept: ${messageOf(error)}`
       if (!(error instanceof NotKept))

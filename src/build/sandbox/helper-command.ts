@@ -4,7 +4,13 @@
  */
 import { basename, join } from 'node:path'
 import type { BuildSpec, ImageRoot } from '../executor-protocol.ts'
-import { CHANGES, STORE_GROUPS, type HostLayout, type SandboxMount } from '../sandbox-layout.ts'
+import {
+  CHANGES,
+  OVERLAY_SCRATCH,
+  STORE_GROUPS,
+  type HostLayout,
+  type SandboxMount,
+} from '../sandbox-layout.ts'
 import type { Inside, SandboxCommand } from './started-sandbox.ts'
 
 export function helperCommand(
@@ -31,6 +37,12 @@ export function helperWords(
   if (spec.network) words.push('network')
   if (inherited !== undefined) words.push('jobserver', inherited)
   if (spec.image !== undefined) words.push(...imageWords(spec, spec.image))
+  if (spec.overlay !== undefined)
+    words.push(
+      ...['overlay', spec.overlay],
+      ...['upper', join(spec.directory, 'out')],
+      ...['scratch', join(spec.directory, OVERLAY_SCRATCH)],
+    )
   for (const { name, value } of spec.credentials ?? [])
     words.push('credential', `${name}=${Buffer.from(value, 'base64').toString('hex')}`)
   if (spec.store !== undefined) {

@@ -10,6 +10,9 @@
  *   network               keep the host's network
  *   layer DIR             a directory to see as the root, the uppermost first (else the root is empty)
  *   changes DIR           with layers: an empty directory for what the build changes in them
+ *   overlay DIR           /build/out shows this directory, and what the build changes there goes to
+ *   upper DIR             this one, for which overlayfs needs
+ *   scratch DIR           an empty directory on the same file system
  *   terminal              a person sits at it: it stays in their session, and ^C is for what runs in it
  *   linux32               tell the build that the kernel has 32 bits
  *   fixed-addresses       no random addresses, where the machine lets the build do without
@@ -131,6 +134,7 @@ struct spec {
 	int network, linux32, fixed_addresses, terminal;
 	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
 	int layer_count;
+	const char *overlay, *upper, *scratch;
 	const char *credentials[CREDENTIALS_MAX];
 	int credential_count;
 	/* Of builds that the spawner starts. */
@@ -315,6 +319,9 @@ static void parse_spec(struct spec *spec)
 		else if (!strcmp(key, "jobserver")) spec->jobserver = path_of(value);
 		else if (!strcmp(key, "layer")) add_layer(spec, value);
 		else if (!strcmp(key, "changes")) spec->changes = path_of(value);
+		else if (!strcmp(key, "overlay")) spec->overlay = path_of(value);
+		else if (!strcmp(key, "upper")) spec->upper = path_of(value);
+		else if (!strcmp(key, "scratch")) spec->scratch = path_of(value);
 		else if (!strcmp(key, "emulator")) spec->emulator = path_of(value);
 		else if (!strcmp(key, "binary")) spec->binary = value;
 		else if (!strcmp(key, "flags")) spec->flags = value;
@@ -329,7 +336,8 @@ static void parse_spec(struct spec *spec)
 	}
 	if ((!spec->plain && (!has_uid || !has_gid || spec->root == NULL)) || spec->parent == 0 || spec->cwd == NULL || args == 0)
 		fail("the specification is not complete");
-	if ((spec->layer_count > 0) != (spec->changes != NULL) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL))
+	if ((spec->layer_count > 0) != (spec->changes != NULL) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL) ||
+		(spec->overlay == NULL) != (spec->upper == NULL) || (spec->overlay == NULL) != (spec->scratch == NULL))
 		fail("the specification has only some of the words that belong together");
 	/* Only root can enter the mount namespace of another build, and only an init can take its /proc along. */
 	if (spec->uid == geteuid() || !spec->is_init || own_mounts > TAKEN_MAX) spec->shared_size = 0;

@@ -292,6 +292,23 @@ static void mount_layers(const struct spec *spec)
 	check(chdir("merged"), "chdir to the image");
 }
 
+/*
+ * The outputs are read from the upper directory afterwards, so it must hold whole files and directories: no redirects and
+ * no copies of metadata alone, which are off anyway in a user namespace. `volatile` saves the sync of the whole file system
+ * at the unmount. Descriptors stand for the paths, which may have commas and colons.
+ */
+static void mount_overlay(const struct spec *spec, int as_root)
+{
+	const char *paths[] = {spec->overlay, spec->upper, spec->scratch};
+	int fds[3];
+	for (int i = 0; i < 3; i++) check(fds[i] = open(paths[i], O_PATH | O_DIRECTORY | O_CLOEXEC), "open %s", paths[i]);
+	char options[256];
+	snprintf(options, sizeof options, "lowerdir=/proc/self/fd/%d,upperdir=/proc/self/fd/%d,workdir=/proc/self/fd/%d,volatile,index=off,%s",
+		fds[0], fds[1], fds[2], as_root ? "redirect_dir=off,metacopy=off" : "userxattr");
+	check(mount("inputs", "build/out", "overlay", MS_NOSUID | MS_NODEV, options), "mount the inputs (overlay, %s)", options);
+	for (int i = 0; i < 3; i++) close(fds[i]);
+}
+
 /* Makes `/dev`, `/proc` or a directory below them, which an image may already have. */
 static void make_directory(const char *path, mode_t mode)
 {
@@ -373,6 +390,7 @@ static void make_root(const struct spec *spec, int as_root)
 		place_mounts(spec, spec->shared_size, root);
 		mount_at(root, taken.proc, "/proc", S_IFDIR);
 	} else check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
+	if (spec->overlay != NULL) mount_overlay(spec, as_root);
 	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
 	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
 	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */

@@ -10,6 +10,7 @@ import {
   closeSync,
   constants,
   copyFileSync,
+  lchownSync,
   linkSync,
   lutimesSync,
   mkdirSync,
@@ -48,6 +49,18 @@ export interface LayInput {
   readonly how: 'link' | 'copy'
   /** Of all that is made. */
   readonly timeSeconds: number
+  /** With `link`: the tree is the lower layer of an overlay. */
+  readonly writable?: Writable | undefined
+}
+
+/**
+ * Everything in such a tree belongs to the build and has a writable mode. The files of the store have neither, so the links
+ * go to copies in `pool`, each of which is made once for many trees.
+ */
+interface Writable {
+  readonly uid: number
+  readonly gid: number
+  readonly pool: string
 }
 
 /** Where are these? Answered with a source each. Asked again, once, for those that were not there. */
@@ -67,6 +80,8 @@ export interface LaidOut {
   readonly entryCount: number
   /** Of the files, in the tree's words. */
   readonly bytes: number
+  /** The files that were added to the pool. */
+  readonly pooled: { readonly count: number; readonly bytes: number }
 }
 
 interface Placement {
@@ -81,7 +96,8 @@ export type LayJob<T = LaidOut> = Generator<
 >
 
 /** Throws MESH0210 for what is no tree, ENOENT for a file that is gone. */
-export function* layDirectoriesJob({ directories, how, timeSeconds }: LayInput): LayJob {
+export function* layDirectoriesJob(input: LayInput): LayJob {
+  const { directories, timeSeconds, writable } = input
   const below: { path: string; ref: BlobRef }[] = []
   const placements: Placement[] = []
   let entryCount = 0
@@ -99,12 +115,15 @@ export function* layDirectoriesJob({ directories, how, timeSeconds }: LayInput):
       }
     }
   }
-  const placer = new Placer(how, timeSeconds)
+  const placer = new Placer(input)
   for (let at = 0; at < placements.length; at += FILES_PER_PART)
     yield* placer.placeAll(placements.slice(at, at + FILES_PER_PART))
-  for (const { path } of directories) finish(path, 0o755, timeSeconds)
+  for (const { path } of directories) {
+    finish(path, 0o755, timeSeconds)
+    if (writable !== undefined) lchownSync(path, writable.uid, writable.gid)
+  }
   const bytes = placements.reduce((sum, { entry }) => sum + entry.size, 0)
-  return { below, entryCount, bytes }
+  return { below, entryCount, bytes, pooled: placer.pooled }
 }
 
 class Placer {
@@ -112,9 +131,12 @@ class Placer {
   readonly #copies = new Map<string, string>()
   readonly #how: LayInput['how']
   readonly #timeSeconds: number
+  readonly #writable: Writable | undefined
+  readonly pooled = { count: 0, bytes: 0 }
   #canShare = true
 
-  constructor(how: LayInput['how'], timeSeconds: number) {
+  constructor({ how, timeSeconds, writable }: LayInput) {
+    this.#writable = writable
     this.#how = how
     this.#timeSeconds = timeSeconds
   }
@@ -134,7 +156,8 @@ class Placer {
       if (source === undefined) throw new Error('a question of a job was not answered')
       try {
         if (this.#how === 'copy') yield* this.#copy(source.path, placement)
-        else yield* this.#link(source, placement)
+        else if (this.#writable === undefined) yield* this.#link(source, placement)
+        else yield* this.#linkToPool(source, placement, this.#writable)
       } catch (error) {
         if (!mayMiss || !hasCode(error, 'ENOENT')) throw error
         gone.push(placement)
@@ -173,6 +196,22 @@ class Placer {
     }
   }
 
+  *#linkToPool(
+    { path: from, isCopied }: LaySource,
+    placement: Placement,
+    { pool, uid, gid }: Writable,
+  ): Generator<undefined, void> {
+    const { to, entry } = placement
+    const shared = `${pool}/${entry.digest}${entry.executable ? '.x' : ''}`
+    const isShared = !isCopied && entry.size > 0
+    if (isShared && isLinked(shared, to)) return
+    yield* this.#copy(from, placement)
+    lchownSync(to, uid, gid)
+    if (!isShared || !isLinked(to, shared)) return
+    this.pooled.count += 1
+    this.pooled.bytes += entry.size
+  }
+
   *#copy(from: string, { to, entry }: Placement): Generator<undefined, void> {
     yield* this.#copyBytes(from, to, entry.size)
     finish(to, entry.executable ? 0o755 : 0o644, this.#timeSeconds)
@@ -189,6 +228,17 @@ class Placer {
         this.#canShare = false
       }
     yield* copyPieces(from, to, sizeBytes)
+  }
+}
+
+/** False where the pool lacks the file, has it already, or was removed meanwhile, and where a file has too many names. */
+function isLinked(from: string, to: string): boolean {
+  try {
+    linkSync(from, to)
+    return true
+  } catch (error) {
+    if (hasCode(error, 'ENOENT', 'EEXIST', 'EMLINK')) return false
+    throw error
   }
 }
 

@@ -66,11 +66,11 @@ async function answer(
   })
   stream.on('error', () => undefined)
   const path = headers[':path'] ?? ''
+  const messages = messagesOf(stream)
   try {
     const method = methods.get(path)
     if (method === undefined)
       throw new GrpcError(STATUS.unimplemented, `${path} is not served here`)
-    const messages = messagesOf(stream)
     const call = { headers, session, messages, signal: gone.signal }
     for await (const message of method(call)) {
       if (stream.destroyed) return
@@ -96,6 +96,9 @@ async function answer(
         ? {}
         : { 'grpc-status-details-bin': Buffer.from(details).toString('base64') }),
     })
+    // The stream closes only when the client's side has been read to its end.
+    await messages.return(undefined).catch(() => undefined)
+    stream.resume()
   }
 }
 
@@ -107,8 +110,6 @@ function end(stream: ServerHttp2Stream, trailers: Readonly<Record<string, string
     stream.once('wantTrailers', () => stream.sendTrailers(trailers))
     stream.end()
   } else stream.respond({ ...HEADERS, ...trailers }, { endStream: true })
-  // What the client still sends is not wanted.
-  stream.resume()
 }
 
 /**

@@ -9,7 +9,6 @@ import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import { whenClientLeaves } from '../../files/client-left.ts'
-import { drained } from '../../files/drained.ts'
 import type { StoreObject } from '../../nix/closure.ts'
 import { pourNar } from '../../nix/nar.ts'
 import { cacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
@@ -90,11 +89,6 @@ async function answer(
     send(response, request, 200, `${key.publicKey}\n`)
     return
   }
-  const [, derivation] = /^log\/([^/]+)$/.exec(name) ?? []
-  if (derivation !== undefined) {
-    await sendLog(response, request, await deps.objects.log(`${store}/${derivation}`, signal))
-    return
-  }
   const uploaded = archiveIn(name)
   if (uploaded !== undefined) {
     await sendUploaded(deps.objects, uploaded, { request, response })
@@ -132,24 +126,6 @@ async function answer(
     tag: nixHash(object.nar),
     pour: (take) => pourNar(object.entry, deps.objects.pour, take),
   })
-}
-
-async function sendLog(
-  response: ServerResponse,
-  request: IncomingMessage,
-  log: AsyncIterable<Uint8Array> | undefined,
-): Promise<void> {
-  if (log === undefined) {
-    send(response, request, 404, 'no log\n')
-    return
-  }
-  response.writeHead(200, {
-    'cache-control': 'no-cache',
-    'content-type': 'text/plain; charset=utf-8',
-  })
-  if (request.method === 'GET')
-    for await (const bytes of log) if (!response.write(bytes)) await drained(response)
-  response.end()
 }
 
 type Described = Pick<StoreObject, 'path' | 'nar' | 'references'>

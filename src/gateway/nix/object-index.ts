@@ -19,9 +19,16 @@ export interface IndexedObject {
   readonly path: string
   /** The listing of a closure that has it; of a derivation the log of its build. */
   readonly closure: BlobRef
+  /** Of a log: the users whose requests waited for that build. */
+  readonly users?: readonly string[] | undefined
 }
 
-const Stored = z.object({ path: z.string(), closure: BlobRefWire, sequence: z.int() })
+const Stored = z.object({
+  path: z.string(),
+  closure: BlobRefWire,
+  sequence: z.int(),
+  users: z.array(z.string()).readonly().optional(),
+})
 
 export class ObjectIndex implements AsyncDisposable {
   readonly #log: Logger
@@ -57,8 +64,8 @@ export class ObjectIndex implements AsyncDisposable {
       return hashes.flatMap((hash) => {
         const bytes = db.getSync(objectKey(hash))
         if (bytes === undefined) return []
-        const { path, closure } = decodeObject(Stored, bytes, 'indexed object')
-        return [{ path, closure }]
+        const { sequence: _sequence, ...object } = decodeObject(Stored, bytes, 'indexed object')
+        return [object]
       })
     } catch (error) {
       await this.#condemn(error)
@@ -78,13 +85,13 @@ export class ObjectIndex implements AsyncDisposable {
   async #write(objects: readonly IndexedObject[]): Promise<void> {
     const db = await this.#database.get()
     const batch = db.batch()
-    for (const { path, closure } of objects) {
-      const key = objectKey(hashIn(path))
+    for (const object of objects) {
+      const key = objectKey(hashIn(object.path))
       const before = db.getSync(key)
       if (before !== undefined)
         batch.del(orderKey(decodeObject(Stored, before, 'indexed object').sequence))
       const sequence = this.#nextSequence++
-      batch.put(key, encodeObject(Stored, { path, closure, sequence })).put(orderKey(sequence), key)
+      batch.put(key, encodeObject(Stored, { ...object, sequence })).put(orderKey(sequence), key)
     }
     this.#count += objects.length
     if (this.#count > this.#countMax) {

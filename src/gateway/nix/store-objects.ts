@@ -7,7 +7,7 @@ import { listingOf, type Listing } from '../../nix/listing.ts'
 import type { PourBlob } from '../../nix/nar.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import type { FoundObject } from '../../nix/object-plan.ts'
-import { hashIn, hashOf, parseStorePath } from '../../nix/store-path.ts'
+import { isDerivation, hashIn, hashOf, parseStorePath } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { pourBlob, readerOf } from '../../store/read-blob.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
@@ -83,17 +83,10 @@ export class StoreObjects {
     return this.#known.get(hash)
   }
 
-  /** What the builder of a derivation printed last; undefined where nobody knows. Throws MESH0501. */
-  async log(
-    derivation: string,
-    signal: AbortSignal,
-  ): Promise<AsyncIterable<Uint8Array> | undefined> {
-    const hash = hashIn(derivation)
-    const [own] = await this.#deps.index.find([hash])
-    const found = own ?? (await this.#ask(hash)).get(hash)
-    if (found?.path !== derivation) return undefined
-    await this.#deps.obtainBlob(found.closure, signal)
-    return printedIn(readerOf(this.#deps.store)(found.closure))
+  /** What a builder printed. Throws MESH0501. */
+  async log(log: BlobRef, signal: AbortSignal): Promise<AsyncIterable<Uint8Array>> {
+    await this.#deps.obtainBlob(log, signal)
+    return printedIn(readerOf(this.#deps.store)(log))
   }
 
   /** Where each of the paths is, if anywhere: in the mesh first. */
@@ -266,8 +259,6 @@ export class StoreObjects {
     for (const path of place?.objects.keys() ?? []) this.#lost.delete(hashIn(path))
   }
 }
-
-const isDerivation = (path: string): boolean => path.endsWith('.drv')
 
 const isObject = (indexed: IndexedObject | undefined): indexed is IndexedObject =>
   indexed !== undefined && !isDerivation(indexed.path)

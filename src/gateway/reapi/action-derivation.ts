@@ -8,13 +8,15 @@ import type { Entry } from '../../wire/tree.ts'
 import type { ImageView } from '../../wire/images.ts'
 import { Message } from '../grpc/protobuf.ts'
 import type { Wanted } from './action-result.ts'
-import { ACTION_SCRIPT, COPYING_SCRIPT } from './action-script.ts'
+import { ACTION_SCRIPT, outputWords } from './action-script.ts'
 import type { Blobs } from './blob-methods.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
-import { ACTION, COMMAND, DURATION, PAIR, parseRef, refOf } from './messages.ts'
+import { ACTION, COMMAND, DIRECTORY_FORMAT, DURATION, PAIR, parseRef, refOf } from './messages.ts'
 import { imageIn, wantedBy } from './platform.ts'
 import { readStored } from './stored-blobs.ts'
 import { placesOf, segmentsOf, workingTree } from './working-tree.ts'
+import { unsupported } from './node-properties.ts'
+import { ACTION_VARIABLE } from '../../wire/remote-action.ts'
 
 /** Words of environment, command and outputs that one derivation may have; beyond it, the first two are in a file. */
 const WORDS_MAX = ARGS_MAX - 16
@@ -26,19 +28,22 @@ const OF_PROGRAMS = '_BINARY=true'
 /** Clients tell a time limit for tests alone. They see how long other actions take, and what they leave is ended. */
 const TIMEOUT_MS = 24 * 60 * 60_000
 
-/**
- * By what its derivation says of where it is from, an action is found again after a restart. `mesh why` names this place beside
- * what could be asked for instead.
- */
-const WHERE = 'exec_properties of action '
+/** `mesh why` shows this to every member. The digest of the action would give them all its inputs. */
+const WHERE = 'exec_properties of the action'
+/** Before ACTION_VARIABLE, `where` had the digest after these words. */
+const OLDER_WHERE = 'exec_properties of action '
 
-export function actionOf({ where = '' }: Pick<Derivation, 'where'>): BlobRef | undefined {
-  const [hash = '', size] = where.slice(WHERE.length).split('/')
-  return where.startsWith(WHERE) ? parseRef(hash, Number(size)) : undefined
+/** The action of a derivation, for an operation that this node had before a restart. */
+export function actionOf({ env, where = '' }: Derivation): BlobRef | undefined {
+  const older = where.startsWith(OLDER_WHERE) ? where.slice(OLDER_WHERE.length) : undefined
+  const [hash, size] = (env[ACTION_VARIABLE] ?? older)?.split('/') ?? []
+  return hash === undefined ? undefined : parseRef(hash, Number(size))
 }
 
 export interface ActionDerivation extends Wanted {
   readonly derivation: Derivation
+  /** False for `do_not_cache`. */
+  readonly isCacheable: boolean
 }
 
 interface Deps extends Pick<Blobs, 'store'> {
@@ -55,17 +60,16 @@ export async function derivationOf(
     name,
     isFresh,
     hasDirectories,
-    hasCopies,
     imageNamed,
   }: {
     readonly name: string
     readonly isFresh: boolean
     /** Whether outputs that are to be directories are there when the action begins. */
     readonly hasDirectories: boolean
-    /** Whether inputs are files of the action, and no links to them. */
-    readonly hasCopies: boolean
     /** Throws MESH0210 where there is none. */
-    readonly imageNamed: (name: string) => Promise<Pick<ImageView, 'digest' | 'size' | 'system'>>
+    readonly imageNamed: (
+      name: string,
+    ) => Promise<Pick<ImageView, 'digest' | 'size' | 'system' | 'env'>>
   },
 ): Promise<ActionDerivation> {
   const { roots, system } = deps
@@ -78,25 +82,36 @@ export async function derivationOf(
   const directories = command.get(COMMAND.outputDirectories).map(read)
   const typed = [...command.get(COMMAND.outputFiles).map(read), ...directories]
   const outputs = [...new Set(isTyped ? typed : paths.map(read))].toSorted()
-  if (outputs.includes('')) throw new MeshError('MESH0210', 'an output of the action has no name')
+  checkCommand(command)
   const root = await roots.entryOf(refOf(action.get(ACTION.inputRoot)))
   const inputs = await workingTree(roots, root, {
     directory,
     outputs,
     made: hasDirectories ? directories : [],
   })
-  const kept = placesOf(outputs).flat()
+  const kept = outputWords(placesOf(outputs))
   const environment = command
     .get(COMMAND.environment)
     .map((variable) => `${variable.get(PAIR.name)}=${variable.get(PAIR.value)}`)
-  const words = [...environment, ...envCommand(command.get(COMMAND.arguments))].map(read)
-  const isLong = words.length + kept.length > WORDS_MAX
-  const platform = action.get(ACTION.platform) ?? command.get(COMMAND.platform)
+  // Clients before version 2.2 of the API have it in the command.
+  const platform = [action.get(ACTION.platform), command.get(COMMAND.platform)].find(
+    (one) => one !== undefined && one.encoded.byteLength > 0,
+  )
   const imageName = imageIn(platform)
   const image = imageName === undefined ? undefined : await imageNamed(imageName)
+  const words = [
+    ...Object.entries(image?.env ?? {}).map(([variable, value]) => `${variable}=${value}`),
+    ...[...environment, ...envCommand(command.get(COMMAND.arguments))].map(read),
+  ]
+  const isLong = words.length + kept.length > WORDS_MAX
   const isForAny = image === undefined || image.system === 'any'
   const timeoutMs = millisecondsOf(action.get(ACTION.timeout)) || TIMEOUT_MS
+  const wanted = wantedBy(platform, isForAny ? system : image.system)
+  const format = command.get(COMMAND.outputDirectoryFormat)
+  const isCacheable = !action.get(ACTION.doNotCache)
   return {
+    isCacheable,
+    hasDirectoryBlobs: format === DIRECTORY_FORMAT.directory || format === DIRECTORY_FORMAT.both,
     directory,
     outputs,
     isTyped,
@@ -106,14 +121,7 @@ export async function derivationOf(
       name,
       builder: '/bin/sh',
       args: [
-        ...[
-          '-c',
-          hasCopies ? COPYING_SCRIPT : ACTION_SCRIPT,
-          'action',
-          directory,
-          String(kept.length),
-          ...kept,
-        ],
+        ...['-c', ACTION_SCRIPT, 'action', directory, String(kept.length), ...kept],
         ...(isLong ? ['/bin/sh', LONG_COMMAND] : words),
       ],
       inputs: {
@@ -125,7 +133,8 @@ export async function derivationOf(
       variants: [],
       sealed: true,
       tools: [],
-      ...wantedBy(platform, isForAny ? system : image.system),
+      ...wanted,
+      env: { ...wanted.env, [ACTION_VARIABLE]: `${ref.digest}/${ref.size}` },
       ...(image === undefined
         ? {}
         : {
@@ -133,7 +142,7 @@ export async function derivationOf(
               { kind: 'entry', entry: { kind: 'dir', digest: image.digest, size: image.size } },
             ],
           }),
-      where: `${WHERE}${ref.digest}/${ref.size}`,
+      where: WHERE,
       run: {
         ...DEFAULT_LIMITS,
         timeoutMs,
@@ -141,15 +150,31 @@ export async function derivationOf(
         maxSilentMs: timeoutMs,
         // An action that fails has outputs too.
         keepFailed: true,
-        ...(isFresh || action.get(ACTION.doNotCache) ? { cache: false } : {}),
+        ...(isFresh || !isCacheable ? { cache: false } : {}),
       },
     },
   }
 }
 
+/** Throws MESH0210. */
+function checkCommand(command: Message): void {
+  const properties = command.get(COMMAND.outputNodeProperties)
+  if (properties.length > 0) throw unsupported('output_node_properties', properties)
+  if (command.get(COMMAND.arguments).length === 0)
+    throw new MeshError('MESH0210', 'arguments of the command is empty: it has no program to run')
+  for (const variable of command.get(COMMAND.environment)) {
+    const name = variable.get(PAIR.name)
+    if (name === '' || name.includes('='))
+      throw new MeshError(
+        'MESH0210',
+        `environment_variables has the name ${JSON.stringify(name)}, which no variable can have`,
+      )
+  }
+}
+
 /** A script that runs these words with `env -i`. */
 async function scriptOf({ store }: Deps, words: readonly string[]): Promise<Entry> {
-  const bytes = Buffer.from(`exec env -i ${words.map(quote).join(' ')}\n`)
+  const bytes = Buffer.from(`exec env -i -- ${words.map(quote).join(' ')}\n`)
   return { kind: 'file', ...(await store.put(bytes)), executable: false }
 }
 

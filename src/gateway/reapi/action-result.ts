@@ -3,7 +3,7 @@ import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/
 import type { BlobStore } from '../../store/blob-store.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
-import { INPUTS, LEFT, WORK } from './action-script.ts'
+import { LEFT, WORK } from './action-script.ts'
 import type { DirEntry, InputRoots } from './input-roots.ts'
 import {
   ACTION_RESULT,
@@ -43,6 +43,8 @@ export interface Wanted {
   readonly isTyped: boolean
   /** All files are programs, whatever their modes are. */
   readonly arePrograms: boolean
+  /** Each directory of an output is to be a blob of its own, beside the `Tree`. */
+  readonly hasDirectoryBlobs: boolean
   /** The root of its inputs. */
   readonly inputs: DirEntry
 }
@@ -66,7 +68,8 @@ export class ActionResults {
     const refs: BlobRef[] = []
     const write = (text: string): string => this.#roots.text.write(text)
     const found = left === undefined ? [] : await this.#listing(left)
-    const top = work ?? (await this.#unpacked(found, wanted))
+    const kept = await this.#keptOutputs(found, wanted)
+    const top = work ?? this.#unpacked(kept, wanted)
     const made = await this.#at(top, segmentsOf(wanted.directory))
     const roots = [top, wanted.inputs]
     const files: Uint8Array[] = []
@@ -75,21 +78,27 @@ export class ActionResults {
     const fileLinks: Uint8Array[] = []
     const directoryLinks: Uint8Array[] = []
     for (const path of wanted.outputs) {
-      const entry = await this.#led(await this.#at(made, segmentsOf(path)), roots)
+      const segments = segmentsOf(path)
+      const entry = await this.#led(
+        kept.get(segments.join('/')) ?? (await this.#at(made, segments)),
+        roots,
+      )
       if (entry?.kind === 'file') {
         const executable = entry.executable || wanted.arePrograms
         files.push(fileOf(write(path), { ...entry, executable }))
         refs.push(entry)
       }
       if (entry?.kind === 'dir')
-        directories.push(await this.#directoryOf(path, entry, { refs, roots }))
+        directories.push(await this.#directoryOf(path, entry, { refs, roots }, wanted))
       if (entry?.kind !== 'symlink') continue
       const link = encode(
         set(OUTPUT_SYMLINK.path, write(path)),
         set(OUTPUT_SYMLINK.target, write(entry.target)),
       )
-      const to = [...segmentsOf(path).slice(0, -1), ...entry.target.split('/')]
-      const isToDirectory = (await this.#at(made, resolved(to)))?.kind === 'dir'
+      const to = [...segments.slice(0, -1), ...entry.target.split('/')]
+      const from = segmentsOf(wanted.directory)
+      const isToDirectory =
+        (await this.#follow(roots, resolved([...from, ...to]), LINKS_MAX))?.kind === 'dir'
       if (!wanted.isTyped) links.push(link)
       else if (isToDirectory) directoryLinks.push(link)
       else fileLinks.push(link)
@@ -114,18 +123,29 @@ export class ActionResults {
     return { bytes, refs }
   }
 
-  /** The outputs as they lay where the action worked, out of the places in which its script has kept them. */
-  async #unpacked(found: Tree, { directory, outputs }: Wanted): Promise<DirEntry> {
-    const top: Directory = new Map()
-    for (const [at, place] of placesOf(outputs).entries()) {
-      const kept = entryIn(found, String(at))
-      const listing = kept?.kind === 'dir' ? await this.#listing(kept) : []
-      for (const output of place) {
-        const path = [...segmentsOf(directory), ...segmentsOf(output)]
-        const name = path.pop() ?? ''
-        const entry = entryIn(listing, name)
-        if (entry !== undefined) directoryAt(top, path).set(name, entry)
+  /** The outputs that the script has kept, by their paths, outer ones first. */
+  async #keptOutputs(found: Tree, { outputs }: Wanted): Promise<Map<string, Entry>> {
+    const all: [string, Entry][] = []
+    for (const [at, { paths }] of placesOf(outputs).entries()) {
+      const place = entryIn(found, String(at))
+      if (place?.kind !== 'dir') continue
+      const listing = await this.#listing(place)
+      for (const path of paths) {
+        const entry = path === '' ? place : entryIn(listing, path.slice(path.lastIndexOf('/') + 1))
+        if (entry !== undefined) all.push([path, entry])
       }
+    }
+    return new Map(all.toSorted(([a], [b]) => a.length - b.length))
+  }
+
+  /** The outputs as they lay in the input root, for links between them. */
+  #unpacked(kept: ReadonlyMap<string, Entry>, { directory }: Wanted): Entry {
+    const top: Directory = new Map()
+    for (const [output, entry] of kept) {
+      const path = [...segmentsOf(directory), ...segmentsOf(output)]
+      const name = path.pop()
+      if (name === undefined) return entry
+      directoryAt(top, path)?.set(name, entry)
     }
     return this.#packed(top)
   }
@@ -154,8 +174,7 @@ export class ActionResults {
   }
 
   /**
-   * What a link leads to that names a place of the action from the root of its machine, as those to inputs do: nobody else
-   * has that place. Other links stay what they are.
+   * The target of an absolute link into the input root, since the client has no such path. Other links stay what they are.
    */
   async #led(entry: Entry | undefined, roots: Roots): Promise<Entry | undefined> {
     const path = entry?.kind === 'symlink' ? placeIn(entry.target) : undefined
@@ -193,13 +212,17 @@ export class ActionResults {
     if (entry?.kind !== 'file' || entry.digest === EMPTY_DIGEST) return nothing
     const raw =
       entry.size > INLINE_BYTES_MAX ? undefined : await this.#store.read(entry.digest, entry.size)
-    if (raw !== undefined) return { ...nothing, raw }
     refs.push(entry)
-    return { ...nothing, digest: digestMessage(entry) }
+    return { raw: raw ?? nothing.raw, digest: digestMessage(entry) }
   }
 
   /** Its tree is a blob of its own, with each directory once, whatever the order is in which they are found. */
-  async #directoryOf(path: string, entry: DirEntry, to: Described): Promise<Uint8Array> {
+  async #directoryOf(
+    path: string,
+    entry: DirEntry,
+    to: Described,
+    { hasDirectoryBlobs }: Wanted,
+  ): Promise<Uint8Array> {
     const children = new Map<Digest, Uint8Array>()
     const root = await this.#describe(entry, children, to)
     const tree = encode(
@@ -211,9 +234,15 @@ export class ActionResults {
     )
     const ref = await this.#store.put(tree)
     to.refs.push(ref)
+    if (hasDirectoryBlobs)
+      for (const bytes of [root, ...children.values()]) to.refs.push(await this.#store.put(bytes))
     return encode(
       set(OUTPUT_DIRECTORY.path, this.#roots.text.write(path)),
       set(OUTPUT_DIRECTORY.treeDigest, digestMessage(ref)),
+      set(
+        OUTPUT_DIRECTORY.rootDigest,
+        hasDirectoryBlobs ? digestMessage(refOfBytes(root)) : undefined,
+      ),
     )
   }
 
@@ -255,12 +284,12 @@ export class ActionResults {
 
 type Directory = Map<string, Entry | Directory>
 
-/** No output lies in another, so nothing but directories is on the way. */
-function directoryAt(top: Directory, path: readonly string[]): Directory {
+/** Undefined where the path leads into an output, which has all that is below it already. */
+function directoryAt(top: Directory, path: readonly string[]): Directory | undefined {
   let directory = top
   for (const name of path) {
-    const next = directory.get(name)
-    const below: Directory = next instanceof Map ? next : new Map()
+    const below = directory.get(name) ?? new Map()
+    if (!(below instanceof Map)) return undefined
     directory.set(name, below)
     directory = below
   }
@@ -281,8 +310,9 @@ const LINKS_MAX = 40
 
 /** The path below the root of its inputs to which the target of a link leads; undefined where it leads elsewhere. */
 function placeIn(target: string): string[] | undefined {
-  const root = [INPUTS, WORK].find((one) => target === one || target.startsWith(`${one}/`))
-  return root === undefined ? undefined : resolved(target.slice(root.length).split('/'))
+  return `${target}/`.startsWith(`${WORK}/`)
+    ? resolved(target.slice(WORK.length).split('/'))
+    : undefined
 }
 
 type FileEntry = Extract<Entry, { kind: 'file' }>

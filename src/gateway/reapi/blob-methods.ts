@@ -33,11 +33,12 @@ import {
   READ_ANSWER,
   refOf,
   STATUS_MESSAGE,
+  withSha256,
   WRITE,
   WRITE_ANSWER,
 } from './messages.ts'
 import { blobToRead, blobToWrite } from './resource-name.ts'
-import { DIRECTORY_BYTES_MAX, isStored } from './stored-blobs.ts'
+import { DIRECTORY_BYTES_MAX, isStored, missingOf } from './stored-blobs.ts'
 import type { ToldBlobs } from './told-blobs.ts'
 
 /** What a batch may hold. Messages of 4 MiB are what clients take. */
@@ -93,14 +94,8 @@ async function findMissing(
   request: Message,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
-  const absent: BlobRef[] = []
-  const seen = new Set<Digest>()
-  for (const digest of request.get(FIND_MISSING.digests)) {
-    const ref = refOf(digest)
-    if (seen.has(ref.digest)) continue
-    seen.add(ref.digest)
-    if (!(await isStored(blobs.store, ref))) absent.push(ref)
-  }
+  const refs = withSha256(request, FIND_MISSING).get(FIND_MISSING.digests).map(refOf)
+  const absent = await missingOf(blobs.store, refs)
   const missing = await mapLimited(absent, AT_ONCE, async (ref) =>
     blobs.told.has(ref) && (await isObtained(blobs, ref, signal)) ? [] : [digestMessage(ref)],
   )
@@ -133,34 +128,38 @@ async function updateBatch(
   request: Message,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
-  const responses = await mapLimited(request.get(BATCH_UPDATE.requests), AT_ONCE, async (one) => {
-    const ref = refOf(one.get(BATCH_UPDATE_ONE.digest))
-    let status: Uint8Array = OK
-    try {
-      const compressor = one.get(BATCH_UPDATE_ONE.compressor)
-      const data = one.get(BATCH_UPDATE_ONE.data)
-      if (compressor === COMPRESSOR.zstd)
-        await store.put(compressed.unpacked(Readable.from([data]), ref, signal), ref)
-      else if (compressor === COMPRESSOR.identity) await store.put(data, ref)
-      else
-        throw new GrpcError(
-          STATUS.invalidArgument,
-          `the compressor ${compressor} is not known here, only zstd (${COMPRESSOR.zstd}) is`,
-        )
-    } catch (error) {
-      status = statusMessage(error)
-    }
-    return encode(
-      set(BATCH_UPDATE_DONE.digest, digestMessage(ref)),
-      set(BATCH_UPDATE_DONE.status, status),
-    )
-  })
+  const responses = await mapLimited(
+    withSha256(request, BATCH_UPDATE).get(BATCH_UPDATE.requests),
+    AT_ONCE,
+    async (one) => {
+      const ref = refOf(one.get(BATCH_UPDATE_ONE.digest))
+      let status: Uint8Array = OK
+      try {
+        const compressor = one.get(BATCH_UPDATE_ONE.compressor)
+        const data = one.get(BATCH_UPDATE_ONE.data)
+        if (compressor === COMPRESSOR.zstd)
+          await store.put(compressed.unpacked(Readable.from([data]), ref, signal), ref)
+        else if (compressor === COMPRESSOR.identity) await store.put(data, ref)
+        else
+          throw new GrpcError(
+            STATUS.invalidArgument,
+            `the compressor ${compressor} is not known here, only zstd (${COMPRESSOR.zstd}) is`,
+          )
+      } catch (error) {
+        status = statusMessage(error)
+      }
+      return encode(
+        set(BATCH_UPDATE_DONE.digest, digestMessage(ref)),
+        set(BATCH_UPDATE_DONE.status, status),
+      )
+    },
+  )
   return encode(set(BATCH_UPDATE_ANSWER.responses, responses))
 }
 
 /** Without compression, which clients have to take: the bytes go no further than this machine. */
 async function readBatch(blobs: Blobs, request: Message, signal: AbortSignal): Promise<Uint8Array> {
-  const refs = request.get(BATCH_READ.digests).map(refOf)
+  const refs = withSha256(request, BATCH_READ).get(BATCH_READ.digests).map(refOf)
   const sizeBytes = refs.reduce((sum, { size }) => sum + size, 0)
   if (sizeBytes > BLOBS_BYTES_MAX)
     throw new GrpcError(
@@ -203,25 +202,60 @@ async function openBlob(
   throw new GrpcError(STATUS.notFound, `no node has ${digest}/${size}`)
 }
 
-/** All directories below one, each once. */
+/** All directories below one, each once, in pages. A page token is the number of directories before that page. */
 async function* getTree(blobs: Blobs, call: Call): AsyncGenerator<Uint8Array> {
-  const root = refOf((await requestOf(call)).get(GET_TREE.root))
-  const seen = new Set([root.digest])
-  const pending = [root]
-  let found: Uint8Array[] = []
-  for (let ref = pending.shift(); ref !== undefined; ref = pending.shift()) {
-    const bytes = await readWhole(blobs, ref, call.signal)
-    found.push(bytes)
+  const request = withSha256(await requestOf(call), GET_TREE)
+  const [asked, token] = [request.get(GET_TREE.pageSize), request.get(GET_TREE.pageToken)]
+  if (asked < 0 || !/^\d{0,15}$/.test(token))
+    throw new GrpcError(
+      STATUS.invalidArgument,
+      `page_size is ${asked} and page_token ${JSON.stringify(token)}; take the token from an earlier page`,
+    )
+  const pageSize = Math.min(asked || DIRECTORIES_PER_MESSAGE, DIRECTORIES_PER_MESSAGE)
+  let page: Uint8Array[] = []
+  let pageBytes = 0
+  let count = 0
+  for await (const bytes of directoriesBelow(
+    blobs,
+    refOf(request.get(GET_TREE.root)),
+    call.signal,
+  )) {
+    if (
+      page.length === pageSize ||
+      (page.length > 0 && pageBytes + bytes.byteLength > BLOBS_BYTES_MAX)
+    ) {
+      yield encode(
+        set(GET_TREE_ANSWER.directories, page),
+        set(GET_TREE_ANSWER.nextPageToken, String(count)),
+      )
+      page = []
+      pageBytes = 0
+    }
+    if (count++ < Number(token)) continue
+    page.push(bytes)
+    pageBytes += bytes.byteLength
+  }
+  yield encode(set(GET_TREE_ANSWER.directories, page))
+}
+
+/** Leaves out the directories that no node has, as the API demands. Throws where the root is one of them. */
+async function* directoriesBelow(
+  blobs: Blobs,
+  root: BlobRef,
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array> {
+  const found = new Map([[root.digest, root]])
+  for (const ref of found.values()) {
+    const bytes = await readWhole(blobs, ref, signal).catch((error: unknown) => {
+      if (ref === root || grpcErrorOf(error).status !== STATUS.notFound) throw error
+    })
+    if (bytes === undefined) continue
+    yield bytes
     for (const node of new Message(bytes).get(DIRECTORY.directories)) {
       const child = refOf(node.get(DIRECTORY_NODE.digest))
-      if (!seen.has(child.digest)) pending.push(child)
-      seen.add(child.digest)
+      if (!found.has(child.digest)) found.set(child.digest, child)
     }
-    if (found.length < DIRECTORIES_PER_MESSAGE) continue
-    yield encode(set(GET_TREE_ANSWER.directories, found))
-    found = []
   }
-  if (found.length > 0) yield encode(set(GET_TREE_ANSWER.directories, found))
 }
 
 // ---- one blob as a stream

@@ -24,10 +24,10 @@ import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { unary } from '../grpc/unary.ts'
 import { eventsOf, type Requests } from '../requests.ts'
-import { digestMessage, PAIR, SHA256, STATUS_MESSAGE } from './messages.ts'
+import { digestMessage, PAIR, SHA256, STATUS_MESSAGE, withSha256 } from './messages.ts'
 
 const ASSETS = 'build.bazel.remote.asset.v1'
-export const FETCH_BLOB = { uris: texts(4), qualifiers: parts(5) }
+export const FETCH_BLOB = { uris: texts(4), qualifiers: parts(5), digestFunction: int(6) }
 export const FETCH_BLOB_ANSWER = {
   status: part(1),
   uri: text(2),
@@ -36,6 +36,8 @@ export const FETCH_BLOB_ANSWER = {
 }
 /** Hashes of the file, as browsers write them. Any one of them is enough. */
 const CHECKSUM = 'checksum.sri'
+/** Qualifiers that name a commit or a part of what is at the URL. */
+const SELECTS_CONTENT = /^(?:vcs\.|directory$)/
 /** Bounds the hashes of one file, which may differ between systems. */
 const CHECKSUMS_MAX = 16
 /** Bounds the addresses of one file, as a derivation does. */
@@ -59,15 +61,14 @@ export interface DownloadDeps {
   fetch(urls: readonly string[], path: string, signal: AbortSignal): Promise<string | undefined>
   /** Brings entries into the store. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
-  /** Rejects for a client that may not build here. */
-  readonly clientOf: (call: Call) => Promise<{ readonly requests: Requests }>
+  readonly clientOf: (call: Call) => { readonly requests: Requests }
 }
 
 export const downloadMethods = (deps: DownloadDeps): [path: string, Method][] => [
   [
     `/${ASSETS}.Fetch/FetchBlob`,
     unary(async (request, call) => {
-      const urls = request.get(FETCH_BLOB.uris).slice(0, URLS_MAX)
+      const urls = withSha256(request, FETCH_BLOB).get(FETCH_BLOB.uris).slice(0, URLS_MAX)
       const ref = await download(deps, { urls, checksums: checksumsIn(request) }, call)
       return encode(
         set(FETCH_BLOB_ANSWER.status, encode(set(STATUS_MESSAGE.code, STATUS.ok))),
@@ -79,17 +80,31 @@ export const downloadMethods = (deps: DownloadDeps): [path: string, Method][] =>
   ],
 ]
 
+/** Throws MESH0210 for a qualifier that asks for other bytes than the URL gives, or for a hash that cannot be checked. */
 function checksumsIn(request: Message): Checksum[] {
-  return request
-    .get(FETCH_BLOB.qualifiers)
+  const qualifiers = request.get(FETCH_BLOB.qualifiers)
+  const names = qualifiers.map((qualifier) => qualifier.get(PAIR.name))
+  const refused = names.find((name) => SELECTS_CONTENT.test(name))
+  if (refused !== undefined)
+    throw new MeshError(
+      'MESH0210',
+      `the qualifier ${refused} is not supported; name a file by its URL`,
+    )
+  const words = qualifiers
     .filter((qualifier) => qualifier.get(PAIR.name) === CHECKSUM)
     .flatMap((qualifier) => qualifier.get(PAIR.value).split(/\s+/))
-    .flatMap((word) => {
-      const [, algorithm = '', hash = ''] =
-        /^(sha(?:1|256|384|512))-([A-Za-z0-9+/]+=*)/.exec(word) ?? []
-      return hash === '' ? [] : [{ algorithm, hex: Buffer.from(hash, 'base64').toString('hex') }]
-    })
-    .slice(0, CHECKSUMS_MAX)
+    .filter((word) => word !== '')
+  const checksums = words.flatMap((word) => {
+    const [, algorithm = '', hash = ''] =
+      /^(sha(?:1|256|384|512))-([A-Za-z0-9+/]+=*)/.exec(word) ?? []
+    return hash === '' ? [] : [{ algorithm, hex: Buffer.from(hash, 'base64').toString('hex') }]
+  })
+  if (checksums.length === 0 && words.length > 0)
+    throw new MeshError(
+      'MESH0210',
+      `${CHECKSUM} is ${JSON.stringify(words[0])}; known are sha1, sha256, sha384 and sha512`,
+    )
+  return checksums.slice(0, CHECKSUMS_MAX)
 }
 
 async function download(
@@ -105,7 +120,7 @@ async function download(
     const size = await deps.store.sizeOf(digest)
     if (size !== undefined) return { digest, size }
   }
-  const { requests } = await deps.clientOf(call)
+  const { requests } = deps.clientOf(call)
   const last = urls[0]?.split(/[?#]/)[0]?.split('/').at(-1)
   const name = DerivationName.safeParse(last).data ?? 'download'
   const refusals: string[] = []

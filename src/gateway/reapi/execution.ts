@@ -3,51 +3,36 @@
  * connection finds its operation again; one that does not come back ends it.
  */
 import assert from 'node:assert/strict'
-import { sleep, type Clock, type Timer } from '../../base/clock.ts'
+import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { plural } from '../../base/units.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
-import {
-  PRIORITY_DEFAULT,
-  type AttemptView,
-  type Failure,
-  type JobView,
-  type RequestView,
-} from '../../wire/api.ts'
+import { PRIORITY_DEFAULT, RequestView, type JobView } from '../../wire/api.ts'
 import { answered } from '../../wire/answered.ts'
 import { parseWith } from '../../wire/cbor.ts'
 import { GraphJson } from '../../wire/derivation.ts'
 import { ImageView } from '../../wire/images.ts'
-import { parseCid, type BlobRef, type Digest } from '../../wire/digest.ts'
-import { entryIn, type Entry, type Tree } from '../../wire/tree.ts'
+import type { BlobRef } from '../../wire/digest.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
-import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
+import { GrpcError, STATUS } from '../grpc/status.ts'
 import { eventsOf, type Requests } from '../requests.ts'
 import { actionOf, derivationOf, type ActionDerivation } from './action-derivation.ts'
-import { ActionResults, type Ended } from './action-result.ts'
-import type { Blobs } from './blob-methods.ts'
+import { ActionResults } from './action-result.ts'
 import { BYTES_AS_LATIN, UNICODE, type ClientText } from './client-text.ts'
-import { metadataOf } from './executed-metadata.ts'
-import { InputRoots, MissingBlobs } from './input-roots.ts'
-import { KnownResults } from './known-results.ts'
+import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
+import { InputRoots } from './input-roots.ts'
+import { KnownResults, type Result } from './known-results.ts'
 import {
   anyMessage,
   API,
   digestMessage,
   EXECUTE,
-  EXECUTE_RESPONSE,
   EXECUTION_POLICY,
   OPERATION,
   OPERATION_METADATA,
-  PRECONDITION_FAILURE,
   refOf,
   STAGE,
-  STATUS_MESSAGE,
-  VIOLATION,
 } from './messages.ts'
-import { asProperties } from './platform.ts'
 import { callerOf, type Caller } from './request-metadata.ts'
 import { ToldBlobs } from './told-blobs.ts'
 
@@ -59,34 +44,30 @@ const LEFT_MS = 10_000
 const GIVEN_UP_MS = 1_000
 /** How long an action waits for a root that is not reached. */
 const ROOT_MS = 5 * 60_000
-/** How long the directories of a failed build are looked for, and how often. */
-const KEPT_MS = 3_000
-const RETRY_MS = 50
 /** Under way; and those that have ended, for clients that lost their connection meanwhile. */
 const OPERATIONS_MAX = 10_000
 const ENDED_MAX = 1_000
 
-export interface ExecutionDeps extends Blobs {
-  readonly clock: Clock
+export interface ExecutionDeps extends ResponseDeps {
   readonly random: Random
   /** What builds are for that do not say it. */
   readonly system: string
-  /** Names what builds find on the nodes of the mesh. */
-  readonly environments: () => Promise<string>
-  /** Brings entries into the store, with all that is below them. */
-  obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
+  /** Changes whenever a result that was a cache hit may be none any more. */
+  readonly cacheStamp: () => Promise<string>
 }
 
-/** What is known of actions whose clients write text in one way. */
-interface Speaker {
-  readonly text: ClientText
-  readonly roots: InputRoots
-  readonly results: ActionResults
+/** The caller of a method, after its rights were checked. */
+export interface Client {
+  readonly user: string
+  readonly requests: Requests
+  readonly headers: Call['headers']
 }
 
 interface Operation {
   readonly speaker: Speaker
   readonly name: string
+  /** The user of its request. */
+  readonly user: string
   readonly action: BlobRef
   /** Goes on when nobody waits for it. */
   readonly isDetached: boolean
@@ -100,10 +81,11 @@ interface Operation {
   readonly listeners: Set<() => void>
 }
 
-interface Asked {
-  readonly requests: Requests
-  readonly request: Message
-  readonly headers: Call['headers']
+/** What is known of actions whose clients write text in one way. */
+interface Speaker {
+  readonly text: ClientText
+  readonly roots: InputRoots
+  readonly results: ActionResults
 }
 
 async function imageNamed(requests: Requests, name: string): Promise<ImageView> {
@@ -139,11 +121,11 @@ export class Executions {
   }
 
   /** Throws RESOURCE_EXHAUSTED. */
-  begin({ request, headers, requests }: Asked): Operation {
+  begin(request: Message, { user, requests, headers }: Client): Operation {
     const name = randomId(this.#deps.random, 'r')
     const caller = callerOf(headers)
     return this.#start(
-      { name, action: refOf(request.get(EXECUTE.action)), caller },
+      { name, user, action: refOf(request.get(EXECUTE.action)), caller },
       requests,
       async (operation) => {
         const isFresh = request.get(EXECUTE.skipCacheLookup)
@@ -151,7 +133,6 @@ export class Executions {
           name: caller.derivation,
           isFresh,
           hasDirectories: caller.makesDirectories,
-          hasCopies: caller.tellsLinks,
         })
         const { derivation } = action
         const wanted = [derivation.name]
@@ -160,41 +141,50 @@ export class Executions {
           graph: parseWith(GraphJson, graph, 'the action'),
           priority: priorityOf(request),
           takesCopy: true,
+          replacesCached: isFresh && action.isCacheable,
         })
         return action
       },
     )
   }
 
-  /** Also one that this node had before it was started again. Throws NOT_FOUND. */
-  async find(
-    name: string,
-    { requests, headers }: Pick<Asked, 'requests' | 'headers'>,
-  ): Promise<Operation> {
+  /**
+   * Also one that this node had before it was started again. The owner of the request decides whether another user may read
+   * it. Throws NOT_FOUND and MESH0603.
+   */
+  async find(name: string, { user, requests, headers }: Client): Promise<Operation> {
     const known = this.#operations.get(name)
-    if (known !== undefined) return known
-    const { status, body } = await requests.ask(`/api/requests/${encodeURIComponent(name)}/graph`)
-    const graph = status === 200 ? parseWith(GraphJson, JSON.parse(body), 'graph') : undefined
+    if (known?.user === user) return known
+    const answer = await requests.ask(`${pathOf(name)}/graph`)
+    // After NOT_FOUND a client submits its action anew, and that waits for a root that is not reached.
+    const isUnknown = known === undefined && ![200, 403].includes(answer.status)
+    const graph = isUnknown ? undefined : parseWith(GraphJson, answered(answer), 'graph')
     const [derivation] = graph?.derivations ?? []
     const action = derivation && actionOf(derivation)
     if (derivation === undefined || action === undefined)
       throw new GrpcError(STATUS.notFound, `there is no operation ${JSON.stringify(name)}`)
+    if (known !== undefined) return known
     const caller = callerOf(headers)
+    const request = parseWith(RequestView, answered(await requests.ask(pathOf(name))), 'request')
     return (
       this.#operations.get(name) ??
-      this.#start({ name, action, caller }, requests, (operation) =>
+      this.#start({ name, user: request.user, action, caller }, requests, (operation) =>
         this.#derive(operation, requests, {
           name: derivation.name,
           isFresh: derivation.run.cache === false,
           hasDirectories: caller.makesDirectories,
-          hasCopies: caller.tellsLinks,
         }),
       )
     )
   }
 
   #start(
-    { name, action, caller }: Pick<Operation, 'name' | 'action'> & { readonly caller: Caller },
+    {
+      name,
+      user,
+      action,
+      caller,
+    }: Pick<Operation, 'name' | 'user' | 'action'> & { readonly caller: Caller },
     requests: Requests,
     submit: (operation: Operation) => Promise<ActionDerivation>,
   ): Operation {
@@ -203,6 +193,7 @@ export class Executions {
     const operation: Operation = {
       speaker: this.#speakerOf(caller),
       name,
+      user,
       action,
       isDetached: caller.cancelsByCall,
       stage: STAGE.unknown,
@@ -234,15 +225,24 @@ export class Executions {
     })
   }
 
-  /** Whoever waits for it is told that it was cancelled. */
-  cancel({ abort }: Operation): void {
-    abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
+  /** Clients that wait for it are told that it was cancelled. Throws as `find` does. */
+  async cancel(name: string, client: Client): Promise<void> {
+    const { user, abort } = await this.find(name, client)
+    if (user !== client.user) answered(await client.requests.cancel(name))
+    else abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
   }
 
-  /** What the operation is now, then what it becomes, up to its end. */
-  async *watch(operation: Operation, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-    operation.watchers += 1
-    operation.leaving?.cancel()
+  /** What the operation is now, then what it becomes, up to its end. Only its own user keeps it alive, or ends it by leaving. */
+  async *watch(
+    operation: Operation,
+    signal: AbortSignal,
+    { user }: Pick<Client, 'user'>,
+  ): AsyncGenerator<Uint8Array> {
+    const isOwn = user === operation.user
+    if (isOwn) {
+      operation.watchers += 1
+      operation.leaving?.cancel()
+    }
     try {
       for (;;) {
         const changed = this.#change(operation, signal)
@@ -253,8 +253,12 @@ export class Executions {
         signal.throwIfAborted()
       }
     } finally {
-      operation.watchers -= 1
-      if (operation.watchers === 0 && operation.response === undefined && !operation.isDetached) {
+      if (
+        isOwn &&
+        --operation.watchers === 0 &&
+        operation.response === undefined &&
+        !operation.isDetached
+      ) {
         const { reason }: { readonly reason: unknown } = signal
         const isGivenUp = reason instanceof GrpcError && reason.status === STATUS.cancelled
         operation.leaving = this.#deps.clock.setTimer(isGivenUp ? GIVEN_UP_MS : LEFT_MS, () =>
@@ -289,24 +293,19 @@ export class Executions {
       operation.stage = STAGE.queued
       wake(operation)
       const { ended, job } = await this.#follow(operation, requests)
-      const attempt = decisiveAttempt(job?.attempts ?? [])
-      const isCached = job?.cached === true
-      const { speaker } = operation
-      const response = {
-        digest: operation.action.digest,
-        speaker,
-        action,
-        ended,
-        attempt,
-        isCached,
-      }
-      operation.response =
-        ended.state === 'done'
-          ? await this.#done(operation, response)
-          : await this.#failed(operation, response)
+      const { speaker, abort } = operation
+      const response = await responseOf(
+        { ...this.#deps, ...speaker },
+        { action, ended, job },
+        abort.signal,
+      )
+      this.told.add(response.result.refs)
+      // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
+      if (ended.state === 'done' && action.isCacheable && action.derivation.image === undefined)
+        await this.#remember(operation, action, response.result)
+      operation.response = response.bytes
     } catch (error) {
-      operation.response =
-        error instanceof MissingBlobs ? missingResponse(error.refs) : failedResponse(error)
+      operation.response = errorResponse(error)
     }
     operation.stage = STAGE.completed
     wake(operation)
@@ -359,96 +358,18 @@ export class Executions {
     )
   }
 
-  async #done(operation: Operation, response: Response): Promise<Uint8Array> {
-    const [left] = Object.values(response.ended.outputs).flatMap((made) => Object.values(made))
-    if (left?.kind !== 'dir') throw new MeshError('MESH0403', 'the action left no directory')
-    await this.#deps.obtainAll([left], operation.abort.signal)
-    return this.#respond(response, { exitCode: 0, left })
-  }
-
-  /** A command that failed is an answer; all else is an error, with what the command has printed until then. */
-  async #failed(operation: Operation, response: Response): Promise<Uint8Array> {
-    const [failure] = response.ended.failures
-    // A client would begin a cancelled action anew.
-    if (failure === undefined)
-      throw new GrpcError(
-        STATUS.failedPrecondition,
-        `MESH0304: somebody has cancelled the request ${operation.name}`,
-      )
-    const { roots } = operation.speaker
-    if (failure.code === 'MESH0501') roots.forget()
-    const kept = await this.#keptOf(roots, failure.kept, operation.abort.signal)
-    const left = entryIn(kept, 'out')
-    const exitCode = response.attempt?.exitCode ?? 1
-    const ended = {
-      exitCode,
-      left: left?.kind === 'dir' ? left : undefined,
-      logTail: failure.logTail,
-    }
-    if (failure.code === 'MESH0401') return this.#respond(response, ended)
-    const message = `${failure.code}: ${asProperties(failure.message)}; see: mesh why ${failure.job}`
-    const work = entryIn(kept, 'work')
-    return this.#respond(response, { ...ended, work, status: statusOf(failure), message })
-  }
-
-  /** What a failed build has left in its directory for outputs: `out` of the script, and `work` of the action. */
-  async #keptOf(roots: InputRoots, kept: string | undefined, signal: AbortSignal): Promise<Tree> {
-    const digest = kept === undefined ? undefined : parseCid(kept)?.digest
-    if (digest === undefined || !(await this.#isObtained(digest, signal))) return []
-    const listing = await roots.listing({ kind: 'dir', digest, size: 0 })
-    const out = entryIn(listing, 'out')
-    return out?.kind === 'dir' ? roots.listing(out) : []
-  }
-
-  /** The mesh hears of what a node keeps a moment after it hears of the failure. */
-  async #isObtained(digest: Digest, signal: AbortSignal): Promise<boolean> {
-    const { clock } = this.#deps
-    const untilMs = clock.nowMs() + KEPT_MS
-    const options = { size: undefined, isTree: true }
-    while ((await this.#deps.obtain(digest, options, signal)) === undefined) {
-      if (clock.nowMs() > untilMs) return false
-      await sleep(clock, RETRY_MS, signal)
-    }
-    return true
-  }
-
-  async #respond(
-    { digest, speaker, action, ended, attempt, isCached }: Response,
-    {
-      status = STATUS.ok,
-      message = '',
-      ...left
-    }: Omit<Ended, 'metadata'> & {
-      readonly status?: number
-      readonly message?: string
-    },
-  ): Promise<Uint8Array> {
-    const metadata = metadataOf(ended, attempt)
-    const result = await speaker.results.resultOf(action, { ...left, metadata })
-    this.told.add(result.refs)
-    const { run, image } = action.derivation
-    // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
-    const isLasting = run.cache !== false && image === undefined
-    if (left.exitCode === 0 && status === STATUS.ok && isLasting)
-      await this.known.add(digest, result, speaker)
-    return encode(
-      set(EXECUTE_RESPONSE.result, result.bytes),
-      set(EXECUTE_RESPONSE.isCached, isCached),
-      set(EXECUTE_RESPONSE.status, statusMessage(status, message)),
-      set(EXECUTE_RESPONSE.message, message),
-    )
+  async #remember(
+    { action, user, speaker: { text } }: Operation,
+    { derivation }: ActionDerivation,
+    result: Result,
+  ): Promise<void> {
+    if (derivation.run.cache === false) this.known.expireStamp()
+    this.known.forgetUploaded(action.digest, { text, user })
+    await this.known.add(action.digest, result, { text })
   }
 }
 
-interface Response {
-  /** Of the action, as its client knows it. */
-  readonly digest: Digest
-  readonly speaker: Speaker
-  readonly action: ActionDerivation
-  readonly ended: RequestView
-  readonly attempt: AttemptView | undefined
-  readonly isCached: boolean
-}
+const pathOf = (name: string): string => `/api/requests/${encodeURIComponent(name)}`
 
 function wake({ listeners }: Operation): void {
   for (const listener of listeners) listener()
@@ -474,40 +395,4 @@ export function operationMessage({ name, action, stage, response }: Operation): 
 function priorityOf(request: Message): number {
   const priority = request.get(EXECUTE.policy)?.get(EXECUTION_POLICY.priority) ?? 0
   return Math.min(100, Math.max(0, PRIORITY_DEFAULT - priority))
-}
-
-/**
- * Clients try again after nearly every status, up to ten times and without a word to their user. The mesh has done so by
- * itself where that helps: all but a lost blob or machine is told by a status after which they do not. A client tells a test
- * that ran for too long from one that could not be run by DEADLINE_EXCEEDED.
- */
-function statusOf({ code, message }: Failure): number {
-  if (['MESH0501', 'MESH0505', 'MESH0506'].includes(code)) return STATUS.unavailable
-  const isTooLong = code === 'MESH0402' && message.includes('run.timeout')
-  return isTooLong ? STATUS.deadlineExceeded : STATUS.failedPrecondition
-}
-
-const statusMessage = (status: number, message: string, ...details: Uint8Array[]): Uint8Array =>
-  encode(
-    set(STATUS_MESSAGE.code, status),
-    set(STATUS_MESSAGE.message, message),
-    set(STATUS_MESSAGE.details, details),
-  )
-
-function failedResponse(error: unknown): Uint8Array {
-  const { status, message } = grpcErrorOf(error)
-  return encode(set(EXECUTE_RESPONSE.status, statusMessage(status, message)))
-}
-
-/** Clients upload what is named here, and try again. */
-function missingResponse(refs: readonly BlobRef[]): Uint8Array {
-  const violations = refs.map(({ digest, size }) =>
-    encode(set(VIOLATION.type, 'MISSING'), set(VIOLATION.subject, `blobs/${digest}/${size}`)),
-  )
-  const failure = encode(set(PRECONDITION_FAILURE.violations, violations))
-  const details = anyMessage('google.rpc.PreconditionFailure', failure)
-  const message = `the action lacks ${plural(refs.length, 'blob')}`
-  return encode(
-    set(EXECUTE_RESPONSE.status, statusMessage(STATUS.failedPrecondition, message, details)),
-  )
 }

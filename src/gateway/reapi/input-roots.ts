@@ -5,11 +5,19 @@ import { plural } from '../../base/units.ts'
 import { mapLimited } from '../../files/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/digest.ts'
-import { decodeTree, encodeTree, type Entry, type Tree, type TreeEntry } from '../../wire/tree.ts'
+import {
+  blobOf,
+  decodeTree,
+  encodeTree,
+  type Entry,
+  type Tree,
+  type TreeEntry,
+} from '../../wire/tree.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { UNICODE, type ClientText } from './client-text.ts'
 import { DIRECTORY, DIRECTORY_NODE, FILE_NODE, refOf, SYMLINK_NODE } from './messages.ts'
-import { DIRECTORY_BYTES_MAX, isStored, readStored } from './stored-blobs.ts'
+import { DIRECTORY_BYTES_MAX, missingOf, readStored } from './stored-blobs.ts'
+import { checkNodeProperties } from './node-properties.ts'
 
 /** Directories that are known as trees: of a build most stay as they are from action to action. */
 const KNOWN_MAX = 50_000
@@ -106,23 +114,28 @@ export class InputRoots {
     const bytes = await readStored(this.#store, ref)
     if (bytes === undefined) return { entry: { kind: 'dir', ...ref }, missing: [ref] }
     const directory = new Message(bytes)
+    checkNodeProperties(directory.get(DIRECTORY.properties), { name: 'a directory', mode: 0o755 })
     const missing: BlobRef[] = []
     const { text } = this
     const files = directory.get(DIRECTORY.files).map((node): TreeEntry => {
       const executable = node.get(FILE_NODE.isExecutable)
       const file = refOf(node.get(FILE_NODE.digest))
-      return {
-        name: text.read(node.get(FILE_NODE.name)),
-        entry: { kind: 'file', ...file, executable },
-      }
+      const name = text.read(node.get(FILE_NODE.name))
+      checkNodeProperties(node.get(FILE_NODE.properties), {
+        name,
+        mode: executable ? 0o755 : 0o644,
+      })
+      return { name, entry: { kind: 'file', ...file, executable } }
     })
     const symlinks = directory.get(DIRECTORY.symlinks).map((node): TreeEntry => {
       const target = text.read(node.get(SYMLINK_NODE.target))
-      return { name: text.read(node.get(SYMLINK_NODE.name)), entry: { kind: 'symlink', target } }
+      const name = text.read(node.get(SYMLINK_NODE.name))
+      checkNodeProperties(node.get(SYMLINK_NODE.properties), { name, mode: 0o777 })
+      return { name, entry: { kind: 'symlink', target } }
     })
-    for (const { entry } of files)
-      if (entry.kind === 'file' && !(await isStored(this.#store, entry)))
-        missing.push({ digest: entry.digest, size: entry.size })
+    const blobs = files.flatMap(({ entry }) => blobOf(entry) ?? [])
+    for (const { digest, size } of await missingOf(this.#store, blobs))
+      missing.push({ digest, size })
     if (files.some(({ entry }) => entry.kind === 'file' && entry.digest === EMPTY_DIGEST))
       await this.#putEmpty()
     const directories = await mapLimited(

@@ -1,20 +1,20 @@
 /**
  * Results of actions that were run or found for clients of this node, so that they hear of them without a request. A result
- * counts as long as builds would find the same machines, and all that it names is in the store. What a client has built
+ * counts as long as the root's cache stamp stays the same, and all that it names is in the store. What a client has built
  * itself is for its own user alone.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { ClientText } from './client-text.ts'
-import { isStored } from './stored-blobs.ts'
+import { missingOf } from './stored-blobs.ts'
 
 /** In memory, of all results together. */
 const RESULTS_BYTES_MAX = 64 * 1024 * 1024
 /** What a digest takes there. */
 const REF_BYTES = 200
-/** The environments of the mesh are looked at again after this. */
-const LOOK_MS = 5_000
+/** The root is asked for its cache stamp again after this. */
+const STAMP_MS = 500
 
 export interface Result {
   /** `ActionResult`. */
@@ -32,27 +32,32 @@ interface Teller {
 interface Deps {
   readonly clock: Clock
   readonly store: BlobStore
-  /** Names what builds find on the nodes of the mesh. */
-  readonly environments: () => Promise<string>
+  /** Changes whenever a result that was a cache hit may be none any more. */
+  readonly cacheStamp: () => Promise<string>
 }
 
 export class KnownResults {
   readonly #deps: Deps
   /** Those that were added first come first. */
-  readonly #results = new Map<string, Result & { readonly environments: string }>()
+  readonly #results = new Map<string, Result & { readonly stamp: string }>()
   #bytes = 0
-  #looked: { readonly atMs: number; readonly environments: Promise<string | undefined> } | undefined
+  #looked: { readonly atMs: number; readonly stamp: Promise<string | undefined> } | undefined
 
   constructor(deps: Deps) {
     this.#deps = deps
   }
 
+  /** A result that has just replaced another has changed the stamp. */
+  expireStamp(): void {
+    this.#looked = undefined
+  }
+
   async add(action: Digest, { bytes, refs }: Result, { text, user }: Teller): Promise<void> {
-    const environments = await this.#environments()
-    if (environments === undefined) return
+    const stamp = await this.#stamp()
+    if (stamp === undefined) return
     const key = keyOf(action, { text, user })
     this.#forget(key)
-    this.#results.set(key, { bytes, refs, environments })
+    this.#results.set(key, { bytes, refs, stamp })
     this.#bytes += bytesOf({ bytes, refs })
     for (const oldest of this.#results.keys()) {
       if (this.#bytes <= RESULTS_BYTES_MAX) return
@@ -62,20 +67,23 @@ export class KnownResults {
 
   async find(action: Digest, { text, user }: Teller): Promise<Uint8Array | undefined> {
     return (
-      (await this.#find(keyOf(action, { text }))) ??
-      (await this.#find(keyOf(action, { text, user })))
+      (await this.#find(keyOf(action, { text, user }))) ??
+      (await this.#find(keyOf(action, { text })))
     )
   }
 
+  /** Drops what the user has uploaded for the action, since the mesh has now given that user a result. */
+  forgetUploaded(action: Digest, teller: Teller): void {
+    this.#forget(keyOf(action, teller))
+  }
+
   async areHere(refs: readonly BlobRef[]): Promise<boolean> {
-    for (const ref of refs) if (!(await isStored(this.#deps.store, ref))) return false
-    return true
+    return (await missingOf(this.#deps.store, refs)).length === 0
   }
 
   async #find(key: string): Promise<Uint8Array | undefined> {
     const result = this.#results.get(key)
-    if (result === undefined || result.environments !== (await this.#environments()))
-      return undefined
+    if (result === undefined || result.stamp !== (await this.#stamp())) return undefined
     return (await this.areHere(result.refs)) ? result.bytes : undefined
   }
 
@@ -86,12 +94,12 @@ export class KnownResults {
   }
 
   /** Undefined while the mesh does not tell: then nothing is known of any result. */
-  #environments(): Promise<string | undefined> {
-    const { clock, environments } = this.#deps
+  #stamp(): Promise<string | undefined> {
+    const { clock, cacheStamp } = this.#deps
     const nowMs = clock.nowMs()
-    if (this.#looked === undefined || nowMs - this.#looked.atMs > LOOK_MS)
-      this.#looked = { atMs: nowMs, environments: environments().catch(() => undefined) }
-    return this.#looked.environments
+    if (this.#looked === undefined || nowMs - this.#looked.atMs > STAMP_MS)
+      this.#looked = { atMs: nowMs, stamp: cacheStamp().catch(() => undefined) }
+    return this.#looked.stamp
   }
 }
 

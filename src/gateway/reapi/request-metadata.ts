@@ -13,8 +13,6 @@ const HEADER_CHARS_MAX = 8 * 1024
 const NAME_CHARS_MAX = 256
 /** Names of these tools, to which their users may add something. */
 const BUILDBOX = /^(?:recc|trexe)\b/
-/** Please, and the tool of BuildBox that runs any command. */
-const TELLS_LINKS = /^(?:please|trexe)\b/
 
 export interface Caller {
   /** The name of the derivation: `CppCompile`. */
@@ -24,8 +22,6 @@ export interface Caller {
   readonly text: ClientText
   /** Bazel makes the directories that an action is to fill before it runs one, and its rules count on that. */
   readonly makesDirectories: boolean
-  /** Its rules may treat a link as another thing than a file. Those of Bazel find links in its own sandbox as well. */
-  readonly tellsLinks: boolean
   /** The tools of BuildBox cancel an action that they no longer want; others hang up, as one may that comes back later. */
   readonly cancelsByCall: boolean
 }
@@ -42,7 +38,6 @@ export function callerOf(headers: IncomingHttpHeaders): Caller {
     request: request.slice(0, NAME_CHARS_MAX),
     text: writing,
     makesDirectories: tool === 'bazel',
-    tellsLinks: TELLS_LINKS.test(tool),
     cancelsByCall: BUILDBOX.test(tool),
   }
 }

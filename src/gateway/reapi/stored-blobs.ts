@@ -12,6 +12,19 @@ export async function isStored(
   return digest === EMPTY_DIGEST || (await store.sizeOf(digest)) === size
 }
 
+/** Those that are not here, without duplicates. For the others the question counts as a use, so the collector spares them. */
+export async function missingOf(
+  store: Pick<BlobStore, 'sizeOf' | 'missing'>,
+  refs: readonly BlobRef[],
+): Promise<BlobRef[]> {
+  const asked = refs.filter(({ digest }) => digest !== EMPTY_DIGEST)
+  const missing = new Map((await store.missing(asked)).map((ref) => [ref.digest, ref]))
+  // The store goes by the digest alone.
+  for (const ref of asked)
+    if (!missing.has(ref.digest) && !(await isStored(store, ref))) missing.set(ref.digest, ref)
+  return [...missing.values()]
+}
+
 /** The bytes of a message; undefined where it is not here. */
 export async function readStored(
   store: Pick<BlobStore, 'read'>,

@@ -16,28 +16,33 @@ export function segmentsOf(path: string): string[] {
   throw new MeshError('MESH0210', `the path ${JSON.stringify(path)} leads out of the action`)
 }
 
-/**
- * The outputs that lie in no other output, by the directory that they are in. The script keeps those of each directory in
- * a place of their own, named by its number: so a result has two trees, however deep its outputs lie.
- */
-export function placesOf(outputs: readonly string[]): string[][] {
+/** Outputs of one directory, which the script keeps together. */
+export interface Place {
+  /** Below the working directory, as are the paths; empty for that itself. */
+  readonly parent: string
+  /** An empty path is the working directory, which has a place to itself. */
+  readonly paths: readonly string[]
+  /** They lie in another output, or hold the others: moving them would change that. */
+  readonly isCopied: boolean
+}
+
+/** Each place is named by its number, so a result has two trees however deep its outputs lie. */
+export function placesOf(outputs: readonly string[]): Place[] {
   const all = new Set(outputs.map((output) => segmentsOf(output).join('/')))
-  const places = new Map<string, string[]>()
-  for (const output of [...all].toSorted()) {
-    let isInside = false
-    for (let at = output.lastIndexOf('/'); at > 0; at = output.lastIndexOf('/', at - 1))
-      isInside ||= all.has(output.slice(0, at))
-    if (isInside) continue
-    const parent = output.slice(0, output.lastIndexOf('/') + 1)
-    const place = places.get(parent)
-    if (place === undefined) places.set(parent, [output])
-    else place.push(output)
-  }
-  return [...places.values()]
+  const hasWhole = all.delete('')
+  const parentOf = (path: string): string => path.slice(0, Math.max(0, path.lastIndexOf('/')))
+  const isInside = (parent: string): boolean =>
+    parent !== '' && (all.has(parent) || isInside(parentOf(parent)))
+  const places = [...Map.groupBy([...all].toSorted(), parentOf)].map(([parent, paths]): Place => ({
+    parent,
+    paths,
+    isCopied: isInside(parent),
+  }))
+  return hasWhole ? [...places, { parent: '', paths: [''], isCopied: true }] : places
 }
 
 /**
- * What the script of the action copies (action-script.ts). `outputs` are paths below `directory`; those in `made` are
+ * What the action starts with (action-script.ts). `outputs` are paths below `directory`; those in `made` are
  * directories from the beginning.
  */
 export async function workingTree(
@@ -89,8 +94,7 @@ async function layOut(
     left.delete(name)
     if (place !== undefined && entry.kind === 'dir')
       entries.push({ name, entry: await layOut(roots, entry, place) })
-    // What is at the place of an output makes way for it.
-    else if (place === undefined || place.size > 0) entries.push({ name, entry })
+    else entries.push({ name, entry })
   }
   for (const [name, place] of left)
     if (place.size > 0) entries.push({ name, entry: await layOut(roots, undefined, place) })

@@ -124,7 +124,8 @@ interface Asked {
 export const requestsOf = (door: ApiDoor, from: Incoming, by: Asker): Requests => ({
   submit: (id, submission) => door.accept(id, submission, from),
   cancel: (id) => door.answer({ verb: 'POST', path: `/api/requests/${id}/cancel`, body: '', by }),
-  ask: (path) => door.answer({ verb: 'GET', path, body: '', by }),
+  ask: (path, body) =>
+    door.answer({ verb: body === undefined ? 'GET' : 'POST', path, body: body ?? '', by }),
   events: (id, signal) => door.events(id, by, signal),
   log: (job, signal) =>
     door.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),

@@ -1,5 +1,6 @@
 /** Whose program is at the other end of a connection within this machine. */
 import { readFile } from 'node:fs/promises'
+import type { IncomingHttpHeaders } from 'node:http'
 import type { Socket } from 'node:net'
 import { hasCode } from '../../base/errors.ts'
 import { isLoopback } from '../config/config-values.ts'
@@ -17,6 +18,13 @@ export async function isOwnPeer({ remoteAddress, remotePort, localPort }: Ends):
   const users = texts.flatMap((text) => usersOf(text, remotePort, localPort))
   return users.length > 0 && users.every((uid) => uid === 0 || uid === process.getuid?.())
 }
+
+/** Headers that proxies add, whatever host the client asked for. */
+const FORWARDED = ['forwarded', 'via', 'x-forwarded-for', 'x-forwarded-host', 'x-real-ip'] as const
+
+/** Whether the program is a proxy, which asks for somebody else. */
+export const isForwarded = ({ headers }: { readonly headers: IncomingHttpHeaders }): boolean =>
+  FORWARDED.some((name) => headers[name] !== undefined)
 
 async function readTable(path: string): Promise<string> {
   try {

@@ -9,7 +9,7 @@ import type { IndexedObject } from '../../gateway/nix/object-index.ts'
 import { takeUpload } from '../../gateway/nix/uploads.ts'
 import { eventsOf, type Requests } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
-import { PathsQuery, type FoundObjects } from '../../wire/store-objects.ts'
+import { ObjectPlaces, PathsQuery, type FoundObjects } from '../../wire/store-objects.ts'
 import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BLOCKING } from '../../wire/api.ts'
@@ -19,6 +19,10 @@ import { printedIn } from '../../wire/log-record.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
 import { needs } from './api-access.ts'
+import { hashIn, isDerivation, parseStorePath } from '../../nix/store-path.ts'
+import { answered } from '../../wire/answered.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import { BUILD_LOGS } from './web/pages.ts'
 
 /** Kinds of what a client is sent: its standard output and its standard error. */
 const FRAME = { output: 1, error: 2 } as const
@@ -46,6 +50,18 @@ export function addNixRoutes(
       ),
     }
   })
+  for (const [prefix, store] of BUILD_LOGS)
+    app.route<{ Params: { name: string } }>({
+      method: ['GET', 'HEAD'],
+      url: `${prefix}:name`,
+      ...needs('owner'),
+      async handler(request, reply) {
+        const log = await logOf(requestsOf(request), `${store}/${request.params.name}`)
+        const printed = await door().objects.log(log, whenClientLeaves(reply.raw))
+        void reply.header('cache-control', 'no-cache').type('text/plain; charset=utf-8')
+        return request.method === 'GET' ? Readable.from(printed, { objectMode: false }) : ''
+      },
+    })
   void app.register(async (uploads) => {
     // Nix gives each kind of file its own type.
     uploads.removeAllContentTypeParsers()
@@ -97,6 +113,20 @@ export function addNixRoutes(
       })
       .finally(() => response.end())
   })
+}
+
+/** The owner decides whether the user may read it. Throws MESH0601 and MESH0603. */
+async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
+  const hashes = parseStorePath(derivation) === undefined ? [] : [hashIn(derivation)]
+  const answer = await requests.ask('/api/objects', JSON.stringify({ hashes }))
+  const { objects, withheld = [] } = parseWith(ObjectPlaces, answered(answer), 'place of a log')
+  if (withheld.includes(derivation))
+    throw new MeshError('MESH0603', `the log of ${derivation} belongs to another user`, {
+      hints: ['reading it takes the role operator, or trust.open-logs = true at the root'],
+    })
+  const log = objects.find(({ path }) => path === derivation && isDerivation(path))
+  if (log === undefined) throw new MeshError('MESH0601', `the mesh has no log of ${derivation}`)
+  return log.closure
 }
 
 /** One request for each build. It is cancelled with its client; others that need the same job keep it. */

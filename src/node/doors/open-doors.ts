@@ -121,7 +121,7 @@ export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors>
       const door = apiDoorOf({ ...parts, config, web: access, sessions, http: url })
       const api = closing.use(lateApi(door))
       reapi = onDemand(async () => (await import('./reapi.ts')).openReapi(door)).get
-      web.api = api.tcp
+      web.api = api
       closing.use(await listenOnSocket(api.own, { path: socket }))
       if (config.sharedSocket !== undefined)
         closing.use(await listenOnSocket(api.shared, { path: config.sharedSocket, isShared: true }))

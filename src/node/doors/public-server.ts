@@ -13,6 +13,7 @@ import { isPrivate, type Gate } from '../blobs/gate.ts'
 import type { TlsIdentity } from '../blobs/tls-identity.ts'
 import { DOOR_LIMITS, openDoor, type Door } from './tls-or-plain.ts'
 import { pathOf, type WebDoor } from './web/door.ts'
+import { isForwarded } from './local-peer.ts'
 
 export interface PublicDoor {
   readonly clock: Clock
@@ -136,7 +137,7 @@ async function answer(
     return
   }
   // A proxy on this machine connects over loopback: what is open to this machine is not open to whoever reaches the proxy.
-  const isPassedOn = isProxied || FORWARDED.some((name) => request.headers[name] !== undefined)
+  const isPassedOn = isProxied || isForwarded(request)
   if (door.proxied !== undefined && isPassedOn && !gate.isOpen && !isTls(request)) {
     plain(
       response,
@@ -171,9 +172,6 @@ const nameIn = (host = ''): string =>
     .replace(/:\d+$/, '')
     .replace(/^\[|\]$/g, '')
     .toLowerCase()
-
-/** Headers that proxies add, whatever host the client asked for. */
-const FORWARDED = ['forwarded', 'via', 'x-forwarded-for', 'x-forwarded-host', 'x-real-ip'] as const
 
 const isTls = ({ socket }: Pick<IncomingMessage, 'socket'>): boolean => socket instanceof TLSSocket
 

@@ -8,32 +8,28 @@ import { reapiMethods } from '../../gateway/reapi/reapi.ts'
 import { fetchSource } from '../../build/builtin-fetch.ts'
 import { systemOfKernel } from '../../build/probe/systems.ts'
 import { answered } from '../../wire/answered.ts'
-import { NodeView } from '../../wire/api.ts'
+import { CacheStamp, NodeView } from '../../wire/api.ts'
 import { parseWith } from '../../wire/cbor.ts'
 import { isPrivate } from '../blobs/gate.ts'
 import { requestsOf, type ApiDoor, type Incoming } from './http-server.ts'
-import { isOwnPeer } from './local-peer.ts'
+import { isForwarded, isOwnPeer } from './local-peer.ts'
+import type { ApiAnswer } from '../../wire/work-messages.ts'
 
-/** What is asked, for the rules of who may: building here includes all else. */
-const ASKED = {
-  verb: 'POST',
-  path: '/reapi',
-  body: '',
-  route: 'POST /reapi',
-  needs: 'submit',
-} as const
+const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
-/** Names what builds find on the nodes of the mesh; another text where that has changed. */
-async function environmentsOf(door: ApiDoor): Promise<string> {
-  const by = door.askerOf({ request: { headers: {} }, by: 'own' }, ASKED)
-  const answer = await door.answer({ verb: 'GET', path: '/api/nodes', body: '', by })
-  const nodes = parseWith(z.array(NodeView), answered(answer), 'nodes')
-  const all = nodes.flatMap(({ environments }) =>
-    environments.map(({ system, isolation, base, machine }) =>
-      [system, isolation, base, machine].join(' '),
-    ),
+/** Changes whenever a result that this node remembers may be stale. */
+async function cacheStampOf(door: ApiDoor): Promise<string> {
+  const by = door.askerOf(
+    { request: { headers: {} }, by: 'own' },
+    { ...NO_CALL, route: '', needs: 'look' },
   )
-  return [...new Set(all)].toSorted().join('\n')
+  const ask = (path: string): Promise<ApiAnswer> => door.answer({ verb: 'GET', path, body: '', by })
+  const answer = await ask('/api/cache-stamp')
+  if (answer.status !== 404) return parseWith(CacheStamp, answered(answer), 'cache stamp').stamp
+  // An older root has no stamp: the userlands of its nodes stand for it.
+  const nodes = parseWith(z.array(NodeView), answered(await ask('/api/nodes')), 'nodes')
+  const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
+  return [...new Set(bases)].toSorted().join()
 }
 
 export function openReapi(door: ApiDoor): (socket: Socket) => void {
@@ -51,7 +47,7 @@ export function openReapi(door: ApiDoor): (socket: Socket) => void {
     if (headers.authorization !== undefined) return { request: { headers }, by: 'tcp' }
     const isOwn = own.get(session) ?? isOwnPeer(session.socket)
     own.set(session, isOwn)
-    if (await isOwn) return { request: { headers }, by: 'own' }
+    if (!isForwarded({ headers }) && (await isOwn)) return { request: { headers }, by: 'own' }
     throw new GrpcError(
       STATUS.unauthenticated,
       'this program is of another user: show a token, as in --remote_header=authorization="Bearer ..."; mesh token pass prints one',
@@ -66,16 +62,20 @@ export function openReapi(door: ApiDoor): (socket: Socket) => void {
       system: systemOfKernel(),
       obtain: (digest, options, signal) => door.obtain(digest, options, signal),
       obtainAll: (entries, signal) => door.obtainAll(entries, signal),
-      environments: () => environmentsOf(door),
+      cacheStamp: () => cacheStampOf(door),
       async fetch(urls, path, signal) {
         const options = { urls, mirrors: [], sha256: undefined, path, signal }
         const end = await fetchSource({ clock }, options, () => undefined)
         return end.kind === 'fetched' ? undefined : end.message
       },
-      async clientOf(call) {
+      async admit(call, needs) {
         const from = await incoming(call)
-        const by = door.askerOf(from, ASKED)
-        return { user: by.principal?.user ?? '', requests: requestsOf(door, from, by) }
+        const by = door.askerOf(from, { ...NO_CALL, route: String(call.headers[':path']), needs })
+        return {
+          user: by.principal?.user ?? '',
+          requests: requestsOf(door, from, by),
+          headers: call.headers,
+        }
       },
     }),
   )

@@ -7,11 +7,11 @@ import { checkGraph } from '../../scheduler/state/check-request.ts'
 import type { Request } from '../../scheduler/state/model.ts'
 import { memberOf } from '../../scheduler/state/crowding.ts'
 import { jobView, requestView, totals } from '../../scheduler/explain/views.ts'
-import { Submission, type JobView, type RequestView } from '../../wire/api.ts'
+import { type CacheStamp, Submission, type JobView, type RequestView } from '../../wire/api.ts'
 import type { ActionCache } from '../../store/action-cache.ts'
 import { MeshError } from '../../base/errors.ts'
 import { parseStorePath } from '../../nix/store-path.ts'
-import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
+import type { BuiltObjects } from './built-objects.ts'
 import { parseWith } from '../../wire/cbor.ts'
 import { DeedQuery } from '../../wire/deeds.ts'
 import { Doubt, type Doubted } from '../../wire/doubt.ts'
@@ -50,7 +50,7 @@ export interface OwnerApiDeps extends Pick<
   /** For what only nodes further below can say. */
   readonly survey: Survey
   readonly images: ImageApi
-  readonly objects: Pick<ObjectIndex, 'find'> & { take(objects: NewObjects): Promise<void> }
+  readonly objects: Pick<BuiltObjects, 'find'> & { take(objects: NewObjects): Promise<void> }
   readonly members: MembersApi
   /** At the root alone. */
   readonly secrets: SecretStore | undefined
@@ -305,11 +305,16 @@ const ROUTES: readonly Route[] = [
 
   // Objects of Nix and Guix.
   {
+    name: 'GET cache-stamp',
+    needs: 'look',
+    answer: ({ owner }): CacheStamp => ({ stamp: owner.scheduler.freshness.stamp }),
+  },
+  {
     name: 'POST objects',
     needs: 'look',
-    async answer({ objects }, { call }): Promise<ObjectPlaces> {
+    answer({ objects, rules }, { call }): Promise<ObjectPlaces> {
       const { hashes } = parseWith(ObjectsQuery, bodyOf(call), 'question for store objects')
-      return { objects: await objects.find(hashes) }
+      return objects.find(hashes, (user) => rules.mayRead(call.principal, user))
     },
   },
   {

@@ -5,6 +5,7 @@ import { may, type OperationName } from '../../wire/trust/roles.ts'
 import { denied, isOf } from '../trust/denied.ts'
 import type { Principal } from '../trust/principals.ts'
 import type { NameResolver } from './name-resolver.ts'
+import { EMPTY_DIGEST } from '../../wire/digest.ts'
 
 /** `read` and `steer` are about one request or job: those of other users need more. */
 export type Rule = OperationName | 'read' | 'steer' | 'nothing'
@@ -67,16 +68,17 @@ export class ApiRules {
     return { ...view, outputs: {}, failures }
   }
 
-  /** The same of a job: of a failure the code. */
+  /** The same of a job: of a failure the code, and no digest of an action, by which /ac gives outputs and log. */
   seenJob(view: JobView, principal: Principal): JobView {
     if (this.mayRead(principal, this.#deps.names.request(view.request).wire.user)) return view
     const attempts = view.attempts.map((attempt) => ({
       ...attempt,
+      action: EMPTY_DIGEST,
       error: attempt.error && (/^MESH\d{4}/.exec(attempt.error)?.[0] ?? ''),
     }))
-    const { failure } = view
+    const { failure, action: _action, ...shown } = view
     return {
-      ...view,
+      ...shown,
       attempts,
       ...(failure === undefined ? {} : { failure: { code: failure.code, message: '' } }),
     }

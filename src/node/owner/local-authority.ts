@@ -323,7 +323,7 @@ class LocalAuthority implements Authority {
         onChange: () => this.#imageKeeper.changed(this.#lifetime.signal),
       }),
       objects: {
-        find: (hashes) => deps.objects.find(hashes),
+        find: (hashes, mayRead) => this.#objects.find(hashes, mayRead),
         take: (objects) => this.#objects.take(objects, this.#lifetime.signal),
       },
       members: deps.membersApi,

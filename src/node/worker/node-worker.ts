@@ -38,6 +38,7 @@ import { openSensors } from './sensors/sensors.ts'
 import { Slots } from './slots.ts'
 import { HostFiles } from './host-files.ts'
 import { startFileWatcher } from '../../build/file-watcher.ts'
+import { outerIds } from '../../build/sandbox-layout.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock
@@ -78,7 +79,10 @@ export async function openNodeWorker(
   const trees = stack.use(
     await openMaterialised(
       { clock, store, log, workers },
-      { directory: join(config.data, 'trees') },
+      {
+        directory: join(config.data, 'trees'),
+        writableBy: executor.sandbox.imageProblem === undefined ? outerIds() : undefined,
+      },
     ),
   )
   const records = await AttemptRecords.open(

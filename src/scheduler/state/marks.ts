@@ -27,6 +27,8 @@ export class Marks {
   fleetVersion = 0
   /** Grows when a node reports another state of its files. */
   hostFilesVersion = 0
+  /** Cached results that a user has had replaced since this node started. */
+  replacedCount = 0
 
   /** The attempts or the resources of the node have changed. */
   node(node: NodeEntry): void {

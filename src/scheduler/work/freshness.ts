@@ -5,7 +5,7 @@
  * The digest is no part of the userland that a request is bound to: machines with the same compilers and declared tools
  * build one request together, whatever else they have installed.
  */
-import type { Digest } from '../../wire/digest.ts'
+import { sha256, type Digest } from '../../wire/digest.ts'
 import type { ActionResult } from '../../wire/result.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -36,6 +36,16 @@ export class Freshness {
   get version(): number {
     const { marks, hasJustRestarted } = this.#ledger
     return marks.fleetVersion + marks.hostFilesVersion + (hasJustRestarted ? 0 : 1)
+  }
+
+  /** Changes whenever a result that was a cache hit may be none any more: other nodes then drop their copies. */
+  get stamp(): Digest {
+    const { state, marks, nodes } = this.#ledger
+    const bases = [...nodes.values()].flatMap(({ environments }) =>
+      environments.map(({ base }) => base),
+    )
+    const workers = [...new Set([...bases, ...this.#workers().digests])].toSorted()
+    return sha256([state.epoch, marks.replacedCount, state.nodeFacts.revoked.size, workers].join())
   }
 
   /** The answer for a caller that cannot wait. */

@@ -194,6 +194,7 @@ export class Outcomes {
       return
     }
     const { peerId } = runnerOf(attempt)
+    if (job.isPrivate && isCacheable(job)) this.#ledger.marks.replacedCount += 1
     if (!isCacheable(job)) this.#ledger.ask({ type: 'found', peerId, result })
     else if (finished.outcome.kind === 'built')
       this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })

@@ -7,6 +7,10 @@ import { sha256 } from '../../../src/wire/digest.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
 import { openMesh, until } from '../meshes.ts'
 import { openNix, type Nix } from './nix.ts'
+import { run } from '../../../scripts/cluster.ts'
+import { lacks } from '../../support/needs.ts'
+import { MemberRoute } from '../../../src/cli/remote/member-route.ts'
+import { ask, contextOf, memberOf } from '../../node/nodes-here.ts'
 
 const builders = (program: string): string =>
   `ssh://localhost?remote-program=${program} x86_64-linux,aarch64-linux - 100 1 big-parallel`
@@ -24,7 +28,12 @@ test(
     await using mesh = await openMesh(t)
     const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
     if (nix === undefined) return
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    const shared = join(mesh.directory, 'shared.sock')
+    const root = await mesh.start({
+      name: 'root',
+      role: 'root,store',
+      args: ['--shared-socket', shared],
+    })
     const [node] = await Promise.all([
       mesh.start({ name: 'dev', role: 'client', parents: [root] }),
       mesh.start({ name: 'worker', role: 'worker', parents: [root] }),
@@ -38,7 +47,7 @@ test(
     // Equal to what Nix makes itself.
     assert.equal((await nix.run('nix-store', ['-r', '--check', top])).code, 0)
     const refused = await nix.instantiate('refused.nix')
-    const failed = await buildBy(nix, socket, 'refused.nix', '-A', 'exits')
+    const failed = await buildBy(nix, shared, 'refused.nix', '-A', 'exits')
     assert.equal(failed.code, 1)
     assert.match(failed.stderr, /this goes wrong/)
     assert.match(failed.stderr, /MESH0401: exit 3/)
@@ -47,6 +56,22 @@ test(
       const answer = await fetch(logUrl)
       return answer.ok && (await answer.text()) === 'this goes wrong\n' ? true : undefined
     })
+    // The root's own user is an operator. The log is open to the client that asked for the build, and to no other.
+    assert.equal((await ask(logUrl, { socketPath: shared })).status, 200)
+    const login = await memberOf(t, { ready: root.file }, 'bob', 'client')
+    using bob = await MemberRoute.open(contextOf(), login, new URL(login.url))
+    const headers = { authorization: `Bearer ${bob.pass(60_000, null)}` }
+    assert.equal((await ask(logUrl, { headers })).status, 403)
+    const curl = [
+      '--reuid=65534',
+      '--clear-groups',
+      'curl',
+      '-so/dev/null',
+      '-w%{http_code}',
+      logUrl,
+    ]
+    if (process.geteuid?.() === 0 && !lacks('setpriv', 'curl'))
+      assert.equal((await run('setpriv', curl)).stdout, '403')
 
     // Another machine with the same derivations, which has none of the objects.
     const other = openNix(t, `${mesh.directory}/other`, {

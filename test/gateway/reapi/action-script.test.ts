@@ -5,29 +5,33 @@ import { mkdirSync, mkdtempSync, readdirSync, readlinkSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { ACTION_SCRIPT, COPYING_SCRIPT } from '../../../src/gateway/reapi/action-script.ts'
+import { ACTION_SCRIPT, outputWords } from '../../../src/gateway/reapi/action-script.ts'
+import { placesOf } from '../../../src/gateway/reapi/working-tree.ts'
 
 /** Runs a command whose outputs these are, in `work/app`; returns its exit code and all that is kept. */
-function keptOf(
-  command: string,
-  outputs: readonly string[],
-  script = ACTION_SCRIPT,
-): { code: number; kept: string[] } {
+function keptOf(command: string, outputs: readonly string[]): { code: number; kept: string[] } {
   const top = mkdtempSync(join(tmpdir(), 'mesh-action-'))
   const inputs = join(top, 'in')
-  for (const path of ['in/work/app/made', 'in/work/lib', 'in/out/0', 'in/out/1', 'build'])
+  const places = placesOf(outputs)
+  const slots = places.map((_, at) => `in/out/${at}`)
+  for (const path of ['in/work/app/made', 'in/work/lib', 'in/out', ...slots, 'build'])
     mkdirSync(join(top, path), { recursive: true })
   writeFileSync(join(inputs, 'work/lib/l.h'), '')
   const out = join(top, 'build/out')
-  const args = ['action', 'app', String(outputs.length), ...outputs, `PATH=${process.env['PATH']}`]
-  const { status } = spawnSync('/bin/sh', ['-c', script, ...args, '/bin/sh', '-ec', command], {
-    env: { PATH: process.env['PATH'], inputs, out },
-  })
+  const words = outputWords(places)
+  const args = ['action', 'app', String(words.length), ...words, `PATH=${process.env['PATH']}`]
+  const { status } = spawnSync(
+    '/bin/sh',
+    ['-c', ACTION_SCRIPT, ...args, '/bin/sh', '-ec', command],
+    {
+      env: { PATH: process.env['PATH'], inputs, out },
+    },
+  )
   const kept = readdirSync(out, { recursive: true, withFileTypes: true })
     .filter((entry) => !entry.isDirectory() && !entry.name.startsWith('std'))
     .map((entry) => {
       const path = join(entry.parentPath, entry.name)
-      const target = entry.isSymbolicLink() ? ` -> ${readlinkSync(path).slice(top.length)}` : ''
+      const target = entry.isSymbolicLink() ? ` -> ${readlinkSync(path)}` : ''
       return `${path.slice(out.length + 1)}${target}`
     })
   spawnSync('chmod', ['-R', 'u+w', top])
@@ -35,22 +39,14 @@ function keptOf(
   return { code: status ?? -1, kept: kept.toSorted() }
 }
 
-test('reapi: an action sees directories with files in them, and may write beside its inputs', () => {
-  const command = 'test "$(find .. -name "*.h")" = ../lib/l.h; mv ../lib/l.h o; touch ../lib/new'
-  assert.deepEqual(keptOf(command, ['o']), {
-    code: 0,
-    kept: ['0/o -> /in/work/lib/l.h'],
-  })
-})
-
-test('reapi: where links would be told from files, an action has files of its own', () => {
+test('reapi: the inputs of an action are files of its own', () => {
   const command = 'test "$(find .. -type f)" = ../lib/l.h; echo more >>../lib/l.h; mv ../lib/l.h o'
-  assert.deepEqual(keptOf(command, ['o'], COPYING_SCRIPT), { code: 0, kept: ['0/o'] })
+  assert.deepEqual(keptOf(command, ['o']), { code: 0, kept: ['0/o'] })
 })
 
-test('reapi: an action with files of its own runs once, whatever it prints', () => {
+test('reapi: an action runs once, whatever it prints', () => {
   const command = 'test ! -e ../../ran || exit 0; touch ../../ran; echo Permission denied; exit 3'
-  assert.equal(keptOf(command, [], COPYING_SCRIPT).code, 3)
+  assert.equal(keptOf(command, []).code, 3)
 })
 
 test('reapi: of what an action leaves only its outputs are kept, also when it fails', () => {
@@ -59,19 +55,14 @@ test('reapi: of what an action leaves only its outputs are kept, also when it fa
     mkdir made/d; touch made/d/e; chmod 555 made/d; ln -s nowhere z; exit 3`
   assert.deepEqual(keptOf(command, outputs), {
     code: 3,
-    kept: ['0/-a b', '0/z -> ', '1/c', '1/d/e'],
+    kept: ['0/-a b', '0/z -> nowhere', '1/c', '1/d/e'],
   })
   assert.deepEqual(keptOf('touch beside', []), { code: 0, kept: [] })
 })
 
-test('reapi: an action that cannot do with old or read-only inputs runs once more, with files of its own', () => {
-  for (const complaint of [
-    "cannot create regular file 'o': Permission denied",
-    'ValueError: ZIP does not support timestamps before 1980',
-  ]) {
-    const command = `test ! -L ../lib/l.h || { touch beside; echo "${complaint}" >&2; exit 1; }
-      test ! -e beside; mv ../lib/l.h o`
-    assert.deepEqual(keptOf(command, ['o']), { code: 0, kept: ['0/o'] }, complaint)
-  }
-  assert.equal(keptOf('test ! -L ../lib/l.h || exit 3', []).code, 3)
+test('reapi: an output is found through a link, inside another output, and as the working directory', () => {
+  const linked = keptOf('mkdir baz; touch baz/bar; ln -s baz foo', ['baz', 'foo/bar'])
+  assert.deepEqual(linked.kept, ['0/baz/bar', '1/bar'])
+  assert.deepEqual(keptOf('touch made/a', ['made', 'made/a']).kept, ['0/made/a', '1/a'])
+  assert.deepEqual(keptOf('touch o made/a', ['', 'o']).kept, ['0/o', '1/made/a', '1/o'])
 })

@@ -9,7 +9,7 @@ import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/proto
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
 import { ActionResults } from '../../../src/gateway/reapi/action-result.ts'
-import { INPUTS, WORK } from '../../../src/gateway/reapi/action-script.ts'
+import { WORK } from '../../../src/gateway/reapi/action-script.ts'
 import { derivationOf } from '../../../src/gateway/reapi/action-derivation.ts'
 import { Executions } from '../../../src/gateway/reapi/execution.ts'
 import { InputRoots, MissingBlobs } from '../../../src/gateway/reapi/input-roots.ts'
@@ -87,14 +87,18 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     system: 'x86_64-linux',
     obtain: () => Promise.resolve(),
     obtainAll: () => Promise.resolve(),
-    environments: () => Promise.resolve(''),
+    cacheStamp: () => Promise.resolve(''),
   })
 }
+
+const OK = { status: 200, body: '{}' }
+const ANN = { user: 'ann', headers: {} }
+const TRUE = set(COMMAND.arguments, ['true'])
 
 /** A mesh in which each request ends with these. */
 const endingWith = (failures: readonly Failure[]): Requests => ({
   submit: () => Promise.resolve(),
-  cancel: () => Promise.resolve(),
+  cancel: () => Promise.resolve(OK),
   ask: () => Promise.resolve({ status: 404, body: '{}' }),
   async *events(id) {
     const at = new Date(0).toISOString()
@@ -130,8 +134,8 @@ async function statusAfter(
   const action = await client.put(encode(set(ACTION.command, ref)))
   const request = new Message(encode(set(EXECUTE.action, action)))
   const executions = executionsOf(client)
-  const operation = executions.begin({ headers: {}, request, requests })
-  for await (const _ of executions.watch(operation, new AbortController().signal));
+  const operation = executions.begin(request, { ...ANN, requests })
+  for await (const _ of executions.watch(operation, new AbortController().signal, ANN));
   const status = new Message(operation.response ?? encode()).get(EXECUTE_RESPONSE.status)
   return {
     code: status?.get(STATUS_MESSAGE.code) ?? 0,
@@ -147,10 +151,14 @@ const derive = (client: Client, action: Uint8Array, { hasDirectories = false } =
       name: 'CppCompile',
       isFresh: false,
       hasDirectories,
-      hasCopies: false,
       imageNamed: (name) =>
         name === 'debian-12'
-          ? Promise.resolve({ digest: refOfBytes(action).digest, size: 7, system: 'aarch64-linux' })
+          ? Promise.resolve({
+              digest: refOfBytes(action).digest,
+              size: 7,
+              system: 'aarch64-linux',
+              env: { LANG: 'C.UTF-8' },
+            })
           : assert.fail(name),
     },
   )
@@ -187,7 +195,7 @@ test('reapi: an action finds its inputs where it works, with a directory for eac
   const { derivation, outputs } = await derive(client, action)
   assert.deepEqual(outputs, ['a.o', 'made', 'made/here/a.d'])
   assert.deepEqual(derivation.args.slice(2), [
-    ...['action', 'app', '2', 'a.o', 'made'],
+    ...['action', 'app', '5', 'move:', './a.o', './made', 'copy:made/here', './made/here/a.d'],
     ...['PATH=/bin', 'cc', '-c', 'a.c'],
   ])
   assert.equal(derivation.system, 'aarch64-linux')
@@ -199,9 +207,11 @@ test('reapi: an action finds its inputs where it works, with a directory for eac
     './',
     './out/',
     './out/0/',
+    './out/1/',
     './work/',
     './work/app/',
     './work/app/a.c',
+    './work/app/a.o',
     './work/app/b.c -> a.c',
     './work/app/made/',
     './work/app/made/here/',
@@ -267,6 +277,7 @@ test('reapi: an image that the platform names is what the action runs in', async
     const entry = { kind: 'dir', digest: refOfBytes(action).digest, size: 7 }
     assert.deepEqual(derivation.image, [{ kind: 'entry', entry }])
     assert.equal(derivation.system, 'aarch64-linux')
+    assert.deepEqual(derivation.args.slice(-3), ['LANG=C.UTF-8', 'cc', name])
   }
   assert.equal((await (await within('')).derived).derivation.image, undefined)
 })
@@ -278,7 +289,7 @@ test('reapi: an image that the mesh does not have is no blob that the client cou
   const ask = () => Promise.resolve({ status: 404, body: JSON.stringify(absent) })
   const property = encode(set(PAIR.name, 'container-image'), set(PAIR.value, 'none'))
   const platform = set(COMMAND.platform, encode(set(PLATFORM.properties, [property])))
-  const { code, message } = await statusAfter(client, { ...endingWith([]), ask }, [platform])
+  const { code, message } = await statusAfter(client, { ...endingWith([]), ask }, [TRUE, platform])
   assert.equal(code, STATUS.invalidArgument)
   assert.equal(message, 'MESH0210: there is no image "none"; mesh image ls lists all')
 })
@@ -319,7 +330,7 @@ test('reapi: paths that lead out of the action are refused', async () => {
   await using here = await openStore()
   const client = new Client(here)
   for (const path of ['../a', '/a', 'a/../../b']) {
-    const command = await client.put(encode(set(COMMAND.outputPaths, [path])))
+    const command = await client.put(encode(TRUE, set(COMMAND.outputPaths, [path])))
     const action = encode(set(ACTION.command, command))
     await client.put(action)
     await assert.rejects(derive(client, action), { code: 'MESH0210' }, path)
@@ -334,7 +345,7 @@ async function endless(client: Client, clock: Clock) {
   const submitted = Promise.withResolvers<void>()
   const requests: Requests = {
     submit: () => Promise.resolve(),
-    cancel: (id) => Promise.resolve(void cancelled.push(id)),
+    cancel: (id) => Promise.resolve((cancelled.push(id), OK)),
     ask: () => Promise.resolve({ status: 404, body: '{}' }),
     // oxlint-disable-next-line require-yield
     async *events(_id, signal) {
@@ -356,15 +367,16 @@ test('reapi: an action is ended when its client does not come back', async () =>
     new Client(here),
     clock,
   )
-  const operation = executions.begin({ headers: {}, request, requests })
-  await assert.rejects(executions.find('r-none', { requests, headers: {} }), {
+  const operation = executions.begin(request, { ...ANN, requests })
+  await assert.rejects(executions.find('r-none', { ...ANN, requests }), {
     status: STATUS.notFound,
   })
   const watch = async (why: Error): Promise<void> => {
     const gone = new AbortController()
     const watching = executions.watch(
-      await executions.find(operation.name, { requests, headers: {} }),
+      await executions.find(operation.name, { ...ANN, requests }),
       gone.signal,
+      ANN,
     )
     await watching.next()
     const next = watching.next()
@@ -393,17 +405,17 @@ test('reapi: an action goes on without a client that says when it is to end', as
   )
   // The name `trexe` of a tool in the first field of the metadata.
   const headers = { [`${API}.requestmetadata-bin`]: 'CgcKBXRyZXhl' }
-  const operation = executions.begin({ headers, request, requests })
+  const operation = executions.begin(request, { ...ANN, headers, requests })
   const gone = new AbortController()
-  const watching = executions.watch(operation, gone.signal)
+  const watching = executions.watch(operation, gone.signal, ANN)
   await watching.next()
   gone.abort(new GrpcError(STATUS.cancelled, 'it has hung up'))
   await assert.rejects(watching.next())
   await submitted
   clock.step(3_600_000)
   assert.deepEqual(cancelled, [])
-  executions.cancel(operation)
-  for await (const _ of executions.watch(operation, new AbortController().signal));
+  await executions.cancel(operation.name, { ...ANN, requests })
+  for await (const _ of executions.watch(operation, new AbortController().signal, ANN));
   assert.deepEqual(cancelled, [operation.name])
   const status = new Message(operation.response ?? encode()).get(EXECUTE_RESPONSE.status)
   assert.equal(status?.get(STATUS_MESSAGE.code), STATUS.cancelled)
@@ -455,12 +467,12 @@ test('reapi: an action does not wait for ever for a root that is lost', async ()
   const action = await client.put(encode(set(ACTION.command, command)))
   const request = new Message(encode(set(EXECUTE.action, action)))
   const executions = executionsOf(client, clock)
-  const operation = executions.begin({ headers: {}, request, requests })
+  const operation = executions.begin(request, { ...ANN, requests })
   await waiting.promise
   clock.step(299_000)
   assert.equal(operation.abort.signal.aborted, false)
   clock.step(2_000)
-  for await (const _ of executions.watch(operation, new AbortController().signal));
+  for await (const _ of executions.watch(operation, new AbortController().signal, ANN));
   const status = new Message(operation.response ?? encode()).get(EXECUTE_RESPONSE.status)
   assert.equal(status?.get(STATUS_MESSAGE.code), STATUS.failedPrecondition)
   assert.match(status.get(STATUS_MESSAGE.message), /^MESH0120: the root was not reached for 5 min/)
@@ -506,14 +518,21 @@ test('reapi: an output that leads to an input has its bytes, also where the acti
   })
   const inputs = await roots.put([a, link('b.c', 'a.c')])
   const work = await roots.put([
-    link('copy', `${INPUTS}/b.c`),
+    link('copy', `${WORK}/b.c`),
     link('place', `${WORK}/copy`),
     link('near', 'a.c'),
     link('lost', `${WORK}/lost`),
   ])
   const outputs = ['copy', 'lost', 'near', 'place']
   const { bytes, refs } = await new ActionResults(store, roots).resultOf(
-    { directory: '', outputs, isTyped: false, arePrograms: false, inputs },
+    {
+      directory: '',
+      outputs,
+      isTyped: false,
+      arePrograms: false,
+      hasDirectoryBlobs: false,
+      inputs,
+    },
     { exitCode: 1, left: undefined, work, metadata: encode() },
   )
   const result = new Message(bytes)
@@ -536,7 +555,7 @@ test('reapi: what Please names a program is executable, as where it builds it it
   const { store, roots } = client
   const variable = encode(set(PAIR.name, '_BINARY'), set(PAIR.value, 'true'))
   const command = await client.put(
-    encode(set(COMMAND.environment, [variable]), set(COMMAND.outputPaths, ['run.sh'])),
+    encode(TRUE, set(COMMAND.environment, [variable]), set(COMMAND.outputPaths, ['run.sh'])),
   )
   const action = encode(set(ACTION.command, command))
   await client.put(action)

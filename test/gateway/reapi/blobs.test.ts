@@ -39,6 +39,7 @@ import type { FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../../src/wire/digest.ts'
 import { framed, openClient, type GrpcClient } from './grpc-client.ts'
 import { openStore } from './real-store.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
 
 const CAS = `/${API}.ContentAddressableStorage`
 const BYTES = '/google.bytestream.ByteStream'
@@ -54,8 +55,8 @@ interface Place extends AsyncDisposable {
   readonly told: ToldBlobs
 }
 
-async function open(): Promise<Place> {
-  const here = await openStore()
+async function open(clock?: ManualClock): Promise<Place> {
+  const here = await openStore(clock)
   const { store } = here
   const elsewhere = new Map<Digest, Uint8Array>()
   const told = new ToldBlobs()
@@ -232,7 +233,7 @@ test('reapi: a blob is missing under another size, and the empty one never is', 
   await place.store.put(bytes)
   const absent = refOfBytes(randomBytes(5))
   const asked = [ref, { ...ref, size: 99 }, absent, absent, { digest: EMPTY_DIGEST, size: 0 }]
-  assert.deepEqual(await missingOf(place, asked), [absent])
+  assert.deepEqual(await missingOf(place, asked), [absent, { ...ref, size: 99 }])
   assert.deepEqual(await missingOf(place, [{ ...ref, size: 99 }]), [{ ...ref, size: 99 }])
 })
 
@@ -365,4 +366,18 @@ test('reapi: a call ends after its client has ended its side, whatever the metho
     await once(stream, 'close')
     assert.equal(isOver, true, path)
   }
+})
+
+test('reapi: a blob that FindMissingBlobs calls present counts as used', async () => {
+  const clock = new ManualClock()
+  await using place = await open(clock)
+  const ref = await place.store.put(randomBytes(100))
+  const usedAt = async (): Promise<number> => {
+    for await (const { usedAtWallMs } of place.store.list()) return usedAtWallMs
+    return assert.fail('the store is empty')
+  }
+  const before = await usedAt()
+  clock.step(24 * 3600_000)
+  assert.deepEqual(await missingOf(place, [ref]), [])
+  assert.equal(await usedAt(), before + 24 * 3600_000)
 })

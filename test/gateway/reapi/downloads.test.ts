@@ -78,7 +78,7 @@ class Mesh {
       obtainAll: async (entries) => {
         for (const entry of entries) if (entry.kind === 'file') this.stored.add(entry.digest)
       },
-      clientOf: async () => ({ requests: this.requests }),
+      clientOf: () => ({ requests: this.requests }),
     })
     await using client = await openClient(new Map(methods))
     const checksum = encode(set(PAIR.name, 'checksum.sri'), set(PAIR.value, hashes.join(' ')))

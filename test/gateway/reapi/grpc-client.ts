@@ -30,7 +30,20 @@ export async function openClient(methods: ReadonlyMap<string, Method>): Promise<
   await once(server, 'listening')
   const address = server.address()
   assert(address !== null && typeof address === 'object')
-  const session = connect(`http://127.0.0.1:${address.port}`)
+  const client = connectTo(`http://127.0.0.1:${address.port}`)
+  return {
+    ...client,
+    async [Symbol.asyncDispose]() {
+      await client[Symbol.asyncDispose]()
+      server.close()
+      await once(server, 'close')
+    },
+  }
+}
+
+/** Sends these headers with each call. */
+export function connectTo(url: string, more: Readonly<Record<string, string>> = {}): GrpcClient {
+  const session = connect(url)
   return {
     session,
     async call(path, ...messages) {
@@ -39,6 +52,7 @@ export async function openClient(methods: ReadonlyMap<string, Method>): Promise<
         ':path': path,
         'content-type': 'application/grpc',
         te: 'trailers',
+        ...more,
       })
       let head: IncomingHttpHeaders = {}
       stream.on('response', (headers) => (head = { ...head, ...headers }))
@@ -65,8 +79,6 @@ export async function openClient(methods: ReadonlyMap<string, Method>): Promise<
     },
     async [Symbol.asyncDispose]() {
       session.destroy()
-      server.close()
-      await once(server, 'close')
     },
   }
 }

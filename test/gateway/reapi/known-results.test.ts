@@ -17,7 +17,7 @@ test('reapi: a known result counts while the machines are the same and its blobs
   const known = new KnownResults({
     clock,
     store: here.store,
-    environments: () =>
+    cacheStamp: () =>
       machines === undefined ? Promise.reject(new Error('no root')) : Promise.resolve(machines),
   })
   const action = sha256('action')
@@ -45,7 +45,7 @@ test('reapi: what a client has built itself is for its own user, and memory has 
   const known = new KnownResults({
     clock: new ManualClock(),
     store: here.store,
-    environments: () => Promise.resolve('debian-12'),
+    cacheStamp: () => Promise.resolve('debian-12'),
   })
   const first = sha256('first')
   await known.add(first, { bytes: Buffer.from('by ann'), refs: [] }, ANN)

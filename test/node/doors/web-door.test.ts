@@ -64,7 +64,7 @@ async function openPort(t: TestContext, proxied?: string) {
     programs: { find: () => assert.fail('nobody installs') },
     doorkeeper: { answer: () => assert.fail('nobody greets') },
   })
-  web.api = (_, response) => response.end('the API')
+  web.api = { own: () => assert.fail(), tcp: (_, response) => response.end('the API') }
   const gate = new Gate(
     { clock, tokens: { issuer: undefined, first: Promise.resolve() }, isRevoked: () => false },
     { isOpen: false },

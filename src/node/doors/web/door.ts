@@ -29,9 +29,10 @@ import type { Doorkeeper } from '../../trust/doorkeeper.ts'
 import { problemOf } from '../../process/problem.ts'
 import type { WebAccess } from './access.ts'
 import { loadAssets, type Asset, type Assets } from './assets.ts'
-import { dashboardPage, ICON, LOG_PAGES, loginPage, LOGIN_SCRIPT } from './pages.ts'
+import { isBuildLog, dashboardPage, ICON, LOG_PAGES, loginPage, LOGIN_SCRIPT } from './pages.ts'
 import { INSTALL_PATH, type ProgramFiles } from './program-file.ts'
 import type { Sessions } from './sessions.ts'
+import { isForwarded, isOwnPeer } from '../local-peer.ts'
 
 /** Of one address, which may be that of an office. */
 const QUESTIONS: BucketOptions = { perSecond: 200, burst: 2_000 }
@@ -66,7 +67,7 @@ export interface WebDoorDeps {
 
 export class WebDoor {
   /** Answers what is asked of the API; opened after the port, whose number it tells others. */
-  api: RequestListener | undefined
+  api: Readonly<Record<'own' | 'tcp', RequestListener>> | undefined
   readonly #deps: WebDoorDeps
   readonly #questions = new TokenBuckets(QUESTIONS)
   readonly #greetings = new TokenBuckets(GREETINGS)
@@ -81,6 +82,7 @@ export class WebDoor {
   /** Whether this is for people; all else is for nodes, which read blobs, and for whoever reads binary caches. */
   isFor(request: IncomingMessage): boolean {
     const path = pathOf(request)
+    if (isBuildLog(path)) return true
     if (path.startsWith(BINARY_CACHE)) return request.method === 'PUT'
     return (
       isPage(path) ||
@@ -99,12 +101,18 @@ export class WebDoor {
       else if (isPage(path)) await this.#page(path, request, response)
       else if (path.startsWith(INSTALL_PATH)) await this.#install(path, response)
       else if (this.api === undefined) throw new MeshError('MESH0108', 'this node is starting')
-      else this.api(request, response)
+      else this.api[(await this.#isOwnNix(path, request)) ? 'own' : 'tcp'](request, response)
     } catch (error) {
       const problem = problemOf(error)
       if (problem.code === 'MESH0001') this.#deps.log.error({ err: error }, 'request failed')
       send(response, problem.status, 'application/problem+json', JSON.stringify(problem))
     }
+  }
+
+  /** `nix log` of the node's own user needs no password, as that user's Bazel needs no token. */
+  async #isOwnNix(path: string, request: IncomingMessage): Promise<boolean> {
+    const isAnonymous = !this.#deps.access.isUser(request) && !isForwarded(request)
+    return isBuildLog(path) && isAnonymous && (await isOwnPeer(request.socket))
   }
 
   #limit(buckets: TokenBuckets, { socket }: IncomingMessage, response: ServerResponse): void {

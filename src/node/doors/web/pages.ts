@@ -83,3 +83,12 @@ export const dashboardPage = (versions: Versions): string =>
     `<div id="app"><noscript><p>This page needs JavaScript. The same is told by <code>mesh status</code>, <code>mesh requests</code> and <code>mesh nodes</code>.</p></noscript></div>
 <script type="module" src="/app.js?${versions.script}"></script>`,
   )
+
+/** Where `nix log` and `guix build --log-file` find the log of a derivation of each store. */
+export const BUILD_LOGS = [
+  ['/nix/log/', '/nix/store'],
+  ['/guix/log/', '/gnu/store'],
+] as const
+
+export const isBuildLog = (path: string): boolean =>
+  BUILD_LOGS.some(([prefix]) => path.startsWith(prefix))

@@ -1,0 +1,172 @@
+/** The `ExecuteResponse` of an action whose request has ended. */
+import { sleep, type Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { plural } from '../../base/units.ts'
+import type { Failure, JobView, RequestView } from '../../wire/api.ts'
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { parseCid, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { entryIn, type Entry, type Tree } from '../../wire/tree.ts'
+import { encode, set } from '../grpc/protobuf.ts'
+import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
+import type { ActionResults, Ended, Wanted } from './action-result.ts'
+import type { Blobs } from './blob-methods.ts'
+import { metadataOf } from './executed-metadata.ts'
+import { MissingBlobs, type InputRoots } from './input-roots.ts'
+import type { Result } from './known-results.ts'
+import {
+  anyMessage,
+  EXECUTE_RESPONSE,
+  PRECONDITION_FAILURE,
+  STATUS_MESSAGE,
+  VIOLATION,
+} from './messages.ts'
+import { asProperties } from './platform.ts'
+
+/** How long the outputs of a failed action are looked for, and how often. */
+const KEPT_MS = 3_000
+const RETRY_MS = 50
+
+export interface ResponseDeps extends Blobs {
+  readonly clock: Clock
+  /** Brings entries into the store, with all that is below them. */
+  obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
+}
+
+interface Deps extends ResponseDeps {
+  readonly roots: InputRoots
+  readonly results: ActionResults
+}
+
+interface Finished {
+  readonly action: Wanted
+  readonly ended: RequestView
+  readonly job: JobView | undefined
+}
+
+interface Outcome extends Omit<Ended, 'metadata'> {
+  readonly status?: number
+  readonly message?: string
+}
+
+/** `result` is the `ActionResult` in the response. Throws for a request that was cancelled. */
+export async function responseOf(
+  deps: Deps,
+  { action, ended, job }: Finished,
+  signal: AbortSignal,
+): Promise<{ readonly bytes: Uint8Array; readonly result: Result }> {
+  const attempt = decisiveAttempt(job?.attempts ?? [])
+  const outcome: Outcome =
+    ended.state === 'done'
+      ? await succeeded(deps, ended, signal)
+      : { exitCode: attempt?.exitCode ?? 1, ...(await failed(deps, ended, signal)) }
+  const { status = STATUS.ok, message = '' } = outcome
+  const result = await deps.results.resultOf(action, {
+    ...outcome,
+    metadata: metadataOf(ended, attempt),
+  })
+  const bytes = encode(
+    set(EXECUTE_RESPONSE.result, result.bytes),
+    set(EXECUTE_RESPONSE.isCached, job?.cached === true),
+    set(EXECUTE_RESPONSE.status, statusMessage(status, status === STATUS.ok ? '' : message)),
+    set(EXECUTE_RESPONSE.message, message),
+  )
+  return { bytes, result }
+}
+
+async function succeeded(
+  deps: Deps,
+  { outputs }: RequestView,
+  signal: AbortSignal,
+): Promise<Outcome> {
+  const [left] = Object.values(outputs).flatMap((made) => Object.values(made))
+  if (left?.kind !== 'dir') throw new MeshError('MESH0403', 'the action left no directory')
+  await deps.obtainAll([left], signal)
+  return { exitCode: 0, left }
+}
+
+/** A command that failed is an answer; all else is an error, with what the command has printed until then. */
+async function failed(
+  deps: Deps,
+  { id, failures: [failure] }: RequestView,
+  signal: AbortSignal,
+): Promise<Omit<Outcome, 'exitCode'>> {
+  // After CANCELLED a client would begin the action anew.
+  if (failure === undefined)
+    throw new GrpcError(
+      STATUS.failedPrecondition,
+      `MESH0304: somebody has cancelled the request ${id}`,
+    )
+  const { code, logTail, job, node } = failure
+  if (code === 'MESH0501') deps.roots.forget()
+  const kept = await keptOf(deps, failure.kept, signal)
+  const out = entryIn(kept, 'out')
+  const left = out?.kind === 'dir' ? out : undefined
+  if (code !== 'MESH0401') {
+    const message = `${code}: ${asProperties(failure.message)}; see: mesh why ${job}`
+    return { left, logTail, work: entryIn(kept, 'work'), status: statusOf(failure), message }
+  }
+  if (left !== undefined) return { left }
+  const message = `the outputs of the failed action could not be fetched from ${node}, and stderr is the end of its log; see: mesh logs ${job}`
+  return { left, logTail, message }
+}
+
+/** What a failed build has left in its directory for outputs: `out` of the script, and `work` of the action. */
+async function keptOf(deps: Deps, kept: string | undefined, signal: AbortSignal): Promise<Tree> {
+  const digest = kept === undefined ? undefined : parseCid(kept)?.digest
+  if (digest === undefined || !(await isObtained(deps, digest, signal))) return []
+  const out = entryIn(await deps.roots.listing({ kind: 'dir', digest, size: 0 }), 'out')
+  return out?.kind === 'dir' ? deps.roots.listing(out) : []
+}
+
+/** The mesh hears of what a node keeps a moment after it hears of the failure. */
+async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Promise<boolean> {
+  const untilMs = deps.clock.nowMs() + KEPT_MS
+  for (;;) {
+    try {
+      if ((await deps.obtain(digest, { size: undefined, isTree: true }, signal)) !== undefined)
+        return true
+    } catch (error) {
+      if (!hasCode(error, 'MESH0501')) throw error
+    }
+    if (deps.clock.nowMs() > untilMs) return false
+    await sleep(deps.clock, RETRY_MS, signal)
+  }
+}
+
+/**
+ * Clients try again after nearly every status, up to ten times and without a word to their user. The mesh has done so by
+ * itself where that helps: all but a lost blob or machine is told by a status after which they do not. A client tells a test
+ * that ran for too long from one that could not be run by DEADLINE_EXCEEDED.
+ */
+function statusOf({ code, message }: Failure): number {
+  if (['MESH0501', 'MESH0505', 'MESH0506'].includes(code)) return STATUS.unavailable
+  const isTooLong = code === 'MESH0402' && message.includes('run.timeout')
+  return isTooLong ? STATUS.deadlineExceeded : STATUS.failedPrecondition
+}
+
+const statusMessage = (status: number, message: string, ...details: Uint8Array[]): Uint8Array =>
+  encode(
+    set(STATUS_MESSAGE.code, status),
+    set(STATUS_MESSAGE.message, message),
+    set(STATUS_MESSAGE.details, details),
+  )
+
+/** The response for an action that could not be submitted or followed. */
+export function errorResponse(error: unknown): Uint8Array {
+  if (error instanceof MissingBlobs) return missingResponse(error.refs)
+  const { status, message } = grpcErrorOf(error)
+  return encode(set(EXECUTE_RESPONSE.status, statusMessage(status, message)))
+}
+
+/** Clients upload what is named here, and try again. */
+function missingResponse(refs: readonly BlobRef[]): Uint8Array {
+  const violations = refs.map(({ digest, size }) =>
+    encode(set(VIOLATION.type, 'MISSING'), set(VIOLATION.subject, `blobs/${digest}/${size}`)),
+  )
+  const failure = encode(set(PRECONDITION_FAILURE.violations, violations))
+  const details = anyMessage('google.rpc.PreconditionFailure', failure)
+  const message = `the action lacks ${plural(refs.length, 'blob')}`
+  return encode(
+    set(EXECUTE_RESPONSE.status, statusMessage(STATUS.failedPrecondition, message, details)),
+  )
+}

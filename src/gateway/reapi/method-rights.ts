@@ -1,0 +1,23 @@
+/** The row of the table of roles (wire/trust/roles.ts) that each gRPC method needs. */
+import type { OperationName } from '../../wire/trust/roles.ts'
+
+/** By the name of the method, without its service. A method that is not listed is not served. */
+export const METHOD_RIGHTS: Readonly<Record<string, OperationName>> = {
+  GetCapabilities: 'look',
+  FindMissingBlobs: 'submit',
+  BatchUpdateBlobs: 'submit',
+  Write: 'submit',
+  QueryWriteStatus: 'submit',
+  BatchReadBlobs: 'readBlobs',
+  GetTree: 'readBlobs',
+  Read: 'readBlobs',
+  // A caller who knows the digest of an action gets the same result from Execute.
+  GetActionResult: 'submit',
+  UpdateActionResult: 'submit',
+  Execute: 'submit',
+  FetchBlob: 'submit',
+  // For an operation of another user, the owner of its request decides.
+  WaitExecution: 'own',
+  GetOperation: 'own',
+  CancelOperation: 'own',
+}

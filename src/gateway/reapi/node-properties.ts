@@ -1,0 +1,27 @@
+/** Times, modes and other properties of files: the trees of the mesh hold none, so an action that asks for one is refused. */
+import { MeshError } from '../../base/errors.ts'
+import type { Message } from '../grpc/protobuf.ts'
+import { NODE_PROPERTIES, NUMBER, PAIR } from './messages.ts'
+
+/** Bazel marks the inputs that a persistent worker would keep. That asks nothing of a server without such workers. */
+const HINTS: readonly string[] = ['bazel_tool_input']
+
+/** `mode` is the one that the action would find. Throws MESH0210. */
+export function checkNodeProperties(
+  properties: Message | undefined,
+  { name, mode }: { readonly name: string; readonly mode: number },
+): void {
+  if (properties === undefined) return
+  const asked = properties.get(NODE_PROPERTIES.named).map((pair) => pair.get(PAIR.name))
+  if (properties.get(NODE_PROPERTIES.mtime) !== undefined) asked.push('mtime')
+  const unixMode = properties.get(NODE_PROPERTIES.unixMode)?.get(NUMBER.value) ?? mode
+  if ((unixMode & 0o7777) !== mode) asked.push('unix_mode')
+  const refused = asked.filter((property) => !HINTS.includes(property))
+  if (refused.length > 0) throw unsupported(`node_properties of ${name}`, refused)
+}
+
+export const unsupported = (field: string, properties: readonly string[]): MeshError =>
+  new MeshError(
+    'MESH0210',
+    `${field} has ${properties.join(', ')}; this server supports no node properties, so configure the client to leave them out`,
+  )

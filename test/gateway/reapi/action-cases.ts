@@ -1,0 +1,63 @@
+/** What an action finds and gives back, on any worker: one that mounts its inputs, and one that copies them. */
+import assert from 'node:assert/strict'
+import { encode, set } from '../../../src/gateway/grpc/protobuf.ts'
+import { STATUS } from '../../../src/gateway/grpc/status.ts'
+import { ACTION, COMMAND, DURATION } from '../../../src/gateway/reapi/messages.ts'
+import type { RemoteClient } from './remote-client.ts'
+
+/** The worker must be started with these. */
+export const SMALL_LOGS = ['--keep-logs-size', '40 MiB']
+export const timeoutOf = (seconds: number) =>
+  set(ACTION.timeout, encode(set(DURATION.seconds, seconds)))
+
+export async function checkActions(client: RemoteClient): Promise<void> {
+  const inputs = {
+    in: 'one\n',
+    a: { 'main.sh': 'echo main', same: 'one\n' },
+    link: ['a/same'] as const,
+  }
+  const seen = await client.run(
+    'find . -type f | sort; readlink link; dirname "$(realpath a/main.sh)" | sed s,.*/,,; tar cf o in; tar tvf o | cut -c1; test "$(stat -c %Y in)" -gt 315532800',
+    { inputs },
+  )
+  assert.deepEqual([seen.stdout, seen.exitCode], ['./a/main.sh\n./a/same\n./in\na/same\na\n-\n', 0])
+
+  const changed = await client.run('echo two >> in; cp in copy; echo three >> copy; mv a moved', {
+    inputs,
+    outputs: ['copy', 'in', 'link', 'moved'],
+  })
+  assert.deepEqual(changed.outputs, {
+    ...{ copy: 'one\ntwo\nthree\n', in: 'one\ntwo\n', link: '-> a/same' },
+    ...{ 'moved/main.sh': 'echo main', 'moved/same': 'one\n' },
+  })
+  assert.equal((await client.run('cat in a/same', { inputs })).stdout, 'one\none\n')
+
+  const failed = await client.run(
+    'echo report >> o; seq 5000; echo Permission denied >&2; head -c 11000000 /dev/zero | tee scratch > /tmp/scratch; exit 3',
+    { outputs: ['o'] },
+  )
+  assert.deepEqual([failed.status, failed.exitCode, failed.outputs], [0, 3, { o: 'report\n' }])
+  assert.equal(failed.stdout.split('\n').length, 5001)
+  assert.equal(failed.stderr, 'Permission denied\n')
+
+  const late = await client.run('echo begun | tee o; sleep 100', {
+    outputs: ['o'],
+    action: [timeoutOf(2)],
+  })
+  assert.deepEqual(
+    [late.status, late.stdout, late.outputs],
+    [STATUS.deadlineExceeded, 'begun\n', { o: 'begun\n' }],
+  )
+
+  const whole = await client.run('echo x > made', { inputs: { in: 'i' }, outputs: ['.'] })
+  assert.deepEqual(whole.outputs, { './in': 'i', './made': 'x\n' })
+  const typed = await client.run('echo x > made', {
+    inputs: { sub: {}, beside: '' },
+    command: [set(COMMAND.outputDirectories, ['']), set(COMMAND.workingDirectory, 'sub')],
+  })
+  assert.deepEqual(typed.outputs, { '/made': 'x\n' })
+  const linked = await client.run('rmdir foo; mkdir baz; echo x > baz/bar; ln -s baz foo', {
+    outputs: ['baz', 'foo/bar'],
+  })
+  assert.deepEqual(linked.outputs, { 'baz/bar': 'x\n', 'foo/bar': 'x\n' })
+}

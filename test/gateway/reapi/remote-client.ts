@@ -1,0 +1,179 @@
+/** A client of the Remote Execution API that sends what a test says, field by field. */
+import assert from 'node:assert/strict'
+import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/protobuf.ts'
+import * as m from '../../../src/gateway/reapi/messages.ts'
+import { refOfBytes } from '../../../src/wire/digest.ts'
+import { connectTo, type GrpcClient } from './grpc-client.ts'
+
+export const CAS = `/${m.API}.ContentAddressableStorage`
+const PATH = encode(set(m.PAIR.name, 'PATH'), set(m.PAIR.value, '/usr/bin:/bin'))
+
+/** A text is a file, and a list of one target a symbolic link. */
+export interface Files {
+  readonly [name: string]: string | Files | readonly [link: string]
+}
+
+export interface ActionOptions {
+  readonly inputs?: Files
+  readonly outputs?: readonly string[]
+  readonly command?: readonly Pair[]
+  readonly action?: readonly Pair[]
+}
+
+export interface Executed {
+  readonly name: string
+  readonly status: number
+  readonly message: string
+  readonly isCached: boolean
+  readonly exitCode: number
+  readonly stdout: string
+  readonly stderr: string
+  /** By path: the text of each file, those in directories too, or `-> TARGET`. */
+  readonly outputs: Record<string, string>
+  readonly result: Message
+}
+
+export class RemoteClient implements AsyncDisposable {
+  readonly grpc: GrpcClient
+
+  constructor(url: string, headers?: Readonly<Record<string, string>>) {
+    this.grpc = connectTo(url, headers)
+  }
+
+  /** Returns the `Digest`. */
+  async put(data: Uint8Array): Promise<Uint8Array> {
+    const digest = m.digestMessage(refOfBytes(data))
+    const one = encode(set(m.BATCH_UPDATE_ONE.digest, digest), set(m.BATCH_UPDATE_ONE.data, data))
+    const answer = await this.grpc.call(
+      `${CAS}/BatchUpdateBlobs`,
+      encode(set(m.BATCH_UPDATE.requests, [one])),
+    )
+    assert.equal(answer.status, 0, answer.text)
+    return digest
+  }
+
+  async read(digest: Message | undefined): Promise<Buffer> {
+    const { digest: hash, size } = m.refOf(digest)
+    const request = encode(set(m.READ.resource, `blobs/${hash}/${size}`))
+    const { status, text, messages } = await this.grpc.call(
+      '/google.bytestream.ByteStream/Read',
+      request,
+    )
+    assert.equal(status, 0, text)
+    return Buffer.concat(messages.map((bytes) => new Message(bytes).get(m.READ_ANSWER.data)))
+  }
+
+  async directory(files: Files): Promise<Uint8Array> {
+    const [plain, directories, links]: [Uint8Array[], Uint8Array[], Uint8Array[]] = [[], [], []]
+    for (const [name, value] of Object.entries(files)) {
+      const named = set(m.FILE_NODE.name, name)
+      if (typeof value === 'string')
+        plain.push(encode(named, set(m.FILE_NODE.digest, await this.put(Buffer.from(value)))))
+      else if (isLink(value)) links.push(encode(named, set(m.SYMLINK_NODE.target, value[0])))
+      else
+        directories.push(encode(named, set(m.DIRECTORY_NODE.digest, await this.directory(value))))
+    }
+    return this.put(
+      encode(
+        set(m.DIRECTORY.files, plain),
+        set(m.DIRECTORY.directories, directories),
+        set(m.DIRECTORY.symlinks, links),
+      ),
+    )
+  }
+
+  /** Uploads an action that runs the shell text, and returns its `Digest`. */
+  async action(
+    script: string,
+    { inputs = {}, outputs = [], command = [], action = [] }: ActionOptions = {},
+  ): Promise<Uint8Array> {
+    const words = set(m.COMMAND.arguments, ['/bin/sh', '-c', script])
+    const bytes = encode(
+      words,
+      set(m.COMMAND.environment, [PATH]),
+      set(m.COMMAND.outputPaths, outputs),
+      ...command,
+    )
+    const root = await this.directory(inputs)
+    return this.put(
+      encode(
+        set(m.ACTION.command, await this.put(bytes)),
+        set(m.ACTION.inputRoot, root),
+        ...action,
+      ),
+    )
+  }
+
+  async run(script: string, options?: ActionOptions): Promise<Executed> {
+    return this.execute(await this.action(script, options))
+  }
+
+  async execute(action: Uint8Array, ...fields: readonly Pair[]): Promise<Executed> {
+    const answer = await this.grpc.call(
+      `/${m.API}.Execution/Execute`,
+      encode(set(m.EXECUTE.action, action), ...fields),
+    )
+    const operation = new Message(answer.messages.at(-1) ?? encode())
+    const response = new Message(operation.get(m.OPERATION.response)?.get(m.ANY.value) ?? encode())
+    const status = response.get(m.EXECUTE_RESPONSE.status)
+    const result = response.get(m.EXECUTE_RESPONSE.result) ?? new Message(encode())
+    return {
+      name: operation.get(m.OPERATION.name),
+      status: answer.status || (status?.get(m.STATUS_MESSAGE.code) ?? 0),
+      message: answer.text || (status?.get(m.STATUS_MESSAGE.message) ?? ''),
+      isCached: response.get(m.EXECUTE_RESPONSE.isCached),
+      exitCode: result.get(m.ACTION_RESULT.exitCode),
+      stdout: String(await this.read(result.get(m.ACTION_RESULT.stdoutDigest))),
+      stderr: String(await this.read(result.get(m.ACTION_RESULT.stderrDigest))),
+      outputs: await this.outputsOf(result),
+      result,
+    }
+  }
+
+  /** The outputs in the action cache; undefined for a miss. */
+  async cached(action: Uint8Array): Promise<Executed['outputs'] | undefined> {
+    const request = encode(set(m.GET_ACTION_RESULT.action, action))
+    const { messages } = await this.grpc.call(`/${m.API}.ActionCache/GetActionResult`, request)
+    return messages[0] && this.outputsOf(new Message(messages[0]))
+  }
+
+  async outputsOf(result: Message): Promise<Executed['outputs']> {
+    const outputs: Executed['outputs'] = {}
+    const add = async (files: Message[], links: Message[], prefix: string): Promise<void> => {
+      for (const file of files)
+        outputs[prefix + file.get(m.FILE_NODE.name)] = String(
+          await this.read(file.get(m.FILE_NODE.digest)),
+        )
+      for (const link of links)
+        outputs[prefix + link.get(m.SYMLINK_NODE.name)] = `-> ${link.get(m.SYMLINK_NODE.target)}`
+    }
+    await add(
+      result.get(m.ACTION_RESULT.outputFiles),
+      result.get(m.ACTION_RESULT.outputSymlinks),
+      '',
+    )
+    for (const output of result.get(m.ACTION_RESULT.outputDirectories)) {
+      const tree = new Message(await this.read(output.get(m.OUTPUT_DIRECTORY.treeDigest)))
+      const children = new Map(
+        tree.get(m.TREE.children).map((child) => [refOfBytes(child.encoded).digest, child]),
+      )
+      const walk = async (directory: Message | undefined, prefix: string): Promise<void> => {
+        assert(directory !== undefined)
+        await add(directory.get(m.DIRECTORY.files), directory.get(m.DIRECTORY.symlinks), prefix)
+        for (const node of directory.get(m.DIRECTORY.directories))
+          await walk(
+            children.get(m.refOf(node.get(m.DIRECTORY_NODE.digest)).digest),
+            `${prefix}${node.get(m.DIRECTORY_NODE.name)}/`,
+          )
+      }
+      await walk(tree.get(m.TREE.root), `${output.get(m.OUTPUT_DIRECTORY.path)}/`)
+    }
+    return outputs
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return Promise.resolve(this.grpc[Symbol.asyncDispose]())
+  }
+}
+
+const isLink = (value: Files[string]): value is readonly [string] => Array.isArray(value)
