@@ -6,7 +6,7 @@
  * store. Trees are not reused by the next process, since a crash may have left them incomplete. A tree is also made
  * anew after a day, when its blobs have to be hashed again, and after the store has found damage.
  */
-import { constants, mkdirSync, renameSync } from 'node:fs'
+import { chmodSync, constants, mkdirSync, renameSync } from 'node:fs'
 import { chmod, copyFile, mkdir, rename, rmdir, symlink, utimes } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -57,8 +57,8 @@ const CLONE = constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE
 type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
 
 type DirEntry = Extract<Entry, { kind: 'dir' }>
-/** `writable` trees have links too, to copies. */
-type How = 'link' | 'writable' | 'copy'
+/** `writable` trees have links too, to copies. `object` is `link` with the directory modes of a Nix store. */
+type How = 'link' | 'object' | 'writable' | 'copy'
 
 interface TreesOptions {
   readonly directory: string
@@ -77,7 +77,7 @@ interface Materialised {
 
 export interface MaterialisedTrees extends AsyncDisposable {
   /** Everything must be in the store. Throws MESH0501 for what is not, MESH0503 for a full disk. */
-  acquire(entry: MountableEntry): Promise<Materialised>
+  acquire(entry: MountableEntry, how?: 'link' | 'object'): Promise<Materialised>
   /** Whether `acquireWritable` may be called. */
   readonly hasWritable: boolean
   /** Like `acquire`, with files that belong to the build and have writable modes: only to be the lower layer of an overlay. */
@@ -167,13 +167,13 @@ class Trees implements MaterialisedTrees {
     if (left.length > 0) this.#remove(stale)
   }
 
-  async acquire(entry: MountableEntry): Promise<Materialised> {
+  async acquire(entry: MountableEntry, how: 'link' | 'object' = 'link'): Promise<Materialised> {
     if (entry.kind === 'file') {
       const path = await this.#store.pathOf(entry.digest, entry.executable)
       if (path === undefined) throw missing(entry)
       return { path, release: () => undefined }
     }
-    return await this.#acquire(entry, 'link')
+    return await this.#acquire(entry, how)
   }
 
   get hasWritable(): boolean {
@@ -227,7 +227,7 @@ class Trees implements MaterialisedTrees {
     const distrustCount = this.#distrustCount
     try {
       const { entryCount, bytes } = await this.#lay(entry, temporary, how)
-      renameSync(temporary, path)
+      moveTree(temporary, path)
       const tree = { path, madeAtMs, entryCount, bytes, useCount: 0 }
       this.#entryCount += tree.entryCount
       this.#bytes += tree.bytes
@@ -274,12 +274,14 @@ class Trees implements MaterialisedTrees {
       directories,
       how: how === 'copy' ? 'copy' : 'link',
       timeSeconds: owner === undefined ? FILE_TIME_SECONDS : WRITABLE_TIME_SECONDS,
+      directoryMode: how === 'object' ? 0o555 : undefined,
       writable: owner && { ...owner, pool: this.#pool.open() },
     }
     const listingBytes = batch.reduce((sum, { ref }) => sum + ref.size, 0)
-    const isFew = how === 'link' && listingBytes <= LINKED_HERE_BYTES_MAX
+    const isFew = (how === 'link' || how === 'object') && listingBytes <= LINKED_HERE_BYTES_MAX
     const workers = isFew ? inlineFileWorkers() : this.#workers
-    const workBytes = how === 'link' ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
+    const workBytes =
+      how === 'link' || how === 'object' ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
     const job = workers.start('lay-directories', input, workBytes)
     try {
       let step = await job.next()
@@ -367,7 +369,7 @@ class Trees implements MaterialisedTrees {
 
   #discard(path: string): void {
     const temporary = this.#newTemporary()
-    renameSync(path, temporary)
+    moveTree(path, temporary)
     this.#remove(temporary)
   }
 
@@ -386,6 +388,18 @@ class Trees implements MaterialisedTrees {
 
 const keyOf = ({ digest }: DirEntry, how: How): string =>
   how === 'link' ? digest : `${digest}.${how}`
+
+/** Only root can move a read-only directory to another parent, since that changes its `..`. */
+function moveTree(from: string, to: string): void {
+  try {
+    renameSync(from, to)
+  } catch (error) {
+    if (!hasCode(error, 'EACCES')) throw error
+    chmodSync(from, 0o755)
+    renameSync(from, to)
+    chmodSync(to, 0o555)
+  }
+}
 
 interface LaidTree {
   entryCount: number

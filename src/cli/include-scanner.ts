@@ -8,6 +8,8 @@ import { dirname, isAbsolute, join } from 'node:path'
 const C_SOURCE = /\.(?:[chmCHSM]|cc|hh|mm|cu|inl?|[ch]pp|[ch]xx|[ch]\+\+)$/
 /** A name is a file in quotation marks or angle brackets, or a macro that stands for one. */
 const INCLUDE = /^[ \t]*#[ \t]*(include_next|include|import)[ \t]*(["<][^">\n]+[">]|\b\w+)/gm
+/** A file that is only tested for decides the result too, and no compiler would say that it is missing. */
+const HAS_INCLUDE = /\b__has_(include_next|include)[ \t]*\([ \t]*(["<][^">\n]+[">]|\w+)/g
 const DEFINE = /^[ \t]*#[ \t]*define[ \t]+(\w+)[ \t]+(["<][^">\n]+[">])/gm
 /** The value of an option is the rest of its word, or the next word. */
 const DIRECTORY_OPTION = /^(?:-I|-iquote|-isystem|-idirafter)(.*)$/
@@ -98,11 +100,13 @@ export class IncludeScanner {
 
 /** A macro stays in the list beside what the text itself defines it as: an option may define it otherwise. */
 function includesIn(text: string): Include[] {
-  return [...text.matchAll(INCLUDE)].flatMap(([, directive, name = '']) => {
-    const defines = /^\w/.test(name) ? [...text.matchAll(DEFINE)] : []
-    const meant = defines.flatMap(([, macro, file = '']) => (macro === name ? [file] : []))
-    return [name, ...meant].map((one) => ({ name: one, isNext: directive === 'include_next' }))
-  })
+  return [...text.matchAll(INCLUDE), ...text.matchAll(HAS_INCLUDE)].flatMap(
+    ([, directive, name = '']) => {
+      const defines = /^\w/.test(name) ? [...text.matchAll(DEFINE)] : []
+      const meant = defines.flatMap(([, macro, file = '']) => (macro === name ? [file] : []))
+      return [name, ...meant].map((one) => ({ name: one, isNext: directive === 'include_next' }))
+    },
+  )
 }
 
 const valuesOf = (words: readonly string[], option: RegExp): string[] =>

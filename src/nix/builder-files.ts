@@ -5,13 +5,12 @@
  */
 import { hash } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
-import { closureOf, type Closure } from './closure.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
-import { nixHash } from './narinfo.ts'
 import { encodeNix32 } from './nix32.ts'
 import { entriesOf, isObject, JsonNumber, parseJson, printJson } from './structured-json.ts'
 import { nameOf, parseStorePath, type StoreDirectory } from './store-path.ts'
+import { graphJson, graphText, type GraphSource } from './reference-graph.ts'
 
 /** Where attributes are that are structured, in its directory. */
 const ATTRIBUTES = { json: '.attrs.json', shell: '.attrs.sh' } as const
@@ -26,18 +25,17 @@ export interface BuilderFiles {
   readonly files: ReadonlyMap<string, string>
 }
 
-interface Surroundings {
-  readonly inputs: Closure
+interface Surroundings extends GraphSource {
   readonly store: StoreDirectory
   readonly cores: number
   /** Variables that name the proxies of this machine. */
   readonly proxies?: Readonly<Record<string, string>> | undefined
 }
 
-/** `inputs` has all objects that the builder sees. Throws MESH0203 for what cannot be given to it. */
+/** Throws MESH0203 for what cannot be given to it. */
 export function filesOfBuilder(
   derivation: StoreDerivation,
-  { inputs, store, cores, proxies = {} }: Surroundings,
+  { store, cores, proxies = {}, ...source }: Surroundings,
 ): BuilderFiles {
   const directory = directoryOf(derivation, store)
   const placeholders = placeholdersOf(derivation)
@@ -65,9 +63,9 @@ export function filesOfBuilder(
       } else env[name] = value
     const graphs = words(attributes.get('exportReferencesGraph'))
     for (let at = 0; at < graphs.length; at += 2)
-      files.set(graphs[at] ?? '', graphText(closureOf(inputs, [objectOf(graphs[at + 1] ?? '')])))
+      files.set(graphs[at] ?? '', graphText(source, graphs[at + 1] ?? ''))
   } else {
-    const structured = structuredAttributes(json, derivation, inputs)
+    const structured = structuredAttributes(json, derivation, source)
     files.set(ATTRIBUTES.json, structured.json)
     files.set(ATTRIBUTES.shell, structured.shell)
     env['NIX_ATTRS_JSON_FILE'] = `${directory}/${ATTRIBUTES.json}`
@@ -106,9 +104,6 @@ function impureVariables(attributes: ReadonlyMap<string, string>, json: unknown)
 
 const words = (value = ''): string[] => value.split(/\s+/).filter(Boolean)
 
-/** An object by any path in it. */
-const objectOf = (path: string): string => path.split('/').slice(0, 4).join('/')
-
 /** Programs get bytes, and the mesh passes text on. */
 function decoded(what: string, value: string): string {
   const bytes = Buffer.from(value, 'latin1')
@@ -124,17 +119,10 @@ function placeholdersOf({ outputs }: StoreDerivation): ReadonlyMap<string, strin
   return new Map(outputs.map(({ name, path }) => [placeholderOf(name), path]))
 }
 
-/** For each object its path, nobody as its maker, and its references: a line each. */
-const graphText = (closure: Closure): string =>
-  [...closure.values()]
-    .toSorted((a, b) => (a.path < b.path ? -1 : 1))
-    .map(({ path, references }) => `${[path, '', references.length, ...references].join('\n')}\n`)
-    .join('')
-
 function structuredAttributes(
   value: unknown,
   { outputs }: StoreDerivation,
-  inputs: Closure,
+  source: GraphSource,
 ): { readonly json: string; readonly shell: string } {
   if (!isObject(value)) throw new MeshError('MESH0203', 'the structured attributes are no object')
   const paths = Object.fromEntries(outputs.map(({ name, path }) => [name, path]))
@@ -142,28 +130,12 @@ function structuredAttributes(
   const added = Object.fromEntries(
     Object.entries(graphs).map(([name, roots]) => [
       name,
-      graphJson(inputs, [roots].flat().map(String)),
+      graphJson(source, [roots].flat().map(String)),
     ]),
   )
   const all: Record<string, unknown> = { ...value, ...added, outputs: paths }
   const lines = entriesOf(all).flatMap(([key, item]) => shellLine(key, item) ?? [])
   return { json: printJson(all), shell: lines.map((line) => `${line}\n`).join('') }
-}
-
-function graphJson(inputs: Closure, roots: readonly string[]): unknown[] {
-  const closure = closureOf(inputs, roots.map(objectOf))
-  return [...closure.values()]
-    .toSorted((a, b) => (a.path < b.path ? -1 : 1))
-    .map(({ path, nar, references }) => ({
-      closureSize: [...closureOf(inputs, [path]).values()].reduce(
-        (sum, each) => sum + each.nar.sizeBytes,
-        0,
-      ),
-      narHash: `sha256:${nixHash(nar)}`,
-      narSize: nar.sizeBytes,
-      path,
-      references,
-    }))
 }
 
 /** A declaration for bash; undefined for what it cannot hold. */

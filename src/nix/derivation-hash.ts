@@ -31,12 +31,15 @@ export function fixedOutput({
 export function derivationPath(
   store: StoreDirectory,
   name: string,
-  { inputSources, inputDerivations }: StoreDerivation,
+  derivation: StoreDerivation,
   text: string,
 ): string {
-  const references = [...inputSources, ...inputDerivations.map(([input]) => input)]
-  return textPath(store, name, { sha256: sha256(text), references })
+  return textPath(store, name, { sha256: sha256(text), references: referencesOf(derivation) })
 }
+
+/** The references of the derivation as an object: its inputs, and none of the outputs that it names. Sorted. */
+export const referencesOf = ({ inputSources, inputDerivations }: StoreDerivation): string[] =>
+  [...new Set([...inputSources, ...inputDerivations.map(([input]) => input)])].toSorted()
 
 /** Hashes derivations in the order in which they are made from each other; each is given once. */
 export class DerivationHashes {

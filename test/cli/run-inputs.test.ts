@@ -49,3 +49,11 @@ test('run-inputs: what is not below the working directory takes another one, whi
   assert.equal(hint('src', 'cc', '-I../include/deep', 'main.c'), `../msg.h ${why} ../`)
   assert.doesNotMatch(hint('', 'cc', 'src/main.c') ?? '', /Run the command from/)
 })
+
+test('run-inputs: a header that a source only tests for goes along', () => {
+  const top = directoryWith({
+    'a.c': '#if __has_include("fast.h")\nint fast;\n#endif\n',
+    'fast.h': '',
+  })
+  assert.deepEqual(commandFiles(top, ['cc', '-c', 'a.c']), ['a.c', 'fast.h'])
+})

@@ -16,6 +16,7 @@ import { imageRoot } from '../image-root.ts'
 import type { MaterialisedTrees } from '../materialised.ts'
 import type { Runnable } from '../probe/systems.ts'
 import { ACTION_INPUTS, isRemoteAction } from '../../wire/remote-action.ts'
+import { BUILTIN_STORE } from '../../wire/derivation.ts'
 
 /** Sets of holders that one attempt fetches from at a time. */
 const HOLDERS_AT_ONCE = 8
@@ -121,7 +122,10 @@ export async function layInputs(
 ): Promise<LaidInputs> {
   using held = new DisposableStack()
   const pathOf = async (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> => {
-    const materialised = await trees.acquire(entry)
+    const materialised = await trees.acquire(
+      entry,
+      action.argv[0] === BUILTIN_STORE ? 'object' : 'link',
+    )
     held.defer(() => materialised.release())
     return materialised.path
   }

@@ -10,19 +10,18 @@ import { filesOfBuilder } from '../../nix/builder-files.ts'
 import { closureOf, mergeClosures, TEXT_BYTES_MAX, type Closure } from '../../nix/closure.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
-import { parseStorePath, type StoreDirectory } from '../../nix/store-path.ts'
+import { isDerivation, parseStorePath, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Action } from '../../wire/action.ts'
 import { BUILTIN_STORE, OBJECTS, RECIPE } from '../../wire/derivation.ts'
 import type { BuildSpec } from '../executor.ts'
 import type { KnownClosures } from './known-closures.ts'
 import { parseObjects } from './store-fetch.ts'
+import type { GraphSource } from '../../nix/reference-graph.ts'
 
-export interface StoreBuild {
+export interface StoreBuild extends GraphSource {
   readonly kind: 'build'
   readonly derivation: StoreDerivation
   readonly store: StoreDirectory
-  /** All objects that its builder sees. */
-  readonly inputs: Closure
 }
 
 /** Objects that exist, and need no build. */
@@ -57,7 +56,30 @@ export async function openStoreBuild(
   // A client that names what its builder sees means nothing else.
   const { inputSources: seen } = derivation
   const objects = seen.length === 0 ? known : closureOf(known, seen)
-  return { kind: 'build', derivation, store, inputs: objects }
+  return {
+    kind: 'build',
+    derivation,
+    store,
+    inputs: objects,
+    outputsOf: await outputsIn(closures, objects),
+  }
+}
+
+/** The outputs of the derivations among the objects. Few builds have any. */
+async function outputsIn(
+  closures: KnownClosures,
+  objects: Closure,
+): Promise<Map<string, string[]>> {
+  const outputs = new Map<string, string[]>()
+  for (const { path, entry } of objects.values()) {
+    if (entry.kind !== 'file' || !isDerivation(path)) continue
+    const text = Buffer.from(await closures.whole(entry, TEXT_BYTES_MAX)).toString('latin1')
+    outputs.set(
+      path,
+      parseDerivation(text, path).outputs.map((output) => output.path),
+    )
+  }
+  return outputs
 }
 
 /** The action as its builder sees it: with all objects at their paths, and nothing else below its root. */
@@ -75,12 +97,13 @@ export const placedAction = (action: Action, build: StoreBuild | StoreFetch | un
 
 /** How the builder is started where it has so many processors. Throws MESH0203 for what it cannot be given. */
 export function storeCommand(
-  { derivation, inputs, store }: StoreBuild,
+  { derivation, inputs, outputsOf, store }: StoreBuild,
   cores: number,
   proxies?: Readonly<Record<string, string>>,
 ): Pick<BuildSpec, 'argv' | 'env' | 'cwd' | 'store'> {
   const { argv, env, directory, files } = filesOfBuilder(derivation, {
     inputs,
+    outputsOf,
     store,
     cores,
     proxies,

@@ -1,5 +1,5 @@
 /** Objects of the store of this machine as inputs: each with all that it refers to. */
-import { lstatSync, readdirSync } from 'node:fs'
+import { lstatSync, readdirSync, readFileSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
@@ -7,9 +7,11 @@ import type { ReadBlob } from '../../files/lay-out.ts'
 import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
 import { pourBy, sumOf } from '../../nix/nar.ts'
 import { ReferenceScanner, WantedHashes } from '../../nix/references.ts'
-import { hashOf, isBaseName } from '../../nix/store-path.ts'
+import { hashOf, isBaseName, isDerivation } from '../../nix/store-path.ts'
 import type { Entry } from '../../wire/tree.ts'
 import type { Upload } from '../upload.ts'
+import { referencesOf } from '../../nix/derivation-hash.ts'
+import { parseDerivation } from '../../nix/derivation-text.ts'
 
 interface Names {
   readonly names: ReadonlyMap<string, string>
@@ -55,6 +57,10 @@ export class LocalObjects {
     const { names, wanted } = this.#namesIn(root + dirname(path))
     const scanner = new ReferenceScanner(wanted)
     const nar = await sumOf(entry, pourBy(this.#readBack), (piece) => scanner.update(piece))
+    if (entry.kind === 'file' && isDerivation(path)) {
+      const derivation = parseDerivation(readFileSync(root + path, 'latin1'), path)
+      return { path, entry, nar, references: referencesOf(derivation) }
+    }
     const references = [...scanner.found].map((hash) => `${dirname(path)}/${names.get(hash)}`)
     return { path, entry, nar, references: references.toSorted() }
   }

@@ -49,6 +49,8 @@ export interface LayInput {
   readonly how: 'link' | 'copy'
   /** Of all that is made. */
   readonly timeSeconds: number
+  /** 0o755 where it is left out. */
+  readonly directoryMode?: number | undefined
   /** With `link`: the tree is the lower layer of an overlay. */
   readonly writable?: Writable | undefined
 }
@@ -97,7 +99,7 @@ export type LayJob<T = LaidOut> = Generator<
 
 /** Throws MESH0210 for what is no tree, ENOENT for a file that is gone. */
 export function* layDirectoriesJob(input: LayInput): LayJob {
-  const { directories, timeSeconds, writable } = input
+  const { directories, timeSeconds, writable, directoryMode = 0o755 } = input
   const below: { path: string; ref: BlobRef }[] = []
   const placements: Placement[] = []
   let entryCount = 0
@@ -119,7 +121,7 @@ export function* layDirectoriesJob(input: LayInput): LayJob {
   for (let at = 0; at < placements.length; at += FILES_PER_PART)
     yield* placer.placeAll(placements.slice(at, at + FILES_PER_PART))
   for (const { path } of directories) {
-    finish(path, 0o755, timeSeconds)
+    finish(path, directoryMode, timeSeconds)
     if (writable !== undefined) lchownSync(path, writable.uid, writable.gid)
   }
   const bytes = placements.reduce((sum, { entry }) => sum + entry.size, 0)

@@ -29,5 +29,9 @@ in rec {
   edited = mk "edited" { outputs = [ "out" "32" ]; } ''
     ${bb} cp -a ${twins} s; ${bb} chmod -R u+w s; echo more >> s/a; echo > ${builtins.placeholder "32"}
     (${bb} cat s/b /proc/self/personality; ${bb} stat -c %Y ${twins}/l) > $out'';
+  modes = mk "modes" { } "${bb} stat -c %a ${tree} ${tree}/f ${lib} > $out";
+  recipes = mk "recipes" { exportReferencesGraph = [ "graph" twins.drvPath ]; } "${bb} cat graph > $out";
+  addresses = mk "addresses" { __structuredAttrs = true; exportReferencesGraph.graph = [ source tree lib.dev ]; }
+    ''out=$(${bb} sed -n 's/.*"outputs":{"out":"\([^"]*\)".*/\1/p' .attrs.json); ${bb} cat .attrs.json > $out'';
   hidden = mk "hidden" { } "echo ${lib} | ${bb} gzip -n > $out";
 }

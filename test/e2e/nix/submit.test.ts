@@ -29,8 +29,10 @@ test(
         const listed = (await desk.mesh('cat', `${cid}/registration`)).stdout.split('\n')
         while (listed.length > 1) {
           const [path = '', hash, , , references] = listed.splice(0, 5)
-          const known = await nix.known(path)
           const found = listed.splice(0, Number(references))
+          // Nix answers for the output of a derivation. The output of `recipes` has the references of one.
+          if (path.endsWith('.drv')) continue
+          const known = await nix.known(path)
           assert.deepEqual(
             { path, hash, found },
             { path, hash: known.hash, found: known.references.toSorted() },

@@ -1,0 +1,57 @@
+/** The closures that `exportReferencesGraph` gives to a builder, as Nix writes them. */
+import { closureOf, type Closure, type StoreObject } from './closure.ts'
+import { nixHash } from './narinfo.ts'
+import { encodeNix32 } from './nix32.ts'
+import { fixedPath, nameOf, parseStorePath, textPath } from './store-path.ts'
+
+export interface GraphSource {
+  /** All objects that the builder sees. */
+  readonly inputs: Closure
+  /** The paths of the outputs of each derivation among them. */
+  readonly outputsOf?: ReadonlyMap<string, readonly string[]> | undefined
+}
+
+/** For each object its path, nobody as its maker, and its references: a line each. */
+export const graphText = (source: GraphSource, root: string): string =>
+  objectsOf(source, [root])
+    .map(({ path, references }) => `${[path, '', references.length, ...references].join('\n')}\n`)
+    .join('')
+
+export function graphJson(source: GraphSource, roots: readonly string[]): unknown[] {
+  return objectsOf(source, roots).map((object) => {
+    const { path, nar, references } = object
+    const closure = [...closureOf(source.inputs, [path]).values()]
+    const ca = contentAddressOf(object)
+    return {
+      ...(ca === undefined ? {} : { ca }),
+      closureSize: closure.reduce((sum, each) => sum + each.nar.sizeBytes, 0),
+      narHash: `sha256:${nixHash(nar)}`,
+      narSize: nar.sizeBytes,
+      path,
+      references,
+    }
+  })
+}
+
+/** Sorted by path. A derivation brings its outputs along. A root may be any path in an object. */
+function objectsOf({ inputs, outputsOf }: GraphSource, roots: readonly string[]): StoreObject[] {
+  const named = roots.map((path) => path.split('/').slice(0, 4).join('/'))
+  const outputs = [...closureOf(inputs, named).keys()].flatMap((path) => outputsOf?.get(path) ?? [])
+  return [...closureOf(inputs, [...named, ...outputs]).values()].toSorted((a, b) =>
+    a.path < b.path ? -1 : 1,
+  )
+}
+
+/** A closure does not record how a path was made, so each way by sha256 is tried. */
+function contentAddressOf({ path, entry, nar, references }: StoreObject): string | undefined {
+  const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
+  const name = nameOf(base)
+  if (fixedPath(store, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
+    return `fixed:r:sha256:${nixHash(nar)}`
+  if (entry.kind !== 'file') return undefined
+  const hash = encodeNix32(Buffer.from(entry.digest, 'hex'))
+  if (textPath(store, name, { sha256: entry.digest, references }) === path)
+    return `text:sha256:${hash}`
+  const isFlat = fixedPath(store, name, { algorithm: 'sha256', hex: entry.digest }) === path
+  return isFlat ? `fixed:sha256:${hash}` : undefined
+}
