@@ -14,6 +14,7 @@ import { quietLines } from './progress/lines.ts'
 import { isQuiet, NO_PROGRESS, type Progress } from './progress/progress.ts'
 import { cancelOnInterrupt, followRequest } from './submission.ts'
 import { differencesOf } from './tell-differences.ts'
+import { printableLine } from './text/style.ts'
 
 /** How often lost outputs are asked to be built again. */
 const LOST_MAX = 3
@@ -110,7 +111,12 @@ export async function follow(
       : undefined
   try {
     return await followRequest(client, id, {
-      onEvent: (event) => progress.event(event),
+      async onEvent(event) {
+        progress.event(event)
+        // A wait that may have no end is told also to those who want no progress.
+        if (progress === NO_PROGRESS && event.type === 'notice' && event.root === 'lost')
+          await printLines(context.stderr, [`mesh: ${printableLine(event.text)}`])
+      },
       onNotice,
       isBrief: progress === NO_PROGRESS,
       signal: detach.signal,

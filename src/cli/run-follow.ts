@@ -67,7 +67,7 @@ export async function followRun(
   }
   const request = await followRequest(client, id, {
     async onEvent(event) {
-      if (event.type === 'notice') notice(event.text)
+      if (event.type === 'notice') (event.root === undefined ? notice : say)(event.text)
       if (event.type !== 'job') return
       unanswered[Symbol.dispose]()
       job = event.job

@@ -291,7 +291,13 @@ export const Event = z.discriminatedUnion('type', [
   /** A job changed its state, phase, node or reason to wait. */
   z.object({ type: z.literal('job'), at: iso, job: JobView }),
   /** Something a person should see once. */
-  z.object({ type: z.literal('notice'), at: iso, text: z.string() }),
+  z.object({
+    type: z.literal('notice'),
+    at: iso,
+    text: z.string(),
+    /** After `lost` nothing is heard of the request until the root is `back`, however long that takes. */
+    root: z.enum(['lost', 'back']).optional(),
+  }),
   /** The last one of a stream. */
   z.object({ type: z.literal('end'), at: iso, request: RequestView }),
 ])

@@ -7,6 +7,7 @@ import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../client.ts'
 import type { Arguments } from '../command.ts'
 import type { Context } from '../context.ts'
 import { buildStartMs, logPrinter, type LogSubject } from '../log-printer.ts'
+import { tellOfLostRoot } from '../lost-root.ts'
 import { momentOption } from '../moment.ts'
 import { readLog } from '../read-log.ts'
 import { isRequest, resolveJob, resolveJobs } from '../resolve-job.ts'
@@ -37,6 +38,13 @@ export async function logs(context: Context, args: Arguments): Promise<number> {
   const number = n ?? args.parsed('attempt', wholeNumber, 'a number')
   const job = await resolveJob(client, text)
   const attempt = attemptOf(job, number, text)
+  using _ = args.flag('follow')
+    ? tellOfLostRoot(
+        { client, clock: context.clock },
+        job.id,
+        (line) => void context.stderr.write(`mesh: ${printableLine(line)}\n`),
+      )
+    : undefined
   await show(reading, { job, attempt }, wanted)
   // Who follows a job wants it to its end, also when its first node was lost.
   if (args.flag('follow') && number === undefined && attempt?.id !== text)

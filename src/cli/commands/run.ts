@@ -36,6 +36,7 @@ import { untilSteady } from '../until-steady.ts'
 import { Upload } from '../upload.ts'
 import { resultJson } from '../follow.ts'
 import { findOnPath } from '../../files/find-program.ts'
+import { tellOfLostRoot } from '../lost-root.ts'
 import { CommandOutput } from '../run-log.ts'
 import {
   EXIT_INTERRUPTED,
@@ -238,6 +239,7 @@ async function finish(
   { request, job }: Followed,
   { outputs, sent }: { readonly outputs: readonly string[]; readonly sent: Entry | undefined },
 ): Promise<number> {
+  using _ = job && tellOfLostRoot({ client, clock: context.clock }, job.id, say)
   if (request.state === 'done') {
     if (job !== undefined) await output.complete(job)
     const [entry] = Object.values(request.outputs).flatMap((made) => Object.values(made))

@@ -41,6 +41,7 @@ export class ProgressState {
   request: RequestView | undefined
   readonly jobs = new Map<string, JobView>()
   readonly #notices = new Set<string>()
+  #rootLost = ''
   readonly #failed = new Set<string>()
 
   apply(event: Event): Transition[] {
@@ -52,6 +53,10 @@ export class ProgressState {
       case 'job':
         return this.#applyJob(event.job)
       case 'notice':
+        if (event.root === undefined) return this.#notice(event.text)
+        // The root may be lost more than once.
+        if (event.root === 'back') return this.#rootIsBack(event.text)
+        this.#rootLost = event.text
         return this.#notice(event.text)
     }
   }
@@ -74,6 +79,11 @@ export class ProgressState {
         this.#failed.add(failure.job)
         return { kind: 'failed', failure, job: this.jobs.get(failure.job) }
       })
+  }
+
+  #rootIsBack(text: string): Transition[] {
+    this.#notices.delete(this.#rootLost)
+    return [{ kind: 'notice', text }]
   }
 
   #notice(text: string): Transition[] {

@@ -26,6 +26,7 @@ import { BUILD_LOGS } from './web/pages.ts'
 
 /** Kinds of what a client is sent: its standard output and its standard error. */
 const FRAME = { output: 1, error: 2 } as const
+const LOG_UNTOLD_MS = 15_000
 
 export interface NixDoor {
   readonly clock: Clock
@@ -105,7 +106,7 @@ export function addNixRoutes(
     }
     const { clock, random, store, objects } = door()
     const requests = requestsOf(request)
-    const build = buildBy(random, requests)
+    const build = buildBy({ clock, random }, requests)
     const announce = (object: IndexedObject): Promise<unknown> => requests.announce([object])
     serveNix({ clock, store, objects, build, announce }, client)
       .catch((error: unknown) => {
@@ -130,7 +131,10 @@ async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
 }
 
 /** One request for each build. It is cancelled with its client; others that need the same job keep it. */
-function buildBy(random: Random, requests: Requests): ServeDeps['build'] {
+function buildBy(
+  { clock, random }: Pick<NixDoor, 'clock' | 'random'>,
+  requests: Requests,
+): ServeDeps['build'] {
   return async (graph, onLog, signal) => {
     const id = randomId(random, 'r')
     await requests.submit(id, { graph: GraphJson.parse(graph), takesCopy: true })
@@ -138,6 +142,8 @@ function buildBy(random: Random, requests: Requests): ServeDeps['build'] {
     let reason = ''
     try {
       for await (const event of eventsOf(requests.events(id, signal))) {
+        if (event.type === 'notice' && event.root !== undefined)
+          onLog(Buffer.from(`mesh: ${event.text}\n`))
         const why = event.type === 'job' ? event.job.why : undefined
         if (event.type === 'job' && why && BLOCKING.has(why.class) && why.text !== reason) {
           reason = why.text
@@ -148,7 +154,16 @@ function buildBy(random: Random, requests: Requests): ServeDeps['build'] {
         if (isWanted && (event.job.attempts.length > 0 || event.job.cached))
           logging ??= passLog(requests.log(event.job.id, signal), onLog)
         if (event.type !== 'end') continue
+        // The root, which knows where the log is, may be lost just now.
+        const late = clock.setTimer(LOG_UNTOLD_MS, () =>
+          onLog(
+            Buffer.from(
+              'mesh: the build has ended, waiting for the rest of its log; see mesh status\n',
+            ),
+          ),
+        )
         await logging
+        late.cancel()
         return event.request
       }
     } catch (error) {

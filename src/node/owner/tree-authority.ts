@@ -6,7 +6,7 @@
 import type { Logger } from 'pino'
 import { programsIn } from './dry-run.ts'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { MeshError, messageOf, hasCode } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import type { RequestView } from '../../wire/api.ts'
 import type { TokenHolder } from '../../wire/access-token.ts'
@@ -61,6 +61,7 @@ import { isRefusal, OutgoingRequests } from './outgoing-requests.ts'
 import { holdsEnd, linesOf } from './event-feed.ts'
 import { decodeWord, urlOfPath } from './api-path.ts'
 import type { LocalAuthority } from './local-authority.ts'
+import { RootAbsence, silent, whileHeard } from './root-absence.ts'
 import { Unshared } from './unshared.ts'
 import { unreachable, viewOfWaiting } from './waiting-requests.ts'
 import { Uplink } from './uplink.ts'
@@ -419,7 +420,7 @@ class TreeAuthority implements Authority {
   async *events(id: string, by: Asker, from: Watching): AsyncIterable<string> {
     const { clock, principals } = this.#deps
     const { hops, signal, isBrief } = from
-    let hasTold = false
+    const absence = new RootAbsence(clock)
     while (!signal.aborted) {
       if (this.#local.ownsRequest(id)) {
         yield* this.#local.events(id, by, from)
@@ -436,30 +437,29 @@ class TreeAuthority implements Authority {
       const refusal = this.#outgoing.refusalOf(id)
       if (request === undefined && refusal !== undefined) throw refusal
       const link = this.#uplink.link()
-      if (request !== undefined || link === undefined) {
-        if (request !== undefined && !hasTold) {
-          hasTold = true
-          const at = new Date(clock.wallMs()).toISOString()
-          const view = this.#view(request)
-          // Some clients look at the notices of requests, some at events. Equal ones are shown once.
-          yield linesOf([
-            { type: 'request', at, request: view },
-            ...view.notices.map((text) => ({ type: 'notice' as const, at, text })),
-          ])
-        }
+      if (request !== undefined) {
+        const view = this.#view(request)
+        // Some clients look at the notices of requests, some at events. Equal ones are shown once.
+        const notices = absence.tell(view.notices.join('; '))
+        const at = new Date(clock.wallMs()).toISOString()
+        if (notices.length > 0) yield linesOf([{ type: 'request', at, request: view }, ...notices])
         await sleep(clock, RETRY_MS, signal)
         continue
       }
       try {
+        if (link === undefined) throw unreachable(this.#uplink.status())
+        if (!link.isHeard) throw silent(link)
+        using heard = whileHeard(clock, link, signal)
         const proof = principals.prove(by, subjectOfEvents(id))
         for await (const { status, body, places } of link.stream(
           { method: 'events', request: id, proof, hops, ...(isBrief === true ? { isBrief } : {}) },
           ApiAnswer,
-          { signal },
+          { signal: heard.signal },
         )) {
           if (status !== 200)
             throw new MeshError('MESH0601', `request ${id} is not known to the root`)
           if (places !== undefined) this.#deps.blobs.index.told(places)
+          for (const notice of absence.ends()) yield linesOf([notice])
           // Passed on as it came: whoever reads it parses it.
           yield body
           if (holdsEnd(body)) return
@@ -467,7 +467,10 @@ class TreeAuthority implements Authority {
       } catch (error) {
         signal.throwIfAborted()
         if (isRefusal(error)) throw error
-        this.#deps.log.info({ request: id, reason: messageOf(error) }, 'events broke off')
+        const reason = messageOf(error)
+        if (!hasCode(error, 'MESH0120'))
+          this.#deps.log.info({ request: id, reason }, 'events broke off')
+        for (const notice of absence.lasts(reason)) yield linesOf([notice])
         await sleep(clock, RETRY_MS, signal)
       }
     }

@@ -1,6 +1,6 @@
 /** Nix as Debian has it, with a store of its own, and graphs that need no network: their only tool is busybox. */
 import assert from 'node:assert/strict'
-import { spawn, spawnSync } from 'node:child_process'
+import { spawn, spawnSync, type ChildProcess } from 'node:child_process'
 import { copyFileSync, mkdirSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
@@ -42,11 +42,16 @@ export class Nix {
   }
 
   /** Runs a program of Nix on this store. */
-  run(
+  run(...line: Parameters<Nix['start']>): Promise<Ran> {
+    return this.start(...line).ended
+  }
+
+  /** What it prints so far is in `output`. */
+  start(
     program: string,
     args: readonly string[],
     env: Readonly<Record<string, string>> = {},
-  ): Promise<Ran> {
+  ): { child: ChildProcess; output: Omit<Ran, 'code'>; ended: Promise<Ran> } {
     const child = spawn(program, args, {
       cwd: this.directory,
       env: {
@@ -61,10 +66,11 @@ export class Nix {
     const output = { stdout: '', stderr: '' }
     child.stdout.on('data', (bytes: Buffer) => (output.stdout += bytes.toString()))
     child.stderr.on('data', (bytes: Buffer) => (output.stderr += bytes.toString()))
-    return new Promise((resolve, reject) => {
+    const ended = new Promise<Ran>((resolve, reject) => {
       child.once('error', reject)
       child.once('close', (code) => resolve({ code: code ?? -1, ...output }))
     })
+    return { child, output, ended }
   }
 
   /** Lines of what it prints; it has to succeed. */

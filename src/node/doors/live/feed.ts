@@ -4,6 +4,7 @@
  */
 import * as z from 'zod'
 import { sleep, type Clock, type Timer } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
 import { rowsOf } from '../../../views/rows.ts'
 import { RequestView } from '../../../wire/api.ts'
 import { parseWith } from '../../../wire/cbor.ts'
@@ -27,7 +28,7 @@ const PROBLEM_KEY = '!'
 const Told = z.discriminatedUnion('type', [
   z.object({ type: z.enum(['request', 'end']), request: z.unknown() }),
   z.object({ type: z.literal('job'), job: z.looseObject({ id: z.string() }) }),
-  z.object({ type: z.literal('notice'), text: z.string() }),
+  z.object({ type: z.literal('notice'), text: z.string(), root: z.string().optional() }),
 ])
 
 export interface Questions {
@@ -138,8 +139,8 @@ export class Feed {
     this.changes.set('jobs', '[]')
     this.changes.set('notices', '[]')
     for await (const lines of this.#questions.events(request, signal)) {
-      for (const line of lines.split('\n')) this.#takeEvent(JSON.parse(line))
       this.changes.delete(PROBLEM_KEY)
+      for (const line of lines.split('\n')) this.#takeEvent(JSON.parse(line))
       this.#wake()
     }
     for (;;) {
@@ -153,9 +154,15 @@ export class Feed {
   #takeEvent(line: unknown): void {
     const event = parseWith(Told, line, 'event')
     if (event.type === 'job') this.changes.set(`jobs/${event.job.id}`, JSON.stringify(event.job))
-    else if (event.type === 'notice')
+    else if (event.type !== 'notice') this.changes.set('request', JSON.stringify(event.request))
+    else if (event.root === undefined)
       this.changes.set(`notices/${event.text}`, JSON.stringify(event.text))
-    else this.changes.set('request', JSON.stringify(event.request))
+    // A problem of the page, which goes away with the next event.
+    else if (event.root === 'lost')
+      this.changes.set(
+        PROBLEM_KEY,
+        JSON.stringify(problemOf(new MeshError('MESH0120', event.text))),
+      )
   }
 
   async #takeBars(): Promise<void> {
