@@ -17,6 +17,7 @@ test('compilation: the preprocessor gets what finds headers, the compiler the re
       compile: 'gcc -O2 -g -Wall -x cpp-output -c'.split(' '),
       reading: 'gcc -O2 -g -Wall -Iinc -I more -DX=1 -include config.h src/a.c'.split(' '),
       source: 'src/a.c',
+      forced: ['config.h'],
       object: 'out/a.o',
     },
   )

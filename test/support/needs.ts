@@ -22,6 +22,7 @@ const PACKAGES = {
   bwrap: 'bubblewrap',
   bzip2: 'bzip2',
   cc: 'gcc libc6-dev',
+  clang: 'clang',
   curl: 'curl',
   dpkg: 'dpkg',
   fence_ipmilan: 'fence-agents',

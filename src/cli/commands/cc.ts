@@ -19,8 +19,16 @@ import type { Entry } from '../../wire/tree.ts'
 import { openClient, type Client } from '../client.ts'
 import type { Arguments } from '../command.ts'
 import { compilationOf, placesOf, type Compilation } from '../compile/compilation.ts'
-import { compilerOf, isMadeBy, isOwnScript, nameInImage } from '../compile/compiler-name.ts'
+import {
+  compilerOf,
+  isMadeBy,
+  isOwnScript,
+  nameInImage,
+  checkOf,
+  EXIT_OTHER_COMPILER,
+} from '../compile/compiler-name.ts'
 import { runCompiler } from '../compile/run-compiler.ts'
+import { isRereadable, isSelfContained, steeringVariable } from '../compile/stays-here.ts'
 import { isStrict, warningsOf, withoutErrors } from '../compile/warnings.ts'
 import { withoutModules } from '../compile/without-modules.ts'
 import type { Context } from '../context.ts'
@@ -49,6 +57,7 @@ const SCRIPT =
   '"$@" -o "$out" source.i 2>"$messages" || { code=$?; cat "$messages" >&2; exit $code; }'
 /** Before it: a compiler that has another place there is found by its name. */
 const FIND = 'cc=$1; shift; [ -x "$cc" ] || cc=${cc##*/}; set -- "$cc" "$@"; '
+const NO_ROOT = 'the root cannot be reached'
 const TAKES_COMPILER = 'mesh image capture takes this one along, for mesh cc --image'
 
 /** Why the compiler has to run here; without a text the user need not know. */
@@ -90,23 +99,30 @@ async function compile(
   compilation: Compilation,
 ): Promise<number> {
   if (!isReplaceable(compilation, context.cwd)) throw new CompiledHere()
+  if (![compilation.source, ...compilation.forced].every((path) => isRereadable(path, context.cwd)))
+    throw new CompiledHere()
+  const variable = steeringVariable(context.env)
+  if (variable !== undefined)
+    throw new AllCompiledHere(`${variable} is set, which changes what the compiler does`)
   const preprocessed = await runCompiler(context, compilation.preprocess)
   // The compiler tells what is wrong with the source.
   if (preprocessed === undefined) throw new CompiledHere()
   const { output: source, messages: warnings } = preprocessed
   if (source.byteLength < TRIAL_PREPROCESSED_BYTES_MAX && isTrial(context, compilation))
     throw new CompiledHere()
-  // The assembler would read a file of that name there.
-  if (source.includes('.incbin')) throw new CompiledHere()
+  if (!isSelfContained(source)) throw new CompiledHere()
   const [program = '', ...options] = compilation.compile
   // An image has it at the same place, so that nothing else is taken for it.
   const isInImage = args.flag('image')
-  const isPlaced = isInImage && program.includes('/')
+  const isPlaced = isInImage && nameInImage(program, context).includes('/')
   if (!isPlaced && isOwnScript(program, context))
     throw new AllCompiledHere(
       `${program} is a script, which may add options: name the compiler itself, or have this one by its path in an image`,
     )
-  const compiler = await compilerOf(context, program)
+  const found = await compilerOf(context, program)
+  const compiler = found.name
+  // An image is named by its contents. The compiler of a worker has to be compared with this one.
+  const before = isInImage ? '' : FIND + checkOf(found)
   using client = await openClient(context, args)
   const upload = new Upload()
   const digest = sha256(source)
@@ -116,7 +132,7 @@ async function compile(
   const derivation = inImages(
     {
       ...derivationOf(compilation.object, [
-        ...['-c', isPlaced ? SCRIPT : FIND + SCRIPT, 'mesh-cc'],
+        ...['-c', before + SCRIPT, 'mesh-cc'],
         isInImage ? nameInImage(program, context) : program,
         ...(isStrict(compilation) ? withoutErrors(options) : options),
         ...placesOf(compilation, { compiler, cwd: context.cwd }),
@@ -147,13 +163,15 @@ async function compile(
     await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
     throw new AllCompiledHere(reason)
   }
-  if (accepted === 'local') await leave('the root cannot be reached')
+  if (accepted === 'local') await leave(NO_ROOT)
   using interrupts = cancelOnInterrupt({ client, context }, id, {
     onNotice: nothing,
     exit: EXIT_INTERRUPTED,
   })
   const ended = await followRequest(client, id, {
     async onEvent(event) {
+      // A cancellation would wait for the root too.
+      if (event.type === 'notice' && event.root === 'lost') throw new AllCompiledHere(NO_ROOT)
       if (event.type === 'job' && NOT_SOON.has(event.job.why?.class ?? 'other'))
         await leave('no machine that has the compiler takes work now; see mesh nodes')
     },
@@ -161,7 +179,7 @@ async function compile(
     signal: context.gone ?? new AbortController().signal,
   })
   if (interrupts.count > 0) return EXIT_INTERRUPTED
-  if (ended?.state !== 'done') throw failureOf(ended)
+  if (ended?.state !== 'done') throw failureOf(ended, compiler)
   const { out, messages } = ended.outputs[derivation.name] ?? {}
   const reported = await textOf(client, messages)
   const shown =
@@ -200,11 +218,18 @@ function derivationOf(object: string, args: readonly string[]): Derivation {
   }
 }
 
+const otherCompiler = (compiler: string): CompiledHere =>
+  new AllCompiledHere(
+    `the mesh has another compiler than this machine (${compiler}); ${TAKES_COMPILER}`,
+  )
+
 /** Without a text where the compiler has failed there: it fails here too, and says why. */
-function failureOf(ended: RequestView | undefined): CompiledHere {
+function failureOf(ended: RequestView | undefined, compiler: string): CompiledHere {
   const [failure] = ended?.failures ?? []
   if (failure === undefined) return new CompiledHere('the request has not ended')
   const { code, message } = failure
+  if (code === 'MESH0401' && message.startsWith(`exit ${EXIT_OTHER_COMPILER}`))
+    return otherCompiler(compiler)
   // With 126 and 127 a shell says that it has not begun.
   if (code === 'MESH0401' && !/^exit 12[67]\b/.test(message)) return new CompiledHere()
   const reason = `${code}: ${message}${code === 'MESH0301' ? `; ${TAKES_COMPILER}` : ''}`
@@ -255,10 +280,7 @@ async function bring(
   const beside = join(dirname(object), `.${randomId(context.random, 'mesh')}`)
   try {
     await layOut(client.blob, out, beside)
-    if (!isMadeBy(readFileSync(beside), compiler))
-      throw new AllCompiledHere(
-        `the mesh has another compiler than this machine (${compiler}); ${TAKES_COMPILER}`,
-      )
+    if (!isMadeBy(readFileSync(beside), compiler)) throw otherCompiler(compiler)
     await rename(beside, object)
   } finally {
     await rm(beside, { force: true })

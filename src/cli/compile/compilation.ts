@@ -5,6 +5,7 @@
  * Whatever is not known to be safe is left to this machine.
  */
 import { basename } from 'node:path'
+import { isSafeOption } from './safe-options.ts'
 
 export interface Compilation {
   /** Preprocesses the source to its standard output, and writes the file with its dependencies if one is asked for. */
@@ -14,6 +15,8 @@ export interface Compilation {
   /** The whole command, without what it makes of the source. */
   readonly reading: readonly string[]
   readonly source: string
+  /** Headers that options include. */
+  readonly forced: readonly string[]
   readonly object: string
 }
 
@@ -38,29 +41,21 @@ const OF_PREPROCESSOR = [
   '-iwithprefixbefore',
   '-isysroot',
   '--sysroot',
-  '-Xpreprocessor',
 ]
 /**
  * The same without a value, or with one in the same word. What the preprocessor gives is UTF-8, and what users see of the
  * messages comes from the compiler here.
  */
 const SWITCH_OF_PREPROCESSOR =
-  /^(?:-Wp,.*|-nostdinc(?:\+\+)?|-undef|-finput-charset=.*|-f(?:no-)?(?:diagnostics-.*|color-diagnostics|message-length=.*))$/s
+  /^(?:-Wp(?:,-[DUI][^,]+)+|-nostdinc(?:\+\+)?|-undef|-finput-charset=.*|-f(?:no-)?(?:diagnostics-(?:color|urls|show-(?:option|caret))(?:=.*)?|color-diagnostics|message-length=.*))$/s
+const FORCED = /^-i(?:nclude|macros)/
 /** Options for a file with dependencies: those with a value, in the same word or in the next, and the others. */
 const OF_DEPENDENCIES = ['-MF', '-MT', '-MQ']
-const SWITCH_OF_DEPENDENCIES = /^(?:-Wp,-M.*|-MM?D|-M[PG])$/s
+const SWITCH_OF_DEPENDENCIES = /^(?:-Wp(?:,-M(?:M?D|[FTQ]),[^,]+|,-MP)+|-MM?D|-M[PG])$/s
 /** Options of the compiler whose value is the next word. */
-const WITH_VALUE = new Set(['--param', '-Xassembler', '-target'])
-/**
- * Options that make or read further files, depend on the machine, or ask for something else than an object. `-x` is
- * for the sources behind it, and with two dashes most options have a second name, as `--output` for `-o`.
- */
-const STAYS =
-  /^(?:-|@.*|--(?!param\b|sysroot\b|(?:std|target|gcc-toolchain)=|pedantic).*|-[ESx].*|-[HPQ]|-CC?|-MM?|-MJ.*|-B.*|-emit-.*|-m(?:arch|tune|cpu)=native|-fsyntax-only|-fdebug-macro|-fno-working-directory|-frecord-gcc-switches|-[fg]record-command-line|-save-temps.*|-ftest-coverage|-f(?:no-)?profile-.*|-fauto-profile.*|-fbranch-probabilities|-gsplit-dwarf|-fplugin.*|-specs.*|-wrapper|-fmodule.*|-include-pch|-fdump-.*|-d.*|-aux-info|-ftime-trace.*|-fstack-usage|-fcallgraph-info.*|-fopt-info.*|-fsave-optimization-record.*|-f[a-z-]+list=.*|-Xclang|-###|-v)$/s
-/** Options of the assembler for a listing, for dependencies, and in a file. */
-const ASSEMBLER_STAYS = /^-Wa,(?:.*,)?(?:-a|--?MD|@)/s
+const WITH_VALUE = new Set(['--param', '-target'])
 /** Dependencies that are no file: the preprocessor would print them into the source. */
-const PRINTED = /^(?:-MF)?(?:-|\/dev\/.*)$/
+const PRINTED = /(?:^|^-MF|,)(?:-|\/dev\/.*)$/
 /** Sources by which build systems find out what the compiler can do: small, and expected to fail. */
 const TRIAL = /(?:^|\/)(?:conftest\.|CMakeFiles\/(?:CMakeTmp|CMakeScratch)\/|meson-private\/)/
 
@@ -75,6 +70,7 @@ export function compilationOf(words: readonly string[], cwd: string): Compilatio
   const ofDependencies: string[] = []
   const ofCompiler: string[] = []
   const sources: string[] = []
+  const forced: string[] = []
   let object: string | undefined
   let language: string | undefined
   let isCompiled = false
@@ -85,9 +81,7 @@ export function compilationOf(words: readonly string[], cwd: string): Compilatio
     else if (word.startsWith('-x') && sources.length === 0) {
       language = word === '-x' ? (rest[(at += 1)] ?? '') : word.slice(2)
       ofPreprocessor.push('-x', language)
-    } else if (STAYS.test(word)) return undefined
-    else if (ASSEMBLER_STAYS.test(word === '-Xassembler' ? `-Wa,${rest[at + 1]}` : word))
-      return undefined
+    } else if (word === '-include-pch') return undefined
     else if (SWITCH_OF_DEPENDENCIES.test(word)) ofDependencies.push(word)
     else if (SWITCH_OF_PREPROCESSOR.test(word)) ofPreprocessor.push(word)
     else if (OF_DEPENDENCIES.some((option) => word.startsWith(option))) {
@@ -96,8 +90,10 @@ export function compilationOf(words: readonly string[], cwd: string): Compilatio
     } else if (OF_PREPROCESSOR.some((option) => word.startsWith(option))) {
       ofPreprocessor.push(word)
       if (OF_PREPROCESSOR.includes(word)) ofPreprocessor.push(rest[(at += 1)] ?? '')
+      if (FORCED.test(word)) forced.push(word.replace(FORCED, '') || (rest[at] ?? ''))
     } else if (WITH_VALUE.has(word)) ofCompiler.push(word, rest[(at += 1)] ?? '')
-    else if (word.startsWith('-')) ofCompiler.push(word)
+    else if (isSafeOption(word)) ofCompiler.push(word)
+    else if (/^[-@]/.test(word)) return undefined
     else sources.push(word)
   }
   const [source] = sources
@@ -127,6 +123,7 @@ export function compilationOf(words: readonly string[], cwd: string): Compilatio
     ],
     reading: [...options, source],
     source,
+    forced,
     object,
   }
 }
