@@ -36,6 +36,7 @@ import { imageOf } from '../image/name-image.ts'
 import { inImages } from '../image/in-images.ts'
 import { cancelOnInterrupt, followRequest, submitGraph, thisSystem } from '../submission.ts'
 import { Upload } from '../upload.ts'
+import { checkedBytes } from '../../files/checked-bytes.ts'
 
 const EXIT_INTERRUPTED = 130
 /** A source that no machine has begun after this is compiled here. */
@@ -258,7 +259,9 @@ function isReplaceable(compilation: Compilation, cwd: string): boolean {
 /** The messages that the compiler has printed on the worker. */
 async function textOf(client: Client, messages: Entry | undefined): Promise<string> {
   if (messages?.kind !== 'file' || messages.size === 0) return ''
-  return Buffer.from(await collectBytes(client.blob(messages), WARNINGS_BYTES_MAX)).toString()
+  return Buffer.from(
+    await collectBytes(checkedBytes(client.blob(messages), messages), WARNINGS_BYTES_MAX),
+  ).toString()
 }
 
 /** Puts the object to its place. */

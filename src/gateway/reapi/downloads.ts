@@ -9,6 +9,7 @@ import { mkdtempDisposable } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
+import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -25,6 +26,7 @@ import { GrpcError, STATUS } from '../grpc/status.ts'
 import { unary } from '../grpc/unary.ts'
 import { eventsOf, type Requests } from '../requests.ts'
 import { digestMessage, PAIR, SHA256, STATUS_MESSAGE, withSha256 } from './messages.ts'
+import { RootDeadline } from './root-deadline.ts'
 
 const ASSETS = 'build.bazel.remote.asset.v1'
 export const FETCH_BLOB = { uris: texts(4), qualifiers: parts(5), digestFunction: int(6) }
@@ -55,6 +57,7 @@ interface Wanted {
 }
 
 export interface DownloadDeps {
+  readonly clock: Clock
   readonly random: Random
   readonly store: Pick<BlobStore, 'sizeOf' | 'putFile'>
   /** Writes what one of the URLs gives to a file, or tells why none gives anything. */
@@ -167,10 +170,10 @@ async function hashOf(path: string, algorithm: string): Promise<string> {
 
 /** How a request ends that has this one derivation. */
 async function build(
-  { random }: DownloadDeps,
+  { clock, random }: DownloadDeps,
   requests: Requests,
   source: Derivation,
-  signal: AbortSignal,
+  called: AbortSignal,
 ): Promise<RequestView> {
   const id = randomId(random, 'r')
   const { name } = source
@@ -179,13 +182,19 @@ async function build(
     graph: parseWith(GraphJson, graph, 'the download'),
     takesCopy: true,
   })
+  const abort = new AbortController()
+  using deadline = new RootDeadline(clock, abort)
+  const signal = AbortSignal.any([called, abort.signal])
   const cancel = (): void => void requests.cancel(id).catch(() => undefined)
   signal.addEventListener('abort', cancel, { once: true })
   try {
-    for await (const event of eventsOf(requests.events(id, signal)))
+    for await (const event of eventsOf(requests.events(id, signal))) {
       if (event.type === 'end') return event.request
+      deadline.see(event)
+    }
   } finally {
     signal.removeEventListener('abort', cancel)
   }
+  signal.throwIfAborted()
   throw new MeshError('MESH0505', `the events of ${id} ended early`)
 }

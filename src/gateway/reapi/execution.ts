@@ -34,6 +34,7 @@ import {
   STAGE,
 } from './messages.ts'
 import { callerOf, type Caller } from './request-metadata.ts'
+import { RootDeadline } from './root-deadline.ts'
 import { ToldBlobs } from './told-blobs.ts'
 
 /** A client hears of its action at least this often: some give up a connection that is silent. */
@@ -42,8 +43,6 @@ const TELL_MS = 20_000
 const LEFT_MS = 10_000
 /** The same where it has given up the call itself: on ^C, or at a time limit of its own, after which it asks anew. */
 const GIVEN_UP_MS = 1_000
-/** How long an action waits for a root that is not reached. */
-const ROOT_MS = 5 * 60_000
 /** Under way; and those that have ended, for clients that lost their connection meanwhile. */
 const OPERATIONS_MAX = 10_000
 const ENDED_MAX = 1_000
@@ -327,35 +326,19 @@ export class Executions {
     if (signal.aborted) cancel()
     else signal.addEventListener('abort', cancel, { once: true })
     let job: JobView | undefined
-    let givingUp: Timer | undefined
-    try {
-      for await (const event of eventsOf(requests.events(operation.name, signal))) {
-        if (event.type === 'end') return { ended: event.request, job }
-        if (event.type === 'request') {
-          givingUp?.cancel()
-          const isKeptHere = event.request.accepted === 'local'
-          givingUp = isKeptHere ? this.#giveUpLater(operation) : undefined
-        }
-        if (event.type !== 'job') continue
-        job = event.job
-        const stage = job.state === 'running' ? STAGE.executing : STAGE.queued
-        if (stage === operation.stage) continue
-        operation.stage = stage
-        wake(operation)
-      }
-    } finally {
-      givingUp?.cancel()
+    using deadline = new RootDeadline(this.#deps.clock, operation.abort)
+    for await (const event of eventsOf(requests.events(operation.name, signal))) {
+      if (event.type === 'end') return { ended: event.request, job }
+      deadline.see(event)
+      if (event.type !== 'job') continue
+      job = event.job
+      const stage = job.state === 'running' ? STAGE.executing : STAGE.queued
+      if (stage === operation.stage) continue
+      operation.stage = stage
+      wake(operation)
     }
     signal.throwIfAborted()
     throw new MeshError('MESH0505', `the events of ${operation.name} ended early`)
-  }
-
-  /** Clients do not show what an action waits for: without an end, nobody would hear that the root is lost. */
-  #giveUpLater({ abort }: Operation): Timer {
-    const message = `MESH0120: the root was not reached for ${ROOT_MS / 60_000} min; see: mesh status`
-    return this.#deps.clock.setTimer(ROOT_MS, () =>
-      abort.abort(new GrpcError(STATUS.failedPrecondition, message)),
-    )
   }
 
   async #remember(

@@ -17,6 +17,7 @@ import type { Requests } from '../../../src/gateway/requests.ts'
 import { Submission } from '../../../src/wire/api.ts'
 import { refOfBytes, sha256, type Digest } from '../../../src/wire/digest.ts'
 import { openClient } from './grpc-client.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
 
 const PATH = '/build.bazel.remote.asset.v1.Fetch/FetchBlob'
 const URL = 'https://example.org/a/x.tar.gz?raw=1'
@@ -61,6 +62,7 @@ class Mesh {
 
   async fetch(...hashes: readonly string[]) {
     const methods = downloadMethods({
+      clock: new ManualClock(),
       random: systemRandom(),
       fetch: async (urls, path) => {
         this.downloaded.push(...urls)

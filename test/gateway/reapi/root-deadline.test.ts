@@ -1,0 +1,22 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { RootDeadline } from '../../../src/gateway/reapi/root-deadline.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
+
+const notice = (root: 'lost' | 'back') => ({ type: 'notice', at: '', text: '', root }) as const
+
+test('reapi: a root that is lost while an action runs is waited for five minutes at a time', () => {
+  const clock = new ManualClock()
+  const abort = new AbortController()
+  using deadline = new RootDeadline(clock, abort)
+  deadline.see(notice('lost'))
+  clock.step(299_000)
+  deadline.see(notice('back'))
+  clock.step(600_000)
+  deadline.see(notice('lost'))
+  clock.step(299_000)
+  deadline.see(notice('lost'))
+  assert.equal(abort.signal.aborted, false)
+  clock.step(2_000)
+  assert.match(abort.signal.reason.message, /^MESH0120: the root was not reached for 5 min/)
+})
