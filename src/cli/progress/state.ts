@@ -43,13 +43,15 @@ export class ProgressState {
   readonly #notices = new Set<string>()
   #rootLost = ''
   readonly #failed = new Set<string>()
+  /** Failures of the request that were not told yet, by job. */
+  readonly #untold = new Map<string, Failure>()
 
   apply(event: Event): Transition[] {
     switch (event.type) {
       case 'request':
         return this.#applyRequest(event.request)
       case 'end':
-        return [...this.#applyRequest(event.request), ...this.#failures(() => true)]
+        return [...this.#applyRequest(event.request), ...this.#failures([...this.#untold.keys()])]
       case 'job':
         return this.#applyJob(event.job)
       case 'notice':
@@ -64,21 +66,25 @@ export class ProgressState {
   #applyRequest(request: RequestView): Transition[] {
     const isFirst = this.request === undefined
     this.request = request
+    this.#untold.clear()
+    for (const failure of request.failures)
+      if (!this.#failed.has(failure.job)) this.#untold.set(failure.job, failure)
     return [
       ...(isFirst ? [{ kind: 'accepted' as const, request }] : []),
       ...request.notices.flatMap((text) => this.#notice(text)),
-      ...this.#failures(({ job }) => this.jobs.has(job)),
+      ...this.#failures([...this.#untold.keys()].filter((id) => this.jobs.has(id))),
     ]
   }
 
   /** Failures that were not told yet. One is told with its job, which comes after the request where that ended before. */
-  #failures(isTold: (failure: Failure) => boolean): Transition[] {
-    return (this.request?.failures ?? [])
-      .filter((failure) => !this.#failed.has(failure.job) && isTold(failure))
-      .map((failure) => {
-        this.#failed.add(failure.job)
-        return { kind: 'failed', failure, job: this.jobs.get(failure.job) }
-      })
+  #failures(jobIds: readonly string[]): Transition[] {
+    return jobIds.flatMap((id): Transition[] => {
+      const failure = this.#untold.get(id)
+      if (failure === undefined) return []
+      this.#untold.delete(id)
+      this.#failed.add(id)
+      return [{ kind: 'failed', failure, job: this.jobs.get(id) }]
+    })
   }
 
   #rootIsBack(text: string): Transition[] {
@@ -118,7 +124,7 @@ export class ProgressState {
       if (job.state === 'done') transitions.push({ kind: job.cached ? 'cached' : 'done', job })
       if (job.state === 'cancelled') transitions.push({ kind: 'cancelled', job })
     }
-    return [...transitions, ...this.#failures((failure) => failure.job === job.id)]
+    return [...transitions, ...this.#failures([job.id])]
   }
 }
 

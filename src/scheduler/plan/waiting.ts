@@ -168,9 +168,11 @@ export class Waiting {
 
   /** Parts the waiters whose userland is no longer that of the others. */
   #partDiverged(job: Job): void {
-    const staying: Step[] = []
+    // The userland belongs to the request: one of its steps stands for all.
+    const staying = new Map<Step['request'], Step>()
     for (const step of [...job.waiters]) {
-      if (staying.every((other) => mayShareRun(step, other))) staying.push(step)
+      if (staying.values().every((other) => mayShareRun(step, other)))
+        staying.set(step.request, step)
       else this.#part(step)
     }
     // The requirements or bindings of the other waiters may keep the job from nodes with all programs that this request

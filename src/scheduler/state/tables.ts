@@ -97,7 +97,8 @@ export class Tables {
     if (job === undefined) return
     job.waiters.delete(step)
     // The remaining waiters may ask for fewer votes. Without waiters the number stays, for the history.
-    if (job.waiters.size > 0 && votesWantedBy(step) === job.votesWanted)
+    const wantsAsMany = (waiter: Step): boolean => votesWantedBy(waiter) === job.votesWanted
+    if (job.waiters.size > 0 && wantsAsMany(step) && !job.waiters.values().some(wantsAsMany))
       job.votesWanted = Math.max(...[...job.waiters].map(votesWantedBy))
     if (job.waiters.size === 0 && !job.attempts.some(isLive)) this.close(job)
   }

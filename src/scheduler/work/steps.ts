@@ -30,9 +30,15 @@ interface Parts {
   readonly userlands: UserlandChoice
 }
 
+/** Steps of one job key with the same demand ask the same of a node. */
+const demandOf = ({ request, derivation, rebuild }: Step): string =>
+  JSON.stringify([request.wire.id, derivation.needs, derivation.run.verify, rebuild])
+
 export class Steps {
   readonly #ledger: Ledger
   readonly #parts: Parts
+  /** Of jobs that several steps wait at: one waiter for each `demandOf`. */
+  readonly #demands = new WeakMap<Job, Map<string, Step>>()
 
   constructor(ledger: Ledger, parts: Parts) {
     this.#ledger = ledger
@@ -69,6 +75,8 @@ export class Steps {
       }
       return
     }
+    const demands = this.#demands.get(job) ?? new Map<string, Step>()
+    this.#demands.set(job, demands.set(demandOf(step), step))
     const [vote] = job.votes
     if (vote !== undefined) bind(this.#ledger, [step], vote.system, vote.userland)
     const live = job.attempts.find(isLive)
@@ -100,7 +108,10 @@ export class Steps {
     // A stored result, or a vote from before, may have just the outputs that were lost.
     const isOld = job.phase === 'lookup' || job.votes.length > 0
     if (step.rebuild && !job.rebuild && isOld) return false
-    if (![...job.waiters].every((other) => mayShareRun(step, other))) return false
+    // Comparing each of n equal steps with all waiters would take n² steps, and it adds nothing to a job that has one.
+    const equal = this.#demands.get(job)?.get(demandOf(step))
+    const addsNothing = equal !== undefined && job.waiters.has(equal)
+    if (!addsNothing && ![...job.waiters].every((other) => mayShareRun(step, other))) return false
     // With a job of its own the step gets the stored result that the waiters of this one cannot use.
     if (!step.rebuild && job.passedOver.some((result) => this.mayUse(step, result))) return false
     // Outputs of an audit are not used, and an audit ends as soon as a job needs its node.
@@ -108,8 +119,9 @@ export class Steps {
     if (!job.votes.every(({ userland, system }) => fitsStep(userland, system, step))) return false
     if (job.phase !== 'leased')
       return (
-        (this.isPossible([...job.waiters, step], job) || !this.isPossible([step])) &&
-        this.shortOfPrograms([...job.waiters, step]).length === 0
+        addsNothing ||
+        ((this.isPossible([...job.waiters, step], job) || !this.isPossible([step])) &&
+          this.shortOfPrograms([...job.waiters, step]).length === 0)
       )
     return job.attempts.filter(isLive).every(({ userland, system }) => {
       if (userland === null) return true
