@@ -6,6 +6,7 @@
  */
 import * as z from 'zod'
 import { TOKEN_TEXT_MAX } from './access-token.ts'
+import { ACTION_INLINE_BYTES_MAX } from './action-limits.ts'
 import { Announcement, Fingerprint } from './announcement.ts'
 import { BlobRefWire, DigestBytes, Size } from './digest.ts'
 import { CREDENTIALS_MAX, RunLimits, VERIFY_MAX } from './derivation.ts'
@@ -61,7 +62,6 @@ export const LEASE_MS = 20_000
 export const LEASE_SLACK_MS = 5_000
 /** How often each side says something when nothing changes. */
 export const HEARTBEAT_MS = 4_000
-const ACTION_INLINE_BYTES_MAX = 1024 * 1024
 export const RUNNING_MAX = 4096
 export const TOOLS_WANTED_MAX = 256
 /** The largest JSON body that travels inside one message. */

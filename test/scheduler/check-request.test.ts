@@ -88,3 +88,14 @@ test('check-request: a chain as deep as a graph may be is checked without recurs
   )
   checkGraph(graph(chain, ['d19999']))
 })
+
+test('check-request: a derivation whose action would not fit into a lease is refused', () => {
+  const withArgs = (count: number, length: number): Derivation =>
+    derivation('a', { args: Array.from({ length: count }, () => 'x'.repeat(length)) })
+  checkGraph(graph([withArgs(10, 104_000), { ...withArgs(10_000, 1), name: 'b' }]))
+  refuses('MESH0211', /"a" has 105\d{4} bytes of .* the limit is 1048576/, [withArgs(10, 105_000)])
+  const variant = { host: 'aarch64-linux', args: ['x'], env: {}, inputs: {} }
+  refuses('MESH0211', /"a" has 10001 arguments/, [{ ...withArgs(10_000, 1), variants: [variant] }])
+  const sources = Array.from({ length: 10_001 }, (_, at) => String(at))
+  refuses('MESH0211', /"a" has 10001 inputs/, [derivation('a', { sources })])
+})

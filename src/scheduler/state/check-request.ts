@@ -2,9 +2,10 @@
  * Checks of a graph before its request is accepted. Clients check it too, but are not trusted.
  */
 import { MeshError } from '../../base/errors.ts'
+import { checkActionLimits } from '../../wire/action-limits.ts'
 import { BUILTIN_FETCH, dependenciesOf, inputsOf, type Graph } from '../../wire/derivation.ts'
 
-/** Throws MESH0202-0211 for a graph with duplicate or unknown names, a circle, or a malformed fetch. */
+/** Throws MESH0202-0211 for a graph with duplicate or unknown names, a circle, a malformed fetch, or an action that is too large. */
 export function checkGraph(graph: Graph): void {
   const byName = new Map(graph.derivations.map((derivation) => [derivation.name, derivation]))
   if (byName.size !== graph.derivations.length)
@@ -16,6 +17,7 @@ export function checkGraph(graph: Graph): void {
         `graph "${graph.name}" asks for "${name}", which it does not define`,
       )
   for (const derivation of graph.derivations) {
+    checkActionLimits(derivation)
     if ((derivation.builder === BUILTIN_FETCH) !== (derivation.fetch !== undefined))
       throw new MeshError(
         'MESH0203',
