@@ -25,7 +25,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
   files: {
     folders: ['wire', 'base'],
-    packages: ['node:*', 'zod', 'smol-toml', 'toml-eslint-parser'],
+    packages: ['node:*', 'zod', 'smol-toml'],
   },
   proc: { folders: ['base'], packages: ['node:*'] },
   jobs: { folders: ['wire', 'base'], packages: ['node:*'] },
@@ -55,7 +55,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   web: { folders: ['views', 'wire', 'base'], packages: ['preact', 'preact/*', 'uplot'] },
   cli: {
     folders: ['nix', 'files', 'jobs', 'views', 'wire', 'base'],
-    packages: ['node:*', 'zod', 'undici', 'smol-toml', 'toml-eslint-parser', 'uqr'],
+    packages: ['node:*', 'zod', 'undici', 'smol-toml', 'uqr'],
   },
 }
 

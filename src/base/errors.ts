@@ -214,10 +214,10 @@ const TABLE = {
     'mesh replaces only what an earlier submit put there. Choose another directory with -o, or remove it yourself. A place that cannot be written is refused before the build begins.',
   ),
   MESH0210: entry(
-    'an object is not in its canonical form',
+    'an object is malformed or too large',
     EXIT.usage,
     false,
-    'Trees, actions and other hashed objects have exactly one encoding. Objects with unsorted, duplicate, absolute or escaping names, other types or trailing bytes are refused.',
+    'Trees, actions and other hashed objects have exactly one encoding. Objects with unsorted, duplicate, absolute or escaping names, other types or trailing bytes are refused. So are a tree with too many entries or levels, and a graph with too many derivations: docs/limits.md has the numbers.',
   ),
   MESH0211: entry(
     'a request is over a limit',

@@ -6,6 +6,7 @@
  */
 import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
+import { DERIVATIONS_MAX, tooManyDerivations } from '../wire/derivation.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
 import { IncludeScanner, isCSource } from './include-scanner.ts'
 
@@ -121,6 +122,7 @@ export function defineGraph(
       if (isFinished) throw tooLate(name)
       if (derivations.has(name))
         throw new Error(`the derivation ${JSON.stringify(name)} is defined twice`)
+      if (derivations.size + sources.size >= DERIVATIONS_MAX) throw tooManyDerivations('the graph')
       derivations.set(name, {
         ...rest,
         ...(outputs === undefined ? {} : { outputs: [...outputs] }),

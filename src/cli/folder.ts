@@ -2,19 +2,21 @@
 import { MeshError } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
 import { sha256 } from '../wire/digest.ts'
-import { encodeTree, TREE_ENTRIES_MAX, type Entry } from '../wire/tree.ts'
+import { encodeTree, TREE_DEPTH_MAX, TREE_ENTRIES_MAX, type Entry } from '../wire/tree.ts'
 import type { Upload } from './upload.ts'
 
 export type Folder = Map<string, Entry | Folder>
 
-/** The entry of the whole directory. Throws MESH0207 for one that no tree holds; `path` names it. */
-export function encodeFolder(upload: Upload, folder: Folder, path = '.'): Entry {
+/** The entry of the whole directory. Throws MESH0210 for one that no tree holds; `path` names it. */
+export function encodeFolder(upload: Upload, folder: Folder, path = '.', depth = 0): Entry {
+  if (depth >= TREE_DEPTH_MAX) throw tooLarge(path, `a depth of ${depth + 1}`, TREE_DEPTH_MAX)
   if (folder.size > TREE_ENTRIES_MAX)
     throw tooLarge(path, `${folder.size} entries`, TREE_ENTRIES_MAX)
   const bytes = encodeTree(
     [...folder].map(([name, below]) => ({
       name,
-      entry: below instanceof Map ? encodeFolder(upload, below, `${path}/${name}`) : below,
+      entry:
+        below instanceof Map ? encodeFolder(upload, below, `${path}/${name}`, depth + 1) : below,
     })),
   )
   if (bytes.byteLength > OBJECT_BYTES_MAX)
@@ -25,4 +27,4 @@ export function encodeFolder(upload: Upload, folder: Folder, path = '.'): Entry 
 }
 
 const tooLarge = (path: string, what: string, limit: number): MeshError =>
-  new MeshError('MESH0207', `the directory ${path} has ${what}, the limit is ${limit}`)
+  new MeshError('MESH0210', `the directory ${path} has ${what}, the limit is ${limit}`)

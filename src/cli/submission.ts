@@ -4,10 +4,12 @@ import { arch, platform } from 'node:process'
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { randomId } from '../base/random.ts'
+import { checkActionLimits } from '../wire/action-limits.ts'
 import { RequestView, type Event, type Submission } from '../wire/api.ts'
 import { subjectOfRequest } from '../wire/facts.ts'
 import { systemNamed } from '../wire/systems.ts'
 import { Traceparent } from '../wire/traceparent.ts'
+import { API_BODY_BYTES_MAX } from '../wire/work-messages.ts'
 import type { Client } from './client.ts'
 import type { Context } from './context.ts'
 import type { Upload } from './upload.ts'
@@ -30,6 +32,7 @@ export async function submitGraph(
   submission: Submission,
   onNotice: (text: string) => void,
 ): Promise<RequestView> {
+  checkSize(submission.graph)
   await upload.send(client, onNotice)
   const id = randomId(context.random, 'r')
   const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
@@ -39,6 +42,21 @@ export async function submitGraph(
   return await client.send(RequestView, 'PUT', `/api/requests/${id}`, traced, {
     subject: () => subjectOfRequest({ id, ...submission }),
   })
+}
+
+/** Refuses what the daemon would refuse after the upload. Throws MESH0211. */
+export function checkSize(graph: Submission['graph']): void {
+  let bytes = 0
+  for (const derivation of graph.derivations) {
+    checkActionLimits(derivation)
+    bytes += Buffer.byteLength(JSON.stringify(derivation))
+  }
+  if (bytes <= API_BODY_BYTES_MAX) return
+  throw new MeshError(
+    'MESH0211',
+    `the ${graph.derivations.length} derivations of ${graph.name} take ${bytes} bytes as JSON, the limit is ${API_BODY_BYTES_MAX}`,
+    { hints: ['submit a part of them with -A NAME, or move long arguments into input files'] },
+  )
 }
 
 /** Says why nothing happens, unless it is disposed of soon: a daemon waits for a lost root before it answers itself. */

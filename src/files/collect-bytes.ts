@@ -5,12 +5,17 @@ import { MeshError } from '../base/errors.ts'
 export async function collectBytes(
   source: AsyncIterable<Uint8Array>,
   bytesMax: number,
+  what?: string,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const pieces: Uint8Array[] = []
   let size = 0
   for await (const piece of source) {
     size += piece.byteLength
-    if (size > bytesMax) throw new MeshError('MESH0211', `received over ${bytesMax} bytes`)
+    if (size > bytesMax)
+      throw new MeshError(
+        'MESH0211',
+        `received over ${bytesMax} bytes${what === undefined ? '' : `, the limit for ${what}`}`,
+      )
     pieces.push(piece)
   }
   return joined(pieces, size)

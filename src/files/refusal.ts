@@ -7,6 +7,11 @@ export function refused(path: string, why: string): MeshError {
   return new MeshError('MESH0207', `${path} ${why}`, { where: path })
 }
 
+/** For a directory that is over a limit of trees. */
+export function tooLarge(path: string, why: string): MeshError {
+  return new MeshError('MESH0210', `${path} ${why}`, { where: path })
+}
+
 /** A file that was written while it was read: reading it again may help. */
 export class ChangedFile extends MeshError {
   constructor(path: string) {

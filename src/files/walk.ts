@@ -3,9 +3,9 @@
  * come, and how listings are made; what is done with the files is left to whoever drives it.
  *
  * A generator, so that one walk serves the client, which awaits its sink, and worker threads, which do not
- * wait at all. Never follows a link. Throws MESH0205 and MESH0207 naming the path.
+ * wait at all. Never follows a link. Throws MESH0205, MESH0207 and MESH0210 naming the path.
  */
-import { lstatSync, readdirSync, readlinkSync, type BigIntStats } from 'node:fs'
+import { lstatSync, opendirSync, readdirSync, readlinkSync, type BigIntStats } from 'node:fs'
 import { join } from 'node:path'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
 import { sha256, type BlobRef } from '../wire/digest.ts'
@@ -18,10 +18,14 @@ import {
   type TreeEntry,
 } from '../wire/tree.ts'
 import { matchesAny } from './path-globs.ts'
-import { kindOf, refused, unreadable } from './refusal.ts'
+import { kindOf, refused, tooLarge, unreadable } from './refusal.ts'
 
 /** Other work gets its turn after this many entries. */
 const ENTRIES_PER_TURN = 64
+/** A file takes at least so much of a listing beside its name. A listing that cannot fit is refused before files are read. */
+const FILE_BYTES_MIN = 70
+/** The entries of a larger directory are counted before all their names are loaded. */
+const LARGE_DIRECTORY_BYTES = 1024n * 1024n
 
 /**
  * `files`: regular files of one directory, answered with their digests and sizes in the same order;
@@ -50,7 +54,8 @@ export interface WalkOptions {
 
 export function* walk(path: string, options: WalkOptions = {}): Walk {
   const stat = lstat(path)
-  if (stat.isDirectory()) return yield* walkDirectory({ path, relative: '', depth: 0 }, options)
+  if (stat.isDirectory())
+    return yield* walkDirectory({ path, relative: '', depth: 0, sizeBytes: stat.size }, options)
   if (stat.isSymbolicLink()) return { kind: 'symlink', target: readTarget(path) }
   if (!stat.isFile()) throw refused(path, `is a ${kindOf(stat)}`)
   const [ref] = (yield { kind: 'files', paths: [path] }) ?? []
@@ -62,38 +67,56 @@ interface Directory {
   /** Under the root, with `/` at its end; empty for the root. */
   readonly relative: string
   readonly depth: number
+  /** Of the directory itself, as its file system reports it. */
+  readonly sizeBytes: bigint
 }
 
-function* walkDirectory({ path, relative, depth }: Directory, options: WalkOptions): Walk {
+function* walkDirectory(
+  { path, relative, depth, sizeBytes }: Directory,
+  options: WalkOptions,
+): Walk {
   const { exclude = [], leaveOut } = options
-  if (depth >= TREE_DEPTH_MAX) throw refused(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
-  const names = list(path).filter(
-    (name) =>
-      !matchesAny(exclude, `${relative}${name}`, () => lstat(join(path, name)).isDirectory()),
-  )
-  if (names.length > TREE_ENTRIES_MAX)
-    throw refused(path, `has ${names.length} entries, the limit is ${TREE_ENTRIES_MAX}`)
+  if (depth >= TREE_DEPTH_MAX)
+    throw tooLarge(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
+  const isTaken = (name: string): boolean =>
+    !matchesAny(exclude, `${relative}${name}`, () => lstat(join(path, name)).isDirectory())
+  const isTooMany = sizeBytes > LARGE_DIRECTORY_BYTES && hasTooMany(path, isTaken)
+  const names = isTooMany ? [] : list(path).filter(isTaken)
+  if (isTooMany || names.length > TREE_ENTRIES_MAX)
+    throw tooLarge(path, `has more than ${TREE_ENTRIES_MAX} entries, which is the limit`)
   const entries: TreeEntry[] = []
   const files: { readonly name: string; readonly path: string; readonly stat: BigIntStats }[] = []
-  const directories: string[] = []
+  const directories: (readonly [name: string, sizeBytes: bigint])[] = []
+  let listingBytes = 0
   for (const [at, name] of names.entries()) {
     if (at % ENTRIES_PER_TURN === ENTRIES_PER_TURN - 1) yield undefined
     const child = join(path, name)
     const stat = lstat(child)
     if (leaveOut?.({ path: child, relative: `${relative}${name}`, stat }) === true) continue
-    if (stat.isDirectory()) directories.push(name)
+    if (stat.isDirectory()) directories.push([name, stat.size])
     else if (stat.isSymbolicLink())
       entries.push({ name, entry: { kind: 'symlink', target: readTarget(child) } })
     else if (stat.isFile()) files.push({ name, path: child, stat })
     else throw refused(child, `is a ${kindOf(stat)}`)
+    listingBytes += name.length + (stat.isFile() ? FILE_BYTES_MIN : 0)
+    if (listingBytes > OBJECT_BYTES_MAX)
+      throw tooLarge(
+        path,
+        `has a listing of more than ${OBJECT_BYTES_MAX} bytes, which is the limit`,
+      )
   }
   if (files.length > 0) {
     const refs = (yield { kind: 'files', paths: files.map((file) => file.path) }) ?? []
     for (const [at, { name, stat }] of files.entries())
       entries.push({ name, entry: fileEntry(refs[at], stat) })
   }
-  for (const name of directories) {
-    const place = { path: join(path, name), relative: `${relative}${name}/`, depth: depth + 1 }
+  for (const [name, size] of directories) {
+    const place = {
+      path: join(path, name),
+      relative: `${relative}${name}/`,
+      depth: depth + 1,
+      sizeBytes: size,
+    }
     entries.push({ name, entry: yield* walkDirectory(place, options) })
   }
   return yield* listing(path, entries)
@@ -103,7 +126,7 @@ function* listing(path: string, entries: readonly TreeEntry[]): Walk {
   const bytes = encodeTree(entries)
   const size = bytes.byteLength
   if (size > OBJECT_BYTES_MAX)
-    throw refused(path, `has a listing of ${size} bytes, the limit is ${OBJECT_BYTES_MAX}`)
+    throw tooLarge(path, `has a listing of ${size} bytes, the limit is ${OBJECT_BYTES_MAX}`)
   const ref = { digest: sha256(bytes), size }
   yield { kind: 'tree', ref, bytes }
   return { kind: 'dir', ...ref }
@@ -113,6 +136,19 @@ export function fileEntry(ref: BlobRef | undefined, stat: BigIntStats): Entry {
   if (ref === undefined) throw new Error('a step of a walk was not answered')
   const { digest, size } = ref
   return { kind: 'file', digest, size, executable: (stat.mode & 0o111n) !== 0n }
+}
+
+/** Reads no further than to the first entry over the limit. Slower than `list` for a small directory. */
+function hasTooMany(path: string, isTaken: (name: string) => boolean): boolean {
+  try {
+    using directory = opendirSync(path, { bufferSize: 1024 })
+    let count = 0
+    for (let entry = directory.readSync(); entry !== null; entry = directory.readSync())
+      if (isTaken(entry.name) && (count += 1) > TREE_ENTRIES_MAX) return true
+    return false
+  } catch (error) {
+    throw unreadable(path, error)
+  }
 }
 
 function list(path: string): string[] {

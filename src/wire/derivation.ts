@@ -5,6 +5,7 @@
  * them are known as digests it is *resolved*: two resolved derivations with equal bytes are one job.
  */
 import * as z from 'zod'
+import { MeshError } from '../base/errors.ts'
 import { encodeObject } from './cbor.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from './digest.ts'
 import {
@@ -21,6 +22,19 @@ import {
 import { EntryWire, EntryJson, type Entry } from './tree.ts'
 
 export const DERIVATIONS_MAX = 20_000
+/** `count` is left out where counting has stopped at the limit. */
+export function tooManyDerivations(what: string, count?: number): MeshError {
+  const observed = count ?? `more than ${DERIVATIONS_MAX}`
+  return new MeshError(
+    'MESH0210',
+    `${what} has ${observed} derivations, the limit is ${DERIVATIONS_MAX}`,
+    {
+      hints: [
+        'split it into several requests: a later one takes the outputs of an earlier one by their CIDs',
+      ],
+    },
+  )
+}
 export const INPUTS_MAX = 10_000
 export const ARGS_MAX = 10_000
 export const ARG_BYTES_MAX = 128 * 1024
@@ -381,5 +395,6 @@ export function hostsOf(derivation: {
   readonly variants: readonly { readonly host: string }[]
 }): readonly string[] {
   if (derivation.hosts.length > 0) return derivation.hosts
+  if (derivation.variants.length === 0) return [derivation.system]
   return [...new Set([derivation.system, ...derivation.variants.map((variant) => variant.host)])]
 }

@@ -530,14 +530,14 @@ const dirEntry = (entries: Parameters<typeof encodeTree>[0]) => {
 
 const inputOf = (value: unknown) => ({ kind: 'entry', entry: value })
 
-test('graph-file: a string may be long, though the place of an error is then unknown', () => {
+test('graph-file: a string may be long, and an error beside it has its place', () => {
   const text = `mesh = 1\nscript = '${'x'.repeat(500_000)}'\n`
   const located = parseToml('f.mesh.toml', text)
   assert.equal(located.lines.length, 3)
   assert.throws(() => parseDescription(located), {
     code: 'MESH0202',
     message: /script/,
-    where: 'f.mesh.toml',
+    where: 'f.mesh.toml:2:1',
   })
 })
 

@@ -361,7 +361,7 @@ test('image-archive: a directory that no tree holds is named', () => {
     )
   const encode = (folder: Folder) => () =>
     encodeFolder(new Upload(), new Map([['usr', new Map([['lib', folder]])]]))
-  const limit = { code: 'MESH0207' }
+  const limit = { code: 'MESH0210' }
   assert.throws(encode(full(100_001, 6)), { ...limit, message: /\.\/usr\/lib has 100001 entries/ })
   assert.throws(encode(full(20_000, 250)), { ...limit, message: /\.\/usr\/lib has a listing of / })
 })

@@ -260,7 +260,7 @@ test('files: a tree that contains itself by a forged digest ends', async () => {
 test('files: too deep a directory is refused', async () => {
   using directory = temporaryDirectory()
   mkdirSync(join(directory.path, ...Array.from({ length: 129 }, () => 'd')), { recursive: true })
-  await assert.rejects(take(directory.path), { code: 'MESH0207' })
+  await assert.rejects(take(directory.path), { code: 'MESH0210' })
 })
 
 test('files: abort stops both ways', async () => {

@@ -333,7 +333,7 @@ test('config: what is nested deeply is refused at its place, whatever nests it',
     ['1:2', `[${'a.'.repeat(100_000)}a]\n`],
     ['1:1', `${'a.'.repeat(100_000)}a = 1\n`],
     ['1:205', `a = ${'['.repeat(201)}${']'.repeat(201)}\n`],
-    ['1:1005', `a = ${'['.repeat(100_000)}${']'.repeat(100_000)}\n`],
+    ['1:205', `a = ${'['.repeat(100_000)}${']'.repeat(100_000)}\n`],
   ]
   for (const [place, text = ''] of deep) {
     const error = errorOf(() => load([], {}, machine({ '/etc/mesh/mesh.toml': text })))

@@ -122,21 +122,21 @@ function graphJson(plan: Drawn): unknown {
 
 /** One line for each derivation, after those that it needs. */
 function textLines(plan: Drawn): string[] {
+  const wanted = new Set(plan.wanted)
   return plan.derivations.map((derivation) => {
     const edges = derivation.edges.map((edge) => `${edge.derivation}.${edge.output}`)
-    const mark = plan.wanted.includes(derivation.name) ? '*' : ' '
+    const mark = wanted.has(derivation.name) ? '*' : ' '
     const images = derivation.images.length === 0 ? '' : `  in ${derivation.images.join(', ')}`
     return `${mark} ${derivation.name}${images}${edges.length === 0 ? '' : `  <-  ${[...new Set(edges)].join(', ')}`}`
   })
 }
 
 function dotLines(plan: Drawn): string[] {
+  const wanted = new Set(plan.wanted)
   return [
     'digraph mesh {',
     '  rankdir=LR; node [shape=box];',
-    ...plan.derivations.map(
-      ({ name }) => `  "${name}"${plan.wanted.includes(name) ? ' [style=bold]' : ''};`,
-    ),
+    ...plan.derivations.map(({ name }) => `  "${name}"${wanted.has(name) ? ' [style=bold]' : ''};`),
     ...plan.derivations.flatMap((derivation) =>
       derivation.edges.map(
         (edge) => `  "${edge.derivation}" -> "${derivation.name}" [label="${edge.output}"];`,

@@ -40,7 +40,7 @@ async function set(context: Context, args: Arguments, name: string): Promise<num
   const { stdin } = context
   const prompt = `type or paste ${name}, which is not shown, and end it with ^D`
   const given = stdin.isTTY ? hiddenInput(context, prompt, CREDENTIAL_BYTES_MAX) : stdin
-  const { value, note } = secretOf(await collectBytes(given, CREDENTIAL_BYTES_MAX))
+  const { value, note } = secretOf(await collectBytes(given, CREDENTIAL_BYTES_MAX, 'a secret'))
   if (note !== '') await printLines(context.stderr, [`note: ${note}`])
   if (value.byteLength === 0) throw new MeshError('MESH0002', `${name} is empty: nothing on stdin`)
   const order: SecretOrder = {

@@ -134,7 +134,7 @@ function located(
   if (
     !(error instanceof MeshError) ||
     error instanceof ChangedFile ||
-    !['MESH0203', 'MESH0205', 'MESH0207', 'MESH0601', 'MESH0501'].includes(error.code)
+    !['MESH0203', 'MESH0205', 'MESH0207', 'MESH0210', 'MESH0601', 'MESH0501'].includes(error.code)
   )
     return error
   const position =
@@ -253,7 +253,7 @@ function filesBelow(
       if (entry.isDirectory()) visit(place, isTakenWhole || matches(ofDirectories))
       else found.push(path)
       if (found.length > TREE_ENTRIES_MAX)
-        throw new MeshError('MESH0211', `more than ${TREE_ENTRIES_MAX} files match`)
+        throw new MeshError('MESH0210', `more than ${TREE_ENTRIES_MAX} files match`)
     }
   }
   visit(root, false)

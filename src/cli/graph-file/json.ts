@@ -1,59 +1,52 @@
 /** JSON (RFC 8259) with positions; a key that comes twice is refused. */
 import { mistaken } from '../../base/odd-characters.ts'
-import { errorAt, Positions, type Located, type Path, type Position } from './located.ts'
+import type { Outline } from '../../files/outline.ts'
+import { errorAt, type Located } from './located.ts'
+import { outlineOf } from './size-limits.ts'
 
-const DEPTH_MAX = 200
-const TOKEN =
-  // oxlint-disable-next-line no-control-regex
-  /[ \t\r\n]*(?:([{}[\]:,])|("(?:[^"\\\u0000-\u001f]|\\.)*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.]))/y
+/** All but strings. */
+const TOKEN = /[{}[\]:,]|(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.])/y
+/** One pattern for a whole string would overflow the stack on a long one. */
+// oxlint-disable-next-line no-control-regex
+const IN_STRING = /["\\\u0000-\u001f]/g
 const BLANK = /[ \t\r\n]*/y
 
-/** Throws MESH0201. */
+/** Throws MESH0201, MESH0210. */
 export function parseJsonText(name: string, text: string): Located {
-  const parser = new Parser(name, text)
-  const value = parser.document()
-  return { name, value, positions: parser.positions, lines: parser.lines }
+  const file = { name, positions: outlineOf(name, text, 'json'), lines: text.split(/\r?\n/) }
+  return { ...file, value: new Parser(file, text).document() }
 }
 
+type File = Pick<Located, 'name' | 'lines'> & { readonly positions: Outline }
+
 class Parser {
-  readonly positions = new Positions()
-  readonly lines: readonly string[]
-  readonly #name: string
+  readonly #file: File
   readonly #text: string
-  /** Offset at which each line begins. */
-  readonly #starts: readonly number[]
-  #line = 0
   #at = 0
 
-  constructor(name: string, text: string) {
-    this.#name = name
+  constructor(file: File, text: string) {
+    this.#file = file
     this.#text = text
-    this.lines = text.split(/\r?\n/)
-    const starts = [0]
-    for (let at = text.indexOf('\n'); at !== -1; at = text.indexOf('\n', at + 1))
-      starts.push(at + 1)
-    this.#starts = starts
   }
 
   document(): unknown {
-    const value = this.#value([], 0)
+    const value = this.#value()
     this.#skipBlank()
     if (this.#at < this.#text.length) throw this.#unexpected('the end of the file')
     return value
   }
 
-  #value(path: Path, depth: number): unknown {
-    if (depth > DEPTH_MAX) throw this.#problem(`nested deeper than ${DEPTH_MAX}`)
+  /** The outline has bounded the depth of the recursion. */
+  #value(): unknown {
     const start = this.#start()
-    this.positions.set('value', path, start)
     const token = this.#token('a value')
-    if (token === '{') return this.#object(path, depth)
-    if (token === '[') return this.#array(path, depth)
+    if (token === '{') return this.#object()
+    if (token === '[') return this.#array()
     if (/^[}\]:,]/.test(token)) throw this.#unexpected('a value', start)
     return this.#scalar(token, start)
   }
 
-  #object(path: Path, depth: number): unknown {
+  #object(): unknown {
     const entries = new Map<string, unknown>()
     while (!this.#peek('}')) {
       if (entries.size > 0) this.#expect(',')
@@ -62,26 +55,25 @@ class Parser {
       if (!token.startsWith('"')) throw this.#unexpected('a key in quotes', start)
       const key = String(this.#scalar(token, start))
       if (entries.has(key)) throw this.#problem(`the key ${token} comes twice`, start)
-      this.positions.set('key', [...path, key], start)
       this.#expect(':')
-      entries.set(key, this.#value([...path, key], depth + 1))
+      entries.set(key, this.#value())
     }
     this.#expect('}')
     return Object.fromEntries(entries)
   }
 
-  #array(path: Path, depth: number): unknown {
+  #array(): unknown {
     const items: unknown[] = []
     while (!this.#peek(']')) {
       if (items.length > 0) this.#expect(',')
-      items.push(this.#value([...path, items.length], depth + 1))
+      items.push(this.#value())
     }
     this.#expect(']')
     return items
   }
 
   /** A token that is a whole JSON text itself. */
-  #scalar(token: string, start: Position): unknown {
+  #scalar(token: string, start: number): unknown {
     try {
       return JSON.parse(token)
     } catch {
@@ -90,11 +82,24 @@ class Parser {
   }
 
   #token(expected: string): string {
-    TOKEN.lastIndex = this.#at
-    const match = TOKEN.exec(this.#text)
-    if (match === null) throw this.#unexpected(expected)
-    this.#at = TOKEN.lastIndex
-    return match[1] ?? match[2] ?? match[3] ?? ''
+    const start = this.#start()
+    const end = this.#text[start] === '"' ? this.#endOfString(start) : this.#endOfToken(start)
+    if (end === undefined) throw this.#unexpected(expected)
+    this.#at = end
+    return this.#text.slice(start, end)
+  }
+
+  #endOfToken(start: number): number | undefined {
+    TOKEN.lastIndex = start
+    return TOKEN.test(this.#text) ? TOKEN.lastIndex : undefined
+  }
+
+  #endOfString(start: number): number | undefined {
+    for (IN_STRING.lastIndex = start + 1; IN_STRING.test(this.#text); IN_STRING.lastIndex += 1) {
+      const found = this.#text[IN_STRING.lastIndex - 1]
+      if (found !== '\\') return found === '"' ? IN_STRING.lastIndex : undefined
+    }
+    return undefined
   }
 
   #peek(token: string): boolean {
@@ -108,29 +113,28 @@ class Parser {
   }
 
   #skipBlank(): void {
+    if (this.#text.charCodeAt(this.#at) > 0x20) return
     BLANK.lastIndex = this.#at
-    BLANK.exec(this.#text)
+    BLANK.test(this.#text)
     this.#at = BLANK.lastIndex
   }
 
   /** Where the next token begins. */
-  #start(): Position {
+  #start(): number {
     this.#skipBlank()
-    while ((this.#starts[this.#line + 1] ?? Infinity) <= this.#at) this.#line++
-    return { line: this.#line + 1, column: this.#at - (this.#starts[this.#line] ?? 0) + 1 }
+    return this.#at
   }
 
-  #unexpected(expected: string, position = this.#start()): Error {
-    const start = (this.#starts[position.line - 1] ?? 0) + position.column - 1
+  #unexpected(expected: string, start = this.#start()): Error {
     const character = this.#text[start]
     const found =
       character === undefined
         ? 'the end of the file'
         : (mistaken(character) ?? JSON.stringify(character))
-    return this.#problem(`expected ${expected}, found ${found}`, position)
+    return this.#problem(`expected ${expected}, found ${found}`, start)
   }
 
-  #problem(message: string, position = this.#start()): Error {
-    return errorAt({ name: this.#name, lines: this.lines }, position, 'MESH0201', message)
+  #problem(message: string, start: number): Error {
+    return errorAt(this.#file, this.#file.positions.positionOf(start), 'MESH0201', message)
   }
 }

@@ -1,47 +1,16 @@
 /** A parsed file that still knows where each of its values stands, so that every error can show the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
+import type { Outline, Position } from '../../files/outline.ts'
 import { displayWidth } from '../text/style.ts'
 
-/** Both counted from 1. */
-export interface Position {
-  readonly line: number
-  readonly column: number
-}
-
 export type Path = readonly (string | number)[]
-
-/** Positions by path, filled by the parsers. */
-export class Positions {
-  readonly #keys = new Map<string, Position>()
-  readonly #values = new Map<string, Position>()
-
-  /** The first position of a path stays. */
-  set(side: 'key' | 'value', path: Path, position: Position): void {
-    const positions = side === 'key' ? this.#keys : this.#values
-    const id = idOf(path)
-    if (!positions.has(id)) positions.set(id, position)
-  }
-
-  /** Of the path itself, else of its other side, else of what encloses it. */
-  find(side: 'key' | 'value', path: Path): Position | undefined {
-    const [first, second] = side === 'key' ? [this.#keys, this.#values] : [this.#values, this.#keys]
-    for (let end = path.length; end > 0; end--) {
-      const id = idOf(path.slice(0, end))
-      const position = first.get(id) ?? second.get(id)
-      if (position !== undefined) return position
-    }
-    return undefined
-  }
-}
-
-const idOf = (path: Path): string => path.join('\0')
 
 export interface Located {
   /** The file's name as the user gave it. */
   readonly name: string
   readonly value: unknown
-  readonly positions: Positions
+  readonly positions: Pick<Outline, 'find'>
   /** Empty for what was not read from text. */
   readonly lines: readonly string[]
 }

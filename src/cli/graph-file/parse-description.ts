@@ -7,12 +7,14 @@ import { expectationOf } from '../../wire/expectation.ts'
 import { GraphDescription } from './description.ts'
 import { errorAt, type Located, type Path } from './located.ts'
 import { withSingleValues } from './single-values.ts'
+import { checkCounts } from './size-limits.ts'
 
 /** Values are shown up to this length. */
 const VALUE_LENGTH_MAX = 60
 
-/** Throws MESH0202 and MESH0203. */
+/** Throws MESH0202, MESH0203, MESH0210 and MESH0211. */
 export function parseDescription(located: Located): GraphDescription {
+  checkCounts(located)
   refusePrototypeKeys(located)
   const parsed = GraphDescription.safeParse(withSingleValues(located))
   if (parsed.success) return parsed.data
@@ -87,18 +89,17 @@ function valueAt(value: unknown, path: Path): unknown {
 
 /** Schemas skip `__proto__` without a word; nothing of a file may vanish so. */
 function refusePrototypeKeys(located: Located): void {
-  const visit = (value: unknown, path: Path): void => {
-    if (typeof value !== 'object' || value === null) return
-    for (const [key, below] of Object.entries(value)) {
-      if (key === '__proto__')
-        throw errorAt(
-          located,
-          located.positions.find('key', [...path, key]),
-          'MESH0203',
-          'the name "__proto__" is reserved',
-        )
-      visit(below, [...path, Array.isArray(value) ? Number(key) : key])
-    }
+  const path = prototypeKeyIn(located.value)
+  if (path === undefined) return
+  const position = located.positions.find('key', path)
+  throw errorAt(located, position, 'MESH0203', 'the name "__proto__" is reserved')
+}
+
+function prototypeKeyIn(value: unknown): Path | undefined {
+  if (typeof value !== 'object' || value === null) return undefined
+  for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) {
+    const below = key === '__proto__' ? [] : prototypeKeyIn(Reflect.get(value, key))
+    if (below !== undefined) return [key, ...below]
   }
-  visit(located.value, [])
+  return undefined
 }

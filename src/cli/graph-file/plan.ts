@@ -3,12 +3,7 @@
  * what nobody asked for pruned. Reads no file; `ingest-plan.ts` does the rest.
  */
 import type { MeshError } from '../../base/errors.ts'
-import {
-  DEFAULT_LIMITS,
-  DEFAULT_NEEDS,
-  DERIVATIONS_MAX,
-  type Derivation,
-} from '../../wire/derivation.ts'
+import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
 import { isDigest } from '../../wire/digest.ts'
 import { InputName, VariableName } from '../../wire/names.ts'
 import { derivationOfSource } from '../../wire/source-derivation.ts'
@@ -58,7 +53,7 @@ export interface PlanOptions {
   readonly system: string
 }
 
-/** Throws MESH0203, MESH0204, MESH0206, MESH0208, MESH0211. */
+/** Throws MESH0203, MESH0204, MESH0206, MESH0208. */
 export function planGraph(
   located: Located,
   description: GraphDescription,
@@ -70,13 +65,6 @@ export function planGraph(
   for (const [name, derivation] of Object.entries(description.derivation ?? {}))
     all.set(name, new DerivationPlan(located, description, name).plan(derivation, options.system))
   if (all.size === 0) throw errorAt(located, undefined, 'MESH0203', 'the file has no derivation')
-  if (all.size > DERIVATIONS_MAX)
-    throw errorAt(
-      located,
-      undefined,
-      'MESH0211',
-      `the file has ${all.size} derivations, the limit is ${DERIVATIONS_MAX}`,
-    )
   for (const derivation of all.values())
     for (const input of outputsUsedBy(derivation)) checkReference(located, all, input)
   const order = sortByNeed(located, all)
@@ -110,9 +98,12 @@ export function outputsUsedBy<
 >(derivation: WithInputs<I, L>): Extract<I | L, { kind: 'output' }>[] {
   const isOutput = (input: I | L): input is Extract<I | L, { kind: 'output' }> =>
     input.kind === 'output'
-  return [derivation, ...derivation.variants].flatMap(({ inputs, image = [] }) =>
-    [...Object.values(inputs), ...image].filter(isOutput),
-  )
+  const used: Extract<I | L, { kind: 'output' }>[] = []
+  for (const { inputs, image = [] } of [derivation, ...derivation.variants]) {
+    for (const input of Object.values(inputs)) if (isOutput(input)) used.push(input)
+    for (const layer of image) if (isOutput(layer)) used.push(layer)
+  }
+  return used
 }
 
 function planSource(
@@ -185,17 +176,21 @@ class DerivationPlan {
             `an input and an output are both named ${JSON.stringify(name)}, and would be the same variable`,
           )
     const env = { ...defaults.env, ...own.env }
+    const { builder, args, tools } = placedFirst(
+      {
+        builder: own.builder,
+        args: own.args ?? [],
+        tools: [...new Set(needs.tools)].toSorted(),
+        env,
+      },
+      placed,
+    )
+    // Properties after a spread are added one by one, which costs ten times as much: the spreads come last.
     return {
       name: this.#name,
-      ...placedFirst(
-        {
-          builder: own.builder,
-          args: own.args ?? [],
-          tools: [...new Set(needs.tools)].toSorted(),
-          env,
-        },
-        placed,
-      ),
+      builder,
+      args,
+      tools,
       env,
       inputs,
       outputs,
@@ -204,7 +199,6 @@ class DerivationPlan {
       variants,
       network: this.#network(own, path) ?? this.#network(defaults, ['defaults']) ?? false,
       sealed,
-      ...(image === undefined || image.length === 0 ? {} : { image }),
       needs: {
         cpus: cpusOf(needs.cpus),
         memoryBytes: needs.memory ?? DEFAULT_NEEDS.memoryBytes,
@@ -224,6 +218,7 @@ class DerivationPlan {
       },
       where: whereOf(this.#located, this.#located.positions.find('key', path)),
       lines: this.#lines(own),
+      ...(image === undefined || image.length === 0 ? {} : { image }),
     }
   }
 

@@ -7,7 +7,7 @@ import { textOf } from '../../base/text.ts'
 import { collectBytes } from '../../files/collect-bytes.ts'
 import type { Context } from '../context.ts'
 import { hookGenerator } from './generator-hooks.ts'
-import { errorAt, Positions, type Located } from './located.ts'
+import { errorAt, type Located } from './located.ts'
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024
 const MODULE_EXTENSIONS = ['.ts', '.mts', '.cts', '.js', '.mjs', '.cjs']
@@ -21,7 +21,7 @@ export interface GraphFile {
 }
 
 export const readStdin = async ({ stdin }: Pick<Context, 'stdin'>): Promise<string> =>
-  textOf(await collectBytes(stdin, FILE_BYTES_MAX), 'stdin')
+  textOf(await collectBytes(stdin, FILE_BYTES_MAX, 'a derivation file'), 'stdin')
 
 /** The same of what came on stdin. */
 export const graphOfStdin = async (
@@ -33,7 +33,7 @@ export const graphOfStdin = async (
   directory: cwd,
 })
 
-/** `-` is the text on stdin. Throws MESH0201, MESH0203, MESH0205, MESH0211. */
+/** `-` is the text on stdin. Throws MESH0201, MESH0203, MESH0205, MESH0210, MESH0211. */
 export async function readGraphFile(
   { cwd, stdin }: Pick<Context, 'cwd' | 'stdin'>,
   file: string,
@@ -94,7 +94,7 @@ async function importModule(path: string, file: string): Promise<Located> {
         { where: file },
       )
     const value: unknown = await (typeof exported === 'function' ? exported() : exported)
-    return { name: file, value, positions: new Positions(), lines: [] }
+    return { name: file, value, positions: { find: () => undefined }, lines: [] }
   } catch (error) {
     if (isMeshError(error)) throw error
     if (error instanceof SyntaxError) throw await syntaxError(error, path, file)

@@ -39,16 +39,22 @@ const tables =
       ? value.map((one, at) => reading(one, { file, path: [...path, at] }))
       : value
 
+/** A table is copied only if one of its values changes. */
 function mapped(readingOf: (key: string) => Reading | undefined): Reading {
   return (value, { file, path }) => {
     if (typeof value !== 'object' || value === null) return value
     if (Array.isArray(value) || value instanceof Date) return value
-    return Object.fromEntries(
-      Object.entries(value).map(([key, one]: [string, unknown]) => {
-        const reading = readingOf(key)
-        return [key, reading === undefined ? one : reading(one, { file, path: [...path, key] })]
-      }),
-    )
+    let copy: Record<string, unknown> | undefined
+    for (const key of Object.keys(value)) {
+      const reading = readingOf(key)
+      if (reading === undefined) continue
+      const one: unknown = Reflect.get(value, key)
+      const read = reading(one, { file, path: [...path, key] })
+      if (read !== one) (copy ??= { ...value })[key] = read
+    }
+    const prototype: unknown = Object.getPrototypeOf(value)
+    // A generator may give an instance of a class, which the schema would refuse.
+    return copy ?? (prototype === null || prototype === Object.prototype ? value : { ...value })
   }
 }
 

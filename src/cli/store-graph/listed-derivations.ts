@@ -20,12 +20,14 @@ export function listedDerivations(
 ): ListedDerivations | undefined {
   const paths: string[] = []
   const problems: string[] = []
-  for (const line of text.split('\n')) {
+  for (const [line] of text.matchAll(/[^\n]+/g)) {
     if (line.trim() === '') continue
     if (/^\/\S+\.drv$/.test(line)) {
       paths.push(line)
       continue
     }
+    // A derivation file in JSON may be one line of many megabytes.
+    if (!line.includes('"attr"')) return undefined
     const told = Line.safeParse(parseJson(line)).data
     if (told === undefined) return undefined
     if (attributes.length > 0 && !attributes.includes(told.attr)) continue

@@ -1,6 +1,7 @@
 /** Derivations of Nix or Guix as they lie on this machine, each after all that it is made from. */
-import { readFileSync, realpathSync } from 'node:fs'
+import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { hasCode, MeshError } from '../../base/errors.ts'
+import { TEXT_BYTES_MAX } from '../../nix/closure.ts'
 import { DerivationHashes, derivationPath } from '../../nix/derivation-hash.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
 import { nameOf, parseStorePath, STORES } from '../../nix/store-path.ts'
@@ -37,7 +38,16 @@ function pathOfCopy(derivation: StoreDerivation, text: string): string {
   return derivationPath(store, `${name}.drv`, derivation, text)
 }
 
-const readText = (path: string): string => readFileSync(path, 'latin1')
+/** The text of a derivation. Throws MESH0211. */
+export function readText(path: string): string {
+  const { size } = statSync(path)
+  if (size <= TEXT_BYTES_MAX) return readFileSync(path, 'latin1')
+  throw new MeshError(
+    'MESH0211',
+    `the derivation has ${size} bytes, the limit is ${TEXT_BYTES_MAX}`,
+    { where: path },
+  )
+}
 
 function existing<T>(file: string, read: () => T): T {
   try {

@@ -1,30 +1,33 @@
 /** Derivations of Nix or Guix that `mesh submit` is given. */
-import { readFileSync } from 'node:fs'
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { variableOf } from '../../nix/mesh-derivation.ts'
+import { DERIVATIONS_MAX, tooManyDerivations } from '../../wire/derivation.ts'
 import type { GraphSource } from '../graph-source.ts'
 import { placeName } from '../output-place.ts'
 import { readTree } from '../read-tree.ts'
 import { findObjectsBy } from './find-objects.ts'
-import { findDerivation } from './read-derivations.ts'
+import { findDerivation, readText } from './read-derivations.ts'
 import { nameFor, storeGraph } from './store-graph.ts'
 
-/** `hints` are told before anything is built. Throws MESH0205 where nothing is left. */
+/** `hints` are told before anything is built. Throws MESH0205 where nothing is left, MESH0210 for too many. */
 export function openDerivations(
   paths: readonly string[],
   hints: readonly string[] = [],
 ): GraphSource {
   if (paths.length === 0)
     throw new MeshError('MESH0203', 'none of the derivations can be evaluated', { hints })
+  // What they are made from may be more: that is submitted in parts. The last part has all that was asked for.
+  const { size } = new Set(paths)
+  if (size > DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
   const files = paths.map(findDerivation)
   const taken = new Set<string>()
   const wanted = new Map(files.map(({ path }) => [path, nameFor(path, taken)]))
   /** Objects by the names under which they are written. */
   const objects = new Map<string, string>()
   for (const { root, path, copy = root + path } of files)
-    for (const output of parseDerivation(readFileSync(copy, 'latin1'), copy).outputs)
+    for (const output of parseDerivation(readText(copy), copy).outputs)
       objects.set(placeName(wanted.get(path) ?? '', variableOf(output.name)), basename(output.path))
   return {
     places: [...objects.keys()],

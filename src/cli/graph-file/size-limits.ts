@@ -1,0 +1,48 @@
+/** Refuses a derivation file that is over a limit, before its values are built or checked. */
+import { DEPTH_MAX, Outline, type OutlineOptions } from '../../files/outline.ts'
+import { DERIVATIONS_MAX, INPUTS_MAX, tooManyDerivations } from '../../wire/derivation.ts'
+import { KEYS_MAX } from '../../wire/parse-first.ts'
+import { errorAt, type Located } from './located.ts'
+
+/** Each source is a derivation too. */
+const TABLES = ['derivation', 'sources']
+const KEYS_OF_ONE = [
+  ['inputs', INPUTS_MAX],
+  ['env', KEYS_MAX],
+] as const
+
+/** Reads the text no further than to the first derivation over the limit. Throws MESH0201, MESH0210. */
+export function outlineOf(name: string, text: string, format: OutlineOptions['format']): Outline {
+  const outline = new Outline(text, { format, limit: { tables: TABLES, max: DERIVATIONS_MAX } })
+  if (outline.excess === undefined) return outline
+  const { of, position } = outline.excess
+  const file = { name, lines: text.split(/\r?\n/, position.line) }
+  if (of === 'depth') throw errorAt(file, position, 'MESH0201', `nested deeper than ${DEPTH_MAX}`)
+  const { code, message, hints } = tooManyDerivations('the file')
+  throw errorAt(file, position, code, message, hints)
+}
+
+/** Counts in the value, which is all that a generator gives. Throws MESH0210, MESH0211. */
+export function checkCounts(located: Located): void {
+  const derivations = tableIn(located.value, 'derivation')
+  const names = Object.keys(derivations)
+  const count = names.length + Object.keys(tableIn(located.value, 'sources')).length
+  if (count > DERIVATIONS_MAX) {
+    const { code, message, hints } = tooManyDerivations('the file', count)
+    throw errorAt(located, undefined, code, message, hints)
+  }
+  for (const name of names)
+    for (const [key, max] of KEYS_OF_ONE) {
+      const { length } = Object.keys(tableIn(tableIn(derivations, name), key))
+      if (length <= max) continue
+      const position = located.positions.find('key', ['derivation', name, key])
+      const message = `[derivation.${name}]: ${key} has ${length} entries, the limit is ${max}`
+      throw errorAt(located, position, 'MESH0211', message)
+    }
+}
+
+/** Empty where there is none. */
+function tableIn(parent: unknown, key: string): object {
+  const table: unknown = Reflect.get(Object(parent), key)
+  return typeof table === 'object' && table !== null ? table : {}
+}
