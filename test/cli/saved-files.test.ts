@@ -89,6 +89,14 @@ test('saved files: a generator of a package that npm init made is a module all t
   }
 })
 
+test('saved files: a generator in TypeScript runs from an installed package', async () => {
+  const cwd = join(directory, 'node_modules/examples')
+  mkdirSync(cwd, { recursive: true })
+  writeFileSync(join(cwd, 'graph.ts'), MODULE)
+  const { located } = await readGraphFile({ cwd, stdin: process.stdin }, 'graph.ts')
+  assert.deepEqual(located.value, GRAPH)
+})
+
 test('secret: text is kept as it is meant, other bytes as they are', () => {
   const latin = (text: string): Buffer => Buffer.from(text, 'latin1')
   const kept: readonly (readonly [Buffer, Buffer])[] = [

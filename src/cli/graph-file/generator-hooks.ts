@@ -1,7 +1,7 @@
 /** Hooks that resolve and load the modules of a generator while it runs. */
 import { Console } from 'node:console'
 import { existsSync, readFileSync } from 'node:fs'
-import { registerHooks } from 'node:module'
+import { registerHooks, stripTypeScriptTypes } from 'node:module'
 import { fileURLToPath } from 'node:url'
 import { textOf } from '../../base/text.ts'
 
@@ -28,6 +28,11 @@ export function hookGenerator(): Disposable {
       }
     },
     load(url, context, next) {
+      // Node refuses TypeScript in installed packages, and the examples of mesh are in one.
+      if (/\/node_modules\/.*\.m?ts$/.test(url)) {
+        const source = stripTypeScriptTypes(readFileSync(new URL(url), 'utf8'))
+        return { format: 'module', source, shortCircuit: true }
+      }
       const path = ownModule(url)
       if (path === undefined) return next(url, context)
       const loaded = next(url, { ...context, ...formatOf(path) })

@@ -1,3 +1,4 @@
+/** The deadline for a root that is lost after it has accepted a request. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { RootDeadline } from '../../../src/gateway/reapi/root-deadline.ts'
