@@ -65,7 +65,9 @@ export class Freshness {
       const isUnchanged = own.sinceWallMs < endedAtWallMs - usage.wallMs
       return hostFiles === undefined && isUnchanged ? 'fresh' : 'stale'
     }
-    if (hostFiles === undefined && own === undefined && workers.isPartial) return 'fresh'
+    // A relay that builds reports for its whole subtree.
+    const isUnreported = own === undefined || own.isPartial === true
+    if (hostFiles === undefined && isUnreported && workers.isPartial) return 'fresh'
     if (workers.isScanning) return 'scanning'
     if (workers.isReturning) return 'returning'
     return workers.isUnknown ? 'fresh' : 'stale'
