@@ -11,6 +11,7 @@ import type { Readable, Writable } from 'node:stream'
 import type { Clock, Timer } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { spawnPiped } from '../files/spawn-piped.ts'
+import { removeCredentials } from './credentials/credential-files.ts'
 import {
   decodeReport,
   encodeLine,
@@ -259,6 +260,9 @@ class ProcessExecutor implements Executor {
           { attempt: build.spec.attempt, left },
           'processes of a build could not be killed',
         )
+      await removeCredentials(build.spec).catch((err: unknown) =>
+        this.#log.warn({ err, attempt: build.spec.attempt }, 'credentials could not be removed'),
+      )
       build.finish(ended(build, { kind: 'infrastructure', message }))
     }
     // A process that was killed says nothing about the next start, so it is tried again; one that cannot start reports

@@ -34,6 +34,13 @@ export async function writeCredentials(
   return cleanup.move()
 }
 
+/** After the process that wrote them was killed. They cannot be overwritten then: their paths may lead elsewhere. */
+export async function removeCredentials(
+  spec: Pick<BuildSpec, 'directory' | 'credentials'>,
+): Promise<void> {
+  if (spec.credentials !== undefined) await removeTree(plainPath(spec, CREDENTIALS_DIRECTORY))
+}
+
 async function overwrite(written: readonly Written[]): Promise<void> {
   for (const { file, sizeBytes } of written) {
     await using opened = file
