@@ -4,6 +4,10 @@
 set -eu
 dir=${1:?usage: newer-bazel.sh DIR}
 [ -x "$dir/bazel" ] && exit 0
+if ! command -v micromamba >/dev/null; then
+  echo "newer-bazel.sh: Bazel 7 comes from conda-forge: install micromamba and run this again" >&2
+  exit 1
+fi
 micromamba create --yes --quiet --prefix "$dir/env" --override-channels --channel conda-forge bazel=7.7.1 openjdk=25.0.2
 cat >"$dir/bazel" <<END
 #!/bin/sh

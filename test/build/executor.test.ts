@@ -11,6 +11,7 @@ import { systemClock } from '../../src/base/clock.ts'
 import { openExecutor } from '../../src/build/open-executor.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
+import { lacks } from '../support/needs.ts'
 import { EXECUTOR } from '../support/programs.ts'
 import {
   SEALED_METHODS,
@@ -110,22 +111,26 @@ test('executor: one that is killed while it starts is started again', async () =
 })
 
 for (const isolation of ['host', 'namespace'] as const)
-  test(`executor: a killed spawner is replaced, and its ${isolation} builds die`, async () => {
-    await using builds = await Builds.open()
-    if (builds.sandbox.method === 'none' && isolation !== 'host') return
-    const mark = uniqueSleep()
-    const script = `(setsid sleep ${mark} &); echo begin; sleep ${mark}`
-    const { build } = await builds.start(script, { isolation })
-    await new Promise<void>((resolve) => build.onLog(() => resolve()))
-    const spawner = spawnerOf(builds.directory)
-    assert(spawner !== undefined)
-    process.kill(spawner, 'SIGKILL')
-    const { end } = await build.outcome
-    assert(end.kind === 'infrastructure')
-    assert.match(end.message, /SIGKILL/)
-    assert.deepEqual(await processesWith(mark), [])
-    assert.equal(await builds.output('echo again'), 'again\n')
-  })
+  test(
+    `executor: a killed spawner is replaced, and its ${isolation} builds die`,
+    { skip: lacks('cc') },
+    async () => {
+      await using builds = await Builds.open()
+      if (builds.sandbox.method === 'none' && isolation !== 'host') return
+      const mark = uniqueSleep()
+      const script = `(setsid sleep ${mark} &); echo begin; sleep ${mark}`
+      const { build } = await builds.start(script, { isolation })
+      await new Promise<void>((resolve) => build.onLog(() => resolve()))
+      const spawner = spawnerOf(builds.directory)
+      assert(spawner !== undefined)
+      process.kill(spawner, 'SIGKILL')
+      const { end } = await build.outcome
+      assert(end.kind === 'infrastructure')
+      assert.match(end.message, /SIGKILL/)
+      assert.deepEqual(await processesWith(mark), [])
+      assert.equal(await builds.output('echo again'), 'again\n')
+    },
+  )
 
 test('executor: a spawner that is killed while it starts sealed builds leaves none', async (context) => {
   await using builds = await Builds.open()
@@ -173,38 +178,42 @@ for (const [victim, by] of [
   ['daemon', 'process'],
   ['daemon and its executor', 'process'],
 ] as const) {
-  test(`executor: kill -9 of the ${victim} leaves no build running (${by})`, async () => {
-    const directory = await mkdtemp(join(tmpdir(), 'mesh-doomed-'))
-    const mark = uniqueSleep()
-    const daemon = spawn(
-      process.execPath,
-      [join(import.meta.dirname, 'doomed-daemon.ts'), directory, mark, by],
-      { stdio: ['pipe', 'pipe', 'inherit'] },
-    )
-    await once(daemon.stdout, 'data')
-    assert((await processesWith(mark)).length >= 2)
-    if (victim !== 'daemon') {
-      const [executor] =
-        by === 'process'
-          ? await processesWith(JSON.stringify({ directory, forbid: [] }))
-          : [spawnerOf(directory, daemon.pid)]
-      assert(executor !== undefined)
-      daemon.kill('SIGSTOP') // so that it cannot clean up
-      process.kill(executor, 'SIGKILL')
-    }
-    daemon.kill('SIGKILL')
-    if (victim !== 'daemon') {
-      // Nobody was there for the plain ones: the next executor of this data directory kills them.
-      await using next = await openExecutor(
-        { clock: systemClock(), log: { info() {}, warn() {} } },
-        { directory, program: EXECUTOR },
+  test(
+    `executor: kill -9 of the ${victim} leaves no build running (${by})`,
+    { skip: by === 'spawner' && lacks('cc') },
+    async () => {
+      const directory = await mkdtemp(join(tmpdir(), 'mesh-doomed-'))
+      const mark = uniqueSleep()
+      const daemon = spawn(
+        process.execPath,
+        [join(import.meta.dirname, 'doomed-daemon.ts'), directory, mark, by],
+        { stdio: ['pipe', 'pipe', 'inherit'] },
       )
-      assert(next.sandbox.method !== undefined)
-      assert.deepEqual(await processesWith(mark), [])
-    }
-    await until('all builds are dead', async () => (await processesWith(mark)).length === 0)
-    await removeTree(directory)
-  })
+      await once(daemon.stdout, 'data')
+      assert((await processesWith(mark)).length >= 2)
+      if (victim !== 'daemon') {
+        const [executor] =
+          by === 'process'
+            ? await processesWith(JSON.stringify({ directory, forbid: [] }))
+            : [spawnerOf(directory, daemon.pid)]
+        assert(executor !== undefined)
+        daemon.kill('SIGSTOP') // so that it cannot clean up
+        process.kill(executor, 'SIGKILL')
+      }
+      daemon.kill('SIGKILL')
+      if (victim !== 'daemon') {
+        // Nobody was there for the plain ones: the next executor of this data directory kills them.
+        await using next = await openExecutor(
+          { clock: systemClock(), log: { info() {}, warn() {} } },
+          { directory, program: EXECUTOR },
+        )
+        assert(next.sandbox.method !== undefined)
+        assert.deepEqual(await processesWith(mark), [])
+      }
+      await until('all builds are dead', async () => (await processesWith(mark)).length === 0)
+      await removeTree(directory)
+    },
+  )
 }
 
 test('executor: stopping ends running builds as cancelled', async () => {

@@ -61,7 +61,7 @@ for (const network of [false, true])
     async (context) => {
       await using builds = await Builds.open()
       if (builds.sandbox.isFiltered !== true)
-        return context.skip(`no filter here: ${builds.sandbox.method}`)
+        return context.skip(lacks('cc') || `no filter here: ${builds.sandbox.method}`)
       const hostPath = join(import.meta.dirname, 'forbidden-calls.c')
       const text = await builds.output('cc -O1 -o calls /build/in/calls.c && ./calls', {
         network,
@@ -89,7 +89,7 @@ for (const network of [false, true])
 test('filter: what builds do every day goes on: archives, modes, copies with their attributes, sockets', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.isFiltered !== true)
-    return context.skip(`no filter here: ${builds.sandbox.method}`)
+    return context.skip(lacks('cc') || `no filter here: ${builds.sandbox.method}`)
   assert.equal(
     await builds.output(`mkdir d && echo x > d/f && chmod 1777 d && cp -a d e && tar cf a.tar e &&
 rm -r e && tar xf a.tar && cat e/f && ls -l d > /dev/null && install -m 755 d/f g && mv g h &&

@@ -14,7 +14,7 @@ import { Builds, type Ran } from './builds.ts'
 
 /** One static program that is a whole userland (Debian: busybox-static). */
 const BUSYBOX = '/bin/busybox'
-const skip = lacks(BUSYBOX)
+const skip = lacks(BUSYBOX, 'cc')
 
 let builds: Builds
 let images: string
@@ -66,7 +66,7 @@ async function inImage(script: string, layers: readonly string[], is32Bit = fals
   return builds.run(['/bin/sh', '-c', script], { isolation: 'image', image })
 }
 
-test('image: this machine can enter images, or says why not', () => {
+test('image: this machine can enter images, or says why not', { skip: lacks('cc') }, () => {
   assert.equal(builds.sandbox.imageProblem, undefined)
 })
 

@@ -79,25 +79,29 @@ for (const tool of ['newer make', 'newer ninja'] as const)
       },
     )
 
-test('job control: a build is told by the way that the make in its PATH understands', async (context) => {
-  await using builds = await Builds.open()
-  const older = await builds.output(SHOW, { jobs: 3 })
-  assert.match(older, /^BUILDTOKEN=1-[0-9a-f]{24}$/m)
-  assert.match(older, /^NIX_BUILD_CORES=3$/m)
-  const isOld = /^GNU Make 4\.[23]\b/m.test(await builds.output('make --version'))
-  if (isOld) {
-    const fd = builds.sandbox.method === 'helper' || builds.sandbox.method === 'none' ? 198 : 8
-    assert.match(older, new RegExp(`^MAKEFLAGS=-j --jobserver-auth=${fd},${fd + 1}$`, 'm'))
-    assert.match(older, new RegExp(`^has ${fd}$`, 'm'))
-  }
-  const lacking = lacks('a newer make and ninja')
-  if (lacking !== false) return context.skip(lacking)
-  const { inputs, path } = parallelWork('newer make', { jobs: 1, seconds: 0 })
-  const newer = await builds.output(SHOW, { jobs: 3, inputs, env: { PATH: path } })
-  assert.match(newer, /^MAKEFLAGS=-j --jobserver-auth=fifo:\/build\/control\/jobserver$/m)
-  assert.match(newer, /^CARGO_MAKEFLAGS=-j --jobserver-auth=fifo:\/build\/control\/jobserver$/m)
-  assert.doesNotMatch(newer, /^has/m)
-})
+test(
+  'job control: a build is told by the way that the make in its PATH understands',
+  { skip: lacks('make') },
+  async (context) => {
+    await using builds = await Builds.open()
+    const older = await builds.output(SHOW, { jobs: 3 })
+    assert.match(older, /^BUILDTOKEN=1-[0-9a-f]{24}$/m)
+    assert.match(older, /^NIX_BUILD_CORES=3$/m)
+    const isOld = /^GNU Make 4\.[23]\b/m.test(await builds.output('make --version'))
+    if (isOld) {
+      const fd = builds.sandbox.method === 'helper' || builds.sandbox.method === 'none' ? 198 : 8
+      assert.match(older, new RegExp(`^MAKEFLAGS=-j --jobserver-auth=${fd},${fd + 1}$`, 'm'))
+      assert.match(older, new RegExp(`^has ${fd}$`, 'm'))
+    }
+    const lacking = lacks('a newer make and ninja')
+    if (lacking !== false) return context.skip(lacking)
+    const { inputs, path } = parallelWork('newer make', { jobs: 1, seconds: 0 })
+    const newer = await builds.output(SHOW, { jobs: 3, inputs, env: { PATH: path } })
+    assert.match(newer, /^MAKEFLAGS=-j --jobserver-auth=fifo:\/build\/control\/jobserver$/m)
+    assert.match(newer, /^CARGO_MAKEFLAGS=-j --jobserver-auth=fifo:\/build\/control\/jobserver$/m)
+    assert.doesNotMatch(newer, /^has/m)
+  },
+)
 
 test('job control: what a derivation says of MAKEFLAGS stands', async () => {
   await using builds = await Builds.open()
@@ -121,61 +125,73 @@ test('job control: nothing of the environment of the daemon reaches a build', as
   }
 })
 
-test('job control: what a killed build had is the other one’s, and nothing of it stays', async () => {
-  await using builds = await Builds.open()
-  const hog = parallelWork('make', { jobs: 50, seconds: 1000 })
-  const first = await builds.start(hog.script, { jobs: 6 })
-  const eaten = new WorkEvents(first.directory)
-  await until('it has taken all of its tokens', () => eaten.running === 6)
-  const other = parallelWork('make', { jobs: 2000, seconds: 0.1 })
-  const second = await builds.start(other.script, { jobs: 2, jobsMost: 8 })
-  const work = new WorkEvents(second.directory)
-  await until('the other one runs', () => work.started > 4)
-  assert.equal(mostAtOnce(work.read()), 2)
-  first.build.cancel()
-  await first.build.outcome
-  assert(!existsSync(join(first.directory, 'control', 'buildsocket')))
-  assert(!existsSync(join(first.directory, 'control', 'jobserver')))
-  // What the dead one was granted is the node's to grant again.
-  second.build.setJobs(8)
-  await until('it runs eight at once', () => work.running === 8)
-  second.build.cancel()
-  await second.build.outcome
-})
+test(
+  'job control: what a killed build had is the other one’s, and nothing of it stays',
+  { skip: lacks('make') },
+  async () => {
+    await using builds = await Builds.open()
+    const hog = parallelWork('make', { jobs: 50, seconds: 1000 })
+    const first = await builds.start(hog.script, { jobs: 6 })
+    const eaten = new WorkEvents(first.directory)
+    await until('it has taken all of its tokens', () => eaten.running === 6)
+    const other = parallelWork('make', { jobs: 2000, seconds: 0.1 })
+    const second = await builds.start(other.script, { jobs: 2, jobsMost: 8 })
+    const work = new WorkEvents(second.directory)
+    await until('the other one runs', () => work.started > 4)
+    assert.equal(mostAtOnce(work.read()), 2)
+    first.build.cancel()
+    await first.build.outcome
+    assert(!existsSync(join(first.directory, 'control', 'buildsocket')))
+    assert(!existsSync(join(first.directory, 'control', 'jobserver')))
+    // What the dead one was granted is the node's to grant again.
+    second.build.setJobs(8)
+    await until('it runs eight at once', () => work.running === 8)
+    second.build.cancel()
+    await second.build.outcome
+  },
+)
 
-test('job control: tokens that one build leaves idle are lent to another', async () => {
-  await using builds = await Builds.open()
-  const idle = await builds.start('sleep 1000', { jobs: 6 })
-  const { script } = parallelWork('make', { jobs: 2000, seconds: 0.1 })
-  const busy = await builds.start(script, { jobs: 2, jobsMost: 10 })
-  const work = new WorkEvents(busy.directory)
-  // Two of its own, and all of the other's five tokens but the one that shows when it wants them back.
-  await until('it runs six at once', () => work.running === 6)
-  assert.equal(mostAtOnce(work.read()), 6)
-  for (const { build } of [idle, busy]) build.cancel()
-  await Promise.all([idle.build.outcome, busy.build.outcome])
-})
+test(
+  'job control: tokens that one build leaves idle are lent to another',
+  { skip: lacks('make') },
+  async () => {
+    await using builds = await Builds.open()
+    const idle = await builds.start('sleep 1000', { jobs: 6 })
+    const { script } = parallelWork('make', { jobs: 2000, seconds: 0.1 })
+    const busy = await builds.start(script, { jobs: 2, jobsMost: 10 })
+    const work = new WorkEvents(busy.directory)
+    // Two of its own, and all of the other's five tokens but the one that shows when it wants them back.
+    await until('it runs six at once', () => work.running === 6)
+    assert.equal(mostAtOnce(work.read()), 6)
+    for (const { build } of [idle, busy]) build.cancel()
+    await Promise.all([idle.build.outcome, busy.build.outcome])
+  },
+)
 
-test('job control: a build whose threads started busy processes lends nothing until they end', async () => {
-  await using builds = await Builds.open(SEALED_METHODS)
-  // The build itself goes on after that: the tokens of one that is over are nobody's.
-  const spin = 'touch "started-$$"; while [ ! -e ended ]; do :; done; exec sleep 1000'
-  const program = [process.execPath, '-e', startedByThreads(6, spin)]
-  const threaded = await builds.start(program, { jobs: 6 })
-  const work = join(threaded.directory, 'work')
-  const busyCount = (): number =>
-    existsSync(work) ? readdirSync(work).filter((name) => name.startsWith('started-')).length : 0
-  await until('six processes are busy', () => busyCount() === 6)
-  const other = parallelWork('make', { jobs: 2000, seconds: 0.1 })
-  const second = await builds.start(other.script, { jobs: 2, jobsMost: 10 })
-  const events = new WorkEvents(second.directory)
-  await until('the pool has looked at both often', () => events.started >= 24)
-  assert.equal(mostAtOnce(events.read()), 2)
-  await writeFile(join(work, 'ended'), '')
-  await until('the tokens are lent', () => events.running > 2)
-  for (const { build } of [threaded, second]) build.cancel()
-  await Promise.all([threaded.build.outcome, second.build.outcome])
-})
+test(
+  'job control: a build whose threads started busy processes lends nothing until they end',
+  { skip: lacks('make') },
+  async () => {
+    await using builds = await Builds.open(SEALED_METHODS)
+    // The build itself goes on after that: the tokens of one that is over are nobody's.
+    const spin = 'touch "started-$$"; while [ ! -e ended ]; do :; done; exec sleep 1000'
+    const program = [process.execPath, '-e', startedByThreads(6, spin)]
+    const threaded = await builds.start(program, { jobs: 6 })
+    const work = join(threaded.directory, 'work')
+    const busyCount = (): number =>
+      existsSync(work) ? readdirSync(work).filter((name) => name.startsWith('started-')).length : 0
+    await until('six processes are busy', () => busyCount() === 6)
+    const other = parallelWork('make', { jobs: 2000, seconds: 0.1 })
+    const second = await builds.start(other.script, { jobs: 2, jobsMost: 10 })
+    const events = new WorkEvents(second.directory)
+    await until('the pool has looked at both often', () => events.started >= 24)
+    assert.equal(mostAtOnce(events.read()), 2)
+    await writeFile(join(work, 'ended'), '')
+    await until('the tokens are lent', () => events.running > 2)
+    for (const { build } of [threaded, second]) build.cancel()
+    await Promise.all([threaded.build.outcome, second.build.outcome])
+  },
+)
 
 test('job control: a build that runs more jobs than it was given is told so in its log, once', async () => {
   await using builds = await Builds.open()

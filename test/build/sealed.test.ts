@@ -6,6 +6,7 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { lacks } from '../support/needs.ts'
 import {
   Builds,
   processesWith,
@@ -44,7 +45,9 @@ function contract(
   builds: () => Builds,
   check: (what: string, body: (context: TestContext) => Promise<void>) => void,
 ): void {
-  check('it has pseudo-terminals of its own, and the names of services', async () => {
+  check('it has pseudo-terminals of its own, and the names of services', async (context) => {
+    const lacking = lacks('script', 'perl', '/etc/services')
+    if (lacking !== false) return context.skip(lacking)
     const script = `script -qec 'tty; test -t 0 && stty size' /dev/null; ls /dev/pts; perl -e 'print getservbyname("https", "tcp") ? "known" : "unknown"'`
     assert.equal(await builds().output(script), '/dev/pts/0\r\n0 0\r\nptmx\nknown')
   })

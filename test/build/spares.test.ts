@@ -19,6 +19,7 @@ import { Spares } from '../../src/build/spares.ts'
 import { ifThere } from '../../src/files/if-there.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../store/support.ts'
+import { lacks } from '../support/needs.ts'
 import { sweeperOf } from '../support/sweeper.ts'
 import { Builds, firstProcessesOf, spawnerOf, until } from './builds.ts'
 
@@ -100,7 +101,7 @@ test('spares: control groups serve a build with equal limits, unless one was rea
 
 test('spares: a network serves the next build unless a packet was sent in it', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const counts = `awk '$1 == "lo:" { print $3 }' /proc/net/dev; awk '$1 == "Ip:" { n = $13 } END { print n }' /proc/net/snmp`
   /** Packets and sends without a route so far, before the build sends to the address. */
   const sendTo = (address: string): Promise<string> =>
@@ -116,7 +117,7 @@ test('spares: a network serves the next build unless a packet was sent in it', a
 
 test('spares: builds share a root for a while, and the spawner lets go of it', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const madeAt = (more = {}): Promise<string> => builds.output('stat -c %z /etc/passwd', more)
   let shared = ''
   await until('two builds have one root', async () => {
@@ -133,7 +134,7 @@ test('spares: builds share a root for a while, and the spawner lets go of it', a
 
 test('spares: a shared root looks as one that is made for a single build', async (context) => {
   await using sharing = await Builds.open()
-  if (!sharing.executor.controls.isSecure) return context.skip('needs root')
+  if (!sharing.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using plain = await Builds.open([], 'process')
   const look = `find / /etc /dev /var /build /build/in /tmp -maxdepth 1 -printf '%p %y %m %u %l\\n' | sort
     awk '$5 != "/build" { print $5, $6 }' /proc/self/mountinfo | sort
@@ -152,7 +153,7 @@ test('spares: a shared root looks as one that is made for a single build', async
 
 test('spares: a build with more mounts than it can take along makes its whole root', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const source = { kind: 'file', hostPath: import.meta.filename } as const
   const withInputs = (length: number) => ({
     inputs: Array.from({ length }, (_, at) => ({ path: `/build/in/${at}`, source })),
@@ -163,7 +164,7 @@ test('spares: a build with more mounts than it can take along makes its whole ro
 
 test('spares: a place that cannot be taken into a shared root is mounted without it, or named', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'unbindable')
   const inputs = [{ path: '/build/in/it', source: { kind: 'dir', hostPath } }] as const
   await untilShared(builds)
@@ -182,7 +183,7 @@ test('spares: a place that cannot be taken into a shared root is mounted without
 
 test('spares: the sweeper gets no mounts that hold memory or secrets, and builds go on without it', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await builds.output(':')
   const spawner = spawnerOf(builds.directory) ?? 0
   await until('the spawner has a sweeper', () => sweeperOf(spawner) !== undefined)
@@ -210,7 +211,7 @@ test('spares: the sweeper gets no mounts that hold memory or secrets, and builds
 
 test('spares: a build without a monitor has the same processes, rights and figures as one with it', async (context) => {
   await using direct = await Builds.open()
-  if (!direct.executor.controls.isSecure) return context.skip('needs root')
+  if (!direct.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using monitored = await Builds.open([], 'process')
   const look = `echo $$ $PPID; ls /proc/self/fd; grep -E '^(Uid|Gid|Cap|NoNewPrivs|Seccomp|SigBlk)' /proc/1/status
     readlink /proc/1/fd/*; kill -9 1; perl -e '$bytes = "x" x $ARGV[0]; 1 while (times)[0] < 0.05' ${32 * MIB}; exit 3`
@@ -232,7 +233,7 @@ test('spares: a build without a monitor has the same processes, rights and figur
 
 test('spares: a build gets an input from a file system that was mounted a moment ago', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip('needs root')
+  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'mounted')
   mkdirSync(hostPath)
   const inputs = [{ path: '/build/in/it', source: { kind: 'dir', hostPath } }] as const

@@ -13,24 +13,28 @@ import { Workplace } from './mesh-process.ts'
 /** Sources of a few lines are taken for trials of scripts. */
 const LONG = `/* ${'a'.repeat(1024)} */\n`
 
-test('cc: a daemon that goes away is waited for as long as it takes to start again', async () => {
-  await using daemon = await FakeDaemon.start()
-  daemon.hold = { class: 'unsatisfiable', text: 'nobody builds' }
-  using place = new Workplace({ MESH_SOCKET: daemon.socket })
-  place.write('a.c', `int a;\n${LONG}`)
-  const { ended } = place.start('cc', 'gcc', '-c', 'a.c')
-  await until('the source to be submitted', async () => daemon.submission)
-  await daemon.stop()
-  const { code, stderr } = await ended
-  assert.match(
-    stderr,
-    /^mesh cc: compiled here: the daemon went away and did not come back within 3 s: .*\n$/,
-  )
-  assert.equal(code, 0)
-  assert(existsSync(join(place.directory, 'a.o')))
-})
+test(
+  'cc: a daemon that goes away is waited for as long as it takes to start again',
+  { skip: lacks('gcc') },
+  async () => {
+    await using daemon = await FakeDaemon.start()
+    daemon.hold = { class: 'unsatisfiable', text: 'nobody builds' }
+    using place = new Workplace({ MESH_SOCKET: daemon.socket })
+    place.write('a.c', `int a;\n${LONG}`)
+    const { ended } = place.start('cc', 'gcc', '-c', 'a.c')
+    await until('the source to be submitted', async () => daemon.submission)
+    await daemon.stop()
+    const { code, stderr } = await ended
+    assert.match(
+      stderr,
+      /^mesh cc: compiled here: the daemon went away and did not come back within 3 s: .*\n$/,
+    )
+    assert.equal(code, 0)
+    assert(existsSync(join(place.directory, 'a.o')))
+  },
+)
 
-test('cc: no source waits for machines that are drained', async () => {
+test('cc: no source waits for machines that are drained', { skip: lacks('gcc') }, async () => {
   await using daemon = await FakeDaemon.start()
   daemon.hold = { class: 'drain', text: 'w1: a new disk' }
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
@@ -44,7 +48,7 @@ test('cc: no source waits for machines that are drained', async () => {
   )
 })
 
-test('cc: what the assembler reads is a file of this machine', async () => {
+test('cc: what the assembler reads is a file of this machine', { skip: lacks('gcc') }, async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   place.write('blob', 'of this machine')
@@ -54,39 +58,47 @@ test('cc: what the assembler reads is a file of this machine', async () => {
   assert(readFileSync(join(place.directory, 'a.o')).includes('of this machine'))
 })
 
-test('cc: scripts that try the compiler see nothing of the mesh', async () => {
-  await using daemon = await FakeDaemon.start()
-  daemon.hold = { class: 'drain', text: 'w1: a new disk' }
-  using place = new Workplace({ MESH_SOCKET: daemon.socket })
-  place.write('try.c', 'int a;\n')
-  const small = await place.start('cc', 'gcc', '-c', 'try.c').ended
-  assert.deepEqual([small.code, small.stderr, daemon.submission], [0, '', undefined])
-  // It may have headers that take long.
-  place.write('large.h', 'extern int a;\n'.repeat(10_000))
-  place.write('try.c', '#include "large.h"\n')
-  const large = await place.start('cc', 'gcc', '-c', 'try.c').ended
-  assert.deepEqual([large.code, large.stderr, daemon.requests.size], [0, '', 1])
-})
+test(
+  'cc: scripts that try the compiler see nothing of the mesh',
+  { skip: lacks('gcc') },
+  async () => {
+    await using daemon = await FakeDaemon.start()
+    daemon.hold = { class: 'drain', text: 'w1: a new disk' }
+    using place = new Workplace({ MESH_SOCKET: daemon.socket })
+    place.write('try.c', 'int a;\n')
+    const small = await place.start('cc', 'gcc', '-c', 'try.c').ended
+    assert.deepEqual([small.code, small.stderr, daemon.submission], [0, '', undefined])
+    // It may have headers that take long.
+    place.write('large.h', 'extern int a;\n'.repeat(10_000))
+    place.write('try.c', '#include "large.h"\n')
+    const large = await place.start('cc', 'gcc', '-c', 'try.c').ended
+    assert.deepEqual([large.code, large.stderr, daemon.requests.size], [0, '', 1])
+  },
+)
 
-test('cc: sources without modules are for the mesh, whatever cmake says of modules', async () => {
-  await using daemon = await FakeDaemon.start()
-  using place = new Workplace({ MESH_SOCKET: daemon.socket })
-  place.write('a.cc', `int a;\n${LONG}`)
-  const compile = async (...words: readonly string[]) => {
-    const { code, stderr } = await place.start('cc', 'g++', '-std=c++20', ...words, '-c', 'a.cc')
-      .ended
-    assert.deepEqual([code, stderr], [0, ''])
-    return daemon.requests.size
-  }
-  place.write('a.modmap', '$root .\n')
-  assert.equal(await compile('-fmodules-ts', '-fmodule-mapper=a.modmap', '-x', 'c++'), 1)
-  place.write('a.modmap', '')
-  assert.equal(await compile('-DN=1', '@a.modmap'), 2)
-  place.write('a.modmap', '-DN=2\n')
-  assert.equal(await compile('@a.modmap'), 2)
-})
+test(
+  'cc: sources without modules are for the mesh, whatever cmake says of modules',
+  { skip: lacks('g++') },
+  async () => {
+    await using daemon = await FakeDaemon.start()
+    using place = new Workplace({ MESH_SOCKET: daemon.socket })
+    place.write('a.cc', `int a;\n${LONG}`)
+    const compile = async (...words: readonly string[]) => {
+      const { code, stderr } = await place.start('cc', 'g++', '-std=c++20', ...words, '-c', 'a.cc')
+        .ended
+      assert.deepEqual([code, stderr], [0, ''])
+      return daemon.requests.size
+    }
+    place.write('a.modmap', '$root .\n')
+    assert.equal(await compile('-fmodules-ts', '-fmodule-mapper=a.modmap', '-x', 'c++'), 1)
+    place.write('a.modmap', '')
+    assert.equal(await compile('-DN=1', '@a.modmap'), 2)
+    place.write('a.modmap', '-DN=2\n')
+    assert.equal(await compile('@a.modmap'), 2)
+  },
+)
 
-test('cc: a cache behind it is told to come first', async () => {
+test('cc: a cache behind it is told to come first', { skip: lacks('gcc') }, async () => {
   using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
   place.write('a.c', `int a;\n${LONG}`)
   const ccache = place.write('ccache', '#!/bin/sh\nexec "$@"\n', 0o755)
@@ -96,23 +108,27 @@ test('cc: a cache behind it is told to come first', async () => {
   assert(existsSync(join(place.directory, 'a.o')))
 })
 
-test('cc: where nothing can be added, the compiler writes into the object that is there', async (t) => {
-  using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
-  // Root may write everywhere otherwise.
-  if (process.geteuid?.() === 0)
-    place.launcher = ['setpriv', '--bounding-set=-dac_override,-dac_read_search']
-  if ((await place.mesh('--version')).code !== 0)
-    return t.skip(lacks('setpriv') || 'no capability can be dropped here')
-  place.write('a.c', `int a;\n${LONG}`)
-  const object = place.write('closed/a.o', '')
-  chmodSync(dirname(object), 0o555)
-  const { code, stderr } = await place.start('cc', 'gcc', '-c', 'a.c', '-o', 'closed/a.o').ended
-  chmodSync(dirname(object), 0o755)
-  assert.deepEqual([code, stderr], [0, ''])
-  assert.notEqual(readFileSync(object).byteLength, 0)
-})
+test(
+  'cc: where nothing can be added, the compiler writes into the object that is there',
+  { skip: lacks('gcc') },
+  async (t) => {
+    using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
+    // Root may write everywhere otherwise.
+    if (process.geteuid?.() === 0)
+      place.launcher = ['setpriv', '--bounding-set=-dac_override,-dac_read_search']
+    if ((await place.mesh('--version')).code !== 0)
+      return t.skip(lacks('setpriv') || 'no capability can be dropped here')
+    place.write('a.c', `int a;\n${LONG}`)
+    const object = place.write('closed/a.o', '')
+    chmodSync(dirname(object), 0o555)
+    const { code, stderr } = await place.start('cc', 'gcc', '-c', 'a.c', '-o', 'closed/a.o').ended
+    chmodSync(dirname(object), 0o755)
+    assert.deepEqual([code, stderr], [0, ''])
+    assert.notEqual(readFileSync(object).byteLength, 0)
+  },
+)
 
-test('cc: words that are not UTF-8 reach the compiler as they are', () => {
+test('cc: words that are not UTF-8 reach the compiler as they are', { skip: lacks('gcc') }, () => {
   using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
   const script = `name=$(printf 'l\\344t') && echo 'char name[] = NAME;' >"$name.c" &&
     "${MESH}" cc gcc "-DNAME=\\"$name\\"" -c "$name.c" -o a.o`

@@ -303,20 +303,24 @@ test('submit: placing an input asks nothing new of nodes, and is the same in all
   assert.match((await place.mesh('graph', 'a.toml')).stderr, /writable in all places .* or in none/)
 })
 
-test('submit: a makefile that make will not find is pointed out', async () => {
-  await using daemon = await FakeDaemon.start()
-  using place = new Workplace()
-  place.write('Makefile', 'all:\n\techo made > $(out)\n')
-  const submit = async (placed: string): Promise<string> => {
-    place.write(
-      'a.mesh.toml',
-      `mesh = 1\n[derivation.a]\nbuilder = "make"\ninputs.Makefile = { path = "Makefile"${placed} }\n`,
-    )
-    return (await place.mesh('submit', 'a.mesh.toml', ...here(daemon))).stderr
-  }
-  assert.match(await submit(''), /placed = true puts it at \.\/Makefile/)
-  assert.doesNotMatch(await submit(', placed = true'), /make does not find/)
-})
+test(
+  'submit: a makefile that make will not find is pointed out',
+  { skip: lacks('make') },
+  async () => {
+    await using daemon = await FakeDaemon.start()
+    using place = new Workplace()
+    place.write('Makefile', 'all:\n\techo made > $(out)\n')
+    const submit = async (placed: string): Promise<string> => {
+      place.write(
+        'a.mesh.toml',
+        `mesh = 1\n[derivation.a]\nbuilder = "make"\ninputs.Makefile = { path = "Makefile"${placed} }\n`,
+      )
+      return (await place.mesh('submit', 'a.mesh.toml', ...here(daemon))).stderr
+    }
+    assert.match(await submit(''), /placed = true puts it at \.\/Makefile/)
+    assert.doesNotMatch(await submit(', placed = true'), /make does not find/)
+  },
+)
 
 test('run: a directory that was not sent is named when the command fails', async () => {
   await using daemon = await FakeDaemon.start()

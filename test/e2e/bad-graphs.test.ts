@@ -6,6 +6,7 @@ import { after, before, test } from 'node:test'
 import { Why } from '../../src/wire/api.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { processesWith } from '../build/builds.ts'
+import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, problem, submitted, until, type Desk, type Mesh } from './meshes.ts'
 
 let mesh: Mesh
@@ -109,7 +110,14 @@ const FAILED: readonly (readonly [
     'MESH0401',
     /exit 7.*\n[\s\S]*looking\n.*broken/,
   ],
-  ['a builder that a signal ends', sh('kill -SEGV $$'), 1, 'MESH0401', /SIGSEGV/],
+  // Without the sandbox helper a shell waits for the builder, and gives a signal as an exit code.
+  [
+    'a builder that a signal ends',
+    sh('kill -SEGV $$'),
+    1,
+    'MESH0401',
+    lacks('cc') === false ? /SIGSEGV/ : /SIGSEGV|exit 139/,
+  ],
   ['an output that is no file', sh('mkfifo $out'), 1, 'MESH0408', /out/],
 ]
 

@@ -92,7 +92,7 @@ test(
       environments.some(({ isolation }) => isolation === 'image'),
     )
     if (!builds) {
-      t.skip('this machine cannot build in images: mesh-node calibrate tells why')
+      t.skip(lacks('cc') || 'this machine cannot build in images: mesh-node calibrate tells why')
       return
     }
     const file = here.write(
@@ -156,7 +156,7 @@ test(
     const desk = mesh.desk(root)
     const [node] = await desk.untilReady('root')
     if (node?.environments.some(({ isolation }) => isolation === 'image') !== true) {
-      t.skip('this machine cannot build in images: mesh-node calibrate tells why')
+      t.skip(lacks('cc') || 'this machine cannot build in images: mesh-node calibrate tells why')
       return
     }
     const dry = await desk.mesh('image', 'capture', 'make', '--no-base', '--dry-run', '--json')

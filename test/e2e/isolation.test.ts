@@ -4,6 +4,7 @@ import { createHash } from 'node:crypto'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { lacks } from '../support/needs.ts'
 import { openMesh } from './meshes.ts'
 
 /** Tells on stdout whatever works that must not. */
@@ -33,7 +34,7 @@ const connect = (port: string): string =>
 
 test(
   'isolation: a sealed build reaches nothing that was not declared',
-  { timeout: 120_000 },
+  { skip: lacks('cc'), timeout: 120_000 },
   async (t) => {
     process.env['OUTER_SECRET'] = 'the environment of the daemon'
     process.env['ftp_proxy'] = 'proxy.example:3128'

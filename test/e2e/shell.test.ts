@@ -28,7 +28,7 @@ args = ["-c", 'echo x > $out']
 
 test(
   'shell: the inputs, the environment and the builder of a job that failed',
-  { timeout: 120_000 },
+  { skip: lacks('cc'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
@@ -70,7 +70,7 @@ test(
 
 test(
   'shell: a client that is killed leaves nothing behind',
-  { skip: lacks('ps'), timeout: 120_000 },
+  { skip: lacks('ps', 'cc'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
@@ -107,7 +107,7 @@ test(
 
 test(
   'shell: a terminal is handed to the shell and given back',
-  { skip: lacks('script'), timeout: 120_000 },
+  { skip: lacks('script', 'cc'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })

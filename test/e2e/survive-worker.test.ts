@@ -4,6 +4,7 @@ import { readFileSync } from 'node:fs'
 import { test } from 'node:test'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { processesWith } from '../build/builds.ts'
+import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from './meshes.ts'
 
 /** Each part sleeps in a sealed build, so long on w1 alone; the whole needs all of them. */
@@ -94,7 +95,7 @@ function spawnerOf({ pid }: Pick<Daemon, 'pid'>): number {
 for (const isolation of ['auto', 'host'])
   test(
     `survive-worker: a killed spawner is replaced, and its builds are gone, with isolation ${isolation}`,
-    { timeout: 120_000 },
+    { skip: lacks('cc'), timeout: 120_000 },
     async (t) => {
       await using mesh = await openMesh(t)
       const options = {

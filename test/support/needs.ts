@@ -12,6 +12,7 @@ import { findTool } from '../../src/build/tool-path.ts'
 /** Programs on PATH, or files by their absolute paths, with the Debian packages that provide them. */
 const PACKAGES = {
   '/bin/busybox': 'busybox-static',
+  '/etc/services': 'netbase',
   '/usr/bin/chromium': 'chromium',
   '/usr/lib/ipxe/ipxe.efi': 'ipxe',
   '/usr/share/OVMF/OVMF_CODE_4M.fd': 'ovmf',
@@ -21,6 +22,7 @@ const PACKAGES = {
   buildah: 'buildah',
   bwrap: 'bubblewrap',
   bzip2: 'bzip2',
+  // Tests of the sandbox helper, the spawner and the warm client need it too: a checkout compiles them.
   cc: 'gcc libc6-dev',
   clang: 'clang',
   curl: 'curl',
@@ -129,7 +131,7 @@ const isThere = (need: string): boolean => made.get(need)?.isThere() ?? has(need
 
 /** The reason to skip a test that needs all of these; false where this machine has them. */
 export function lacks(...needs: readonly Need[]): string | false {
-  const lacking = needs.filter((need) => !isThere(need))
+  const lacking = [...new Set(needs)].filter((need) => !isThere(need))
   return lacking.length > 0 && `${PREFIX}${lacking.join(', ')}`
 }
 
