@@ -189,7 +189,10 @@ let marks = 0
 export const uniqueSleep = (): string => `${100_000 + process.pid}.${++marks}`
 
 /** The reason to skip a test of this sandbox, where builds got another. */
-export function whyNot(method: Builds['sandbox']['method'], { sandbox }: Builds): string {
+export function whyNot(
+  method: Builds['sandbox']['method'],
+  { sandbox }: Pick<Builds, 'sandbox'>,
+): string {
   const reason = sandbox.reasons.find((line) => line.startsWith(`${method}:`)) ?? method
   const lacking = method !== 'none' && lacks(method === 'helper' ? 'cc' : method)
   return lacking || `this machine cannot seal with ${reason}`

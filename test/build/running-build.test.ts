@@ -10,9 +10,11 @@ import { MemoryWatch } from '../../src/build/groups/memory-watch.ts'
 import type { ExecutorGroups } from '../../src/build/groups/executor-groups.ts'
 import { RunningBuild } from '../../src/build/running-build.ts'
 import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { childrenOf } from '../../src/proc/process-tree.ts'
+import { temporaryDirectory } from '../store/support.ts'
 import { lacks } from '../support/needs.ts'
 import { placeHelper } from '../support/programs.ts'
-import { openWalls } from './builds.ts'
+import { openWalls, SEALED_METHODS, whyNot } from './builds.ts'
 
 /** What an ended build has left is found by its attempt, which no other test at work may have. */
 const ATTEMPT = `a-${process.pid}`
@@ -65,3 +67,43 @@ for (const isolation of ['host', 'namespace'] as const)
       }
     },
   )
+
+for (const method of SEALED_METHODS)
+  test(`running-build: with ${method}, nothing is forked before the build is in its cgroups`, async (t) => {
+    using data = temporaryDirectory()
+    if (method === 'helper') placeHelper(data.path)
+    await using walls = await openWalls(
+      data.path,
+      SEALED_METHODS.filter((other) => other !== method),
+    )
+    if (walls.sandbox.method !== method) return t.skip(whyNot(method, walls))
+    const early: number[][] = []
+    /** That of a daemon which gets no CPU for a while, as on a busy machine. */
+    class LateGroup extends BuildGroup {
+      override add(pid: number): void {
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300)
+        early.push([...childrenOf(pid)])
+      }
+    }
+    const directory = join(data.path, ATTEMPT)
+    await mkdir(directory)
+    const build = new RunningBuild(
+      { ...walls, groups: { ...noGroups, open: () => new LateGroup(kernelControlFiles, {}) } },
+      {
+        ...{
+          attempt: ATTEMPT,
+          isolation: 'namespace',
+          directory,
+          cwd: '/build/work',
+          inputs: [],
+          network: false,
+        },
+        argv: ['/bin/sleep', '0.5'],
+        env: { PATH: '/usr/bin:/bin' },
+        limits: { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: 1024 },
+      },
+      () => {},
+    )
+    assert.deepEqual((await build.outcome).end, { kind: 'exited', code: 0 })
+    assert.deepEqual(early, [[]])
+  })

@@ -5,7 +5,7 @@
 import { spawn } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
-import { basename, join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import type { BuildEnd, BuildSpec, SandboxChoice } from '../executor-protocol.ts'
 import type { StartControl } from '../jobs/build-jobs.ts'
 import { parseReport, sandboxCommand } from '../sandbox-command.ts'
@@ -15,6 +15,11 @@ import { endOf, type BuildProcess } from './build-process.ts'
 
 /** Nothing honest is longer. */
 const REPORT_CHARS_MAX = 64 * 1024
+/**
+ * Holds bubblewrap and unshare back until their process is in the cgroups of the build. They would start the builder at
+ * once, and what that forks meanwhile has no limits. The helper waits by itself, for its specification.
+ */
+const GATE = 'read -r go <&3 || exit 125; exec "$@"'
 
 export async function startSealed(
   { sandbox, layout }: { readonly sandbox: SandboxChoice; readonly layout: HostLayout },
@@ -39,14 +44,20 @@ export async function startSealed(
       await writeFile(path, content, { mode: 0o644, flag: 'wx' })
       if (fd !== undefined) descriptors[fd - 4] = openSync(path, 'r')
     }
-    const child = spawn(command, args, {
-      stdio: ['ignore', ...output, 'pipe', ...descriptors],
-      // Its own name is all that the build sees of it in /proc/1.
-      argv0: basename(command),
-      env: { PATH: SEARCH_PATH },
-      cwd: '/',
-      detached: true,
-    })
+    const isGated = sandbox.method !== 'helper'
+    // Its own name is all that the build sees of it in /proc/1.
+    const name = basename(command)
+    const child = spawn(
+      isGated ? '/bin/sh' : command,
+      isGated ? ['-c', GATE, 'sh', name, ...args] : args,
+      {
+        stdio: ['ignore', ...output, 'pipe', ...descriptors],
+        argv0: isGated ? 'sh' : name,
+        env: { PATH: `${dirname(command)}:${SEARCH_PATH}` },
+        cwd: '/',
+        detached: true,
+      },
+    )
     const ended = endOf(child)
     let report = ''
     const channel = child.stdio[3]
@@ -63,9 +74,7 @@ export async function startSealed(
       pid: child.pid,
       ended,
       release() {
-        // A helper has no child before it has read this. Others read credentials alone: they may be over by now,
-        // and a channel that nobody reads any more loses what it still holds when it is written to.
-        if (isOpen && input.length > 0) channel.end(input)
+        if (isOpen) channel.end(isGated ? `go\n${input}` : input)
       },
       judge: ({ code, signal }, stderrTail) =>
         judgeReport(Buffer.from(report, 'latin1').toString(), {
