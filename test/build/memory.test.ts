@@ -138,5 +138,5 @@ test('memory: beyond its limit the kernel ends it, and that is told', async (con
   assert.notDeepEqual(beyond.outcome.end, { kind: 'exited', code: 0 })
   // Groups of others may go while it looks, of which it complains.
   const ours = ['/sys/fs/cgroup', '-name', `build-a-${process.pid}x*`]
-  assert.equal(spawnSync('find', ours, { encoding: 'utf8' }).stdout, '', 'its groups are gone')
+  await until('its groups are gone', () => spawnSync('find', ours).stdout.byteLength === 0)
 })
