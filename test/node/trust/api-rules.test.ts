@@ -38,6 +38,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'GET machines/ID',
     'GET autoscale',
     'GET power',
+    'GET cache-stamp',
     'POST objects',
   ],
   read: [
