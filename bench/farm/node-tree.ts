@@ -6,12 +6,12 @@
  * as signed ones; no connection breaks.
  */
 import type { Timer } from '../../src/base/clock.ts'
-import { desiredMessage } from '../../src/node/owner/desired-message.ts'
+import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import {
   BELOW_PACE_MS,
   BUNDLE_PACE_MS,
   UplinkSession,
-} from '../../src/node/owner/uplink-session.ts'
+} from '../../src/node/coordinator/uplink/uplink-session.ts'
 import type { Effect, Event } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { actionDigest, decodeAction } from '../../src/wire/action.ts'

@@ -3,8 +3,8 @@
  * they do themselves is timed apart, since elsewhere it is done by other machines.
  */
 import { generateKeyPairSync } from 'node:crypto'
-import { desiredMessage } from '../../src/node/owner/desired-message.ts'
-import type { Owner } from '../../src/node/owner/owner.ts'
+import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import type { Owner } from '../../src/node/coordinator/driver/driver.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
 import { decodeObject, encodeObject } from '../../src/wire/cbor.ts'
 import { signResult } from '../../src/wire/result.ts'

@@ -16,12 +16,12 @@ import { handOver, ROOT_AWAY_MS_MAX } from './blobs/hand-over.ts'
 import { MakeWay } from './blobs/make-way.ts'
 import type { Config } from './config/config.ts'
 import { isLoopback, parseListenAddress } from './config/config-values.ts'
-import type { MetricsSource } from './doors/metrics.ts'
+import type { MetricsSource } from './api/metrics.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { Logs } from './logs/logs.ts'
 import { openParts, type Ground, type NodeParts } from './node-parts.ts'
-import { MembersApi } from './owner/members-api.ts'
-import { openAuthority, type OpenedAuthority } from './owner/open-authority.ts'
+import { MembersApi } from './coordinator/fleet/members-api.ts'
+import { openAuthority, type OpenedAuthority } from './coordinator/open-coordinator.ts'
 import { startError, takeSpare } from './process/start-room.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
 import { TakeBack } from './worker/take-back.ts'
@@ -146,7 +146,7 @@ async function openApi(
 
 /** Most nodes are never asked for metrics, and measuring the event loop wakes an idle one each second. */
 function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
-  const opening = onDemand(async () => (await import('./doors/metrics.ts')).openMetrics(source))
+  const opening = onDemand(async () => (await import('./api/metrics.ts')).openMetrics(source))
   return async () => (await opening.get()).metrics()
 }
 

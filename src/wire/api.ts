@@ -16,7 +16,7 @@
  * | GET /api/top | → Top |
  * | GET /api/jobs?request=ID&state=A,B&user=&node=&name=GLOB&limit=N | → JobView[], newest first |
  * | GET /api/requests?state=A,B&user=&limit=N&outputs=0 | → RequestView[], newest first; without `outputs` |
- * | GET /api/live?watch=PATH&watch=PATH | → server-sent events: answers that stay true (src/node/doors/live/live.ts) |
+ * | GET /api/live?watch=PATH&watch=PATH | → server-sent events: answers that stay true (src/node/api/live/live.ts) |
  * | GET /api/requests/ID?outputs=1 | → RequestView; `outputs`: an error for whoever may not see them |
  * | PUT /api/requests/ID | Submission → RequestView (the same again for the same id) |
  * | GET /api/requests/ID/events | → NDJSON of Event: all that is so far, then what changes, up to `end`; with `Prefer: return=minimal` none of jobs |

@@ -5,7 +5,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { z } from 'zod'
-import { bearerPath } from '../../src/node/doors/web/access.ts'
+import { bearerPath } from '../../src/node/api/web/access.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import {
   freePort,

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { Askers } from '../../src/node/owner/askers.ts'
+import { Askers } from '../../src/node/coordinator/calls/callers.ts'
 import { derivation, requestWire } from '../scheduler/samples.ts'
 import { StepClock, turnOver } from '../store/support.ts'
 

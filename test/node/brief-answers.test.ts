@@ -1,7 +1,7 @@
 /** What an owner leaves out for a client that shows nothing of the jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { eventsOf } from '../../src/node/owner/event-feed.ts'
+import { eventsOf } from '../../src/node/coordinator/driver/event-feed.ts'
 import { DryRun } from '../../src/wire/api.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { Bench } from './owner-bench.ts'

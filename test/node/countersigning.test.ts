@@ -1,7 +1,7 @@
 /** The results of one write get the same countersignatures, whichever thread makes them. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Countersigning } from '../../src/node/owner/countersigning.ts'
+import { Countersigning } from '../../src/node/coordinator/driver/countersigning.ts'
 import { countersignResult, signResult } from '../../src/wire/result.ts'
 import { BUILDER, OWNER, RESULT } from '../wire/samples.ts'
 

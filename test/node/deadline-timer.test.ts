@@ -1,7 +1,7 @@
 /** When the scheduler is woken. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { DeadlineTimer } from '../../src/node/owner/deadline-timer.ts'
+import { DeadlineTimer } from '../../src/node/coordinator/driver/deadline-timer.ts'
 import { ManualClock } from './manual-clock.ts'
 
 test('deadline timer: fires once, at the soonest of the times it was given', () => {

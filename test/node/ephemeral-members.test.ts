@@ -1,7 +1,7 @@
 /** The register of the root follows machines that are made to be thrown away. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { EphemeralMembers } from '../../src/node/owner/ephemeral-members.ts'
+import { EphemeralMembers } from '../../src/node/coordinator/fleet/ephemeral-members.ts'
 import { DrainView } from '../../src/wire/api.ts'
 import { peerOf } from '../scheduler/samples.ts'
 import { Bench } from './owner-bench.ts'

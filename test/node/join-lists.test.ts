@@ -1,7 +1,7 @@
 /** Lists of two owners as one. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { joinLists } from '../../src/node/owner/join-lists.ts'
+import { joinLists } from '../../src/node/coordinator/queries/join-lists.ts'
 
 const answer = (...items: readonly object[]): { status: number; body: string } => ({
   status: 200,

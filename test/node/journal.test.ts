@@ -4,7 +4,7 @@ import { cpSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } 
 import { join } from 'node:path'
 import { after, test } from 'node:test'
 import { Level } from 'level'
-import { openJournal } from '../../src/node/owner/journal.ts'
+import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
 import { CACHE, openLevel } from '../../src/store/open-level.ts'
 import { encodeCbor } from '../../src/wire/cbor.ts'
 import type { Fact } from '../../src/wire/facts.ts'

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
-import { KnownNodes } from '../../src/node/owner/known-nodes.ts'
+import { KnownNodes } from '../../src/node/coordinator/journal/known-nodes.ts'
 import { World } from '../scheduler/world.ts'
 
 test('known nodes: a connected node was seen minutes ago, and is not written down anew each time', async (t) => {

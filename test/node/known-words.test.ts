@@ -1,7 +1,7 @@
 /** What an older parent is told. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { inKnownWords } from '../../src/node/owner/known-words.ts'
+import { inKnownWords } from '../../src/node/coordinator/uplink/known-words.ts'
 import { FEATURE_REFUSE, FEATURE_TREE, type SyncMessage } from '../../src/wire/work-messages.ts'
 
 const told = (outcome: SyncMessage['finished'][number]['outcome']): SyncMessage => ({

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { LeaseSets, neededEntries } from '../../src/node/owner/lease-sets.ts'
+import { LeaseSets, neededEntries } from '../../src/node/coordinator/blobs/lease-sets.ts'
 import { keepBlobs } from '../../src/node/blobs/look-after-blobs.ts'
 import { Leases } from '../../src/store/retention/leases.ts'
 import type { Digest } from '../../src/wire/digest.ts'

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { z } from 'zod'
 import { DrainView, JobView, NodeView, RequestView, Top, Undrained } from '../../src/wire/api.ts'
 import { SlotsView } from '../../src/wire/slots.ts'
-import { forgetNodes } from '../../src/node/owner/forget-nodes.ts'
+import { forgetNodes } from '../../src/node/coordinator/fleet/forget-nodes.ts'
 import { derivation, peerOf, requestId } from '../scheduler/samples.ts'
 import { Bench } from './owner-bench.ts'
 

@@ -1,7 +1,7 @@
 /** Requests and jobs by what people call them. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { NameResolver } from '../../src/node/owner/name-resolver.ts'
+import { NameResolver } from '../../src/node/coordinator/queries/name-resolver.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { World } from '../scheduler/world.ts'
 

@@ -1,7 +1,7 @@
 /** Requests that wait for the owner to be reachable. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { openOutbox, OUTBOX_MAX } from '../../src/node/owner/outbox.ts'
+import { openOutbox, OUTBOX_MAX } from '../../src/node/coordinator/uplink/outbox.ts'
 import { derivation, requestWire } from '../scheduler/samples.ts'
 import { temporaryDirectory } from '../store/support.ts'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { requestView } from '../../src/scheduler/explain/views.ts'
-import { ownerAnswer } from '../../src/node/owner/owner-answer.ts'
+import { ownerAnswer } from '../../src/node/coordinator/calls/coordinator-answer.ts'
 import { encodeObject } from '../../src/wire/cbor.ts'
 import { Owner, REQUEST_TEXT_MAX } from '../../src/wire/work-messages.ts'
 import { derivation, peerOf, requestId } from '../scheduler/samples.ts'

@@ -1,7 +1,7 @@
 /** Those who follow a request hear of a lost root once for each absence, also of one that falls silent. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { RootAbsence, whileHeard } from '../../src/node/owner/root-absence.ts'
+import { RootAbsence, whileHeard } from '../../src/node/coordinator/uplink/root-absence.ts'
 import { ManualClock } from './manual-clock.ts'
 
 test('root absence: a short one is not told, and each longer one once', () => {

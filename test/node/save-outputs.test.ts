@@ -1,7 +1,7 @@
 /** What one machine alone has of the outputs of jobs is saved before it sleeps, or it stays on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { saveOutputs } from '../../src/node/owner/save-outputs.ts'
+import { saveOutputs } from '../../src/node/coordinator/blobs/save-outputs.ts'
 import type { PeerRecord } from '../../src/wire/peer-record.ts'
 import { blobOf, type Entry } from '../../src/wire/tree.ts'
 import { fileEntry, peerOf } from '../scheduler/samples.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../bench/farm/pulling-nodes.ts'
-import { History } from '../../src/node/owner/history.ts'
+import { History } from '../../src/node/coordinator/driver/history.ts'
 import { Timeline, type History as HistoryView } from '../../src/wire/timeline.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { turnOver } from '../store/support.ts'

@@ -1,7 +1,7 @@
 /** Two machines with copies of one data directory: one stays, the other one is refused, and both are named. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Twins } from '../../src/node/owner/twins.ts'
+import { Twins } from '../../src/node/coordinator/children/duplicate-identities.ts'
 
 const NODE = { peerId: 'p', name: 'w1' }
 const [A, B] = [

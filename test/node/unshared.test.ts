@@ -1,7 +1,7 @@
 /** Results that a subtree made without its root are offered to it when it knows who made them, and not before. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Unshared } from '../../src/node/owner/unshared.ts'
+import { Unshared } from '../../src/node/coordinator/uplink/unshared.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { countersignResult, signResult, type SignedResult } from '../../src/wire/result.ts'
 import { OWNER, RESULT, signerOf } from '../wire/samples.ts'

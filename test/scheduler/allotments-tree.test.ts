@@ -1,7 +1,7 @@
 /** Processors in a tree: who sees the machine decides, and what waits above counts below. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { desiredMessage } from '../../src/node/owner/desired-message.ts'
+import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import { FEATURE_TREE } from '../../src/wire/work-messages.ts'
 import type { Desired, Effect, Event } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'

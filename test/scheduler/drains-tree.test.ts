@@ -1,7 +1,7 @@
 /** Drains and quarantine in a tree: what is said at the top is done where the nodes are. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { desiredMessage } from '../../src/node/owner/desired-message.ts'
+import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
 import { FEATURE_TREE } from '../../src/wire/work-messages.ts'
 import { derivation, peerOf } from './samples.ts'

@@ -1,7 +1,7 @@
 /** Orders for nodes that are given below while the top is not reached: the last word holds, and the top can take it back. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { handUpOrders } from '../../src/node/owner/hand-up-orders.ts'
+import { handUpOrders } from '../../src/node/coordinator/uplink/hand-up-orders.ts'
 import type { Lever } from '../../src/scheduler/state/events.ts'
 import { DrainOrder, UndrainOrder } from '../../src/wire/api.ts'
 import { SlotsOrder } from '../../src/wire/slots.ts'

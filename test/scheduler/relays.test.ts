@@ -1,7 +1,7 @@
 /** Leases on their way down a tree, and outcomes and acknowledgements on theirs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { desiredMessage } from '../../src/node/owner/desired-message.ts'
+import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { encodeObject } from '../../src/wire/cbor.ts'
 import {

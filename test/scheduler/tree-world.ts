@@ -4,8 +4,8 @@
  * said to whom is decided by the code of the product.
  */
 import assert from 'node:assert/strict'
-import { desiredMessage } from '../../src/node/owner/desired-message.ts'
-import { objection, UplinkSession } from '../../src/node/owner/uplink-session.ts'
+import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import { objection, UplinkSession } from '../../src/node/coordinator/uplink/uplink-session.ts'
 import type { Event } from '../../src/scheduler/state/events.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
 import type { Relayed } from '../../src/scheduler/state/node-entry.ts'

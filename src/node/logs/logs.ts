@@ -21,13 +21,13 @@ import { LogRequest, LogTarget } from '../../wire/log-messages.ts'
 import { showsAll, type LogView } from '../../wire/log-view.ts'
 import { LOG_PROTOCOL } from '../../wire/work-messages.ts'
 import type { Blobs } from '../blobs/blobs.ts'
-import type { Authority } from '../owner/authority.ts'
+import type { Authority } from '../coordinator/calls/coordinator.ts'
 import type { LogTickets } from '../trust/log-tickets.ts'
 import type { Asker } from '../trust/principals.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { LineSearches } from './line-search.ts'
 import { LocalLogs } from './local-logs.ts'
-import { askOwner } from '../owner/ask-owner.ts'
+import { askOwner } from '../coordinator/calls/query-coordinator.ts'
 
 /** How often a log is asked for again that should be there. */
 const RETRY_MS = 150

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { bearerPath } from '../../../src/node/doors/web/access.ts'
+import { bearerPath } from '../../../src/node/api/web/access.ts'
 import { openMesh } from '../meshes.ts'
 import { openNix } from './nix.ts'
 

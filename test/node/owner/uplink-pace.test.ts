@@ -1,7 +1,7 @@
 /** When a single machine speaks to its parent: outcomes and room soon, the progress of attempts later. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { UplinkSession } from '../../../src/node/owner/uplink-session.ts'
+import { UplinkSession } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work-messages.ts'
 

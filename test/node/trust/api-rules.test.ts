@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { API_ROUTES } from '../../../src/node/owner/api-routes.ts'
+import { API_ROUTES } from '../../../src/node/coordinator/routes/api-routes.ts'
 import type { Principal } from '../../../src/node/trust/principals.ts'
 import { JobView, Problem, RequestView } from '../../../src/wire/api.ts'
 import { cidOf, sha256 } from '../../../src/wire/digest.ts'

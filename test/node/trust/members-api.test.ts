@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { rm } from 'node:fs/promises'
 import { test } from 'node:test'
-import type { UserCall } from '../../../src/node/owner/user-call.ts'
+import type { UserCall } from '../../../src/node/coordinator/calls/user-call.ts'
 import { decodeJoinToken } from '../../../src/wire/trust/join-token.ts'
 import { ROLES } from '../../../src/wire/trust/roles.ts'
 import { makeBoxKeys, unseal } from '../../../src/wire/trust/sealed-box.ts'

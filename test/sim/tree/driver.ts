@@ -1,5 +1,5 @@
 /**
- * Drives the scheduler of one life of a simulated node, as `src/node/owner/owner.ts` does: effects gather
+ * Drives the scheduler of one life of a simulated node, as `src/node/coordinator/driver/driver.ts` does: effects gather
  * while a write is under way, and what hangs on a fact leaves when that is on the disk. A crash loses what
  * is not there yet; a write under way may or may not have made it.
  */

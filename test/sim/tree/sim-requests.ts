@@ -1,5 +1,5 @@
-/** Who answers for a request: what `src/node/owner/tree-authority.ts` decides, in virtual time. */
-import { programsIn } from '../../../src/node/owner/dry-run.ts'
+/** Who answers for a request: what `src/node/coordinator/tree-coordinator.ts` decides, in virtual time. */
+import { programsIn } from '../../../src/node/coordinator/queries/dry-run.ts'
 import type { RequestWire } from '../../../src/wire/facts.ts'
 import type { Driver } from './driver.ts'
 import type { Machine } from './machine.ts'

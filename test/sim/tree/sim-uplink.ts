@@ -1,4 +1,4 @@
-/** The way up of a simulated node: what `src/node/owner/uplink.ts` does, in virtual time. */
+/** The way up of a simulated node: what `src/node/coordinator/uplink/uplink.ts` does, in virtual time. */
 import type { Timer } from '../../../src/base/clock.ts'
 import { ParentRounds } from '../../../src/node/links/parent-rounds.ts'
 import {
@@ -7,7 +7,7 @@ import {
   isLoop,
   objection,
   UplinkSession,
-} from '../../../src/node/owner/uplink-session.ts'
+} from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { WorkMessage, type DesiredMessage } from '../../../src/wire/work-messages.ts'
 import { Calls } from './calls.ts'
 import type { Driver } from './driver.ts'

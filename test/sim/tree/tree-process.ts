@@ -11,7 +11,7 @@ import { SimRequests } from './sim-requests.ts'
 import { SimUplink } from './sim-uplink.ts'
 import type { TreeWorld } from './world.ts'
 
-/** As in `src/node/owner/tree-authority.ts`. */
+/** As in `src/node/coordinator/tree-coordinator.ts`. */
 const RESULTS_MS = 3_000
 const HOPS_MAX = 16
 

@@ -1,0 +1,247 @@
+/** Connects the API of a node with the parts that answer it: those of this node, and the owner of the requests. */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { Random } from '../../base/random.ts'
+import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
+import type { ActionCache } from '../../store/action-cache.ts'
+import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { casRoutes } from '../../store/http-routes.ts'
+import { parseWith } from '../../wire/cbor.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { subjectOfRequest } from '../../wire/facts.ts'
+import type { Status } from '../../wire/api.ts'
+import type { MirrorView } from '../../wire/mirrors.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { NewObjects } from '../../wire/store-objects.ts'
+import { PassOrder } from '../../wire/trust/members.ts'
+import { PASS_PREFIX, subjectOfCall } from '../../wire/trust/proof.ts'
+import { may } from '../../wire/trust/roles.ts'
+import type { Authority } from '../coordinator/calls/coordinator.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import type { Config } from '../config/config.ts'
+import { mirrorViews } from '../blobs/mirrors.ts'
+import { testMirrors } from '../blobs/test-mirror.ts'
+import { diskSpace } from '../../store/disk.ts'
+import { denied } from '../trust/denied.ts'
+import type { LocalAuthority } from '../coordinator/local-coordinator.ts'
+import type { Asker, Principals, Purpose } from '../trust/principals.ts'
+import type { NodeWorker } from '../worker/node-worker.ts'
+import { checkAccess } from './api-access.ts'
+import { askOwner } from '../coordinator/calls/query-coordinator.ts'
+import type { ApiDoor, Incoming } from './http-server.ts'
+import type { Logs } from '../logs/logs.ts'
+import { Live } from './live/live.ts'
+import { pinsOf, storageOf } from './storage.ts'
+import type { Sessions } from './web/sessions.ts'
+import { openShell } from './shell.ts'
+import { statusOf } from './status.ts'
+import { requestFrom } from './submission.ts'
+import { memberOf } from '../../scheduler/state/crowding.ts'
+import type { WebAccess } from './web/access.ts'
+import { SEE_SPACE } from '../../views/problems.ts'
+import type { StoreRoom } from '../worker/store-room.ts'
+import { Bodies } from './bodies.ts'
+
+export interface ApiParts {
+  readonly clock: Clock
+  readonly random: Random
+  readonly log: Logger
+  readonly config: Config
+  /** Version of the program. */
+  readonly version: string
+  readonly self: () => PeerRecord
+  readonly authority: Authority
+  readonly local: LocalAuthority
+  readonly store: FsBlobStore
+  /** Where it is, for people. */
+  readonly storeDirectory: string
+  readonly chunks: ChunkIndex
+  readonly actions: ActionCache
+  readonly storeObjects: StoreObjects
+  readonly blobs: Blobs
+  readonly logs: Logs
+  readonly worker: NodeWorker | undefined
+  readonly room: Pick<StoreRoom, 'now'>
+  readonly principals: Principals
+  readonly web: WebAccess
+  readonly sessions: Sessions
+  /** The current URL of the HTTP server, empty if there is none. */
+  readonly http: () => string
+  /** Ends with the node. */
+  readonly signal: AbortSignal
+}
+
+export function apiDoorOf(parts: ApiParts): ApiDoor {
+  const { clock, random, log, config, authority, store, blobs, worker, principals } = parts
+  const { web, self, signal: lifetime } = parts
+  const bodies = new Bodies()
+  const ending = (signal: AbortSignal): AbortSignal => AbortSignal.any([signal, lifetime])
+  const askerOf = ({ request, by }: Incoming, subject: Digest, purpose: Purpose): Asker => {
+    switch (by) {
+      case 'own':
+        return { principal: principals.local }
+      case 'shared':
+        return { principal: principals.shared }
+      case 'tcp':
+        return web.askerOf(request, subject, purpose)
+    }
+  }
+  const status = async (by: Asker): Promise<Status> =>
+    statusOf(parts, {
+      record: self(),
+      version: parts.version,
+      by,
+      store: {
+        blobs: store.stats().count,
+        bytes: store.stats().bytes,
+        freeBytes: (await diskSpace(config.data)).freeBytes,
+      },
+      draining: worker?.isDraining ?? false,
+      drain: parts.local.ownDrain,
+      machineProblems: [
+        ...(worker?.problems ?? []),
+        ...(parts.room.now.state === 'full' ? [`${parts.room.now.note}: ${SEE_SPACE}`] : []),
+      ],
+    })
+  const mirrors = (): MirrorView[] => mirrorViews(blobs, clock)
+  const storage = { clock, store, node: config.name, directory: parts.storeDirectory }
+  /** What this node answers itself of what may be watched. */
+  const own = new Map<string, (by: Asker) => unknown>([
+    ['/api/status', status],
+    ['/api/mirrors', mirrors],
+    ['/api/storage', () => storageOf(storage)],
+    ['/api/pins', () => pinsOf(storage)],
+  ])
+  const live = new Live({
+    clock,
+    questionsOf: (by) => ({
+      async ask(path) {
+        const answer = own.get(path)
+        if (answer === undefined) return await askOwner({ authority, by }, path)
+        const principal = principalOf(by)
+        if (!may(principal.roles, 'look')) throw denied(principal, 'look')
+        return await answer(by)
+      },
+      events: (request, signal) =>
+        authority.events(request, by, { via: undefined, hops: 0, signal: ending(signal) }),
+    }),
+  })
+  const accept = async (
+    id: string,
+    body: unknown,
+    from: Incoming,
+  ): Promise<{ readonly by: Asker; readonly shown: string | undefined }> => {
+    const draft = requestFrom(id, body, { entry: self(), user: '', wallMs: clock.wallMs() })
+    const by = askerOf(from, subjectOfRequest(draft), 'submission')
+    const principal = principalOf(by)
+    if (!may(principal.roles, 'submit')) throw denied(principal, 'submit')
+    return { by, shown: await authority.submit({ ...draft, user: principal.user }, by) }
+  }
+  const obtain: Blobs['obtainBlob'] = (digest, options, signal) =>
+    blobs.obtainBlob(digest, options, signal)
+  return {
+    store,
+    log,
+    cas: casRoutes({
+      store,
+      chunks: parts.chunks,
+      actions: parts.actions,
+      recheck: (digest) => store.recheck(digest),
+      log,
+    }),
+    async admit({ request, by }) {
+      if (by === 'own') return
+      await bodies.admit(by === 'tcp' ? memberOf(web.admit(request)) : by, request)
+    },
+    askerOf(from, { verb, path, body, ...route }) {
+      const purpose = verb === 'GET' || verb === 'HEAD' ? 'question' : 'order'
+      const asker = askerOf(from, subjectOfCall({ verb, path, body }), purpose)
+      const isStore = from.by !== 'tcp' || config.roles.includes('store')
+      if (from.by !== 'own')
+        checkAccess(route, principalOf(asker), { name: config.name, door: from.by, isStore })
+      return asker
+    },
+    async answer(call) {
+      const answer = await authority.answer({ ...call, hops: 0 })
+      if (call.verb === 'POST') live.lookAgain()
+      return answer
+    },
+    status,
+    async submit(id, body, from) {
+      const { by, shown } = await accept(id, body, from)
+      if (shown !== undefined) return { status: 200, body: shown }
+      const call = { verb: 'GET' as const, path: `/api/requests/${id}`, body: '' }
+      return authority.answer({ ...call, by: web.reading(from.request, by), hops: 0 })
+    },
+    async accept(id, body, from) {
+      await accept(id, body, from)
+    },
+    invite(by, body) {
+      const proxied = config.http === undefined ? undefined : config.httpUrl
+      return {
+        code: parts.sessions.invite(web.lasting(by, body)),
+        http: proxied ?? parts.http(),
+        isProxied: proxied !== undefined,
+      }
+    },
+    pass(by, body) {
+      const { ttlMs } = parseWith(PassOrder, body, 'bearer token')
+      const proof = Buffer.from(principals.prove(by, null, ttlMs)).toString('base64url')
+      return { pass: `${PASS_PREFIX}${proof}` }
+    },
+    events: (id, by, signal, isBrief) =>
+      authority.events(id, by, { via: undefined, hops: 0, signal: ending(signal), isBrief }),
+    live: (paths, by, last, signal) => live.open(paths, by, last, ending(signal)),
+    shell: (job, query, by, signal) =>
+      openShell(
+        {
+          shells: worker?.shells,
+          environments: () => worker?.environments ?? [],
+          node: config.name,
+          ask: (path) => askOwner({ authority, by }, path),
+        },
+        job,
+        query,
+        ending(signal),
+      ),
+    readLog: (job, options) => parts.logs.read(job, options),
+    obtain,
+    obtainAll: (entries, signal) => blobs.obtainAll(entries, signal),
+    async announceBlobs(refs) {
+      const missing = new Set((await store.missing(refs)).map(({ digest }) => digest))
+      const here = refs.filter(({ digest }) => !missing.has(digest))
+      for (const { digest, size } of here) blobs.index.announcer.add(digest, size, 'root')
+      await blobs.index.announcer.known()
+      return here.map(({ digest }) => digest)
+    },
+    // An owner of an earlier version does not know the question: then this node alone finds them.
+    announce(objects, by) {
+      const body = JSON.stringify({
+        objects: [...objects],
+        node: self().peerId,
+      } satisfies NewObjects)
+      return authority.answer({ verb: 'POST', path: '/api/object-places', body, by, hops: 0 })
+    },
+    storage: {
+      ...storage,
+      async obtain(digest, options, signal) {
+        const ref = await obtain(digest, options, signal)
+        if (ref !== undefined) blobs.index.announcer.add(ref.digest, ref.size, 'root')
+        return ref
+      },
+    },
+    nix: () => ({ clock, random, store, objects: parts.storeObjects }),
+    takers: () => worker?.takers,
+    mirrors,
+    testMirrors: (query, signal) =>
+      testMirrors({ clock, random, store, urls: config.mirrors }, query, signal),
+  }
+}
+
+/** Where a question comes in, it is known who asks. */
+function principalOf({ principal }: Asker): NonNullable<Asker['principal']> {
+  if (principal === undefined) throw new MeshError('MESH0001', 'it is not known who asks')
+  return principal
+}

@@ -1,0 +1,276 @@
+/** The metrics of a node for Prometheus. Base units, no label that grows with use. */
+import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
+import type { Durations, JobTally } from '../coordinator/driver/job-tally.ts'
+import type { Top } from '../../wire/api.ts'
+import type { PullStats } from '../../store/mirror/pull-through.ts'
+
+export interface MetricsSource {
+  readonly version: string
+  /** Of the owner; undefined at a node that owns nothing. */
+  totals():
+    | {
+        readonly nodes: Readonly<Record<string, number>>
+        readonly jobs: Readonly<Record<string, number>>
+        readonly cpus: { readonly total: number; readonly busy: number }
+        readonly activeRequests: number
+      }
+    | undefined
+  /** Of the owner. */
+  tally(): JobTally
+  /** Of the owner: why jobs wait. */
+  waiting(): Top['waiting']
+  store(): { readonly count: number; readonly bytes: number; readonly diskFreeBytes: number }
+  /** Bytes, and blobs that came with wrong ones. */
+  transferred(): {
+    readonly sent: number
+    readonly peer: number
+    readonly mirror: number
+    readonly wrong: number
+  }
+  /** Spans that a collector has taken, and those that it has not. */
+  traces(): { readonly sent: number; readonly dropped: number } | undefined
+  /** Messages sent to find blobs and to make them be found, and the blobs that were looked up. */
+  lookups(): {
+    readonly questions: number
+    readonly haves: number
+    readonly announcements: number
+    readonly digests: number
+  }
+  /** Of the owner: what went between other nodes by way of a store node. */
+  relayedBytes(): number
+  /** Of a node with the role `mirror`. */
+  mirror(): PullStats | undefined
+}
+
+/** Values are read when they are scraped. */
+export function openMetrics(source: MetricsSource): { metrics(): Promise<string> } {
+  const registry = new Registry()
+  // A sample each 10 ms, which is the default, would wake an idle node 87 times a second.
+  collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: 1000 })
+  countSinceStart(registry)
+  const gauge = (
+    name: string,
+    help: string,
+    labelNames: readonly string[],
+    collect: (gauge: Gauge) => void,
+  ): void => {
+    registry.registerMetric(
+      new Gauge({
+        name,
+        help,
+        labelNames: [...labelNames],
+        registers: [],
+        collect() {
+          collect(this)
+        },
+      }),
+    )
+  }
+  /**
+   * Registers a counter, which only grows. A name without `_total` is an older name of the same count, which is a gauge
+   * by the rules of Prometheus.
+   */
+  const counter = (
+    names: readonly string[],
+    help: string,
+    labelNames: readonly string[],
+    collect: (counter: Pick<Counter | Gauge, 'inc'>) => void,
+  ): void => {
+    for (const name of names)
+      registry.registerMetric(
+        new (name.endsWith('_total') ? Counter : Gauge)({
+          name,
+          help,
+          labelNames: [...labelNames],
+          registers: [],
+          collect() {
+            this.reset()
+            collect(this)
+          },
+        }),
+      )
+  }
+  gauge('mesh_build_info', 'Always 1; the version is its label.', ['version'], (g) =>
+    g.set({ version: source.version }, 1),
+  )
+  gauge('mesh_nodes', 'Nodes that this node schedules for, by state.', ['state'], (g) => {
+    for (const [state, count] of Object.entries(source.totals()?.nodes ?? {}))
+      g.set({ state }, count)
+  })
+  gauge('mesh_jobs', 'Jobs of this owner that are not done, by state.', ['state'], (g) => {
+    for (const [state, count] of Object.entries(source.totals()?.jobs ?? {}))
+      g.set({ state }, count)
+  })
+  gauge('mesh_cpus', 'Processors of connected nodes for builds, by state.', ['state'], (g) => {
+    const { total, busy } = source.totals()?.cpus ?? { total: 0, busy: 0 }
+    g.set({ state: 'busy' }, busy)
+    g.set({ state: 'free' }, Math.max(0, total - busy))
+  })
+  gauge('mesh_requests', 'Requests of this owner that go on.', [], (g) =>
+    g.set(source.totals()?.activeRequests ?? 0),
+  )
+  counter(
+    ['mesh_jobs_finished_total'],
+    'Jobs of requests, by how they were settled.',
+    ['result'],
+    (c) => {
+      const { jobs } = source.tally()
+      for (const result of ['built', 'cached', 'failed']) c.inc({ result }, jobs.get(result) ?? 0)
+    },
+  )
+  counter(['mesh_attempts_finished_total'], 'Attempts, by their last state.', ['state'], (c) => {
+    const { attempts } = source.tally()
+    for (const state of ['done', 'failed', 'lost', 'cancelled', 'superseded'])
+      c.inc({ state }, attempts.get(state) ?? 0)
+  })
+  counter(['mesh_attempts_lost_total'], 'Attempts that were lost, by why.', ['cause'], (c) => {
+    for (const [cause, count] of source.tally().lost) c.inc({ cause }, count)
+  })
+  counter(
+    ['mesh_comparisons_total'],
+    'Jobs that several nodes built, by whether their outputs were equal.',
+    ['result'],
+    (c) => {
+      for (const result of ['equal', 'different'])
+        c.inc({ result }, source.tally().compared.get(result) ?? 0)
+    },
+  )
+  gauge('mesh_jobs_waiting', 'Jobs that wait, by why.', ['reason'], (g) => {
+    g.reset()
+    for (const { class: reason, count } of source.waiting()) g.inc({ reason }, count)
+  })
+  gauge('mesh_queue_oldest_seconds', 'How long the job waits that has waited longest.', [], (g) =>
+    g.set(source.waiting().reduce((ms, { oldestMs }) => Math.max(ms, oldestMs), 0) / 1000),
+  )
+  gauge('mesh_store_disk_free_bytes', 'What is left of the disk that the store is on.', [], (g) =>
+    g.set(source.store().diskFreeBytes),
+  )
+  counter(['mesh_wrong_blobs_total'], 'Blobs that others sent with wrong bytes.', [], (c) =>
+    c.inc(source.transferred().wrong),
+  )
+  counter(
+    ['mesh_trace_spans_total'],
+    'Spans for the collector of traces, by whether it took them.',
+    ['result'],
+    (c) => {
+      const { sent = 0, dropped = 0 } = source.traces() ?? {}
+      c.inc({ result: 'sent' }, sent)
+      c.inc({ result: 'dropped' }, dropped)
+    },
+  )
+  gauge('mesh_store_blobs', 'Blobs in the store.', [], (g) => g.set(source.store().count))
+  gauge('mesh_store_bytes', 'Bytes of the blobs in the store.', [], (g) =>
+    g.set(source.store().bytes),
+  )
+  counter(
+    ['mesh_transfer_bytes_total', 'mesh_transfer_bytes'],
+    'Blob bytes moved since the start, by direction and source.',
+    ['direction', 'via'],
+    (c) => {
+      const { sent, peer, mirror } = source.transferred()
+      c.inc({ direction: 'sent', via: 'peer' }, sent)
+      c.inc({ direction: 'received', via: 'peer' }, peer)
+      c.inc({ direction: 'received', via: 'mirror' }, mirror)
+    },
+  )
+  counter(
+    ['mesh_lookup_messages_total', 'mesh_lookup_messages'],
+    'Messages that look for blobs, by kind.',
+    ['kind'],
+    (c) => {
+      const { questions, haves, announcements } = source.lookups()
+      c.inc({ kind: 'locate' }, questions)
+      c.inc({ kind: 'have' }, haves)
+      c.inc({ kind: 'announce' }, announcements)
+    },
+  )
+  counter(
+    ['mesh_lookup_blobs_total', 'mesh_lookup_blobs'],
+    'Blobs that were looked up elsewhere.',
+    [],
+    (c) => c.inc(source.lookups().digests),
+  )
+  counter(
+    ['mesh_relayed_bytes_total'],
+    'Blob bytes that went between nodes by way of a store node, at the word of this owner.',
+    [],
+    (c) => c.inc(source.relayedBytes()),
+  )
+  counter(
+    ['mesh_mirror_reads_total', 'mesh_mirror_reads'],
+    'Blobs asked of this mirror, by where they were.',
+    ['result'],
+    (c) => {
+      const { hits = 0, misses = 0, absent = 0 } = source.mirror() ?? {}
+      c.inc({ result: 'hit' }, hits)
+      c.inc({ result: 'miss' }, misses)
+      c.inc({ result: 'absent' }, absent)
+    },
+  )
+  counter(
+    ['mesh_mirror_bytes_total', 'mesh_mirror_bytes'],
+    'Blob bytes of this mirror, by direction.',
+    ['direction'],
+    (c) => {
+      const { bytesIn = 0, bytesOut = 0 } = source.mirror() ?? {}
+      c.inc({ direction: 'in' }, bytesIn)
+      c.inc({ direction: 'out' }, bytesOut)
+    },
+  )
+  gauge('mesh_mirror_pulls', 'Blobs that this mirror is pulling through.', [], (g) =>
+    g.set(source.mirror()?.inFlight ?? 0),
+  )
+  counter(
+    ['mesh_mirror_upstream_errors_total', 'mesh_mirror_upstream_errors'],
+    'Failures of the sources of this mirror.',
+    [],
+    (c) => c.inc(source.mirror()?.upstreamErrors ?? 0),
+  )
+  return {
+    async metrics() {
+      const { phases, events } = source.tally()
+      const inPhases = [...phases].map(
+        ([phase, durations]) => [`phase="${phase}"`, durations] as const,
+      )
+      return [
+        await registry.metrics(),
+        histogram(
+          'mesh_job_phase_seconds',
+          'What attempts spent in a phase: queue, fetch, build or upload.',
+          inPhases,
+        ),
+        histogram('mesh_scheduler_event_seconds', 'What the scheduler took for an event.', [
+          ['', events],
+        ]),
+      ].join('\n')
+    },
+  }
+}
+
+/** Of what was counted before anybody asked, which the library cannot take over. */
+function histogram(
+  name: string,
+  help: string,
+  series: readonly (readonly [label: string, Durations])[],
+): string {
+  const lines = [`# HELP ${name} ${help}`, `# TYPE ${name} histogram`]
+  for (const [label, { endsS, counts, sumS }] of series) {
+    const labels = label === '' ? '' : `{${label}}`
+    for (const [at, end] of endsS.entries()) {
+      const le = `le="${end === Infinity ? '+Inf' : end}"`
+      lines.push(`${name}_bucket{${[le, label].filter(Boolean).join(',')}} ${counts[at]}`)
+    }
+    lines.push(`${name}_sum${labels} ${sumS}`, `${name}_count${labels} ${counts.at(-1)}`)
+  }
+  return `${lines.join('\n')}\n`
+}
+
+/** The library counts processor time from now on; what this process took before belongs to it too. */
+function countSinceStart(registry: Registry): void {
+  const { user, system } = process.cpuUsage()
+  const before = { cpu_user: user, cpu_system: system, cpu: user + system }
+  for (const [name, micros] of Object.entries(before)) {
+    const metric = registry.getSingleMetric(`process_${name}_seconds_total`)
+    if (metric instanceof Counter) metric.inc(micros / 1e6)
+  }
+}

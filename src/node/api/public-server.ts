@@ -1,0 +1,230 @@
+/** What a node answers over TCP: blobs and results to nodes that may read them, people at their door, health and metrics to all. */
+import type { IncomingMessage, ServerResponse } from 'node:http'
+import { isIP, type Socket } from 'node:net'
+import { hostname } from 'node:os'
+import { TLSSocket } from 'node:tls'
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { READ_ONLY } from '../../store/http-routes.ts'
+import { openOwnHosts } from '../links/own-hosts.ts'
+import type { HostPort } from '../config/config-values.ts'
+import { isPrivate, type Gate } from '../blobs/gate.ts'
+import type { TlsIdentity } from '../blobs/tls-identity.ts'
+import { DOOR_LIMITS, openDoor, type Door } from './tls-or-plain.ts'
+import { pathOf, type WebDoor } from './web/listener.ts'
+import { isForwarded } from './local-peer.ts'
+
+export interface PublicDoor {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly gate: Gate
+  readonly web: Pick<WebDoor, 'isFor' | 'serve'>
+  readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
+  /** Takes connections that speak HTTP/2 without TLS; left out where nobody does. */
+  readonly http2?: (socket: Socket) => void
+  readonly metrics: () => Promise<string>
+  /** Names of failing checks; ready when empty. */
+  readonly failing: () => readonly string[]
+  /** Addresses by which other machines reach this one. */
+  readonly ownHosts?: () => readonly string[]
+  /** The origin at which browsers find this server behind a reverse proxy. */
+  readonly proxied?: string | undefined
+}
+
+export interface PublicServer extends AsyncDisposable {
+  /** The current address of the server; if it listens on all addresses, one that other machines can reach. */
+  readonly address: HostPort
+  /** All hosts at which other machines can reach the server, the best one first. */
+  readonly hosts: readonly string[]
+}
+
+/** Listens on TCP. Throws MESH0103. */
+export async function openPublic(
+  door: PublicDoor,
+  options: { readonly listen: HostPort; readonly tls: TlsIdentity },
+): Promise<PublicServer> {
+  const { clock, log, http2, ownHosts = openOwnHosts(door) } = door
+  const { listen, tls } = options
+  const listener = (request: IncomingMessage, response: ServerResponse): void => {
+    answer(door, request, response).catch((error: unknown) => {
+      log.error({ err: error, url: request.url }, 'request failed')
+      response.destroy()
+    })
+  }
+  const open = (host: string): Promise<Door> =>
+    openDoor({ clock, log, listener, http2 }, { host, port: listen.port, tls, limits: DOOR_LIMITS })
+  const hosts = (): readonly string[] => reachable(listen.host, ownHosts())
+  try {
+    const opened = await open(listen.host).catch((error: unknown) => {
+      // The machine has no IPv6.
+      if (listen.host === '::' && hasCode(error, 'EAFNOSUPPORT', 'EADDRNOTAVAIL'))
+        return open('0.0.0.0')
+      throw error
+    })
+    return {
+      get hosts() {
+        return hosts()
+      },
+      get address() {
+        return { host: hosts()[0] ?? listen.host, port: opened.port }
+      },
+      [Symbol.asyncDispose]: () => opened[Symbol.asyncDispose](),
+    }
+  } catch (error) {
+    if (!hasCode(error, 'EADDRINUSE')) throw error
+    throw new MeshError(
+      'MESH0103',
+      `cannot listen on ${listen.host}:${listen.port}: another process does`,
+      {
+        hints: [
+          'is another mesh-node running?  mesh status',
+          'or take another port: --http HOST:PORT',
+        ],
+        cause: error,
+      },
+    )
+  }
+}
+
+async function answer(
+  door: PublicDoor,
+  request: IncomingMessage,
+  response: ServerResponse,
+): Promise<void> {
+  const { gate, web } = door
+  const path = pathOf(request)
+  const isOpen = request.method === 'GET' && request.headers.origin === undefined
+  // Counts and sizes, no names: load balancers and Prometheus have no token of a mesh, and any name for this machine.
+  if (isOpen && path === '/metrics') {
+    plain(response, 200, await door.metrics())
+    return
+  }
+  if (isOpen && (path === '/healthz' || path === '/livez')) {
+    plain(response, 200, 'ok\n')
+    return
+  }
+  if (isOpen && path === '/readyz') {
+    const failing = door.failing()
+    plain(
+      response,
+      failing.length === 0 ? 200 : 503,
+      `${JSON.stringify({ ready: failing.length === 0, failing })}\n`,
+    )
+    return
+  }
+  const isForPeople = web.isFor(request)
+  const isProxied = comesByProxy(request, door.proxied)
+  if (
+    !(isProxied || isForUs(request, { gate, isForPeople })) ||
+    !isFromHere(request, { isForPeople, proxied: isProxied ? door.proxied : undefined })
+  ) {
+    plain(response, 403, strangeName(request, door.proxied))
+    return
+  }
+  if (isForPeople) {
+    // The end of an answer of HTTP/1.0 is that of its connection: a log that breaks off would seem whole.
+    if (isProxied && request.httpVersion === '1.0') {
+      plain(
+        response,
+        505,
+        'the reverse proxy has to speak HTTP/1.1: nginx does by proxy_http_version 1.1;\n',
+      )
+      return
+    }
+    if (isPrivate(request.socket)) await web.serve(request, response)
+    else plain(response, 421, 'logins and the API take https on the same port\n')
+    return
+  }
+  // A proxy on this machine connects over loopback: what is open to this machine is not open to whoever reaches the proxy.
+  const isPassedOn = isProxied || isForwarded(request)
+  if (door.proxied !== undefined && isPassedOn && !gate.isOpen && !isTls(request)) {
+    plain(
+      response,
+      403,
+      `${door.proxied} has the dashboard alone. To let everybody read blobs: mesh-node --http-open\n`,
+    )
+    return
+  }
+  const refusal = await gate.refusal(request)
+  if (refusal !== undefined) plain(response, refusal.status, `${refusal.text}\n`, refusal.headers)
+  else if (await door.cas(request, response)) return
+  else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY}\n`)
+  else plain(response, 404, 'not found\n')
+}
+
+/**
+ * A page elsewhere cannot make a browser ask here under a name of its own (DNS rebinding): browsers have
+ * no token, and what is open to all may have any name.
+ */
+function isForUs(
+  { headers, socket }: IncomingMessage,
+  { gate, isForPeople }: { readonly gate: Gate; readonly isForPeople: boolean },
+): boolean {
+  if ((gate.isOpen && !isForPeople) || isTls({ socket })) return true
+  const name = nameIn(headers.host)
+  return isIP(name) !== 0 || name === 'localhost' || name === hostname().toLowerCase()
+}
+
+/** The host of a header, in lower case, without its port and the brackets of IPv6. */
+const nameIn = (host = ''): string =>
+  host
+    .replace(/:\d+$/, '')
+    .replace(/^\[|\]$/g, '')
+    .toLowerCase()
+
+const isTls = ({ socket }: Pick<IncomingMessage, 'socket'>): boolean => socket instanceof TLSSocket
+
+/** Whether a browser asked for the host of the reverse proxy. */
+function comesByProxy({ headers }: IncomingMessage, proxied: string | undefined): boolean {
+  return proxied !== undefined && nameIn(headers.host) === nameIn(new URL(proxied).host)
+}
+
+/** Other sites have nothing to ask here, and pages of ours only what people ask. */
+function isFromHere(
+  { headers, socket }: IncomingMessage,
+  { isForPeople, proxied }: { readonly isForPeople: boolean; readonly proxied: string | undefined },
+): boolean {
+  if (headers.origin === undefined) return true
+  const scheme = isTls({ socket }) ? 'https' : 'http'
+  return (
+    isForPeople && [`${scheme}://${headers.host}`, proxied].some((own) => own === headers.origin)
+  )
+}
+
+/** Most who read this have just put a reverse proxy before the node. */
+function strangeName({ headers }: IncomingMessage, proxied: string | undefined): string {
+  const { host = '', origin } = headers
+  const asked =
+    origin === undefined ? `the host ${host}` : `the host ${host} for pages of ${origin}`
+  const advice =
+    proxied === undefined
+      ? 'start the node with --http-url and the URL that browsers open, such as --http-url https://mesh.example'
+      : `browsers have to open ${proxied} (--http-url), and the proxy has to send the header Host: ${new URL(proxied).hostname}`
+  return `this host name or origin is not served here: ${asked}. Behind a reverse proxy, ${advice}\n`
+}
+
+function plain(
+  response: ServerResponse,
+  status: number,
+  text: string,
+  headers: Readonly<Record<string, string>> = {},
+): void {
+  response.writeHead(status, {
+    'content-type': 'text/plain; charset=utf-8',
+    'cache-control': 'no-store',
+    ...headers,
+  })
+  response.end(text)
+}
+
+export function urlOf(scheme: 'http' | 'https', { host, port }: HostPort): string {
+  return `${scheme}://${host.includes(':') ? `[${host}]` : host}:${port}`
+}
+
+/** The hosts at which the server can be reached. A server that listens at `::` is reached by IPv4 and IPv6. */
+function reachable(host: string, own: readonly string[]): readonly string[] {
+  if (host !== '0.0.0.0' && host !== '::') return [host]
+  const hosts = own.filter((address) => host === '::' || isIP(address) === 4)
+  return hosts.length > 0 ? hosts : ['127.0.0.1']
+}

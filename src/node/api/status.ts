@@ -1,0 +1,108 @@
+/** `mesh status`: what this node knows of itself, and what the owner counts. */
+import * as z from 'zod'
+import { deadline, type Clock } from '../../base/clock.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { formatDuration, plural } from '../../base/units.ts'
+import { BLOCKING, Status, Top } from '../../wire/api.ts'
+import { SEE_LOST, SEE_WAITING } from '../../views/problems.ts'
+import { parseWith } from '../../wire/cbor.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { Authority } from '../coordinator/calls/coordinator.ts'
+import type { Asker } from '../trust/principals.ts'
+
+/** How long the owner is waited for: whoever asks wants to know what is wrong, which may be the way to the owner. */
+const OWNER_MS = 5_000
+
+/** The owner's answer to `GET /api/totals`. */
+const Totals = z.object({
+  nodes: Status.shape.nodes,
+  cpus: Status.shape.cpus,
+  jobs: Status.shape.jobs,
+  activeRequests: z.int(),
+  root: z.object({ name: z.string(), peerId: z.string() }),
+  /** The owner has just started, and its nodes are coming back; older ones do not tell. */
+  isRecovering: z.boolean().default(false),
+  /** Also those whose nodes run; older owners do not tell. */
+  brokenMachines: z.int().optional(),
+})
+
+/** Of its answer to `GET /api/top`. */
+const Waiting = Top.pick({ waiting: true })
+
+/** What is said while the owner cannot be asked. */
+const NOTHING: Omit<z.infer<typeof Totals>, 'root' | 'isRecovering'> = {
+  nodes: { ready: 0, draining: 0, full: 0, lost: 0, sleeping: 0, waking: 0, broken: 0 },
+  cpus: { total: 0, busy: 0 },
+  jobs: { waiting: 0, running: 0 },
+  activeRequests: 0,
+}
+
+export async function statusOf(
+  {
+    clock,
+    authority,
+  }: {
+    readonly clock: Clock
+    readonly authority: Pick<Authority, 'answer' | 'parents' | 'problems' | 'waiting'>
+  },
+  own: {
+    readonly record: PeerRecord
+    readonly version: string
+    readonly by: Asker
+    readonly store: Status['store']
+    readonly draining: boolean
+    /** By an operator, here or above. */
+    readonly drain: Status['drain']
+    /** What is wrong with the machine of this node, or with the settings for it. */
+    readonly machineProblems: readonly string[]
+  },
+): Promise<Status> {
+  const silence = `the root did not answer within ${OWNER_MS / 1000} s`
+  using limit = deadline(clock, OWNER_MS, () => new Error(silence))
+  const ask = async <T>(path: string, schema: z.ZodType<T>): Promise<T | undefined> => {
+    const asked = authority.answer({ verb: 'GET', path, body: '', by: own.by, hops: 0 })
+    const answer = await orAborted(asked, limit.signal).catch((error: unknown) => {
+      if (!limit.signal.aborted) throw error
+    })
+    return answer?.status === 200 ? parseWith(schema, JSON.parse(answer.body), path) : undefined
+  }
+  const [totals, top] = await Promise.all([ask('/api/totals', Totals), ask('/api/top', Waiting)])
+  const { nodes, cpus, jobs, activeRequests } = totals ?? NOTHING
+  const { lost = 0, broken = 0 } = nodes
+  return {
+    v: 1,
+    name: own.record.name,
+    peerId: own.record.peerId,
+    roles: own.record.roles,
+    version: own.version,
+    root: {
+      name: totals?.root.name ?? null,
+      peerId: totals?.root.peerId ?? null,
+      connected: totals !== undefined,
+    },
+    parents: [...authority.parents()],
+    nodes,
+    cpus,
+    jobs,
+    requests: { active: activeRequests, local: authority.waiting.size },
+    store: own.store,
+    draining: own.draining || own.drain !== undefined,
+    ...(own.drain === undefined ? {} : { drain: own.drain }),
+    problems: [
+      ...authority.problems(),
+      ...(limit.signal.aborted ? [silence] : []),
+      ...own.machineProblems,
+      ...amiss(totals?.brokenMachines ?? broken, 'machine', 'broken: mesh machine ls'),
+      ...amiss(totals?.isRecovering === true ? 0 : lost, 'node', SEE_LOST),
+      ...(top?.waiting ?? [])
+        .filter((reason) => BLOCKING.has(reason.class))
+        .map(
+          ({ count, oldestMs, text }) =>
+            `${plural(count, 'job')} cannot start, for ${formatDuration(oldestMs)}: ${text}: ${SEE_WAITING}`,
+        ),
+    ],
+  }
+}
+
+const amiss = (count: number, what: string, how: string): string[] =>
+  count === 0 ? [] : [`${plural(count, what)} ${count === 1 ? 'is' : 'are'} ${how}`]

@@ -1,0 +1,97 @@
+/** What builds of Nix and Guix made, and their logs, are found by the store paths that their derivations name. */
+import type { Logger } from 'pino'
+import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
+import { BUILTIN_STORE } from '../../../wire/derivation.ts'
+import type { BlobRef } from '../../../wire/digest.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { ActionResult } from '../../../wire/result.ts'
+import type { NewObjects, ObjectPlaces } from '../../../wire/store-objects.ts'
+import type { Blobs } from '../../blobs/blobs.ts'
+import type { Owner } from '../driver/driver.ts'
+import { isDerivation } from '../../../nix/store-path.ts'
+
+/** Users that are stored with a log; further ones may read it while their requests are listed. */
+const USERS_MAX = 16
+
+interface BuiltObjectsDeps {
+  readonly log: Logger
+  readonly owner: Owner
+  readonly objects: ObjectIndex
+  readonly blobs: Blobs
+  readonly self: () => PeerRecord
+  readonly recordOf: (peerId: string) => PeerRecord | undefined
+}
+
+export class BuiltObjects {
+  readonly #deps: BuiltObjectsDeps
+
+  constructor(deps: BuiltObjectsDeps) {
+    this.#deps = deps
+  }
+
+  learn({ attempt, outputs, log }: ActionResult): void {
+    const { resolved } = this.#deps.owner.scheduler.state.attempts.get(attempt)?.job ?? {}
+    if (resolved?.builder !== BUILTIN_STORE) return
+    const objects = Object.entries(outputs).flatMap(([name, entry]) => {
+      const path = resolved.env[name]
+      if (path === undefined || entry.kind !== 'dir') return []
+      const { digest, size } = entry
+      return { path, closure: { digest, size } }
+    })
+    void this.#deps.objects.add(objects)
+    this.learnLog(attempt, log)
+  }
+
+  /** By the path of the derivation. */
+  learnLog(attempt: string, log: BlobRef): void {
+    const { job } = this.#deps.owner.scheduler.state.attempts.get(attempt) ?? {}
+    const { resolved, shownBy = [] } = job ?? {}
+    if (resolved?.builder !== BUILTIN_STORE) return
+    const users = [...new Set([...shownBy].map(({ request }) => request.wire.user))].slice(
+      0,
+      USERS_MAX,
+    )
+    const logs = [...shownBy].flatMap(({ derivation: { where } }) =>
+      where === undefined ? [] : { path: where, closure: log, users },
+    )
+    void this.#deps.objects.add(logs)
+  }
+
+  /** The digest of a log gives access to it, so it is told only where `mayRead` holds for one of its users. */
+  async find(hashes: readonly string[], mayRead: (user: string) => boolean): Promise<ObjectPlaces> {
+    const found = await this.#deps.objects.find(hashes)
+    const isOpen = ({ path, users = [''] }: IndexedObject): boolean =>
+      !isDerivation(path) || users.some(mayRead) || this.#isInRequest(path, mayRead)
+    const { open = [], withheld = [] } = Object.groupBy(found, (one) =>
+      isOpen(one) ? 'open' : 'withheld',
+    )
+    return {
+      objects: open.map(({ path, closure }) => ({ path, closure })),
+      ...(withheld.length === 0 ? {} : { withheld: withheld.map(({ path }) => path) }),
+    }
+  }
+
+  /** A request that got the result from the cache has the log of the build that made it. */
+  #isInRequest(path: string, mayRead: (user: string) => boolean): boolean {
+    return this.#deps.owner.scheduler.state.requests
+      .values()
+      .filter(({ wire }) => mayRead(wire.user))
+      .some(({ steps }) =>
+        steps.values().some(({ derivation, cached }) => cached && derivation.where === path),
+      )
+  }
+
+  /** What a client has uploaded at another node is copied to this one: the other may be a laptop, which sleeps soon. */
+  async take({ objects, node }: NewObjects, signal: AbortSignal): Promise<void> {
+    const { blobs, log, self, recordOf } = this.#deps
+    await this.#deps.objects.add(objects)
+    if (!self().roles.includes('store')) return
+    const record = recordOf(node)
+    const options = { peers: record === undefined ? [] : [record], signal }
+    try {
+      for (const { closure } of objects) await blobs.obtain([{ kind: 'dir', ...closure }], options)
+    } catch (error) {
+      log.warn({ err: error, node }, 'uploaded objects are at their first node alone')
+    }
+  }
+}

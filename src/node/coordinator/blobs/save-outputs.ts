@@ -1,0 +1,87 @@
+/** Before a machine is switched off by itself: what is needed and it alone has goes to a store node that stays on. */
+import { plural } from '../../../base/units.ts'
+import { nextTurn } from '../../../files/map-limited.ts'
+import { entriesOf } from '../../../scheduler/nodes/stores.ts'
+import { runsOf } from '../../../scheduler/state/model.ts'
+import type { State } from '../../../scheduler/state/state.ts'
+import type { Digest } from '../../../wire/digest.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import { blobOf, type Entry } from '../../../wire/tree.ts'
+import { CHECK_ENTRIES_MAX } from '../../../wire/work-messages.ts'
+import { carry } from './carry.ts'
+import { neededEntries } from './lease-sets.ts'
+import { sourcesOf } from './local-blob-index.ts'
+import type { ReplicatorDeps } from './replicator.ts'
+
+/** Other work gets its turn after so many entries. */
+const ENTRIES_PER_TURN = 1_000
+
+export interface SaveDeps extends Pick<
+  ReplicatorDeps,
+  'providersOf' | 'recordOf' | 'carry' | 'check' | 'onCopied'
+> {
+  /** What somebody may ask for; an entry may come several times. */
+  readonly wanted: () => Iterable<Entry>
+  /** Store nodes that are there and stay on. */
+  readonly stores: () => readonly PeerRecord[]
+}
+
+/** Sources of requests, images, and the outputs and logs of all jobs that are known. */
+export function* wantedEntries(state: State): Generator<Entry> {
+  yield* neededEntries(state)
+  for (const request of state.requests.values())
+    if (request.state === 'active') yield* sourcesOf(request)
+  for (const step of state.steps.values()) {
+    if (step.phase === 'done') yield* entriesOf(step)
+    for (const { attempts } of runsOf(step))
+      for (const { log } of attempts)
+        if (log !== null) yield { kind: 'file', executable: false, ...log }
+  }
+}
+
+/** Why the machine must stay on; undefined when nothing hangs on it. */
+export async function saveOutputs(
+  deps: SaveDeps,
+  holder: PeerRecord,
+  signal: AbortSignal,
+): Promise<string | undefined> {
+  const { stores, check, onCopied } = deps
+  const lone = await loneEntries(deps, holder.peerId)
+  const store = stores().find(({ peerId }) => peerId !== holder.peerId)
+  for (let at = 0; at < lone.length; at += CHECK_ENTRIES_MAX) {
+    const asked = lone.slice(at, at + CHECK_ENTRIES_MAX)
+    const held = new Set((await check(holder.peerId, asked, signal)).held)
+    const entries = asked.filter((entry) => {
+      const digest = blobOf(entry)?.digest
+      return digest !== undefined && held.has(digest)
+    })
+    if (entries.length === 0) continue
+    const what = `it alone has ${plural(entries.length, 'file')} of jobs`
+    if (store === undefined) return `${what}, and no store node is there to take them`
+    const { bytes, problems } = await carry(
+      deps.carry,
+      { entries, providers: [holder], store },
+      signal,
+    )
+    if (bytes === undefined)
+      return `${what}, and ${store.name} did not take them: ${problems.join('; ')}`
+    for (const entry of entries) onCopied(entry, store.peerId)
+  }
+  return undefined
+}
+
+async function loneEntries(
+  { wanted, providersOf, recordOf }: SaveDeps,
+  holder: string,
+): Promise<Entry[]> {
+  const lone = new Map<Digest, Entry>()
+  let seen = 0
+  for (const entry of wanted()) {
+    if (++seen % ENTRIES_PER_TURN === 0) await nextTurn()
+    const digest = blobOf(entry)?.digest
+    if (digest === undefined || lone.has(digest)) continue
+    const there = providersOf(digest).filter((peerId) => recordOf(peerId) !== undefined)
+    if (there.length === 1 && there[0] === holder) lone.set(digest, entry)
+  }
+  return [...lone.values()]
+}

@@ -1,0 +1,58 @@
+/** Stored results that an owner tells the nodes below it, and takes from them and from those above. */
+import type { ActionCache } from '../../../store/action-cache.ts'
+import type { Digest } from '../../../wire/digest.ts'
+import type { SignedResult } from '../../../wire/result.ts'
+import { RESULT_KEYS_MAX } from '../../../wire/work-messages.ts'
+import type { Owner } from '../driver/driver.ts'
+
+/** Results of one job that are told: one for each environment that it was built in. */
+const RESULTS_PER_KEY_MAX = 4
+
+interface SharedResultsDeps {
+  readonly owner: Owner
+  readonly actions: ActionCache
+  readonly mayBuild: (peerId: string) => boolean
+}
+
+export class SharedResults {
+  readonly #deps: SharedResultsDeps
+
+  constructor(deps: SharedResultsDeps) {
+    this.#deps = deps
+  }
+
+  /** What is stored here; empty where nothing is. */
+  async find(keys: readonly Digest[]): Promise<readonly SignedResult[]> {
+    const { actions } = this.#deps
+    const found: SignedResult[] = []
+    for (const key of keys)
+      for (const action of (await actions.actionsOf(key)).slice(0, RESULTS_PER_KEY_MAX)) {
+        const cached = await actions.find(action)
+        if (cached?.result.jobKey === key) found.push(cached.signed)
+      }
+    return found
+  }
+
+  /** Takes in what a child, or a node below it, answered for. Gives those that were new. */
+  takeFrom(child: string, results: readonly SignedResult[]): Promise<readonly SignedResult[]> {
+    const { owner, mayBuild } = this.#deps
+    const isBelow = (peerId: string): boolean =>
+      peerId === child || owner.scheduler.members.of(peerId)?.via === child
+    return owner.take(
+      results,
+      ({ builder: { peerId } }, ownerId) => isBelow(ownerId) && isBelow(peerId) && mayBuild(peerId),
+    )
+  }
+
+  /** What waits here may have been built above: asks for the results of all open jobs. */
+  async lookAbove(
+    ask: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>,
+  ): Promise<void> {
+    const { owner } = this.#deps
+    const keys: Digest[] = []
+    for (const [job] of owner.scheduler.state.openJobs.values())
+      if (job !== undefined) keys.push(job.key)
+    for (let at = 0; at < keys.length; at += RESULT_KEYS_MAX)
+      await owner.take(await ask(keys.slice(at, at + RESULT_KEYS_MAX)), () => true)
+  }
+}

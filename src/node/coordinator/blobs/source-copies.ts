@@ -1,0 +1,43 @@
+/** Gets the sources of active requests to store nodes, so that whoever submitted them may go: one try at a time for each. */
+import type { Logger } from 'pino'
+import type { Request } from '../../../scheduler/state/model.ts'
+import type { LocalBlobIndex } from './local-blob-index.ts'
+import type { Owner } from '../driver/driver.ts'
+
+interface SourceCopiesDeps {
+  readonly log: Logger
+  readonly owner: Owner
+  readonly locator: LocalBlobIndex
+  readonly signal: AbortSignal
+}
+
+export class SourceCopies {
+  readonly #deps: SourceCopiesDeps
+  /** Requests whose sources are on their way. */
+  readonly #underWay = new Set<string>()
+
+  constructor(deps: SourceCopiesDeps) {
+    this.#deps = deps
+  }
+
+  makeAll(): void {
+    for (const request of this.#deps.owner.scheduler.state.requests.values()) this.make(request)
+  }
+
+  make(request: Request): void {
+    const { log, owner, locator, signal } = this.#deps
+    const { id } = request.wire
+    if (request.state !== 'active' || request.detachable || this.#underWay.has(id)) return
+    this.#underWay.add(id)
+    void locator
+      .makeDetachable(request, signal)
+      .then(
+        (isDone) => {
+          if (isDone) owner.apply({ type: 'detachable', request: id })
+        },
+        (error: unknown) =>
+          log.debug({ err: error, request: id }, 'request could not be made detachable'),
+      )
+      .finally(() => this.#underWay.delete(id))
+  }
+}

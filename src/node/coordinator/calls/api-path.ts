@@ -1,0 +1,24 @@
+/** Paths of the API as other nodes pass them on for their users: of any form, for no server has looked at them. */
+import { MeshError } from '../../../base/errors.ts'
+import { shortened } from '../../../base/shortened.ts'
+
+const SHOWN_CHARS_MAX = 200
+
+/** Throws MESH0210. */
+export function urlOfPath(path: string): URL {
+  const url = URL.parse(path, 'http://mesh')
+  if (url === null) throw malformed(path)
+  return url
+}
+
+/** One word of a path, as it is meant. Throws MESH0210. */
+export function decodeWord(word: string): string {
+  try {
+    return decodeURIComponent(word)
+  } catch {
+    throw malformed(word)
+  }
+}
+
+const malformed = (text: string): MeshError =>
+  new MeshError('MESH0210', `malformed path: ${JSON.stringify(shortened(text, SHOWN_CHARS_MAX))}`)

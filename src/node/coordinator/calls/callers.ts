@@ -1,0 +1,57 @@
+/**
+ * What one member may cost the owner by what it asks for and submits, whichever nodes pass that on: the one that
+ * brings it is mostly not to blame.
+ */
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { TokenBuckets } from '../../../base/token-bucket.ts'
+import { bytesOf, memberOf } from '../../../scheduler/state/crowding.ts'
+import type { Graph } from '../../../wire/derivation.ts'
+import type { Principal } from '../../trust/principals.ts'
+import { TimeShares, type TimeSharesDeps } from '../../links/time-shares.ts'
+
+/** Of this thread's time for the questions of one member: a tenth, and five seconds at once after a rest. */
+const TIME = { perSecond: 100, burst: 5_000 }
+/** Of the journal, which keeps whatever was accepted until the next start. */
+const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 256 * 1024 * 1024 }
+
+type Asking = Pick<Principal, 'user'>
+
+export class Askers {
+  readonly #clock: Clock
+  readonly #time: TimeShares
+  readonly #submitted = new TokenBuckets(SUBMITTED_BYTES)
+
+  constructor(deps: TimeSharesDeps) {
+    this.#clock = deps.clock
+    this.#time = new TimeShares(deps, TIME)
+  }
+
+  /** The rest of this turn of the event loop is for this question. Throws MESH0605 where there were too many. */
+  begin({ user }: Asking): void {
+    const member = memberOf(user)
+    checkWait(this.#time.waitMs(member), `the questions of ${member} take too much time`)
+    this.#time.begin(member)
+  }
+
+  /** Resolves when there is time for somebody who is told of changes. */
+  turn({ user }: Asking): Promise<void> {
+    return new Promise((resolve) => this.#time.next(memberOf(user), resolve))
+  }
+
+  /** Throws MESH0605 for who has submitted too much lately. */
+  submits({ user }: Asking, graph: Graph): void {
+    const member = memberOf(user)
+    const nowMs = this.#clock.nowMs()
+    checkWait(this.#submitted.waitMs(member, nowMs), `${member} submits too much`)
+    this.#submitted.spend(member, bytesOf(graph), nowMs)
+  }
+}
+
+/** Throws MESH0605 where there is a time to wait. */
+export function checkWait(waitMs: number, message: string): void {
+  if (waitMs === 0) return
+  throw new MeshError('MESH0605', message, {
+    hints: [`ask again in ${Math.ceil(waitMs / 1000)} s`],
+  })
+}

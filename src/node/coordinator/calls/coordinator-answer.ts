@@ -1,0 +1,13 @@
+/** The answer to a submission: who answers for the request from now on, and the request as the API shows it. */
+import type { RequestView } from '../../../wire/api.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import { REQUEST_TEXT_MAX, type Owner } from '../../../wire/work-messages.ts'
+
+/** A request that is submitted once more may have thousands of outputs or failures by then: it is asked for instead. */
+export function ownerAnswer(
+  { name, peerId }: Pick<PeerRecord, 'name' | 'peerId'>,
+  view: RequestView,
+): Owner {
+  const request = JSON.stringify(view)
+  return request.length > REQUEST_TEXT_MAX ? { name, peerId } : { name, peerId, request }
+}

@@ -1,0 +1,63 @@
+/**
+ * The authority of this node, for the parts that are opened before it because it is made of them. What they ask before
+ * `connect` fails with MESH0108.
+ */
+import { MeshError } from '../../../base/errors.ts'
+import type { Announced, Announcement } from '../../../wire/announcement.ts'
+import type { TokenHolder } from '../../../wire/access-token.ts'
+import type { ApiAnswer, BlobLocations, Question } from '../../../wire/work-messages.ts'
+import type { BlobIndex } from '../../blobs/blob-index-client.ts'
+import { problemAnswer } from '../../process/problem.ts'
+import type { Principals } from '../../trust/principals.ts'
+import type { Authority } from './coordinator.ts'
+import { askOwner } from './query-coordinator.ts'
+
+/** Everything is asked in the name of this node. */
+export class AuthorityPort implements BlobIndex {
+  readonly #peerId: string
+  readonly #principals: Principals
+  #connected: Authority | undefined
+
+  constructor(peerId: string, principals: Principals) {
+    this.#peerId = peerId
+    this.#principals = principals
+  }
+
+  connect(authority: Authority): void {
+    this.#connected = authority
+  }
+
+  get #authority(): Authority {
+    if (this.#connected === undefined) throw new MeshError('MESH0108', 'this node is starting')
+    return this.#connected
+  }
+
+  async locate(question: Question, signal: AbortSignal): Promise<BlobLocations> {
+    return this.#authority.locate(question, this.#peerId, signal)
+  }
+  async announce(announcement: Announcement, signal: AbortSignal): Promise<Announced> {
+    return this.#authority.announce(announcement, this.#peerId, signal)
+  }
+  async token(holder: TokenHolder, signal: AbortSignal): Promise<string> {
+    return this.#authority.token(holder, { via: undefined, signal })
+  }
+
+  /** The answer of the owner to an order. Never throws: errors are answers. */
+  async order(path: string, body: string): Promise<ApiAnswer> {
+    try {
+      const by = { principal: this.#principals.node }
+      return await this.#authority.answer({ verb: 'POST', path, body, by, hops: 0 })
+    } catch (error) {
+      return problemAnswer(error)
+    }
+  }
+
+  /** The JSON that the owner answers an order with. Throws what the owner refuses with. */
+  async ask(path: string, body: string): Promise<unknown> {
+    return askOwner(
+      { authority: this.#authority, by: { principal: this.#principals.node } },
+      path,
+      body,
+    )
+  }
+}

@@ -1,0 +1,20 @@
+/** A node asks the owner where objects of Nix and Guix are. */
+import { MeshError } from '../../../base/errors.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import { ObjectPlaces, type ObjectsQuery } from '../../../wire/store-objects.ts'
+
+export function askObjects(
+  ask: (path: string, body: string) => Promise<unknown>,
+): (hashes: readonly string[]) => Promise<ObjectPlaces['objects']> {
+  return async (hashes) => {
+    const query: ObjectsQuery = { hashes: [...hashes] }
+    try {
+      const answer = await ask('/api/objects', JSON.stringify(query))
+      return parseWith(ObjectPlaces, answer, 'places of store objects').objects
+    } catch (error) {
+      // An owner of an earlier version builds none.
+      if (error instanceof MeshError && error.code === 'MESH0601') return []
+      throw error
+    }
+  }
+}

@@ -1,0 +1,244 @@
+/** The owner's side of its nodes: the links of children, this node's own worker, and what they are sent. */
+import type { Logger } from 'pino'
+import type { z } from 'zod'
+import { MeshError } from '../../../base/errors.ts'
+import { encodeObject } from '../../../wire/cbor.ts'
+import type { Policy } from '../../../wire/trust/trust-fact.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import { Call, Done, FEATURE_TREE, type DesiredMessage } from '../../../wire/work-messages.ts'
+import type { AnswerChild } from '../calls/coordinator.ts'
+import { desiredMessage } from './desired-message.ts'
+import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
+import type { NodePort, Owner } from '../driver/driver.ts'
+import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
+import { allowedSync, fromChild } from '../../trust/link-rules.ts'
+import type { Arrival } from '../../trust/doorkeeper.ts'
+import type { Standing } from '../../trust/standing.ts'
+import { Twins } from './duplicate-identities.ts'
+
+/** Links of children; more are refused. */
+const CHILDREN_MAX = 4_000
+
+interface Child {
+  readonly link: PeerLink
+  readonly port: NodePort
+}
+
+interface ChildrenDeps {
+  readonly owner: Owner
+  readonly locator: LocalBlobIndex
+  readonly log: Logger
+  readonly self: () => PeerRecord
+  /** Nodes below came, went or moved; a child has forgotten these. */
+  readonly onBelow: (forgotten?: readonly string[]) => void
+  /** A child has finished jobs. */
+  readonly onWork: (peerId: string, jobCount: number) => void
+  /** What a connected peer may do. Throws MESH0123 for one that is not admitted any more. */
+  readonly standingOf: (peerId: string) => Standing
+  readonly policy: () => Policy | undefined
+  /** The same by what a node says of itself, told by `by`. Throws where that is more than it may. */
+  readonly judge: (record: PeerRecord, by: Standing) => Standing
+}
+
+const NAMES_SHOWN = 5
+
+function ignoredBy(names: readonly string[], self: string): string {
+  const more = names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : ''
+  const who = `${names.slice(0, NAMES_SHOWN).join(', ')}${more}`
+  return `the orders of ${self} are ignored by ${who}, as happens after contact with a later start of ${self}: if a copy of ${self} runs elsewhere, stop one of the two; then restart ${who}`
+}
+
+export class Children {
+  readonly #deps: ChildrenDeps
+  readonly #children = new Map<string, Child>()
+  readonly #twins = new Twins()
+
+  constructor(deps: ChildrenDeps) {
+    this.#deps = deps
+  }
+
+  link(peerId: string): PeerLink | undefined {
+    return this.#children.get(peerId)?.link
+  }
+
+  problems(): string[] {
+    const { owner, self } = this.#deps
+    const ignoring = [...this.#children.keys()].flatMap((peerId) => {
+      const node = owner.scheduler.nodes.get(peerId)
+      return node?.ignoresOrders === true ? [node.record.name] : []
+    })
+    return [
+      ...this.#twins.problems(owner.moment().nowMs),
+      ...(ignoring.length === 0 ? [] : [ignoredBy(ignoring, self().name)]),
+    ]
+  }
+
+  /** Throws MESH0115 where another machine is connected with the identity of this one. */
+  checkArrival({ peerId, name, start, address }: Arrival): void {
+    const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address
+    const where = `${start.place} (${host})`
+    this.#checkTwin({ peerId, name }, { id: start.id, where })
+  }
+
+  #checkTwin(
+    node: Pick<PeerRecord, 'peerId' | 'name'>,
+    start: { id: string; where: string },
+  ): void {
+    const link = this.link(node.peerId)
+    const presentId = link?.isHeard === true ? link.remote.boot : undefined
+    this.#twins.arrive(node, start, presentId, this.#deps.owner.moment().nowMs)
+  }
+
+  /**
+   * Asks a node at any depth below, by way of the child that leads to it; undefined when there is no way.
+   * Throws what the node answers.
+   */
+  async call<T>(
+    peerId: string,
+    call: Call,
+    answer: z.ZodType<T>,
+    signal: AbortSignal,
+  ): Promise<T | undefined> {
+    const direct = this.link(peerId)
+    return direct === undefined
+      ? this.callDown(peerId, call, answer, signal)
+      : direct.call(call, answer, { signal })
+  }
+
+  /** The same for a call that the node may not know: in its envelope that costs it no connection. */
+  async callDown<T>(
+    peerId: string,
+    call: Call,
+    answer: z.ZodType<T>,
+    signal: AbortSignal,
+  ): Promise<T | undefined> {
+    const hop =
+      this.link(peerId) ?? this.link(this.#deps.owner.scheduler.members.of(peerId)?.via ?? '')
+    const down = { method: 'down', to: peerId, call: encodeObject(Call, call) } as const
+    return hop?.call(down, answer, { signal })
+  }
+
+  /** Children that answer for a subtree. */
+  get subtrees(): PeerLink[] {
+    return [...this.#children.values()].flatMap(({ link }) =>
+      link.remote.features.includes(FEATURE_TREE) ? [link] : [],
+    )
+  }
+
+  /** Takes a link in. An older one of the same peer, which has not noticed its end yet, is closed. */
+  attach(link: PeerLink, answer: AnswerChild): LinkHandlers {
+    const { owner, locator, log, onBelow } = this.#deps
+    if (this.#children.size >= CHILDREN_MAX && !this.#children.has(link.peerId))
+      throw new MeshError('MESH0303', `this node has ${CHILDREN_MAX} children already`)
+    const { record, mesh, protocols, features, boot } = link.remote
+    // Earlier versions do not say when they dial which start of a node they are.
+    this.#checkTwin(record, { id: boot, where: record.http ?? 'a machine of an earlier version' })
+    let seq = 0
+    const port: NodePort = {
+      requestDesired: () => link.requestDesired(() => this.desired(link.peerId, (seq += 1))),
+    }
+    this.#children.get(link.peerId)?.link.close('the same node has connected again')
+    this.#children.set(link.peerId, { link, port })
+    owner.attach(record, { mesh, protocols, features }, boot, port)
+    locator.attached(link.peerId)
+    onBelow()
+    log.info({ peer: link.peerId, node: record.name }, 'node connected')
+    void link.closed.then((reason) => {
+      if (this.#children.get(link.peerId)?.link === link) {
+        this.#children.delete(link.peerId)
+        locator.detached(link.peerId)
+      }
+      owner.detach(link.peerId, port, reason)
+      onBelow()
+      log.info({ peer: link.peerId, node: record.name, reason }, 'node disconnected')
+    })
+    return {
+      onSync: (message) => {
+        const { standingOf, policy, onWork } = this.#deps
+        const told = allowedSync(message, standingOf(link.peerId), policy())
+        const jobCount = owner.endedBy(link.peerId, told)
+        if (jobCount > 0) onWork(link.peerId, jobCount)
+        const node = owner.scheduler.nodes.get(link.peerId)
+        const wasIgnoring = node?.ignoresOrders
+        owner.sync(link.peerId, told)
+        if (wasIgnoring === false && node?.ignoresOrders === true) {
+          const reason = ignoredBy([record.name], this.#deps.self().name)
+          log.warn({ peer: link.peerId, node: record.name, reason }, 'node ignores orders')
+        }
+      },
+      onCall: (any, options) => {
+        const call = fromChild(any)
+        return call.method === 'below'
+          ? this.#takeBelow(link.peerId, call)
+          : answer(this.#bySomebodyBelow(link.peerId, call), options)
+      },
+    }
+  }
+
+  async #takeBelow(
+    peerId: string,
+    below: Extract<Call, { method: 'below' }>,
+  ): Promise<Uint8Array<ArrayBuffer>> {
+    const added = below.added.filter(({ record }) => this.#mayBeBelow(record, peerId))
+    this.#deps.owner.apply({ type: 'below', peerId, below: { ...below, added } })
+    for (const { record } of added) this.#deps.locator.attached(record.peerId)
+    this.#deps.onBelow(below.forgotten)
+    return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+  }
+
+  #mayBeBelow(record: PeerRecord, peerId: string): boolean {
+    const { judge, standingOf, log } = this.#deps
+    try {
+      judge(record, standingOf(peerId))
+      return true
+    } catch (error) {
+      log.warn({ err: error, peer: record.peerId, by: peerId }, 'node below a child was refused')
+      return false
+    }
+  }
+
+  /**
+   * What a node at or below a child may do, by the word of the one and the certificate of the other. Throws
+   * MESH0603 for one that is not known to be there.
+   */
+  standingOf(peerId: string, via: string): Standing {
+    const { owner, standingOf, judge } = this.#deps
+    if (peerId === via) return standingOf(via)
+    const member = owner.scheduler.members.of(peerId)
+    if (member?.via !== via)
+      throw new MeshError('MESH0603', `${peerId} is not known to be below ${via}`)
+    return judge(member.record, standingOf(via))
+  }
+
+  /** A child speaks for itself and for nodes below it, and for nobody else. */
+  #bySomebodyBelow<C extends Call>(peerId: string, call: C): C {
+    const isBelow = (other: string): boolean =>
+      this.#deps.owner.scheduler.members.of(other)?.via === peerId
+    if (call.method === 'locate' && call.asker !== undefined && !isBelow(call.asker))
+      return { ...call, asker: peerId }
+    if (call.method === 'announce' && call.of !== undefined && !isBelow(call.of))
+      throw new MeshError('MESH0603', `${call.of} is not known to be below ${peerId}`)
+    return call
+  }
+
+  /** What a node is told, with the places of its inputs. Undefined when it is not attached any more. */
+  desired(peerId: string, seq: number): DesiredMessage | undefined {
+    const { owner, self, locator } = this.#deps
+    const desired = owner.desiredOf(peerId, seq)
+    return desired && desiredMessage(desired, seq, self(), (action) => locator.hintsFor(action))
+  }
+
+  /** Says something to every child, so that leases are renewed and the dead are noticed. */
+  heartbeat(): void {
+    for (const { port } of this.#children.values()) port.requestDesired()
+  }
+
+  /** Its machine was switched off: nobody will hear that from the node. */
+  part(peerId: string, reason: string): void {
+    this.#children.get(peerId)?.link.close(reason)
+  }
+
+  close(): void {
+    for (const { link } of this.#children.values()) link.close('the node is stopping')
+  }
+}

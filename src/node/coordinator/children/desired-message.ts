@@ -1,0 +1,110 @@
+/** What a node is told to do, as the message that says so. Pure; the simulator makes its messages here too. */
+import type { Action } from '../../../wire/action.ts'
+import type { NodeRef } from '../../../wire/facts.ts'
+import { WORK_FRAME_BYTES_MAX } from '../../../wire/frame-channel.ts'
+import { traceparentOf } from '../../../wire/traceparent.ts'
+import { ANCESTORS_MAX, type DesiredMessage, type Lease } from '../../../wire/work-messages.ts'
+import type { Desired, Grant } from '../../../scheduler/state/events.ts'
+import { memoryLimitOf } from '../../../scheduler/state/learnt.ts'
+
+/** Of the grants in one message, by a generous guess at what a lease takes beside its action. */
+const GRANT_BYTES_MAX = WORK_FRAME_BYTES_MAX / 4
+const HINT_BYTES = 64
+const PEER_BYTES = 512
+const LEASE_BYTES = 4096
+
+/** Where the inputs of the action are likely to be. */
+export type HintsFor = (action: Action) => Pick<Lease, 'hints' | 'peers'>
+
+export function desiredMessage(
+  desired: Desired,
+  seq: number,
+  self: NodeRef,
+  hintsFor: HintsFor,
+): DesiredMessage {
+  return {
+    type: 'desired',
+    seq,
+    ackSeq: desired.ackSeq,
+    epoch: desired.epoch,
+    grants: fitting(
+      [
+        ...desired.relayed,
+        ...desired.grants.map((grant) => leaseOf(grant, desired.epoch, hintsFor)),
+      ],
+      desired.defer,
+    ),
+    limits: [...desired.limits],
+    cancel: [...desired.cancel],
+    ack: [...desired.ack],
+    tools: [...desired.tools],
+    ...(desired.searches.length === 0 ? {} : { searches: [...desired.searches] }),
+    ...(desired.classes === undefined ? {} : { classes: [...desired.classes] }),
+    ancestors: [{ peerId: self.peerId, name: self.name }, ...desired.ancestors].slice(
+      0,
+      ANCESTORS_MAX,
+    ),
+    drains: [...desired.drains],
+    leaseMs: desired.leaseMs,
+    allotments: [...desired.allotments],
+    ...desired.slots,
+    ...(desired.claims.length === 0 ? {} : { claims: [...desired.claims] }),
+  }
+}
+
+function leaseOf(
+  { attempt, action, actionBytes, limits, name, urls, terms, features, cpusMax = 0 }: Grant,
+  epoch: number,
+  hintsFor: HintsFor,
+): Lease {
+  const { hints, peers } = hintsFor(action)
+  return {
+    attempt: attempt.id,
+    job: attempt.job.id,
+    name,
+    action: actionBytes,
+    jobKey: attempt.job.key,
+    userland: attempt.userland,
+    isolation: attempt.isolation,
+    host: attempt.system,
+    epoch,
+    cpus: attempt.allotted,
+    memoryBytes: attempt.memoryBytes,
+    diskBytes: attempt.diskBytes,
+    limits,
+    urls: [...urls],
+    hints,
+    peers,
+    ...(attempt.userland === null ? {} : { wantsHostFiles: true }),
+    ...(features.length === 0 ? {} : { features: [...features] }),
+    ...(cpusMax > attempt.allotted ? { cpusMax } : {}),
+    ...memoryLimitOf(attempt),
+    ...(attempt.job.credentials.length === 0 ? {} : { credentials: [...attempt.job.credentials] }),
+    ...(terms === undefined ? {} : { terms }),
+    ...traceOf(attempt),
+  }
+}
+
+/** A job that several requests wait for is part of one of their traces. */
+function traceOf({ id, job }: Grant['attempt']): Pick<Lease, 'traceparent'> {
+  for (const { request } of job.waiters)
+    if (request.wire.traceparent !== undefined)
+      return { traceparent: traceparentOf(request.wire, id) }
+  return {}
+}
+
+/** As many as fit a message; the rest follow when these are confirmed. */
+function fitting(all: readonly Lease[], defer: (attempt: string) => void): Lease[] {
+  const leases: Lease[] = []
+  let bytes = 0
+  for (const [at, lease] of all.entries()) {
+    bytes += lease.action.byteLength + LEASE_BYTES
+    bytes += lease.hints.length * HINT_BYTES + lease.peers.length * PEER_BYTES
+    if (leases.length > 0 && bytes > GRANT_BYTES_MAX) {
+      for (const { attempt } of all.slice(at)) defer(attempt)
+      break
+    }
+    leases.push(lease)
+  }
+  return leases
+}

@@ -1,0 +1,181 @@
+/** Calls of the owner to a node at or below this one; this node itself is one of them. */
+import type { Logger } from 'pino'
+import * as z from 'zod'
+import { deadline, type Clock } from '../../../base/clock.ts'
+import { hasCode, MeshError } from '../../../base/errors.ts'
+import { decodeObject, encodeCbor } from '../../../wire/cbor.ts'
+import type { Digest } from '../../../wire/digest.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { Entry } from '../../../wire/tree.ts'
+import { Call, Checked, Done, FEATURE_IMAGES, FEATURE_KEEP } from '../../../wire/work-messages.ts'
+import type { Blobs } from '../../blobs/blobs.ts'
+import { checkBlobs, keepBlobs, type CaredStore } from '../../blobs/look-after-blobs.ts'
+import { moveBlobs } from '../../blobs/move-blobs.ts'
+import { transferMs } from '../../blobs/transfer-limit.ts'
+import type { BesideNode } from '../../power/power-controller.ts'
+import type { Carry } from '../blobs/carry.ts'
+import type { Children } from './children.ts'
+import { holdImages } from '../blobs/hold-images.ts'
+import { RELAY_MS } from '../blobs/local-blob-index.ts'
+import type { Owner } from '../driver/driver.ts'
+
+/** How long a node may take to hear that something appeared. */
+const TELL_MS = 15_000
+
+/** Whoever asked reads it; who only passes it on need not. */
+const AnyAnswer = z.unknown()
+
+interface NodeCallsDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly owner: Owner
+  readonly children: () => Children
+  readonly self: () => PeerRecord
+  readonly blobs: Blobs
+  readonly store: CaredStore
+  readonly power: BesideNode
+}
+
+export class NodeCalls {
+  readonly #deps: NodeCallsDeps
+
+  constructor(deps: NodeCallsDeps) {
+    this.#deps = deps
+  }
+
+  /** Of a node that is connected, or of this one. */
+  recordOf(peerId: string): PeerRecord | undefined {
+    return this.#isSelf(peerId) ? this.#deps.self() : this.#deps.owner.scheduler.recordOf(peerId)
+  }
+
+  /** A call of a node above for one below. */
+  async passDown(
+    { to, call }: Extract<Call, { method: 'down' }>,
+    signal: AbortSignal,
+  ): Promise<Uint8Array<ArrayBuffer>> {
+    const inner = decodeObject(Call, call, 'call that is passed down')
+    const answer = await this.#deps.children().call(to, inner, AnyAnswer, signal)
+    if (answer === undefined) throw new MeshError('MESH0505', `${to} is not below this node`)
+    return encodeCbor(answer)
+  }
+
+  // ---- blobs
+
+  /** Has the node move blobs within the time that their size allows. */
+  async move(peerId: string, call: Carry, signal: AbortSignal): Promise<Done> {
+    using limit = deadline(
+      this.#deps.clock,
+      transferMs(RELAY_MS, call.entries),
+      () => new MeshError('MESH0505', 'moving blobs took too long'),
+      signal,
+    )
+    return await this.carry(peerId, call, limit.signal)
+  }
+
+  /** Only an abort throws. */
+  async carry(peerId: string, call: Carry, signal: AbortSignal): Promise<Done> {
+    if (this.#isSelf(peerId)) return await moveBlobs(this.#deps.blobs, call, signal)
+    const answer = await this.#deps.children().call(peerId, call, Done, signal)
+    return answer ?? { ok: false, bytes: 0, message: `${peerId} is not connected` }
+  }
+
+  async check(peerId: string, entries: readonly Entry[], signal: AbortSignal): Promise<Checked> {
+    if (this.#isSelf(peerId)) return checkBlobs(this.#deps.store, entries, signal)
+    if (!this.#mayKnow(peerId, FEATURE_KEEP))
+      throw new MeshError('MESH0604', 'the node does not know that question')
+    const call: Call = { method: 'check', entries: [...entries] }
+    return (await this.#deps.children().call(peerId, call, Checked, signal)) ?? { held: [] }
+  }
+
+  async keep(
+    peerId: string,
+    keep: Extract<Call, { method: 'keep' }>,
+    signal: AbortSignal,
+  ): Promise<Done> {
+    if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.leases, peerId, keep)
+    // A node that does not know the call keeps what it was told as well as it can.
+    const taken = { ok: true, bytes: 0, message: '' }
+    if (!this.#mayKnow(peerId, FEATURE_KEEP)) return taken
+    return (await this.#deps.children().call(peerId, keep, Done, signal)) ?? taken
+  }
+
+  async holdImages(
+    peerId: string,
+    hold: Extract<Call, { method: 'images' }>,
+    signal: AbortSignal,
+  ): Promise<Done> {
+    const { clock, store } = this.#deps
+    if (this.#isSelf(peerId)) return holdImages({ clock, pins: store.pins }, hold)
+    // An older node keeps what the lease sets name, which the images are part of.
+    if (!this.#mayKnow(peerId, FEATURE_IMAGES)) return { ok: true, bytes: 0, message: '' }
+    const answer = await this.#deps.children().call(peerId, hold, Done, signal)
+    return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }
+  }
+
+  async tellAppeared(peerId: string, digests: Digest[]): Promise<void> {
+    if (this.#isSelf(peerId)) this.#deps.blobs.index.appeared(digests)
+    else
+      await this.#tell(peerId, 'what appeared', async (signal) =>
+        this.#deps.children().link(peerId)?.call({ method: 'appeared', digests }, Done, { signal }),
+      )
+  }
+
+  // ---- machines beside a node, by its name
+
+  async tellPower(name: string): Promise<void> {
+    const { self, power, children } = this.#deps
+    if (name === self().name) return power.look()
+    const peerId = this.#peerIdOf(name)
+    await this.#tell(peerId, 'of commands for machines', (signal) =>
+      children().callDown(peerId, { method: 'power' }, Done, signal),
+    )
+  }
+
+  /** Throws MESH0601 for a program that the node does not have. A node that is away cannot be asked. */
+  async checkPower(name: string, programs: readonly string[]): Promise<void> {
+    const { self, power, log, children } = this.#deps
+    if (name === self().name) return await power.checkPrograms(programs)
+    const call: Call = { method: 'power', programs: [...programs] }
+    using limit = this.#limit()
+    try {
+      await children().callDown(this.#peerIdOf(name), call, Done, limit.signal)
+    } catch (error) {
+      if (hasCode(error, 'MESH0601')) throw error
+      log.debug({ err: error, node: name }, 'node was not asked for programs')
+    }
+  }
+
+  #isSelf(peerId: string): boolean {
+    return peerId === this.#deps.self().peerId
+  }
+
+  /** False only for a child that says otherwise: of those further below it is not known. */
+  #mayKnow(peerId: string, feature: string): boolean {
+    return this.#deps.children().link(peerId)?.remote.features.includes(feature) !== false
+  }
+
+  #peerIdOf(name: string): string {
+    const { nodes, members } = this.#deps.owner.scheduler
+    const records = [...nodes.values(), ...members.all].map(({ record }) => record)
+    return records.find((record) => record.name === name)?.peerId ?? ''
+  }
+
+  #limit(): ReturnType<typeof deadline> {
+    const { clock } = this.#deps
+    return deadline(clock, TELL_MS, () => new MeshError('MESH0120', 'no answer in time'))
+  }
+
+  /** Never throws: what a node does not hear it asks for, or is told again. */
+  async #tell(
+    peer: string,
+    what: string,
+    call: (signal: AbortSignal) => Promise<unknown>,
+  ): Promise<void> {
+    using limit = this.#limit()
+    try {
+      await call(limit.signal)
+    } catch (error) {
+      this.#deps.log.debug({ err: error, peer }, `node was not told ${what}`)
+    }
+  }
+}

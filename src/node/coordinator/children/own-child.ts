@@ -1,0 +1,34 @@
+/** Makes this node a node of its own scheduler; messages cross on the next turn of the event loop. */
+import { OncePerTurn } from '../../../files/once-per-turn.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { DesiredMessage } from '../../../wire/work-messages.ts'
+import { withTags } from '../../trust/link-rules.ts'
+import type { OwnNode } from '../../worker/own-node.ts'
+import type { Owner } from '../driver/driver.ts'
+
+export interface OwnHello {
+  readonly mesh: string
+  readonly protocols: readonly string[]
+  readonly boot: string
+}
+
+interface OwnChildDeps {
+  readonly owner: Owner
+  readonly ownNode: OwnNode
+  readonly desired: (peerId: string, seq: number) => DesiredMessage | undefined
+  readonly tags: () => readonly string[]
+}
+
+export function attachOwnNode(
+  { owner, ownNode, desired, tags }: OwnChildDeps,
+  self: PeerRecord,
+  { mesh, protocols, boot }: OwnHello,
+): void {
+  let seq = 0
+  const telling = new OncePerTurn(() => {
+    const message = desired(self.peerId, (seq += 1))
+    if (message !== undefined) ownNode.take(message)
+  })
+  owner.attach(self, { mesh, protocols }, boot, { requestDesired: () => telling.ask() })
+  ownNode.connect((message) => owner.sync(self.peerId, withTags(message, tags())))
+}

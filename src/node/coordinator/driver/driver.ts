@@ -1,0 +1,521 @@
+/**
+ * The driver of the scheduler: turns what happens into events, and effects into journal writes, messages
+ * and stored results.
+ *
+ * Facts are synced in groups: while one write is under way, events go on being applied, and their effects
+ * wait for the next. Nothing that depends on a fact leaves before that fact is on disk.
+ */
+import type { Logger } from 'pino'
+import { exactMs, sleep, type Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { Rate } from '../../../base/rate.ts'
+import type { ActionCache } from '../../../store/action-cache.ts'
+import type { BlobRef, Digest } from '../../../wire/digest.ts'
+import type { Fact, RequestWire } from '../../../wire/facts.ts'
+import { openResult, type ActionResult, type SignedResult } from '../../../wire/result.ts'
+import type { Signer } from '../../../wire/signature.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { SyncMessage } from '../../../wire/work-messages.ts'
+import { madeUntilWall } from '../../../scheduler/state/built-by.ts'
+import { checkGraph } from '../../../scheduler/state/check-request.ts'
+import { History } from './history.ts'
+import { JobTally } from './job-tally.ts'
+import { snapshotOf } from '../../../scheduler/state/learnt.ts'
+import type { Attempt, Request, Step } from '../../../scheduler/state/model.ts'
+import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
+import type { Ask, Copy, Desired, Effect, Event, Moment } from '../../../scheduler/state/events.ts'
+import type { ProvidersOf } from '../../../scheduler/queue/reach.ts'
+import { Scheduler } from '../../../scheduler/scheduler.ts'
+import type { ShareOptions } from '../../../scheduler/queue/shares.ts'
+import { Countersigning } from './countersigning.ts'
+import { DeadlineTimer } from './deadline-timer.ts'
+import type { Journal } from '../journal/journal.ts'
+import { neededNow } from '../journal/needed.ts'
+import { Timeline } from './timeline.ts'
+
+/** How long a journal that cannot be written is waited for before the next try. */
+const JOURNAL_RETRY_MS = 1_000
+/** A journal this long, and twice as long as what is needed of it, is compacted at start. */
+const COMPACT_LENGTH_MIN = 10_000
+/** While the node runs it is compacted when it is this long, and three times as long as what is needed of it. */
+const COMPACT_RUNNING_LENGTH_MIN = 100_000
+
+/** Where the desired state of a node is sent. */
+export interface NodePort {
+  /** The desired state may have changed: asks for it when it can be sent. */
+  requestDesired(): void
+}
+
+export interface Watcher {
+  /** The step looks different now. */
+  onStep(step: Step): void
+  onRequest(): void
+}
+
+/**
+ * How long `learnPrograms` waits for nodes that have not reported which programs they have, and how often it checks.
+ */
+const PROGRAMS_MS = 2_000
+const PROGRAMS_LOOK_MS = 20
+
+export interface OwnerDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly journal: Journal
+  readonly actions: ActionCache
+  /** Whether what a result says counts: its builder may have been revoked. */
+  readonly isTrusted: (result: ActionResult) => boolean
+  /** Whether the policy of the mesh takes results of a node that a child speaks for, or of a child. */
+  readonly mayBuild: (peerId: string) => boolean
+  readonly signer: Signer
+  /** Blob bytes that this node has sent and received since its start. */
+  readonly ownBlobBytes: () => number
+  /** Told of every result that was committed or found, with the node that should have its outputs. */
+  readonly onResult: (result: ActionResult, peerId: string) => void
+  /** Told of what a build that failed has printed. */
+  readonly onFailureLog?: (attempt: string, log: BlobRef) => void
+  /** Told of requests that have ended, perhaps more than once. */
+  readonly onRequestEnd?: ((request: Request) => void) | undefined
+  /** Told of each job that has begun to wait for a node. */
+  readonly onWaiting?: () => void
+  /** Who has a blob, as far as is known: peer ids. */
+  readonly providersOf: ProvidersOf
+  /** Moves and looks after blobs for the scheduler; answers with `copied` and `checked`. */
+  readonly onCopy: (copy: Copy) => void
+  readonly onCheck: (attempt: string, asks: readonly Ask[]) => void
+  /** Passes on leases of a parent. */
+  readonly hasParents: boolean
+  /** False for a node that nobody can dial. */
+  readonly takesChildren?: boolean
+  /** Of the finished jobs those that are built again on idle nodes, from 0 to 1; none where it is left out. */
+  readonly auditShare?: number
+  /** Left out: every user has the same share. */
+  readonly shares?: ShareOptions
+  /** The parent should hear what is here now. */
+  readonly onUplink: () => void
+  /** Countersigned results of the jobs that are stored above; none where there is nobody above. */
+  readonly resultsAbove: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>
+  /** Told of every result that this node has countersigned. */
+  readonly onCommitted: (signed: SignedResult) => void
+}
+
+type Commit = Extract<Effect, { type: 'commit' }>
+
+/** The facts and results that one write stores, and the effects that wait for it. */
+interface Batch {
+  readonly effects: Effect[]
+  readonly facts: Fact[]
+  readonly commits: Commit[]
+  /** Countersigns the commits that were not handed in late. */
+  readonly countersigning: Countersigning
+  /** Resolved once the facts of the batch are on disk. */
+  readonly waiting: (() => void)[]
+}
+
+function newBatch(signer: Signer): Batch {
+  const countersigning = new Countersigning(signer)
+  return { effects: [], facts: [], commits: [], countersigning, waiting: [] }
+}
+
+export class Owner {
+  readonly scheduler: Scheduler
+  /** Whether this node has a root above it, which answers for requests while it is reached. */
+  readonly hasParents: boolean
+  readonly #deps: OwnerDeps
+  readonly #ports = new Map<string, NodePort>()
+  readonly #watchers = new Map<string, Set<Watcher>>()
+  #batch: Batch
+  #isFlushing = false
+  /** Lookups that have ended, of which the scheduler has not heard yet. */
+  readonly #lookedUp: Extract<Event, { type: 'looked-up' }>[] = []
+  #isCompacting = false
+  #syncedSeq = 0
+  readonly #timer: DeadlineTimer
+  #isStopped = false
+  /** Attempts that were started and that ended, whoever looks. */
+  readonly #started = new Rate()
+  readonly #ended = new Rate()
+  readonly tally = new JobTally()
+  readonly history = new History()
+  readonly timeline: Timeline
+  /** Why the journal cannot be written, while it cannot. */
+  problem: string | undefined
+
+  constructor(deps: OwnerDeps) {
+    this.#deps = deps
+    const { signer, providersOf, hasParents, takesChildren, auditShare = 0, shares } = deps
+    this.hasParents = hasParents
+    this.#batch = newBatch(signer)
+    this.scheduler = new Scheduler({
+      selfId: signer.peerId,
+      providersOf,
+      hasParents,
+      ...(takesChildren === undefined ? {} : { takesChildren }),
+      auditShare,
+      ...(shares === undefined ? {} : { shares }),
+    })
+    this.timeline = new Timeline(this.scheduler.state.attempts)
+    this.#timer = new DeadlineTimer(deps.clock, () => this.apply({ type: 'tick' }))
+  }
+
+  /** Replays the journal and begins a new epoch. Resolves when that is durable. */
+  async start(): Promise<void> {
+    const { journal } = this.#deps
+    for await (const fact of journal.replay()) this.scheduler.replay(fact)
+    if (this.#isLong(COMPACT_LENGTH_MIN, 2)) await this.#compaction()()
+    this.#take(this.scheduler.recover(this.moment()))
+    await this.synced()
+  }
+
+  /** Whether the journal is so long, and so many times longer than what is needed of it. */
+  #isLong(length: number, times: number): boolean {
+    const { requests, steps, attempts } = this.scheduler.state
+    const needed = requests.size * 4 + steps.size * 4 + attempts.size * 2
+    return this.#deps.journal.length >= Math.max(length, times * needed)
+  }
+
+  /** Drops facts that the present state does not need; to be called when the journal has all that led to it. */
+  #compaction(): () => Promise<void> {
+    const { state } = this.scheduler
+    const isNeeded = neededNow(state)
+    // What the dropped facts taught is kept as one fact after the others.
+    const learnt = [...snapshotOf(state, this.#deps.clock.wallMs())]
+    return () => this.#deps.journal.compact(isNeeded, learnt)
+  }
+
+  /** The node goes on meanwhile. */
+  async #compactMeanwhile(compact: () => Promise<void>): Promise<void> {
+    this.#isCompacting = true
+    try {
+      await compact()
+    } catch (error) {
+      if (!this.#isStopped) this.#deps.log.warn({ err: error }, 'journal could not be compacted')
+    }
+    this.#isCompacting = false
+  }
+
+  moment(): Moment {
+    const { clock, ownBlobBytes } = this.#deps
+    return { nowMs: clock.nowMs(), wallMs: clock.wallMs(), ownBlobBytes: ownBlobBytes() }
+  }
+
+  /** Accepts the request; resolves when that is durable. Throws MESH0202-0211 or MESH0303. */
+  async submit(request: RequestWire): Promise<void> {
+    if (!this.scheduler.state.requests.has(request.id)) {
+      checkGraph(request.graph)
+      if (this.#isStopped) throw new MeshError('MESH0108', 'this node is stopping')
+      const why = this.scheduler.whyFull(request)
+      if (why !== undefined) throw new MeshError('MESH0303', why)
+    }
+    this.apply({ type: 'submit', request })
+    await this.synced()
+  }
+
+  apply(event: Event): void {
+    this.#applyAll([event])
+  }
+
+  #applyAll(events: readonly Event[]): void {
+    if (this.#isStopped) return
+    const startedMs = exactMs()
+    const effects = this.scheduler.applyAll(events, this.moment())
+    this.tally.events.add((exactMs() - startedMs) / 1000)
+    this.#take(effects)
+  }
+
+  /** Resolves when each connected node has reported which of the programs it has, or after `PROGRAMS_MS`. */
+  async learnPrograms(question: Extract<Event, { type: 'programs' }>): Promise<void> {
+    const { clock } = this.#deps
+    const untilMs = clock.nowMs() + PROGRAMS_MS
+    this.apply(question)
+    while (!this.scheduler.programSearch.isKnown(question.names) && clock.nowMs() < untilMs)
+      await sleep(clock, PROGRAMS_LOOK_MS)
+  }
+
+  /** Applies and resolves when the facts are on disk. */
+  async applyDurably(event: Event): Promise<void> {
+    this.apply(event)
+    await this.synced()
+  }
+
+  // ---- nodes
+
+  attach(record: PeerRecord, version: NodeEntry['version'], boot: string, port: NodePort): void {
+    this.#ports.set(record.peerId, port)
+    this.apply({ type: 'node-up', record, version, boot })
+  }
+
+  detach(peerId: string, port: NodePort, note: string): void {
+    if (this.#ports.get(peerId) !== port) return
+    this.#ports.delete(peerId)
+    this.apply({ type: 'node-down', peerId, note })
+  }
+
+  sync(peerId: string, message: SyncMessage): void {
+    const results = new Map<string, ActionResult>()
+    const known = this.scheduler.nodes.get(peerId)?.finished
+    for (const { attempt, outcome, runner } of message.finished) {
+      // A result is repeated until it is acknowledged; its first coming has told all.
+      if (outcome.kind !== 'built' || known?.has(attempt) === true) continue
+      // What is passed on is for its owner to judge.
+      if (!this.scheduler.state.attempts.has(attempt)) continue
+      try {
+        const result = openResult(outcome.result, { countersigned: false, from: peerId })
+        const isOfRunner = result.builder.peerId === (runner?.peerId ?? peerId)
+        const { isTrusted, mayBuild } = this.#deps
+        if (isOfRunner && isTrusted(result) && mayBuild(result.builder.peerId))
+          results.set(attempt, result)
+      } catch (error) {
+        // The scheduler treats a result that is not in the map as a failure of the node.
+        this.#deps.log.warn({ err: error, peer: peerId, attempt }, 'result was refused')
+      }
+    }
+    this.apply({ type: 'sync', peerId, message, results })
+  }
+
+  /** Jobs that the node was given, and is about to say that it has finished. */
+  endedBy(peerId: string, { finished }: SyncMessage): number {
+    const { nodes, state } = this.scheduler
+    const node = nodes.get(peerId)
+    return finished.filter(({ attempt: id, outcome }) => {
+      if (node === undefined || (outcome.kind !== 'built' && outcome.kind !== 'failed'))
+        return false
+      const attempt = state.attempts.get(id)
+      if (attempt !== undefined) return node.attempts.has(attempt)
+      const relayed = node.relayed.get(id)
+      return relayed !== undefined && relayed.finished === undefined
+    }).length
+  }
+
+  /** What the node should do, as far as it is durable. */
+  desiredOf(peerId: string, seq: number): Desired | undefined {
+    return this.scheduler.desiredOf(peerId, this.#syncedSeq, seq, this.#deps.clock.nowMs())
+  }
+
+  // ---- watchers
+
+  watch(request: string, watcher: Watcher): Disposable {
+    const watchers = this.#watchers.get(request) ?? new Set()
+    this.#watchers.set(request, watchers)
+    watchers.add(watcher)
+    return {
+      [Symbol.dispose]: () => {
+        watchers.delete(watcher)
+        if (watchers.size === 0) this.#watchers.delete(request)
+      },
+    }
+  }
+
+  async stop(): Promise<void> {
+    await this.synced()
+    this.#isStopped = true
+    this.#timer.stop()
+  }
+
+  // ---- effects
+
+  #take(effects: readonly Effect[]): void {
+    const batch = this.#batch
+    const nowMs = this.#deps.clock.nowMs()
+    for (const effect of effects) {
+      batch.effects.push(effect)
+      if (effect.type === 'fact') {
+        batch.facts.push(effect.fact)
+        this.#count(effect.fact, nowMs)
+      } else if (effect.type === 'commit') {
+        batch.commits.push(effect)
+        if (!this.#isLate(effect)) batch.countersigning.add(effect)
+      }
+    }
+    this.#arm()
+    if (this.#batch.effects.length > 0 && !this.#isFlushing) void this.#flush()
+  }
+
+  /** Resolves when everything applied so far is on disk. */
+  synced(): Promise<void> {
+    if (this.#batch.effects.length === 0 && !this.#isFlushing) return Promise.resolve()
+    return new Promise((resolve) => {
+      this.#batch.waiting.push(resolve)
+      if (!this.#isFlushing) void this.#flush()
+    })
+  }
+
+  async #flush(): Promise<void> {
+    this.#isFlushing = true
+    // Events of one turn of the event loop share a write.
+    await Promise.resolve()
+    while (this.#batch.effects.length > 0 || this.#batch.waiting.length > 0) {
+      const batch = this.#batch
+      this.#batch = newBatch(this.#deps.signer)
+      const seq = this.scheduler.state.factSeq
+      const isDue = !this.#isCompacting && this.#isLong(COMPACT_RUNNING_LENGTH_MIN, 3)
+      const compact = isDue ? this.#compaction() : undefined
+      await this.#write(batch)
+      if (compact !== undefined) void this.#compactMeanwhile(compact)
+      this.#syncedSeq = seq
+      for (const resolve of batch.waiting) resolve()
+      this.#release(batch.effects)
+    }
+    this.#isFlushing = false
+  }
+
+  #count(fact: Fact, nowMs: number): void {
+    const { type } = fact
+    if (type === 'granted') this.#started.add(nowMs)
+    if (type === 'ended') this.#ended.add(nowMs)
+    this.tally.take(fact, this.#attemptOf, nowMs)
+  }
+
+  readonly #attemptOf = (id: string): Attempt | undefined => this.scheduler.state.attempts.get(id)
+
+  /** Over the last seconds. */
+  get perSecond(): { readonly started: number; readonly ended: number } {
+    const nowMs = this.#deps.clock.nowMs()
+    return { started: this.#started.perSecond(nowMs), ended: this.#ended.perSecond(nowMs) }
+  }
+
+  async #write(batch: Batch): Promise<void> {
+    for (;;) {
+      try {
+        await this.#commit(batch)
+        await this.#deps.journal.append(batch.facts)
+        this.problem = undefined
+        return
+      } catch (error) {
+        // Nothing leaves meanwhile: the mesh waits for this disk rather than forget what it was told.
+        this.problem = `the journal cannot be written: ${error instanceof Error ? error.message : String(error)}`
+        this.#deps.log.error({ err: error }, 'journal could not be written')
+        await sleep(this.#deps.clock, JOURNAL_RETRY_MS)
+      }
+    }
+  }
+
+  /** Stores results under the signature of this owner as well. */
+  async #commit({ commits, countersigning }: Batch): Promise<void> {
+    const stored = await countersigning.results()
+    if (stored.length > 0) await this.#deps.actions.keep(stored)
+    for (const { result, peerId } of commits) this.#deps.onResult(result, peerId)
+    for (const { signed } of stored) this.#deps.onCommitted(signed)
+  }
+
+  /** Whether the owner had given the attempt up before its result says that it ended. */
+  #isLate({ peerId, result }: Commit): boolean {
+    const { attempt, endedAtWallMs } = result
+    const { endedAtWall = 0 } = this.scheduler.state.attempts.get(attempt) ?? {}
+    if (madeUntilWall(result) >= endedAtWall) return false
+    // Its node may have been away, or have made the time up, which a later revocation would go by.
+    this.#deps.log.info(
+      { peer: peerId, attempt, endedAtWallMs, endedAtWall },
+      'result was handed in late, and is not stored',
+    )
+    return true
+  }
+
+  /** Results that others answered for. Those that do not count, or that `isMeant` refuses, are left out. */
+  async take(
+    offered: readonly SignedResult[],
+    isMeant: (result: ActionResult, ownerId: string) => boolean,
+  ): Promise<readonly SignedResult[]> {
+    const taken: SignedResult[] = []
+    const results: ActionResult[] = []
+    for (const signed of offered) {
+      try {
+        const result = openResult(signed, { countersigned: true })
+        const ownerId = signed.owner?.peerId ?? ''
+        if (!this.#deps.isTrusted(result) || !isMeant(result, ownerId)) continue
+        await this.#deps.actions.keep([{ signed, result }])
+        this.#deps.onResult(result, result.builder.peerId)
+        results.push(result)
+        taken.push(signed)
+      } catch (error) {
+        this.#deps.log.warn({ err: error }, 'a result of another owner was refused')
+      }
+    }
+    if (results.length > 0) this.apply({ type: 'found', results })
+    return taken
+  }
+
+  #release(effects: readonly Effect[]): void {
+    const desired = new Set<string>()
+    let isToTellParent = false
+    for (const effect of effects) {
+      switch (effect.type) {
+        case 'fact':
+          if (effect.fact.type === 'ended' && effect.fact.state === 'failed' && effect.fact.log)
+            this.#deps.onFailureLog?.(effect.fact.attempt, effect.fact.log)
+          break
+        case 'commit':
+          break
+        case 'found':
+          this.#deps.onResult(effect.result, effect.peerId)
+          break
+        case 'lookup':
+          void this.#lookUp(effect.job, effect.key)
+          break
+        case 'desired':
+          desired.add(effect.peerId)
+          break
+        case 'uplink':
+          isToTellParent = true
+          break
+        case 'copy':
+          this.#deps.onCopy(effect.copy)
+          break
+        case 'check':
+          this.#deps.onCheck(effect.attempt, effect.asks)
+          break
+        case 'step':
+          this.timeline.take(effect.step)
+          for (const watcher of this.#watchers.get(effect.step.request.wire.id) ?? [])
+            watcher.onStep(effect.step)
+          break
+        case 'request':
+          for (const watcher of this.#watchers.get(effect.request.wire.id) ?? [])
+            watcher.onRequest()
+          if (effect.request.state !== 'active') this.#deps.onRequestEnd?.(effect.request)
+          break
+      }
+    }
+    for (const peerId of desired) this.#ports.get(peerId)?.requestDesired()
+    // Last, so that the message can say that the worker of this node has begun its next lease.
+    if (isToTellParent) this.#deps.onUplink()
+  }
+
+  async #lookUp(job: string, key: Parameters<ActionCache['actionsOf']>[0]): Promise<void> {
+    const results: ActionResult[] = []
+    try {
+      for (const action of await this.#deps.actions.actionsOf(key)) {
+        const cached = await this.#deps.actions.find(action)
+        if (cached?.result.jobKey !== key) continue
+        results.push(cached.result)
+        this.#deps.onResult(cached.result, cached.result.builder.peerId)
+      }
+    } catch (error) {
+      // A cache that cannot be read is an empty one: the job is built.
+      this.#deps.log.warn({ err: error, job }, 'stored results could not be read')
+    }
+    if (results.length === 0) results.push(...(await this.#lookUpAbove(key)))
+    // The lookups of a request end together. The first one hands all of them to the scheduler.
+    if (this.#lookedUp.push({ type: 'looked-up', job, results }) > 1) return
+    await Promise.resolve()
+    const events = this.#lookedUp.splice(0)
+    this.#applyAll(events)
+    if (events.some((event) => event.results.length === 0)) this.#deps.onWaiting?.()
+  }
+
+  /** Those that are told are kept: the next one asks nobody. */
+  async #lookUpAbove(key: Digest): Promise<ActionResult[]> {
+    const results: ActionResult[] = []
+    await this.take(await this.#deps.resultsAbove([key]), (result) => {
+      if (result.jobKey !== key) return false
+      results.push(result)
+      return true
+    })
+    return results
+  }
+
+  #arm(): void {
+    const next = this.scheduler.nextDeadlineMs()
+    if (next !== undefined && !this.#isStopped) this.#timer.wakeAt(next)
+  }
+}

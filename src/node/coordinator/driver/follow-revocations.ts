@@ -1,0 +1,32 @@
+/** Tells the owner of every revocation that this node hears of, also of those that came while it did not run. */
+import type { Event } from '../../../scheduler/state/events.ts'
+import type { Revocation } from '../../../wire/trust/trust-fact.ts'
+import type { Owner } from './driver.ts'
+import type { Trust } from '../../trust/trust.ts'
+
+export function revokedEvent({
+  holder,
+  name,
+  by,
+  sinceWallMs,
+}: Revocation): Extract<Event, { type: 'revoked' }> {
+  const node = { peerId: holder, name }
+  return { type: 'revoked', node, by, sinceWall: sinceWallMs, rebuild: false }
+}
+
+/** The owner has replayed its journal. */
+export function followRevocations(
+  trust: Trust,
+  owner: Pick<Owner, 'apply' | 'scheduler'>,
+): Disposable {
+  const { revoked } = owner.scheduler.state.nodeFacts
+  const tell = (revocation: Revocation): void => {
+    // A new authority says all of them again, and some may come to hold from an earlier date.
+    const { sinceWall = Infinity } = revoked.get(revocation.holder) ?? {}
+    if (revocation.sinceWallMs < sinceWall) owner.apply(revokedEvent(revocation))
+  }
+  for (const revocation of trust.book?.revocations ?? []) tell(revocation)
+  return trust.onFacts((facts) => {
+    for (const { fact } of facts) if (fact.type === 'revocation') tell(fact)
+  })
+}

@@ -1,0 +1,89 @@
+/** `GET /api/history`: how busy this owner's mesh was. In memory: it begins anew with the node. */
+import { MeshError } from '../../../base/errors.ts'
+import {
+  HISTORY_MINUTES_MAX,
+  type History as HistoryView,
+  type Sample,
+} from '../../../wire/timeline.ts'
+
+const SAMPLES_MAX = 360
+const FINE_MS = 10_000
+const COARSE_MS = (HISTORY_MINUTES_MAX * 60_000) / SAMPLES_MAX
+const MINUTES_DEFAULT = 60
+
+export interface Busy {
+  readonly cpus: { readonly total: number; readonly busy: number }
+  readonly jobs: { readonly running: number; readonly waiting: number }
+  /** Since the start, by how they ended. */
+  readonly ended: ReadonlyMap<string, number>
+}
+
+export class History {
+  readonly #fine = new Steps(FINE_MS)
+  readonly #coarse = new Steps(COARSE_MS)
+  #ended: ReadonlyMap<string, number> = new Map()
+
+  /** Once per heartbeat. */
+  take(wallMs: number, { cpus, jobs, ended }: Busy): void {
+    const since = (how: string): number => (ended.get(how) ?? 0) - (this.#ended.get(how) ?? 0)
+    const look: Look = {
+      gauges: [cpus.total, cpus.busy, jobs.running, jobs.waiting],
+      counts: [since('built'), since('cached'), since('failed')],
+    }
+    this.#ended = new Map(ended)
+    this.#fine.add(wallMs, look)
+    this.#coarse.add(wallMs, look)
+  }
+
+  /** Throws MESH0002. */
+  view(minutes: string | null): HistoryView {
+    const span = minutes === null || minutes === '' ? MINUTES_DEFAULT : Number(minutes)
+    if (!Number.isInteger(span) || span < 1 || span > HISTORY_MINUTES_MAX)
+      throw new MeshError(
+        'MESH0002',
+        `minutes "${minutes}" is no whole number from 1 to ${HISTORY_MINUTES_MAX}`,
+      )
+    const steps = span * 60_000 <= SAMPLES_MAX * FINE_MS ? this.#fine : this.#coarse
+    const count = Math.ceil((span * 60_000) / steps.stepMs)
+    return { v: 1, stepMs: steps.stepMs, samples: steps.samples.slice(-count) }
+  }
+}
+
+interface Look {
+  readonly gauges: readonly [cpus: number, busy: number, running: number, waiting: number]
+  readonly counts: readonly [built: number, cached: number, failed: number]
+}
+
+/** Looks joined to samples, each of which covers one step. */
+class Steps {
+  readonly stepMs: number
+  readonly samples: Sample[] = []
+  #looks: Look[] = []
+  #endMs = 0
+
+  constructor(stepMs: number) {
+    this.stepMs = stepMs
+  }
+
+  add(wallMs: number, look: Look): void {
+    const endMs = Math.ceil(wallMs / this.stepMs) * this.stepMs
+    if (endMs !== this.#endMs && this.#looks.length > 0) this.#close()
+    this.#endMs = endMs
+    this.#looks.push(look)
+  }
+
+  #close(): void {
+    const looks = this.#looks
+    this.#looks = []
+    const mean = (at: 0 | 1 | 2 | 3): number =>
+      Math.round((10 * looks.reduce((sum, { gauges }) => sum + gauges[at], 0)) / looks.length) / 10
+    const sum = (at: 0 | 1 | 2): number =>
+      looks.reduce((total, { counts }) => total + counts[at], 0)
+    this.samples.push({
+      at: this.#endMs,
+      ...{ cpus: mean(0), busy: mean(1), running: mean(2), waiting: mean(3) },
+      ...{ built: sum(0), cached: sum(1), failed: sum(2) },
+    })
+    if (this.samples.length > SAMPLES_MAX) this.samples.shift()
+  }
+}

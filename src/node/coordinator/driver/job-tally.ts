@@ -1,0 +1,76 @@
+/** What came of the jobs of this owner since it started, for its metrics. */
+import type { Attempt } from '../../../scheduler/state/model.ts'
+import type { Fact } from '../../../wire/facts.ts'
+
+/** Upper ends, in seconds: from a job that does nothing to one that takes hours. */
+const PHASE_ENDS_S = [0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, Infinity] as const
+/** From one event of a small mesh to the planning of a large one. */
+const EVENT_ENDS_S = [0.0001, 0.0005, 0.002, 0.01, 0.05, 0.25, 1, Infinity] as const
+
+/** Durations as Prometheus counts them. */
+export class Durations {
+  readonly endsS: readonly number[]
+  /** How many were not longer than each of the ends. */
+  readonly counts: number[]
+  sumS = 0
+
+  constructor(endsS: readonly number[]) {
+    this.endsS = endsS
+    this.counts = endsS.map(() => 0)
+  }
+
+  add(seconds: number): void {
+    this.sumS += seconds
+    for (let at = this.endsS.length - 1; at >= 0 && seconds <= (this.endsS[at] ?? 0); at -= 1)
+      this.counts[at] = (this.counts[at] ?? 0) + 1
+  }
+}
+
+export class JobTally {
+  /** Jobs of requests, by how they were settled: `built`, `cached` or `failed`. */
+  readonly jobs = new Map<string, number>()
+  /** Attempts by their last state. */
+  readonly attempts = new Map<string, number>()
+  /** Attempts that were lost, by why. */
+  readonly lost = new Map<string, number>()
+  /** Jobs that several nodes built, by whether their outputs were `equal` or `different`. */
+  readonly compared = new Map<string, number>()
+  /** `queue`, `fetch`, `build` and `upload`. */
+  readonly phases = new Map<string, Durations>()
+  /** What the scheduler took for each event. */
+  readonly events = new Durations(EVENT_ENDS_S)
+
+  /** `find` gives an attempt that is known. */
+  take(fact: Fact, find: (id: string) => Attempt | undefined, nowMs: number): void {
+    const { type } = fact
+    if (type === 'pinned') add(this.jobs, fact.cached ? 'cached' : 'built')
+    if (type === 'failed') add(this.jobs, 'failed')
+    if (type === 'verified') add(this.compared, 'equal')
+    if (type === 'diverged') add(this.compared, 'different')
+    if (type === 'granted') {
+      const sinceMs = find(fact.attempt)?.job.waitingSinceMs
+      if (sinceMs !== undefined) this.#took('queue', nowMs - sinceMs)
+    }
+    if (type === 'ended') {
+      add(this.attempts, fact.state)
+      if (fact.state === 'lost') add(this.lost, fact.cause ?? 'other')
+      const { fetch, build, upload } = fact.phases
+      if (fetch !== undefined) this.#took('fetch', fetch)
+      if (build !== undefined) this.#took('build', build)
+      if (upload !== undefined) this.#took('upload', upload)
+    }
+  }
+
+  #took(phase: string, ms: number): void {
+    let durations = this.phases.get(phase)
+    if (durations === undefined) {
+      durations = new Durations(PHASE_ENDS_S)
+      this.phases.set(phase, durations)
+    }
+    durations.add(Math.max(0, ms) / 1000)
+  }
+}
+
+function add(counts: Map<string, number>, name: string): void {
+  counts.set(name, (counts.get(name) ?? 0) + 1)
+}

@@ -1,0 +1,109 @@
+/** `GET /api/timeline`: attempts as bars. They are followed while somebody looks, and cost nothing otherwise. */
+import { MeshError } from '../../../base/errors.ts'
+import { oldestOf } from '../../../base/oldest.ts'
+import {
+  isLive,
+  runnerOf,
+  type Attempt,
+  type Job,
+  type Step,
+} from '../../../scheduler/state/model.ts'
+import type { Bar, Timeline as TimelineView } from '../../../wire/timeline.ts'
+
+/** The oldest are forgotten. */
+const BARS_MAX = 20_000
+/** Nobody has asked for so long: then nobody looks. */
+const FOLLOWED_MS = 60_000
+
+interface Known {
+  /** Of the change that it had last. */
+  readonly seq: number
+  readonly bar: Bar
+}
+
+export class Timeline {
+  readonly #attempts: ReadonlyMap<string, Attempt>
+  /** By attempt, the one that changed last at the end. */
+  readonly #bars = new Map<string, Known>()
+  #seq = 0
+  /** Each time that somebody begins to look, all is told anew. */
+  #epoch = 0
+  #askedAtMs: number | undefined
+
+  constructor(attempts: ReadonlyMap<string, Attempt>) {
+    this.#attempts = attempts
+  }
+
+  /** Something of the step has changed. */
+  take({ job }: Pick<Step, 'job'>): void {
+    if (this.#askedAtMs === undefined || job === undefined) return
+    for (const attempt of job.attempts) this.#note(attempt)
+  }
+
+  /** What changed after the answer with that `next`; all where there was none, or it is of another life. */
+  view(after: string, moment: { readonly nowMs: number; readonly wallMs: number }): TimelineView {
+    if (this.#askedAtMs === undefined) this.#begin(moment.wallMs)
+    this.#askedAtMs = moment.nowMs
+    const [epoch, seq] = cursorOf(after)
+    const known = epoch === this.#epoch ? seq : 0
+    const bars: Bar[] = []
+    for (const { seq: changed, bar } of this.#bars.values()) if (changed > known) bars.push(bar)
+    return { v: 1, next: `${this.#epoch}.${this.#seq}`, bars }
+  }
+
+  /** Once per heartbeat. */
+  beat(nowMs: number): void {
+    if (this.#askedAtMs === undefined || nowMs - this.#askedAtMs < FOLLOWED_MS) return
+    this.#askedAtMs = undefined
+    this.#bars.clear()
+  }
+
+  #begin(wallMs: number): void {
+    this.#epoch = Math.max(this.#epoch + 1, wallMs)
+    this.#seq = 0
+    const attempts = [...this.#attempts.values()].toSorted((a, b) => endOf(a) - endOf(b))
+    for (const attempt of attempts.slice(-BARS_MAX)) this.#note(attempt)
+  }
+
+  #note(attempt: Attempt): void {
+    if (this.#bars.get(attempt.id)?.bar.state === attempt.state) return
+    for (const id of oldestOf(this.#bars, BARS_MAX)) this.#bars.delete(id)
+    this.#bars.delete(attempt.id)
+    this.#seq += 1
+    this.#bars.set(attempt.id, { seq: this.#seq, bar: barOf(attempt) })
+  }
+}
+
+const endOf = ({ endedAtWall = Infinity }: Attempt): number => endedAtWall
+
+function barOf(attempt: Attempt): Bar {
+  const { id, job, state, startedAtWall, endedAtWall, phases } = attempt
+  const step = stepOf(job)
+  return {
+    id,
+    job: step?.id ?? job.id,
+    request: step?.request.wire.id ?? '',
+    name: step?.derivation.name ?? '',
+    node: runnerOf(attempt).name,
+    state,
+    fromMs: startedAtWall,
+    toMs: isLive(attempt) ? null : (endedAtWall ?? startedAtWall),
+    phases,
+  }
+}
+
+/** One of those that the job is run for, or was. */
+function stepOf({ waiters, shownBy }: Job): Step | undefined {
+  const [step] = waiters.size > 0 ? waiters : shownBy
+  return step
+}
+
+function cursorOf(text: string): readonly [epoch: number, seq: number] {
+  if (text === '') return [0, 0]
+  const [, epoch, seq] = /^(\d{1,15})\.(\d{1,15})$/.exec(text) ?? []
+  if (epoch === undefined)
+    throw new MeshError('MESH0002', `after "${text}" is no cursor`, {
+      hints: ['take the `next` of an earlier answer, or leave it out'],
+    })
+  return [Number(epoch), Number(seq)]
+}

@@ -1,0 +1,171 @@
+/**
+ * Sends finished requests to a collector of traces: OTLP over HTTP, in JSON. Nobody waits for it. What a collector does
+ * not take in time is dropped, and counted.
+ */
+import type { Logger } from 'pino'
+import { request as send, type Dispatcher } from 'undici'
+import * as z from 'zod'
+import { sleep, type Clock } from '../../../base/clock.ts'
+import { messageOf } from '../../../base/errors.ts'
+import { remember } from '../../../base/oldest.ts'
+import { collectBytes } from '../../../files/collect-bytes.ts'
+import { jobView, requestView } from '../../../scheduler/explain/views.ts'
+import { AUDIT_USER } from '../../../scheduler/plan/audits.ts'
+import type { Request } from '../../../scheduler/state/model.ts'
+import { openOutward } from '../../../store/outward.ts'
+import { needsOf } from '../../../views/needs.ts'
+import { otlpSpans, type Finished, type OtlpSpan } from '../../../views/otlp.ts'
+import type { Owner } from './driver.ts'
+
+/** Requests that wait to be sent. */
+const PENDING_MAX = 100
+const TOLD_MAX = 1_000
+/** Of one message: collectors refuse those of more than some megabytes. */
+const SPANS_MAX = 2_000
+const TIMEOUT_MS = 10_000
+/** Between tries, of which there is one more. */
+const PAUSES_MS = [1_000, 5_000, 30_000] as const
+
+/** Of an answer, which is read for what it says of refused spans. */
+const ANSWER_BYTES_MAX = 64 * 1024
+
+const Answer = z.object({
+  /** Of a refusal. */
+  message: z.string().default(''),
+  /** Of an answer that is a success, but for some spans. */
+  partialSuccess: z
+    .object({
+      rejectedSpans: z.coerce.number().nonnegative().default(0),
+      errorMessage: z.string().default(''),
+    })
+    .default({ rejectedSpans: 0, errorMessage: '' }),
+})
+
+export interface TraceExportDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  /** Of this node. */
+  readonly name: string
+  readonly version: string
+}
+
+export class TraceExport implements AsyncDisposable {
+  readonly #deps: TraceExportDeps
+  readonly #url: string
+  readonly #pending: Finished[] = []
+  readonly #ending = new AbortController()
+  /** The last end of each request that was told: it may be told again, and may end again. */
+  readonly #told = new Map<string, number>()
+  #sending: Promise<void> | undefined
+  /** Spans since the start. */
+  readonly counts = { sent: 0, dropped: 0 }
+
+  /** `endpoint` is that of all signals, to which traces add their path. */
+  constructor(deps: TraceExportDeps, endpoint: string) {
+    this.#deps = deps
+    this.#url = endpoint.endsWith('/v1/traces')
+      ? endpoint
+      : `${endpoint.replace(/\/+$/, '')}/v1/traces`
+  }
+
+  /** Of a request that is told again, only a new end counts. */
+  take(owner: Pick<Owner, 'scheduler' | 'moment'>, ended: Request, ownerName: string): void {
+    const { id, user, traceparent, graph } = ended.wire
+    const { endedAtWall = 0 } = ended
+    if (user === AUDIT_USER || this.#told.get(id) === endedAtWall) return
+    remember(this.#told, id, endedAtWall, TOLD_MAX)
+    if (this.#pending.length >= PENDING_MAX) {
+      this.#drop(ended.steps.size, 'the collector is too slow')
+      return
+    }
+    const { scheduler } = owner
+    const moment = owner.moment()
+    this.#pending.push({
+      request: requestView(scheduler, ended, ownerName, moment),
+      traceparent,
+      jobs: [...ended.steps.values()].map((step) => jobView(scheduler, step, moment)),
+      needs: needsOf(graph),
+    })
+    this.#sending ??= this.#sendAll().finally(() => {
+      this.#sending = undefined
+    })
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#ending.abort(new Error('the node stops'))
+    await this.#sending
+  }
+
+  async #sendAll(): Promise<void> {
+    const dispatcher = openOutward(this.#url, {
+      ...{ connectMs: TIMEOUT_MS, headersTimeout: TIMEOUT_MS, bodyTimeout: TIMEOUT_MS },
+      connections: 1,
+    })
+    try {
+      for (let next = this.#pending.shift(); next !== undefined; next = this.#pending.shift()) {
+        const spans = otlpSpans(next)
+        for (let at = 0; at < spans.length; at += SPANS_MAX)
+          await this.#send(spans.slice(at, at + SPANS_MAX), dispatcher)
+      }
+    } finally {
+      await dispatcher.destroy()
+    }
+  }
+
+  async #send(spans: readonly OtlpSpan[], dispatcher: Dispatcher): Promise<void> {
+    const { clock, name, version } = this.#deps
+    const attribute = (key: string, stringValue: string): object => ({
+      key,
+      value: { stringValue },
+    })
+    const resource = [
+      attribute('service.name', 'mesh'),
+      attribute('service.instance.id', name),
+      attribute('service.version', version),
+    ]
+    const scopeSpans = [{ scope: { name: 'mesh', version }, spans }]
+    const body = JSON.stringify({
+      resourceSpans: [{ resource: { attributes: resource }, scopeSpans }],
+    })
+    let problem = ''
+    for (const pauseMs of [0, ...PAUSES_MS]) {
+      try {
+        await sleep(clock, pauseMs, this.#ending.signal)
+        const answer = await send(this.#url, {
+          ...{ method: 'POST', dispatcher, body, signal: this.#ending.signal },
+          headers: { 'content-type': 'application/json' },
+        })
+        const { message, partialSuccess } = await wordsOf(answer.body)
+        if (answer.statusCode < 300) {
+          const refusedCount = Math.min(spans.length, partialSuccess.rejectedSpans)
+          this.counts.sent += spans.length - refusedCount
+          if (refusedCount > 0) this.#drop(refusedCount, partialSuccess.errorMessage)
+          return
+        }
+        problem = `it answers ${answer.statusCode}${message && `: ${message}`}`
+        // What it will not take it will not take later either.
+        if (answer.statusCode < 500 && answer.statusCode !== 429) break
+      } catch (error) {
+        if (this.#ending.signal.aborted) return
+        problem = messageOf(error)
+      }
+    }
+    this.#drop(spans.length, problem)
+  }
+
+  #drop(count: number, problem: string): void {
+    this.counts.dropped += count
+    const { origin } = new URL(this.#url)
+    this.#deps.log.warn({ collector: origin, spans: count, problem }, 'a trace was not taken')
+  }
+}
+
+/** A collector need not say anything, and one behind a reverse proxy may answer with a page. */
+async function wordsOf(body: AsyncIterable<Uint8Array>): Promise<z.infer<typeof Answer>> {
+  try {
+    const bytes = await collectBytes(body, ANSWER_BYTES_MAX)
+    return Answer.parse(JSON.parse(Buffer.from(bytes).toString()))
+  } catch {
+    return Answer.parse({})
+  }
+}

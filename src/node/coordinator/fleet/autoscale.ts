@@ -1,0 +1,200 @@
+/** Switches machines on that waiting jobs need, and off when they have had nothing to do, where that is wanted. */
+import { messageOf } from '../../../base/errors.ts'
+import { localTimeIn } from '../../../base/week-hours.ts'
+import type { Pressure } from '../../../scheduler/explain/pressures.ts'
+import { isSelected, readSelector } from '../../../scheduler/match/selector.ts'
+import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
+import type { ScaleView, StoredMachine } from '../../../wire/machines.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { MachineBook } from '../../power/machine-book.ts'
+import { isStarting, stateOfMachine } from '../../power/machine-state.ts'
+import { scaleRuleAt } from '../../power/scale-policy.ts'
+import { Scaler, type Decision, type Scaled } from '../../power/scaler.ts'
+import type { Owner } from '../driver/driver.ts'
+
+/** Until it is known how long a machine takes to start. */
+const WAKE_GUESS_MS = 120_000
+/** A machine that is late is expected soon. */
+const SOON_MS = 10_000
+/** It is asked again after so long what a machine alone has. */
+const CHECKED_MS = 60_000
+/** What a machine draws that nobody has told it of: a part for all, and one for each processor. */
+const WATTS = { all: 50, each: 10 } as const
+
+export interface AutoscaleDeps {
+  readonly owner: Owner
+  readonly selfName: () => string
+  /**
+   * Why a node must stay although it has no work; undefined once all that it alone had is elsewhere. Nodes that are
+   * `resting` may be switched off at any time, and do not count.
+   */
+  readonly saveOutputs: (
+    node: PeerRecord,
+    resting: ReadonlySet<string>,
+  ) => Promise<string | undefined>
+}
+
+type FindNode = (machine: StoredMachine) => NodeEntry | undefined
+
+export class Autoscale {
+  readonly #deps: AutoscaleDeps
+  readonly #localTimeOf = localTimeIn()
+  readonly #scaler = new Scaler()
+  /** Machines whose outputs are being saved, and those where that has ended, with why they must stay on. */
+  readonly #saving = new Set<string>()
+  readonly #checked = new Map<
+    string,
+    { readonly why: string | undefined; readonly untilMs: number }
+  >()
+
+  /** Nodes that may be switched off by themselves, by peer id. */
+  #resting: ReadonlySet<string> = new Set()
+
+  constructor(deps: AutoscaleDeps) {
+    this.#deps = deps
+  }
+
+  /** Decides what is to be done with each machine. `known`: what jobs wait for, where that was asked already. */
+  decide(book: MachineBook, nodeOn: FindNode, known?: readonly Pressure[]): Decision[] {
+    const { scheduler } = this.#deps.owner
+    const { nowMs, wallMs } = this.#deps.owner.moment()
+    const vias = new Set(book.machines.map(({ via }) => via))
+    const isOff = book.machines.every(({ wake }) => !wake)
+    this.#resting = this.#restingOf(book, nodeOn)
+    const unseen: Decision[] = []
+    const scaled: Scaled[] = []
+    for (const machine of book.machines) {
+      const node = nodeOn(machine)
+      if (node === undefined)
+        unseen.push({ machine: machine.name, action: null, why: 'no node was seen on it yet' })
+      else scaled.push(this.#scaledOf(machine, node, { book, vias, isOff, nowMs, wallMs }))
+    }
+    const isAsked = scaled.some(({ state }) => state === 'off')
+    const pressures = known ?? (isAsked ? scheduler.explainer.pressures(nowMs) : [])
+    const { rule } = scaleRuleAt(book.scale, this.#localTimeOf(wallMs))
+    return [...this.#scaler.look(scaled, pressures, rule, nowMs), ...unseen]
+  }
+
+  /** Whether the machine may be switched off now. What it alone has is saved before, which may take a while. */
+  isFree({ name }: StoredMachine, node: NodeEntry): boolean {
+    const known = this.#checked.get(name)
+    if (known !== undefined) return known.why === undefined
+    if (this.#saving.has(name)) return false
+    this.#saving.add(name)
+    void this.#deps
+      .saveOutputs(node.record, this.#resting)
+      .catch(messageOf)
+      .then((why) => {
+        this.#saving.delete(name)
+        this.#checked.set(name, { why, untilMs: this.#deps.owner.moment().nowMs + CHECKED_MS })
+      })
+    return false
+  }
+
+  view(book: MachineBook, nodeOn: FindNode): ScaleView {
+    const { scheduler } = this.#deps.owner
+    const { nowMs, wallMs } = this.#deps.owner.moment()
+    const pressures = scheduler.explainer.pressures(nowMs)
+    let wantedCpus = 0
+    for (const { allocated } of scheduler.nodes.values()) wantedCpus += allocated.cpus
+    for (const { cpus } of pressures) wantedCpus += cpus
+    return {
+      ...book.scale,
+      holds: scaleRuleAt(book.scale, this.#localTimeOf(wallMs)).holds,
+      machines: this.decide(book, nodeOn, pressures).map(({ machine: name, action, why }) => {
+        const machine = book.find(name)
+        const { wake, sleep } = machine
+        const state = stateOfMachine(machine, nodeOn(machine)?.connected === true)
+        return { name, state, wake, sleep, action, why }
+      }),
+      wantedCpus: Math.ceil(wantedCpus),
+    }
+  }
+
+  #scaledOf(
+    machine: StoredMachine,
+    node: NodeEntry,
+    {
+      book,
+      vias,
+      isOff,
+      nowMs,
+      wallMs,
+    }: {
+      readonly book: MachineBook
+      readonly vias: ReadonlySet<string | undefined>
+      /** No machine is switched on by itself: it is only told what would be done. */
+      readonly isOff: boolean
+      readonly nowMs: number
+      readonly wallMs: number
+    },
+  ): Scaled {
+    const { name, wokenWallMs, watts } = machine
+    const next = book.nextOf(name)
+    const wakeMs = machine.wakeMs ?? WAKE_GUESS_MS
+    const known = stateOfMachine(machine, node.connected)
+    const isWaking = known === 'waking' || (known === 'off' && isStarting(machine, next))
+    if ((this.#checked.get(name)?.untilMs ?? 0) <= nowMs) this.#checked.delete(name)
+    const held =
+      machine.broken ??
+      (next === undefined ? undefined : `"${next.action}" is ordered`) ??
+      this.#drainOf(machine, node) ??
+      (known === 'on' ? (this.#dutyOf(node, vias) ?? this.#checked.get(name)?.why) : undefined) ??
+      (known === 'off' && !machine.wake && !isOff ? 'it is switched by hand' : undefined)
+    return {
+      ...{ name, node, wakeMs, held },
+      state: isWaking ? 'waking' : known,
+      watts: watts ?? WATTS.all + WATTS.each * node.capacity.cpus,
+      comesInMs: Math.max(SOON_MS, (wokenWallMs ?? wallMs) + wakeMs - wallMs),
+    }
+  }
+
+  /** What somebody has drained stays as it is. */
+  #drainOf({ drain }: StoredMachine, node: NodeEntry): string | undefined {
+    const found = this.#deps.owner.scheduler.drains
+      .active()
+      .find(({ selector }) => selector !== drain && isSelectedBy(selector, node))
+    return found === undefined ? undefined : `drained by ${found.by}`
+  }
+
+  /** Where no machine is switched off by itself, it is told what would be done if all were. */
+  #restingOf({ machines }: MachineBook, nodeOn: FindNode): ReadonlySet<string> {
+    const isTold = machines.every(({ sleep }) => !sleep)
+    return new Set(
+      machines.flatMap((machine) => {
+        const { record } = (machine.sleep || isTold ? nodeOn(machine) : undefined) ?? {}
+        const mayRest = record?.roles.includes('worker') && record.name !== this.#deps.selfName()
+        return record !== undefined && mayRest ? [record.peerId] : []
+      }),
+    )
+  }
+
+  /** A store node may sleep when another one stays on, which is given what only this one has. */
+  #storeDutyOf({ peerId, roles }: PeerRecord): string | undefined {
+    if (!roles.includes('store')) return undefined
+    if (!roles.includes('worker')) return 'it keeps blobs for others: it has the role store alone'
+    const stores = this.#deps.owner.scheduler.stores()
+    return stores.some((other) => other.peerId !== peerId && !this.#resting.has(other.peerId))
+      ? undefined
+      : 'it keeps blobs for others, and no other store node stays on: give the root the role store'
+  }
+
+  /** Why a node without jobs is needed all the same. */
+  #dutyOf(node: NodeEntry, vias: ReadonlySet<string | undefined>): string | undefined {
+    const { name } = node.record
+    const { policy } = node
+    if (!node.connected) return 'its node is not connected'
+    if (name === this.#deps.selfName()) return 'it is the root'
+    if (vias.has(name)) return 'it switches other machines'
+    if (node.bundle !== undefined) return 'other nodes are below it'
+    const storeDuty = this.#storeDutyOf(node.record)
+    if (storeDuty !== undefined) return storeDuty
+    if (policy !== undefined && policy.cpus < policy.of) return policy.reason
+    return undefined
+  }
+}
+
+function isSelectedBy(selector: string, node: NodeEntry): boolean {
+  const terms = readSelector(selector)
+  return terms !== undefined && isSelected(terms, node)
+}

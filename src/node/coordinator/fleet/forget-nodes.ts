@@ -1,0 +1,66 @@
+/** `mesh nodes forget`: nodes that will not come back are no longer listed, and names of revoked ones are free. */
+import { MeshError } from '../../../base/errors.ts'
+import { nearest } from '../../../base/nearest.ts'
+import { ForgetOrder, type Forgotten } from '../../../wire/api.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import type { MembersApi } from './members-api.ts'
+import type { Owner } from '../driver/driver.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+
+/** Throws MESH0601 for an unknown name, and MESH0604 for a node that is there. */
+export async function forgetNodes(
+  owner: Owner,
+  members: Pick<MembersApi, 'forget' | 'has'>,
+  call: UserCall,
+): Promise<Forgotten> {
+  const { name } = parseWith(ForgetOrder, bodyOf(call), 'order to forget a node')
+  const { nodes } = owner.scheduler
+  const known = [...nodes.values()]
+  const meant = known.filter(({ peerId, record }) => record.name === name || peerId === name)
+  if (meant.length === 0) {
+    // A machine below a relay is not listed for long after it has gone.
+    if (await members.forget([name])) {
+      await endDrains(owner, [name], byOf(call))
+      return { nodes: [name], members: [] }
+    }
+    const [close] = nearest(
+      name,
+      known.map(({ record }) => record.name),
+    )
+    throw new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, {
+      hints: [close === undefined ? 'list them: mesh nodes' : `did you mean "${close}"?`],
+    })
+  }
+  const away = meant.filter(({ connected }) => !connected)
+  if (away.length === 0)
+    throw new MeshError('MESH0604', `${name} is connected, and would be listed again at once`, {
+      hints: [
+        `let it finish and take nothing new: mesh drain ${name}`,
+        `cut it off: mesh nodes revoke ${name}`,
+      ],
+    })
+  await owner.applyDurably({ type: 'forget', peerIds: away.map(({ peerId }) => peerId) })
+  if (away.some(({ peerId }) => nodes.has(peerId)))
+    throw new MeshError('MESH0604', `what ${name} ran is not given up yet`, {
+      hints: ['try again in half a minute'],
+    })
+  const names = away.map(({ record }) => record.name)
+  await members.forget(names)
+  const staying = away.filter(({ peerId }) => members.has(peerId))
+  const kept = new Set(staying.map(({ record }) => record.name))
+  await endDrains(
+    owner,
+    names.filter((one) => !kept.has(one)),
+    byOf(call),
+  )
+  return { nodes: names, members: staying.map(({ record }) => record.name) }
+}
+
+/** What was said of a machine that is gone for good does not hold for the next one of its name. */
+export async function endDrains(owner: Owner, names: readonly string[], by: string): Promise<void> {
+  const { nodes, drains } = owner.scheduler
+  const present = new Set([...nodes.values()].map(({ record }) => record.name))
+  for (const { selector } of drains.active())
+    if (names.includes(selector) && !present.has(selector))
+      await owner.applyDurably({ type: 'lever', lever: { kind: 'undrain', selector }, by })
+}

@@ -1,0 +1,294 @@
+/** The part of the owner's API that is about members and join tokens: see wire/trust/members.ts. */
+import { isIP } from 'node:net'
+import { MeshError } from '../../../base/errors.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import { encodeJoinToken, type RootAddress } from '../../../wire/trust/join-token.ts'
+import {
+  RevokeOrder,
+  TokenOrder,
+  TokenQuery,
+  type MemberView,
+  type Revoked,
+  type StoredMember,
+  type StoredToken,
+  type TokenMade,
+  type TokenView,
+  type WhoAmI,
+} from '../../../wire/trust/members.ts'
+import { operationsOf, type Role } from '../../../wire/trust/roles.ts'
+import { seal } from '../../../wire/trust/sealed-box.ts'
+import { shortId } from '../../../wire/trust/short-id.ts'
+import { distrustedBy, restartedFrom } from '../../../scheduler/explain/revocation-view.ts'
+import { forOthers } from '../../links/own-hosts.ts'
+import {
+  isLoopback,
+  needsInterface,
+  parseHostPort,
+  parseListenAddress,
+} from '../../config/config-values.ts'
+import { urlOfPath } from '../calls/api-path.ts'
+import type { Owner } from '../driver/driver.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { revokedEvent } from '../driver/follow-revocations.ts'
+import type { Principal } from '../../trust/principals.ts'
+import type { Registrar } from '../../trust/registrar.ts'
+import type { SecretStore } from '../../trust/secret-store.ts'
+import { stateOf } from '../../trust/token-state.ts'
+import type { Trust } from '../../trust/trust.ts'
+
+/** Of those that a token tells: it is copied by hand at times. */
+const PLACES_MAX = 2
+/** A machine fetches its system and starts within this time. */
+const MACHINE_TOKEN_MS = 3600_000
+
+export interface MembersApiDeps {
+  readonly trust: Trust
+  readonly secrets?: Pick<SecretStore, 'disown'> | undefined
+  readonly wallMs: () => number
+  /** Where this node is reached: multiaddrs, and its URL; empty where it does not listen. */
+  readonly addresses: () => readonly string[]
+  readonly http: () => string
+  /** All hosts at which that URL can be reached, the best one first. */
+  readonly hosts?: () => readonly string[]
+  /** Whether this node was started to be reached from other machines, whatever addresses its own machine has now. */
+  readonly isForOthers?: { readonly nodes: boolean; readonly http: boolean } | undefined
+  readonly self: { readonly name: string; readonly peerId: string }
+  /** Of the key that this node shows in TLS: see TlsIdentity. */
+  readonly tlsPin: string
+}
+
+export class MembersApi {
+  readonly #deps: MembersApiDeps
+
+  constructor(deps: MembersApiDeps) {
+    this.#deps = deps
+  }
+
+  whoami({ user, roles, tags }: Principal): WhoAmI {
+    const { trust, self } = this.#deps
+    const mesh = trust.book === undefined ? null : shortId(trust.book.mesh)
+    const rights = { roles: [...roles], tags: [...tags], may: operationsOf(roles) }
+    return { user, root: self.name, mesh, ...rights }
+  }
+
+  tokens(): TokenView[] {
+    return this.#desk.tokens.map((token) => this.#tokenView(token))
+  }
+
+  async createToken(call: UserCall): Promise<TokenMade> {
+    const order = parseWith(TokenOrder, bodyOf(call), 'join token')
+    const query = Object.fromEntries(urlOfPath(call.path).searchParams)
+    const { key } = parseWith(TokenQuery, query, 'key that a join token is sealed for')
+    const places = this.#named(order) ?? this.#places()
+    const { token, secret } = await this.#desk.createToken(order, byOf(call))
+    const { roles, notAfterWallMs } = token
+    const { peerId } = this.#deps.self
+    const text = encodeJoinToken({ root: peerId, secret, roles, notAfterWallMs, places })
+    const sealed = seal(Buffer.from(text), Buffer.from(key, 'base64url'))
+    return {
+      ...this.#tokenView(token),
+      sealed: Buffer.from(sealed).toString('base64'),
+      mesh: shortId(this.#deps.trust.book?.mesh ?? ''),
+      notices: noticesOf(order.roles, places, {
+        isNamed: order.addresses !== undefined,
+        isForOthers: this.#deps.isForOthers,
+      }),
+      ...this.#install(places),
+    }
+  }
+
+  /** The token by which one machine joins that starts from the network. */
+  async machineToken(machine: string, by: string): Promise<string> {
+    const order = {
+      roles: ['worker'] as const,
+      tags: [],
+      ttlMs: MACHINE_TOKEN_MS,
+      uses: 1,
+      machine,
+    }
+    const { token, secret } = await this.#desk.createToken(order, by)
+    const { roles, notAfterWallMs } = token
+    const { peerId } = this.#deps.self
+    return encodeJoinToken({ root: peerId, secret, roles, notAfterWallMs, places: this.#places() })
+  }
+
+  async revokeToken(id: string, call: UserCall): Promise<TokenView> {
+    return this.#tokenView(await this.#desk.revokeToken(id, byOf(call)))
+  }
+
+  members(): MemberView[] {
+    return this.#desk.members.map((member) => this.#memberView(member))
+  }
+
+  /** Resolves when it is durable, and what the member ran or made is on its way to be made elsewhere. Throws MESH0503 or MESH0505 for a revocation that holds but is not stored. */
+  async revoke(
+    name: string,
+    call: UserCall,
+    owner: Pick<Owner, 'applyDurably' | 'scheduler'>,
+  ): Promise<Revoked> {
+    const order = parseWith(RevokeOrder, bodyOf(call), 'revocation')
+    const desk = this.#desk
+    const member = desk.find(name)
+    if (member.holder === this.#deps.self.peerId)
+      throw new MeshError(
+        'MESH0604',
+        `${member.name} is the root of this mesh: it cannot be revoked`,
+      )
+    const { reason, sinceWallMs, rebuild } = order
+    const revocation = await desk.revoke(member, { reason, sinceWallMs, by: byOf(call) })
+    // On a full disk the journal waits for room, and the user is told first.
+    const applied = owner.applyDurably({ ...revokedEvent(revocation), rebuild })
+    await this.#deps.trust.checkStored(
+      `${member.name} is revoked and the connected members are told`,
+    )
+    await applied
+    const { state } = owner.scheduler
+    const tokens = desk.tokensOf(member).filter(({ revokedBy }) => revokedBy !== undefined)
+    return {
+      member: this.#memberView(member),
+      tokens: tokens.map(({ id }) => id),
+      restarted: restartedFrom(state, member.holder),
+      ...distrustedBy(state, member.holder, revocation.sinceWallMs),
+    }
+  }
+
+  /** Also those that are revoked, until they are forgotten. */
+  has(peerId: string): boolean {
+    const { registrar } = this.#deps.trust
+    return registrar?.members.some(({ holder }) => holder === peerId) === true
+  }
+
+  /** Revoked and ephemeral members of these names; false where there are none. */
+  async forget(names: readonly string[]): Promise<boolean> {
+    const { registrar, book } = this.#deps.trust
+    for (const { holder, name } of registrar?.members ?? [])
+      if (names.includes(name) && book?.revocationOf(holder) !== undefined)
+        await this.#deps.secrets?.disown(name)
+    return (await registrar?.forget(({ name }) => names.includes(name))) ?? false
+  }
+
+  get #desk(): Registrar {
+    const { registrar } = this.#deps.trust
+    if (registrar !== undefined) return registrar
+    throw new MeshError('MESH0604', `${this.#deps.self.name} is not the root of a mesh`, {
+      hints: ['ask at the root, or at a node that reaches it'],
+    })
+  }
+
+  /**
+   * The addresses that the token order names, such as a DNS name, or an address that a router forwards. Throws
+   * MESH0002.
+   */
+  #named({ addresses = [], roles }: TokenOrder): RootAddress[] | undefined {
+    if (addresses.length === 0) return undefined
+    const own = this.#places()
+    const portOf = (at: 1 | 2): number => own.find((place) => place[at] !== 0)?.[at] ?? 0
+    return addresses.map((text): RootAddress => {
+      const isBare = text.includes(':') && !text.startsWith('[')
+      const address = parseHostPort(text) ?? parseHostPort(isBare ? `[${text}]:0` : `${text}:0`)
+      if (address === undefined || address.host === '::')
+        throw new MeshError(
+          'MESH0002',
+          `--address ${text}: expected HOST or HOST:PORT such as root.lan:7421 or [fd00::7]:7421`,
+        )
+      if (needsInterface(address.host))
+        throw new MeshError(
+          'MESH0002',
+          `--address ${text}: other machines cannot use a link-local address`,
+        )
+      const [nodes, https] = [portOf(1), portOf(2)]
+      if (address.port === 0) return [address.host, nodes, https]
+      return isForPeople(roles)
+        ? [address.host, nodes, address.port]
+        : [address.host, address.port, https]
+    })
+  }
+
+  #install(places: readonly RootAddress[]): Pick<TokenMade, 'install'> {
+    const [host, , port] = places.find(([, , https]) => https !== 0) ?? []
+    if (host === undefined) return {}
+    const name = host.includes(':') ? `[${host}]` : host
+    return { install: { url: `https://${name}:${port}/install/`, pin: this.#deps.tlsPin } }
+  }
+
+  /** Addresses that other machines reach come first. */
+  #places(): RootAddress[] {
+    const { addresses, http } = this.#deps
+    const places = new Map<string, [nodes: number, https: number]>()
+    const hosts = this.#deps.hosts?.() ?? []
+    for (const multiaddr of addresses()) {
+      const address = parseListenAddress(multiaddr.replace(/\/p2p\/.*$/, ''))
+      if (address !== undefined) places.set(address.host, [address.port, 0])
+    }
+    const https = parseHostPort(http())
+    if (https !== undefined)
+      for (const host of new Set([https.host, ...hosts]))
+        if (!needsInterface(host)) places.set(host, [places.get(host)?.[0] ?? 0, https.port])
+    if (places.size === 0)
+      throw new MeshError('MESH0604', 'the root listens nowhere: nobody could use a join token', {
+        hints: ['start it with --listen :7421 --http :7420'],
+      })
+    const all = [...places].map(([host, ports]): RootAddress => [host, ...ports])
+    return forOthers(all, ([host]) => host, hosts)
+      .toSorted((a, b) => rankOf(a) - rankOf(b))
+      .slice(0, PLACES_MAX)
+  }
+
+  #tokenView(token: StoredToken): TokenView {
+    const { id, roles, tags, by, atWallMs, notAfterWallMs, usesMax, useCount, uses } = token
+    return {
+      id,
+      roles,
+      tags,
+      by,
+      createdAt: isoOf(atWallMs),
+      expiresAt: isoOf(notAfterWallMs),
+      uses: { max: usesMax, count: useCount },
+      usedBy: uses.map((use) => ({ name: use.name, at: isoOf(use.atWallMs) })),
+      state: stateOf(token, this.#deps.wallMs()),
+    }
+  }
+
+  #memberView({ holder, name, roles, tags, joinedAtWallMs, notAfterWallMs }: StoredMember) {
+    const revocation = this.#deps.trust.book?.revocationOf(holder)
+    const view: MemberView = {
+      name,
+      peerId: holder,
+      roles,
+      tags,
+      joinedAt: isoOf(joinedAtWallMs),
+      expiresAt: isoOf(notAfterWallMs),
+    }
+    if (revocation === undefined) return view
+    const { by, reason, atWallMs, sinceWallMs } = revocation
+    return { ...view, revoked: { by, reason, at: isoOf(atWallMs), since: isoOf(sinceWallMs) } }
+  }
+}
+
+const isoOf = (wallMs: number): string => new Date(wallMs).toISOString()
+
+/** IPv4 before IPv6, this machine alone last. */
+const rankOf = ([host]: RootAddress): number =>
+  (isLoopback(host) ? 4 : 0) + (isIP(host) === 6 ? 1 : 0)
+
+/** People come in by HTTPS, machines by the port for nodes. */
+const isForPeople = (roles: readonly Role[]): boolean =>
+  roles.every((role) => role === 'client' || role === 'operator')
+
+/** Who names a loopback address has a port of this machine forwarded. */
+function noticesOf(
+  roles: readonly Role[],
+  places: readonly RootAddress[],
+  { isNamed, isForOthers }: { readonly isNamed: boolean } & Pick<MembersApiDeps, 'isForOthers'>,
+): string[] {
+  const isReached = ([host, nodes, https]: RootAddress): boolean =>
+    (isNamed || !isLoopback(host)) && (isForPeople(roles) ? https : nodes) !== 0
+  if (places.some(isReached)) return []
+  const isStartedSo = isForPeople(roles) ? isForOthers?.http : isForOthers?.nodes
+  if (isStartedSo === true)
+    return [
+      'only this machine reaches the root, for it has no address in a network: connect it, or name the address that others use with --address',
+    ]
+  const flag = isForPeople(roles) ? '--http :7420' : '--listen :7421 --http :7420'
+  return [`only this machine reaches the root: for others to use the token, start it with ${flag}`]
+}

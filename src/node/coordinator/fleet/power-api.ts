@@ -1,0 +1,247 @@
+/** The part of the owner's API that is about machines which can be switched: see wire/machines.ts. */
+import { MeshError, messageOf } from '../../../base/errors.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import {
+  MachineOrder,
+  PowerOrder,
+  PowerReport,
+  ScaleOrder,
+  BootOrder,
+  JOIN_TOKEN,
+  ProvisionOrder,
+  type MachineView,
+  type PowerTask,
+  type PowerView,
+  type PowerWork,
+  type ScaleView,
+  type StoredCommand,
+  type StoredMachine,
+} from '../../../wire/machines.ts'
+import { NodeName } from '../../../wire/names.ts'
+import { sealReleased } from '../../../wire/trust/secrets.ts'
+import { stateOfMachine } from '../../power/machine-state.ts'
+import type { Due, MachineBook } from '../../power/machine-book.ts'
+import { SHUTDOWN_MS } from '../../power/obey.ts'
+import { parsePower } from '../../power/power-address.ts'
+import type { SecretStore } from '../../trust/secret-store.ts'
+import { ENDING, MachineKeeper, SCALER, type KeeperDeps } from './machine-controller.ts'
+import type { MembersApi } from './members-api.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+
+/** What switches these machines can ask their system to shut down. */
+const ASKS_SYSTEM = /^(?:ipmi|redfish|virsh):/
+
+export interface PowerApiDeps extends KeeperDeps {
+  readonly secrets: SecretStore | undefined
+  readonly members: Pick<MembersApi, 'machineToken'>
+  /** Throws MESH0601 where a node does not have these programs for machines. */
+  readonly checkPower: (node: string, programs: readonly string[]) => Promise<void>
+}
+
+export class PowerApi {
+  readonly #deps: PowerApiDeps
+  readonly #keeper: MachineKeeper
+
+  constructor(deps: PowerApiDeps) {
+    this.#deps = deps
+    this.#keeper = new MachineKeeper(deps)
+  }
+
+  /** At each heartbeat. */
+  beat(): Promise<void> {
+    return this.#keeper.beat()
+  }
+
+  /** Jobs have begun to wait. */
+  jobsWait(): void {
+    this.#keeper.jobsWait()
+  }
+
+  get #book(): MachineBook {
+    return this.#keeper.book
+  }
+
+  machines(): MachineView[] {
+    const nodeOn = this.#keeper.nodesHere()
+    return this.#book.machines.map((machine) => this.#view(machine, nodeOn(machine)))
+  }
+
+  machine(name: string): MachineView {
+    return this.#view(this.#book.find(name))
+  }
+
+  async put(name: string, call: UserCall): Promise<MachineView> {
+    const order = parseWith(MachineOrder, bodyOf(call), 'machine')
+    const meant = parseWith(NodeName, name, 'name of a machine')
+    const address = parsePower(order.power)
+    const programs = [
+      ...(address.kind === 'script' ? [address.name] : []),
+      ...(order.console === undefined ? [] : [order.console]),
+    ]
+    const book = this.#book
+    if (programs.length > 0)
+      await this.#deps.checkPower(order.via ?? this.#deps.selfName(), programs)
+    return this.#view(await book.put(meant, order, byOf(call)))
+  }
+
+  remove(name: string): Promise<MachineView> {
+    return this.#keeper.alone(async () => {
+      const view = this.#view(this.#book.find(name))
+      await this.#keeper.giveBack(name)
+      await this.#book.remove(name)
+      return view
+    })
+  }
+
+  async clear(name: string): Promise<MachineView> {
+    return this.#view(await this.#book.change(name, { broken: null, isOn: null }))
+  }
+
+  commands(): PowerView[] {
+    return this.#book.commands.map((command) => this.#commandView(command))
+  }
+
+  order(call: UserCall): Promise<PowerView[]> {
+    const order = parseWith(PowerOrder, bodyOf(call), 'order for machines')
+    return this.#keeper.alone(() => this.#given(order, byOf(call)))
+  }
+
+  async #given(...order: Parameters<MachineKeeper['order']>): Promise<PowerView[]> {
+    return (await this.#keeper.order(...order)).map((command) => this.#commandView(command))
+  }
+
+  scale(): ScaleView {
+    return this.#keeper.scale()
+  }
+
+  async setScale(call: UserCall): Promise<ScaleView> {
+    await this.#book.setScale(parseWith(ScaleOrder, bodyOf(call), 'order for machines'))
+    return this.scale()
+  }
+
+  /** From now on the machine starts from the network, out of an image, and joins as a node of its name. */
+  async provision(name: string, call: UserCall): Promise<PowerView[]> {
+    const { image } = parseWith(ProvisionOrder, bodyOf(call), 'order for a machine')
+    if (image !== null) this.#keeper.startOf(image)
+    return await this.#keeper.alone(async () => {
+      await this.#book.change(name, { image })
+      const action = image === null ? 'cycle' : 'provision'
+      return await this.#given({ machines: [name], action, force: false }, byOf(call))
+    })
+  }
+
+  /** The machine starts another of its systems, once. */
+  async boot(name: string, call: UserCall): Promise<PowerView[]> {
+    const { entry } = parseWith(BootOrder, bodyOf(call), 'order for a machine')
+    return await this.#keeper.alone(async () => {
+      if (this.#keeper.nodesHere()(this.#book.find(name))?.connected !== true)
+        throw new MeshError('MESH0604', `no node is there on ${name}, which knows its boot loader`)
+      return await this.#given(
+        { machines: [name], action: 'boot', force: false },
+        byOf(call),
+        entry,
+      )
+    })
+  }
+
+  /** To the node that has signed the question: what it is to do with the machines beside it. */
+  work(call: UserCall): Promise<PowerWork> {
+    const report = parseWith(PowerReport, bodyOf(call), 'report on machines')
+    return this.#keeper.alone(() => this.#work(report, call.principal))
+  }
+
+  async #work(
+    { key, isLeaving, ...report }: PowerReport,
+    { user, tags }: UserCall['principal'],
+  ): Promise<PowerWork> {
+    const free = await this.#keeper.free()
+    this.#keeper.partFrom(report.ended)
+    await this.#keeper.hearConsoles(report.consoles, user)
+    const { due, againMs } = await this.#book.take(
+      report,
+      (command) => this.#keeper.nodeFor(command) === user,
+      ({ action, machine, isForced }) =>
+        !isLeaving && (!ENDING.has(action) || isForced || free.has(machine)),
+    )
+    const allowed = user === this.#deps.selfName() ? ('all' as const) : tags
+    const tasks: PowerTask[] = []
+    for (const one of due)
+      try {
+        tasks.push(await this.#task(one, { name: user, tags: allowed, key }))
+      } catch (error) {
+        await this.#book.fail(one.command, messageOf(error))
+      }
+    return { tasks, againMs }
+  }
+
+  async #task(
+    { command, machine, isAgain }: Due,
+    to: { readonly name: string; readonly tags: readonly string[] | 'all'; readonly key: string },
+  ): Promise<PowerTask> {
+    const { name, power, user, outlet, secret, by, macs, console } = machine
+    const { id, action, isForced, start, entry } = command
+    const task = {
+      ...{ id, action, isForced, isAgain, machine: { name, macs, power, user, outlet, console } },
+      ...(start === null ? {} : { start }),
+      ...(entry === null ? {} : { entry }),
+    }
+    const released =
+      secret === undefined
+        ? []
+        : (this.#deps.secrets?.release([secret], { ...to, users: [by] }) ?? [])
+    if (start !== null) {
+      const token = await this.#deps.members.machineToken(name, by)
+      released.push({ name: JOIN_TOKEN, value: Buffer.from(token) })
+    }
+    if (released.length === 0) return task
+    return { ...task, sealed: sealReleased(released, to.key) }
+  }
+
+  #commandView(command: StoredCommand): PowerView {
+    const { id, machine, action, by, state, atWallMs, endedWallMs } = command
+    return {
+      ...{ id, machine, action, by, state },
+      at: new Date(atWallMs).toISOString(),
+      endedAt: endedWallMs === null ? null : new Date(endedWallMs).toISOString(),
+      note: [command.note || this.#delayOf(command), this.#nextOf(command)]
+        .filter(Boolean)
+        .join('; '),
+    }
+  }
+
+  /** What else will be done with a machine that somebody has switched off. */
+  #nextOf({ machine, action, state, by }: StoredCommand): string {
+    return state === 'done' && action === 'off' && by !== SCALER && this.#book.find(machine).wake
+      ? `on again when it is needed, unless: mesh autoscale off ${machine}`
+      : ''
+  }
+
+  /** Why a command takes long, in its usual course. */
+  #delayOf({ id, machine, action, state, isForced }: StoredCommand): string {
+    const { power, drain, isOn } = this.#book.find(machine)
+    const next = this.#book.nextOf(machine)
+    if (state === 'waiting' && next !== undefined && next.id !== id)
+      return `it comes after ${next.action}, which is ${next.state}`
+    const isEmptied = drain !== null && !isForced && isOn !== false
+    if (state === 'waiting' && ENDING.has(action) && isEmptied)
+      return 'its node finishes what it runs'
+    return state === 'running' && action === 'off' && !isForced && ASKS_SYSTEM.test(power)
+      ? `its system has ${SHUTDOWN_MS / 1000} s to shut down`
+      : ''
+  }
+
+  #view(machine: StoredMachine, node = this.#keeper.nodesHere()(machine)): MachineView {
+    const { name, power, user, outlet, secret, macs, by, atWallMs, broken } = machine
+    const { wake, sleep, watts, wakeMs, image, console } = machine
+    const next = this.#book.nextOf(name)
+    return {
+      ...{ name, power, user, outlet, secret, macs: [...macs] },
+      ...{ wake, sleep, watts, wakeMs, image, console },
+      via: this.#keeper.nodeBeside(name),
+      state: stateOfMachine(machine, node?.connected === true),
+      node: node?.record.name ?? null,
+      note: broken ?? (next === undefined ? '' : `${next.action}: ${next.state}`),
+      ...{ by, at: new Date(atWallMs).toISOString() },
+    }
+  }
+}

@@ -1,0 +1,446 @@
+/**
+ * The journal of an owner in Level: facts in order, synced before anything that depends on them leaves.
+ *
+ * Keys are generation and sequence number. Compaction writes what is still needed as the next generation and then
+ * deletes the old one; a reader seeks straight to its generation, so it never walks over deleted keys.
+ *
+ * LevelDB drops data that it cannot read without reporting an error. So the facts are numbered without gaps, and a mark
+ * in a file beside the database has the number of the last fact and a checksum of all facts: a replay detects which
+ * facts are missing.
+ */
+import { existsSync } from 'node:fs'
+import { readFile, rename, rm } from 'node:fs/promises'
+import { join } from 'node:path'
+import type { Logger } from 'pino'
+import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
+import { isDamage, openLevel, type Database } from '../../../store/open-level.ts'
+import { LevelHealer } from '../../../store/level-healer.ts'
+import { decodeObject, encodeEach, encodeObject } from '../../../wire/cbor.ts'
+import { Fact, unknownFactType } from '../../../wire/facts.ts'
+import { Evidence } from './evidence.ts'
+import {
+  encodeMeta,
+  FACTS_END,
+  generationOf,
+  JOURNAL_FORMAT,
+  keyOf,
+  META,
+  NewGeneration,
+  sequenceOf,
+} from './generation.ts'
+import { MarkFile } from './mark.ts'
+import { Tally, type Loss } from './tally.ts'
+
+const READ_AT_ONCE = 1000
+/** What a compaction reads at a time: facts for some milliseconds of work. */
+const COMPACT_READ_BYTES = 64 * 1024
+/** Facts that a compaction copies while nothing is appended. */
+const LAST_COPIED_MAX = 1000
+/** How many reasons are logged for one damaged journal. */
+const REASONS_MAX = 10
+
+export interface Journal extends AsyncDisposable {
+  /**
+   * All facts that can be read, oldest first. After the last fact the journal is repaired if it was damaged, and
+   * `problems` reports the damage. Throws MESH0106 when a newer version wrote some of the facts.
+   */
+  replay(): AsyncIterable<Fact>
+  /** Resolves when the facts are on disk. Callers wait for one append before the next. */
+  append(facts: readonly Fact[]): Promise<void>
+  /**
+   * Keeps only the facts that `isNeeded` says, and puts `more` after them. Facts may be appended meanwhile: they follow
+   * `more`, all of them.
+   */
+  compact(isNeeded: (fact: Fact) => boolean, more?: Iterable<Fact>): Promise<void>
+  /** Facts since the last compaction, kept ones included. */
+  readonly length: number
+  /**
+   * Reports of facts that the journal has lost, now or earlier, until a person removes the damaged files that were
+   * kept.
+   */
+  readonly problems: () => string[]
+}
+
+/**
+ * Opens or makes the journal in a directory. Throws MESH0105 when another process has it open, MESH0106 when a newer version wrote it, MESH0109 when nothing of
+ * it can be read.
+ */
+export async function openJournal(
+  options: { readonly directory: string },
+  deps: { readonly log?: Logger } = {},
+): Promise<Journal> {
+  const { directory } = options
+  // A crash happened between the two steps that replace a damaged journal by the repaired one.
+  if (!existsSync(directory) && existsSync(mendedOf(directory)))
+    await rename(mendedOf(directory), directory)
+  await rm(brokenOf(directory), { recursive: true, force: true })
+  const evidence = new Evidence(directory)
+  await evidence.take()
+  try {
+    const journal = new LevelJournal(await openFiles(directory), evidence, deps.log)
+    await journal.open()
+    return journal
+  } catch (error) {
+    await evidence.drop()
+    throw error
+  }
+}
+
+const mendedOf = (directory: string): string => `${directory}.mended`
+const brokenOf = (directory: string): string => `${directory}.broken`
+
+interface Files {
+  readonly db: Database
+  readonly mark: MarkFile
+}
+
+async function openFiles(directory: string): Promise<Files> {
+  const db = await openLevel({
+    directory,
+    holds: 'the journal of accepted requests',
+    without: 'the node then starts and has forgotten its requests; outputs and results are kept',
+  })
+  try {
+    return { db, mark: await MarkFile.open(join(directory, 'mark')) }
+  } catch (error) {
+    await db.close()
+    throw error
+  }
+}
+
+class LevelJournal implements Journal {
+  readonly #evidence: Evidence
+  readonly #log: Logger | undefined
+  #files: Files
+  #healer: LevelHealer
+  #generation = 1
+  /** The tally of all facts of the current generation. */
+  #tally = new Tally()
+  /** Why LevelDB could not read some of its tables. */
+  readonly #failures: string[] = []
+  problems: () => string[] = () => []
+  /** The last write that was asked for. */
+  #turn: Promise<void> = Promise.resolve()
+  readonly #lifetime = new AbortController()
+  #compaction: Promise<void> | undefined
+  /** A compaction has not come to its end, so that facts of the next generation are there. */
+  #isHalfCompacted = false
+
+  constructor(files: Files, evidence: Evidence, log: Logger | undefined) {
+    this.#files = files
+    this.#healer = new LevelHealer(files.db)
+    this.#evidence = evidence
+    this.#log = log
+  }
+
+  get length(): number {
+    return this.#tally.count
+  }
+
+  async open(): Promise<void> {
+    try {
+      await this.#findGeneration()
+      this.problems = await this.#evidence.reports()
+    } catch (error) {
+      await this.#close()
+      throw error
+    }
+  }
+
+  async #findGeneration(): Promise<void> {
+    const { db, mark } = this.#files
+    const meta = Buffer.from((await this.#tryTo(() => db.get(META))) ?? '').toString()
+    const [format = 0, named = 0] = meta.split(' ').map(Number)
+    if (format > JOURNAL_FORMAT)
+      throw new MeshError(
+        'MESH0106',
+        `the journal has format ${format}, this version knows up to ${JOURNAL_FORMAT}`,
+        { where: db.location },
+      )
+    const firstFrom = async (generation: number): Promise<number | undefined> => {
+      const range = { gte: keyOf(generation, 0), lt: FACTS_END, limit: 1 }
+      const [key] = (await this.#tryTo(() => db.keys(range).all())) ?? []
+      return key === undefined ? undefined : generationOf(key)
+    }
+    // If the named generation has no facts and another generation has some, the name was lost with a damaged block.
+    this.#generation =
+      named > 0 && (await firstFrom(named)) === named
+        ? named
+        : ((await firstFrom(0)) ?? mark.found?.generation ?? (named || 1))
+    if (this.#failures.length > 0) return
+    if (this.#generation !== named) await db.put(META, encodeMeta(this.#generation), { sync: true })
+    // Removes the facts that a crash left of an unfinished compaction, or of a finished one whose old generation was
+    // not deleted.
+    await db.clear({ gte: keyOf(0, 0), lt: keyOf(this.#generation, 0) })
+    await db.clear({ gte: keyOf(this.#generation + 1, 0), lt: FACTS_END })
+  }
+
+  /** Undefined for data that LevelDB cannot read. */
+  async #tryTo<T>(look: () => Promise<T>): Promise<T | undefined> {
+    try {
+      return await look()
+    } catch (error) {
+      if (!isDamage(error)) throw error
+      this.#failures.push(messageOf(error))
+      return undefined
+    }
+  }
+
+  async *replay(): AsyncIterable<Fact> {
+    const { db, mark } = this.#files
+    const { found } = mark
+    this.#tally = new Tally(found?.generation === this.#generation ? found : undefined)
+    const unreadable: Unreadable[] = []
+    for await (const [key, value] of this.#entries()) {
+      this.#tally.add(sequenceOf(key), value)
+      const fact = decode(value)
+      if ('why' in fact) unreadable.push(fact)
+      else yield fact
+    }
+    const reasons = [...this.#failures, ...(await droppedByLevel(db.location))]
+    const loss = this.#tally.judge({ isReported: reasons.length > 0 })
+    const newer = unreadable.find(({ isNewer }) => isNewer)
+    if (newer !== undefined && loss === undefined)
+      throw new MeshError('MESH0106', newer.why, {
+        where: db.location,
+        hints: ['start the version that wrote it, or a newer one'],
+      })
+    if (loss === undefined && unreadable.length === 0 && this.#failures.length === 0) {
+      await this.#evidence.drop()
+      await this.#writeMark()
+    } else {
+      reasons.push(...unreadable.map(({ why }) => why))
+      await this.#report(loss, unreadable.length, reasons)
+      await this.#mend()
+    }
+    await this.#files.mark.sync()
+  }
+
+  #entries(): AsyncIterable<[Uint8Array, Uint8Array]> {
+    return readable(this.#files.db, this.#range, (why) => this.#failures.push(why))
+  }
+
+  get #range(): Range {
+    return { gte: keyOf(this.#generation, 0), lt: keyOf(this.#generation + 1, 0) }
+  }
+
+  async #report(loss: Loss | undefined, unreadable: number, reasons: string[]): Promise<void> {
+    const directory = this.#files.db.location
+    const { missing = 0, from } = loss ?? {}
+    const [lost, total] = [missing + unreadable, this.#tally.count + missing]
+    const which = from === undefined ? '' : `, the first is number ${from}`
+    const kept = await this.#evidence.keep((place) =>
+      [
+        `the journal in ${directory} was damaged:`,
+        lost === 0
+          ? `some of its ${total} facts may be lost or altered.`
+          : `${lost} of ${total} facts are lost${which}.`,
+        'Requests may be missing: compare `mesh jobs --requests` with what was submitted.',
+        `The damaged files are in ${place}; remove that directory to end this message`,
+      ].join(' '),
+    )
+    this.problems = await this.#evidence.reports()
+    this.#log?.error(
+      { directory, lost, total, from, reasons: reasons.slice(0, REASONS_MAX), kept },
+      'journal was damaged and facts are lost',
+    )
+  }
+
+  /**
+   * Writes all readable facts into a new database. LevelDB would refuse all writes to the old one as soon as it finds a
+   * damaged table.
+   */
+  async #mend(): Promise<void> {
+    const directory = this.#files.db.location
+    const mended = mendedOf(directory)
+    await rm(mended, { recursive: true, force: true })
+    const fresh = await openFiles(mended)
+    const again = new NewGeneration(fresh.db, this.#generation)
+    for await (const [, value] of this.#entries()) {
+      if ('why' in decode(value)) continue
+      again.add(value)
+      if (again.isFull) await again.write()
+    }
+    await again.end()
+    this.#tally = again.tally
+    await fresh.db.close()
+    await fresh.mark[Symbol.asyncDispose]()
+    await this.#close()
+    await rename(directory, brokenOf(directory))
+    await rename(mended, directory)
+    await rm(brokenOf(directory), { recursive: true })
+    this.#files = await openFiles(directory)
+    this.#healer = new LevelHealer(this.#files.db)
+    await this.#writeMark()
+  }
+
+  async append(facts: readonly Fact[]): Promise<void> {
+    if (facts.length === 0) return
+    const values = encodeEach(Fact, facts)
+    await this.#inTurn(() => this.#append(values))
+  }
+
+  /** Appends and the writes of a compaction take turns. */
+  #inTurn(write: () => Promise<void>): Promise<void> {
+    const turn = this.#turn.then(write)
+    this.#turn = turn.catch(() => undefined)
+    return turn
+  }
+
+  async #append(values: readonly Uint8Array[]): Promise<void> {
+    const first = this.#tally.last + 1
+    await this.#healer.write(async () => {
+      // A chained batch takes a third of the time of a list of operations.
+      const batch = this.#files.db.batch()
+      values.forEach((value, at) => void batch.put(keyOf(this.#generation, first + at), value))
+      // The last write of a compaction may have failed after it had named the next generation.
+      if (this.#isHalfCompacted) batch.put(META, encodeMeta(this.#generation))
+      await batch.write({ sync: true })
+    })
+    // The facts are counted only after a successful write: after a failed one, the next write uses the same numbers.
+    values.forEach((value, at) => this.#tally.add(first + at, value))
+    await this.#writeMark()
+  }
+
+  /**
+   * Never fails: the facts are on disk already. An outdated mark covers fewer facts, but never reports a loss wrongly.
+   */
+  async #writeMark(): Promise<void> {
+    const { last, count, crc } = this.#tally
+    try {
+      await this.#files.mark.write({ generation: this.#generation, last, count, crc })
+    } catch (error) {
+      this.#log?.warn({ err: error }, 'mark of the journal was not written')
+    }
+  }
+
+  compact(isNeeded: (fact: Fact) => boolean, more: Iterable<Fact> = []): Promise<void> {
+    const compaction = this.#compact(isNeeded, more, this.#tally.last)
+    this.#compaction = compaction.catch(() => undefined)
+    return compaction
+  }
+
+  /** `judged` is the number of the last fact that `isNeeded` is asked for. */
+  async #compact(
+    isNeeded: (fact: Fact) => boolean,
+    more: Iterable<Fact>,
+    judged: number,
+  ): Promise<void> {
+    const { db } = this.#files
+    const { signal } = this.#lifetime
+    const before = this.#generation
+    const next = new NewGeneration(db, before + 1)
+    const add = async (value: Uint8Array): Promise<void> => {
+      signal.throwIfAborted()
+      next.add(value)
+      if (next.isFull) await this.#inTurn(() => this.#healer.write(() => next.write()))
+    }
+    if (this.#isHalfCompacted) await db.clear({ gte: keyOf(next.number, 0), lt: FACTS_END })
+    this.#isHalfCompacted = true
+    const valuesOf = (from: number, to: number): AsyncIterable<Uint8Array> =>
+      db.values({
+        gte: keyOf(before, from),
+        lte: keyOf(before, to),
+        highWaterMarkBytes: COMPACT_READ_BYTES,
+      })
+    for await (const value of valuesOf(0, judged)) {
+      signal.throwIfAborted()
+      if (isNeeded(decodeObject(Fact, value, 'journaled fact'))) await add(value)
+    }
+    for (const fact of more) await add(encodeObject(Fact, fact))
+    let copied = judged
+    while (this.#tally.last - copied > LAST_COPIED_MAX) {
+      const { last } = this.#tally
+      for await (const value of valuesOf(copied + 1, last)) await add(value)
+      copied = last
+    }
+    await this.#inTurn(async () => {
+      signal.throwIfAborted()
+      for await (const value of valuesOf(copied + 1, this.#tally.last)) next.add(value)
+      await this.#healer.write(() => next.end())
+      this.#isHalfCompacted = false
+      this.#tally = next.tally
+      this.#generation = next.number
+      await this.#writeMark()
+    })
+    await db.clear({ gte: keyOf(before, 0), lt: keyOf(next.number, 0) })
+  }
+
+  async #close(): Promise<void> {
+    await this.#files.db.close()
+    await this.#files.mark[Symbol.asyncDispose]()
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#lifetime.abort(new Error('the journal is closed'))
+    await this.#compaction
+    await this.#close()
+    await this.#evidence.drop()
+  }
+}
+
+interface Range {
+  readonly gte: Uint8Array
+  readonly lt: Uint8Array
+}
+
+interface Unreadable {
+  readonly why: string
+  /** The fact has a type that this version does not know. */
+  readonly isNewer: boolean
+}
+
+function decode(value: Uint8Array): Fact | Unreadable {
+  try {
+    return decodeObject(Fact, value, 'journaled fact')
+  } catch (error) {
+    if (!(error instanceof MeshError)) throw error
+    const type = unknownFactType(value)
+    if (type === undefined) return { why: error.message, isNewer: false }
+    const named = JSON.stringify(type)
+    return {
+      why: `the journal has a fact of the type ${named}, which this version does not know`,
+      isNewer: true,
+    }
+  }
+}
+
+/** The entries of a range as far as LevelDB can read them; tells why some cannot be read. */
+async function* readable(
+  db: Database,
+  { gte, lt }: Range,
+  onFailure: (why: string) => void,
+): AsyncGenerator<[Uint8Array, Uint8Array]> {
+  let last: Uint8Array | undefined
+  // If a batch contains a damaged block, all its entries are lost, so the remaining entries are read one by one.
+  for (const size of [READ_AT_ONCE, 1]) {
+    const iterator = db.iterator({ ...(last === undefined ? { gte } : { gt: last }), lt })
+    try {
+      for (;;) {
+        const entries = await iterator.nextv(size)
+        if (entries.length === 0) return
+        for (const entry of entries) {
+          yield entry
+          last = entry[0]
+        }
+      }
+    } catch (error) {
+      if (!isDamage(error)) throw error
+      if (size === 1) onFailure(messageOf(error))
+    } finally {
+      await iterator.close()
+    }
+  }
+}
+
+/** The messages in LevelDB's own log file about records that it dropped when it opened the database. */
+async function droppedByLevel(directory: string): Promise<string[]> {
+  try {
+    const text = await readFile(join(directory, 'LOG'), 'utf8')
+    return text.match(/\S+: dropping \d+ bytes; .*/g) ?? []
+  } catch (error) {
+    // LevelDB also works without a log file of its own, for example on a full disk.
+    if (hasCode(error, 'ENOENT')) return []
+    throw error
+  }
+}

@@ -1,0 +1,118 @@
+/**
+ * Remembers over restarts of the owner what its nodes could do when they were last seen: a job that only a machine can
+ * run which is off at the moment waits for that machine, and a job that no machine can run fails. The file is not
+ * essential: without it, nodes are known again once they connect.
+ */
+import { readFile } from 'node:fs/promises'
+import type { Logger } from 'pino'
+import * as z from 'zod'
+import { hasCode } from '../../../base/errors.ts'
+import type { Seen } from '../../../scheduler/state/events.ts'
+import type { Scheduler } from '../../../scheduler/scheduler.ts'
+import { AWAY_MS_MAX } from '../../../scheduler/work/gone-nodes.ts'
+import { replaceFileLater } from '../../../files/replace-file.ts'
+import { EnvironmentJson } from '../../../wire/environment.ts'
+import { NodeName, PeerId } from '../../../wire/names.ts'
+import { Role } from '../../../wire/trust/roles.ts'
+
+/** How many nodes are kept: those that were seen last. */
+const NODES_MAX = 2_000
+/** When a connected node was seen is kept so precisely: the file is not written again for each message. */
+const SEEN_STEP_MS = 10 * 60_000
+/** Free space of disks changes all the time, and is kept to so many binary digits for the same reason. */
+const SPACE_DIGITS = 4
+
+const amount = z.number().min(0)
+const KnownFile = z.object({
+  v: z.literal(1),
+  nodes: z
+    .array(
+      z.object({
+        peerId: PeerId,
+        name: NodeName,
+        roles: z.array(Role).max(8),
+        environments: z.array(EnvironmentJson).max(64),
+        capacity: z.object({ cpus: amount, memoryBytes: amount, diskBytes: amount }),
+        seenWallMs: amount,
+        ephemeralMs: amount.optional(),
+      }),
+    )
+    .max(NODES_MAX),
+})
+
+export class KnownNodes {
+  readonly #path: string
+  readonly #log: Logger
+  #written = ''
+
+  constructor(path: string, log: Logger) {
+    this.#path = path
+    this.#log = log
+  }
+
+  /** The nodes that were seen lately (`AWAY_MS_MAX`); none if there is no readable file. */
+  async read(nowWallMs: number): Promise<Seen[]> {
+    let text: string
+    try {
+      text = await readFile(this.#path, 'utf8')
+    } catch (error) {
+      if (!hasCode(error, 'ENOENT'))
+        this.#log.warn({ err: error, path: this.#path }, 'nodes of before the restart not read')
+      return []
+    }
+    const read = KnownFile.safeParse(parsed(text))
+    if (!read.success) {
+      this.#log.warn({ path: this.#path }, 'nodes of before the restart not read: damaged file')
+      return []
+    }
+    return read.data.nodes
+      .filter(({ seenWallMs }) => nowWallMs - seenWallMs < AWAY_MS_MAX)
+      .map(({ peerId, name, roles, ephemeralMs, ...rest }) => ({
+        ...rest,
+        ephemeralMs,
+        record: { peerId, name, roles, addresses: [], http: null },
+      }))
+  }
+
+  /** Writes the file if something has changed since the last time; on a full disk the file only becomes outdated. */
+  async keep({ nodes }: Pick<Scheduler, 'nodes'>): Promise<void> {
+    const known = [...nodes.values()]
+      .filter(({ environments }) => environments.length > 0)
+      .map(({ record, environments, capacity, connected, lastSeenWall, ephemeralMs }) => ({
+        peerId: record.peerId,
+        name: record.name,
+        roles: record.roles,
+        environments: environments.slice(0, 64),
+        capacity: { ...capacity, diskBytes: roughly(capacity.diskBytes) },
+        seenWallMs: connected
+          ? Math.floor(lastSeenWall / SEEN_STEP_MS) * SEEN_STEP_MS
+          : lastSeenWall,
+        ...(ephemeralMs === undefined ? {} : { ephemeralMs }),
+      }))
+      .toSorted((a, b) => b.seenWallMs - a.seenWallMs)
+      .slice(0, NODES_MAX)
+    const text = `${JSON.stringify({ v: 1, nodes: known } satisfies z.input<typeof KnownFile>)}\n`
+    if (text === this.#written) return
+    try {
+      await replaceFileLater(this.#path, text)
+      this.#written = text
+    } catch (error) {
+      this.#log.debug({ err: error, path: this.#path }, 'known nodes not written')
+    }
+  }
+}
+
+/** Rounded up: a job that just fits waits for the machine. */
+function roughly(bytes: number): number {
+  if (bytes <= 0) return 0
+  const step = 2 ** Math.max(0, Math.floor(Math.log2(bytes)) + 1 - SPACE_DIGITS)
+  return Math.ceil(bytes / step) * step
+}
+
+function parsed(text: string): unknown {
+  try {
+    return JSON.parse(text)
+  } catch {
+    return undefined
+  }
+}

@@ -1,0 +1,605 @@
+/** This node owns its requests: the scheduler with its driver, its nodes, and the knowledge of who has what. */
+import type { Logger } from 'pino'
+import { exactMs, threadMs, type Clock } from '../../base/clock.ts'
+import type { Random } from '../../base/random.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { ShareOptions } from '../../scheduler/queue/shares.ts'
+import { standingView, type StandingView } from '../../scheduler/explain/standing-view.ts'
+import { totals } from '../../scheduler/explain/views.ts'
+import type { Step } from '../../scheduler/state/model.ts'
+import type { ActionCache } from '../../store/action-cache.ts'
+import type { Top } from '../../wire/api.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { RequestWire } from '../../wire/facts.ts'
+import type { Announced, Announcement } from '../../wire/announcement.ts'
+import { mintToken, TOKEN_MS, type TokenHolder } from '../../wire/access-token.ts'
+import type { SignedResult } from '../../wire/result.ts'
+import type { Signer } from '../../wire/signature.ts'
+import { subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { BesideNode } from '../power/power-controller.ts'
+import {
+  type Call,
+  type ApiAnswer,
+  type BlobLocations,
+  type Owner as OwnerAnswer,
+  type Question,
+} from '../../wire/work-messages.ts'
+import {
+  answerChild,
+  type ApiCall,
+  type Authority,
+  type Certified,
+  type Passed,
+  type Watching,
+} from './calls/coordinator.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import { Children } from './children/children.ts'
+import { EphemeralMembers } from './fleet/ephemeral-members.ts'
+import { eventsOf, linesOf } from './driver/event-feed.ts'
+import { openJournal, type Journal } from './journal/journal.ts'
+import { ImageApi } from './fleet/image-api.ts'
+import { ImageKeeper } from './blobs/image-controller.ts'
+import { LocalBlobIndex } from './blobs/local-blob-index.ts'
+import type { CaredStore } from '../blobs/look-after-blobs.ts'
+import { KnownNodes } from './journal/known-nodes.ts'
+import { LeaseSets } from './blobs/lease-sets.ts'
+import { Replicator, type ReplicatorDeps } from './blobs/replicator.ts'
+import { saveOutputs, wantedEntries } from './blobs/save-outputs.ts'
+import { Survey } from './children/survey.ts'
+import { problemAnswer } from '../process/problem.ts'
+import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
+import { Askers } from './calls/callers.ts'
+import { BuilderRules } from './routes/builder-rules.ts'
+import { BuiltObjects } from './blobs/built-objects.ts'
+import { NodeCalls } from './children/node-calls.ts'
+import { attachOwnNode, type OwnHello } from './children/own-child.ts'
+import { Owner } from './driver/driver.ts'
+import { SharedResults } from './blobs/shared-results.ts'
+import { SourceCopies } from './blobs/source-copies.ts'
+import { Submissions } from './routes/submissions.ts'
+import type { TraceExport } from './driver/trace-export.ts'
+import { OwnerApi } from './routes/coordinator-api.ts'
+import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
+import { checkRecord } from '../trust/link-rules.ts'
+import type { MembersApi } from './fleet/members-api.ts'
+import type { Members } from '../trust/open-members.ts'
+import type { Asker } from '../trust/principals.ts'
+import type { RootCopies } from '../trust/root-copy.ts'
+import type { Standing } from '../trust/standing.ts'
+import { isTrusted } from '../trust/trusted-results.ts'
+import type { OwnNode } from '../worker/own-node.ts'
+
+export interface LocalDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly log: Logger
+  readonly actions: ActionCache
+  readonly objects: ObjectIndex
+  readonly blobs: Blobs
+  readonly store: CaredStore
+  readonly signer: Signer
+  readonly ownNode: OwnNode
+  readonly self: () => PeerRecord
+  /** Told of jobs that a child has finished. */
+  readonly onWork: (peerId: string, jobCount: number) => void
+  /** Where what became of requests is told. */
+  readonly traces?: TraceExport | undefined
+  readonly power: BesideNode
+  readonly rootCopies: Pick<RootCopies, 'problems'> | undefined
+  /** This node may have a parent, whose leases it passes on. */
+  readonly hasParents: boolean
+  readonly takesChildren: boolean
+  /** Of the finished jobs those that are built again on idle nodes, from 0 to 1. */
+  readonly auditShare: number
+  /** How the nodes are divided among users. */
+  readonly shares: ShareOptions
+  readonly members: Members
+  readonly membersApi: MembersApi
+}
+
+/** The way up of a node that has parents. */
+interface ParentPort {
+  /** The parent should hear what is here now. */
+  sync(): void
+  belowChanged(): void
+  /** Never throws. */
+  results(keys: readonly Digest[]): Promise<readonly SignedResult[]>
+  /** Results that those above do not know. */
+  committed(results: readonly SignedResult[]): void
+}
+
+/** The file of known nodes is written at most this often. */
+const KEEP_NODES_MS = 30_000
+
+/** Replays the journal; throws MESH0105, MESH0106, MESH0109. */
+export async function openLocalAuthority(
+  deps: LocalDeps,
+  options: {
+    readonly directory: string
+    /** Path of the file that keeps what nodes could do. */
+    readonly knownNodes: string
+    readonly hello: OwnHello
+  },
+): Promise<LocalAuthority> {
+  const journal = await openJournal(
+    { directory: options.directory },
+    { log: deps.log.child({ component: 'journal' }) },
+  )
+  const knownNodes = new KnownNodes(options.knownNodes, deps.log.child({ component: 'owner' }))
+  const authority = new LocalAuthority(deps, { journal, knownNodes }, options.hello)
+  await authority.owner.start()
+  const nodes = await knownNodes.read(deps.clock.wallMs())
+  authority.owner.apply({ type: 'remembered', nodes })
+  return authority
+}
+
+class LocalAuthority implements Authority {
+  readonly owner: Owner
+  readonly calls: NodeCalls
+  readonly #deps: LocalDeps
+  readonly #journal: Journal
+  readonly #knownNodes: KnownNodes
+  #keptAtMs = 0
+  readonly #hello: OwnHello
+  readonly #locator: LocalBlobIndex
+  readonly #rules: BuilderRules
+  readonly #submissions: Submissions
+  readonly #results: SharedResults
+  readonly #objects: BuiltObjects
+  readonly #sourceCopies: SourceCopies
+  readonly #replicator: Replicator
+  readonly #leaseSets: LeaseSets
+  readonly #imageKeeper: ImageKeeper
+  readonly #children: Children
+  readonly #api: OwnerApi
+  readonly #survey: Survey
+  readonly #askers: Askers
+  /** At the root alone. */
+  readonly #ephemeral: EphemeralMembers | undefined
+  readonly #lifetime = new AbortController()
+  #parent: ParentPort | undefined
+  readonly waiting: ReadonlyMap<string, RequestWire> = new Map()
+
+  constructor(
+    deps: LocalDeps,
+    { journal, knownNodes }: { readonly journal: Journal; readonly knownNodes: KnownNodes },
+    hello: OwnHello,
+  ) {
+    const { clock, random, log, actions, blobs, signer, self } = deps
+    this.#deps = deps
+    this.#journal = journal
+    this.#knownNodes = knownNodes
+    this.#hello = hello
+    this.#askers = new Askers({ clock: deps.clock, exactMs, threadMs })
+    this.owner = new Owner({
+      clock,
+      log: log.child({ component: 'owner' }),
+      journal,
+      actions,
+      isTrusted: (result) => isTrusted(deps.members.trust.book, result),
+      mayBuild: (peerId) => this.#rules.mayBuild(peerId),
+      signer,
+      ownBlobBytes: () => blobs.movedBytes,
+      onResult: (result, peerId) => {
+        this.#locator.addResult(result, peerId)
+        this.#objects.learn(result)
+      },
+      onFailureLog: (attempt, failureLog) => this.#objects.learnLog(attempt, failureLog),
+      onRequestEnd:
+        deps.traces && ((request) => deps.traces?.take(this.owner, request, self().name)),
+      onWaiting: () => this.#api.power.jobsWait(),
+      providersOf: (digest) => this.#locator.providersOf(digest),
+      onCopy: (copy) => this.#replicator.copy(copy),
+      onCheck: (attempt, asks) => this.#replicator.check(attempt, asks),
+      hasParents: deps.hasParents,
+      takesChildren: deps.takesChildren,
+      auditShare: deps.auditShare,
+      shares: deps.shares,
+      onUplink: () => this.#parent?.sync(),
+      resultsAbove: (keys) => this.#parent?.results(keys) ?? Promise.resolve([]),
+      onCommitted: (signed) => this.#parent?.committed([signed]),
+    })
+    this.calls = new NodeCalls({
+      ...deps,
+      log: log.child({ component: 'children' }),
+      owner: this.owner,
+      children: () => this.#children,
+    })
+    this.#rules = new BuilderRules({
+      clock,
+      members: deps.members,
+      selfId: signer.peerId,
+      recordOf: (peerId) => this.calls.recordOf(peerId),
+    })
+    this.#submissions = new Submissions({
+      owner: this.owner,
+      members: deps.members,
+      askers: this.#askers,
+      self,
+      policy: () => this.#rules.policy,
+      onAccepted: (request) => {
+        this.#locator.addSources(request)
+        // A client that waits for the outputs is still there when most requests have ended: the next beat sees to the others.
+        if (!request.takesCopy) this.#sourceCopies.make(request)
+      },
+    })
+    this.#results = new SharedResults({
+      owner: this.owner,
+      actions,
+      mayBuild: (peerId) => this.#rules.mayBuild(peerId),
+    })
+    this.#objects = new BuiltObjects({
+      ...deps,
+      owner: this.owner,
+      recordOf: (peerId) => this.calls.recordOf(peerId),
+    })
+    const { registrar } = deps.members.trust
+    this.#ephemeral = registrar && new EphemeralMembers({ clock, owner: this.owner, registrar })
+    this.#locator = new LocalBlobIndex({
+      clock,
+      random,
+      log: log.child({ component: 'locator' }),
+      recordOf: (peerId) => this.calls.recordOf(peerId),
+      nameOf: (peerId) => this.owner.scheduler.nodes.get(peerId)?.record.name,
+      stores: () => this.owner.scheduler.stores(),
+      self,
+      callDown: (peerId, call, signal) => this.calls.move(peerId, call, signal),
+      tell: (peerId, digests) => void this.calls.tellAppeared(peerId, digests),
+    })
+    this.#sourceCopies = new SourceCopies({
+      log,
+      owner: this.owner,
+      locator: this.#locator,
+      signal: this.#lifetime.signal,
+    })
+    const copying: Omit<ReplicatorDeps, 'clock' | 'log' | 'apply'> = {
+      recordOf: (peerId) => this.calls.recordOf(peerId),
+      providersOf: (digest) => this.#locator.providersOf(digest),
+      onCopied: (entry, peerId) => this.#locator.add(entry, peerId),
+      carry: (peerId, call, limit) => this.calls.carry(peerId, call, limit),
+      check: (peerId, entries, limit) => this.calls.check(peerId, entries, limit),
+    }
+    this.#replicator = new Replicator({
+      ...{ clock, ...copying },
+      log: log.child({ component: 'replicator' }),
+      apply: (event) => this.owner.apply(event),
+    })
+    this.#leaseSets = new LeaseSets({
+      clock,
+      log: log.child({ component: 'lease-sets' }),
+      state: this.owner.scheduler.state,
+      providersOf: (digest) =>
+        this.#locator
+          .providersOf(digest)
+          .filter((peerId) => this.calls.recordOf(peerId) !== undefined),
+      call: (peerId, keep, limit) => this.calls.keep(peerId, keep, limit),
+    })
+    this.#imageKeeper = new ImageKeeper({
+      clock,
+      log: log.child({ component: 'images' }),
+      images: this.owner.scheduler.state.images,
+      selfId: signer.peerId,
+      stores: () => this.owner.scheduler.stores(),
+      recordOf: (peerId) => this.calls.recordOf(peerId),
+      providersOf: (digest) => this.#locator.providersOf(digest),
+      onKept: (entry, peerId) => this.#locator.add(entry, peerId),
+      carry: (peerId, call, limit) => this.calls.carry(peerId, call, limit),
+      hold: (peerId, hold, limit) => this.calls.holdImages(peerId, hold, limit),
+    })
+    this.#children = new Children({
+      owner: this.owner,
+      locator: this.#locator,
+      log: log.child({ component: 'children' }),
+      self,
+      onBelow: (forgotten = []) => {
+        for (const peerId of forgotten) this.#ephemeral?.expect(peerId)
+        this.#parent?.belowChanged()
+      },
+      onWork: deps.onWork,
+      standingOf: (peerId) => this.#standingOf(peerId),
+      policy: () => this.#rules.policy,
+      judge: (record, by) =>
+        checkRecord(record, { book: deps.members.trust.book, by, nowWallMs: clock.wallMs() }),
+    })
+    deps.members.doorkeeper.onArrival((arrival) => this.#children.checkArrival(arrival))
+    this.#survey = new Survey({
+      clock,
+      owner: this.owner,
+      self,
+      subtrees: () => this.#children.subtrees,
+      refusalOf: (peerId) => deps.members.doorkeeper.refusalOf(peerId),
+    })
+    this.#api = new OwnerApi({
+      owner: this.owner,
+      actions,
+      self,
+      survey: this.#survey,
+      images: new ImageApi({
+        images: this.owner.scheduler.state.images,
+        wallMs: () => clock.wallMs(),
+        record: (fact) => this.owner.applyDurably({ type: 'image', fact }),
+        keeper: this.#imageKeeper,
+        onChange: () => this.#imageKeeper.changed(this.#lifetime.signal),
+      }),
+      objects: {
+        find: (hashes, mayRead) => this.#objects.find(hashes, mayRead),
+        take: (objects) => this.#objects.take(objects, this.#lifetime.signal),
+      },
+      members: deps.membersApi,
+      secrets: deps.members.secrets,
+      onTags: () => deps.ownNode.changed(),
+      machines: deps.members.machines,
+      clock,
+      tellPower: (node) => void this.calls.tellPower(node),
+      onLeft: (request) => this.#sourceCopies.make(request),
+      checkPower: (node, programs) => this.calls.checkPower(node, programs),
+      partFrom: (peerId, reason) => this.#children.part(peerId, reason),
+      saveOutputs: (node, resting) => {
+        const { scheduler } = this.owner
+        const lasting = {
+          wanted: () => wantedEntries(scheduler.state),
+          stores: () => scheduler.stores().filter(({ peerId }) => !resting.has(peerId)),
+          providersOf: (digest: Digest) =>
+            copying
+              .providersOf(digest)
+              .filter((peerId) => peerId === node.peerId || !resting.has(peerId)),
+        }
+        return saveOutputs({ ...copying, ...lasting }, node, this.#lifetime.signal)
+      },
+      audit: deps.members.audit,
+      tickets: deps.members.tickets,
+      openLogs: () => this.#rules.policy?.openLogs ?? false,
+      signal: this.#lifetime.signal,
+    })
+  }
+
+  /** Questions that are not for this node alone go up from now on. */
+  useParent(parent: ParentPort): void {
+    this.#parent = parent
+  }
+
+  get requestCount(): number {
+    return this.owner.scheduler.state.requests.size
+  }
+  ownsRequest(id: string): boolean {
+    return this.owner.scheduler.state.requests.has(id)
+  }
+  /** Whether an id, or the beginning of one, is of a request or job that this node answers for. */
+  knows(id: string): boolean {
+    const { requests, steps } = this.owner.scheduler.state
+    if (requests.has(id) || steps.has(id)) return true
+    if (requests.size === 0 || !/^[rj]-[a-z0-9]{3,}$/.test(id)) return false
+    const ids = id.startsWith('r-') ? requests.keys() : steps.keys()
+    for (const known of ids) if (known.startsWith(id)) return true
+    return false
+  }
+  /** Somebody at or below this node builds. */
+  get hasWorkers(): boolean {
+    for (const { connected, environments } of this.owner.scheduler.nodes.values())
+      if (connected && environments.length > 0) return true
+    return false
+  }
+
+  /** Who has told this node to take nothing new. */
+  get ownDrain(): StandingView['drain'] {
+    const { scheduler } = this.owner
+    const self = scheduler.nodes.get(this.#deps.self().peerId)
+    return self === undefined ? undefined : standingView(scheduler, self, this.owner.moment()).drain
+  }
+
+  waitingReasons(): Top['waiting'] {
+    return this.#api.top.waiting
+  }
+
+  totals(): ReturnType<typeof totals> {
+    return totals(this.owner.scheduler)
+  }
+
+  /** Peers that are known to have it, this node among them. */
+  providersOf(digest: Digest): readonly string[] {
+    return this.#locator.providersOf(digest)
+  }
+
+  get epoch(): number {
+    return this.owner.scheduler.state.epoch
+  }
+
+  submit(request: RequestWire): Promise<undefined> {
+    return this.#submissions.submit(request)
+  }
+  handOver(request: RequestWire, from: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
+    return this.#submissions.handOver(request, from)
+  }
+
+  async answer({ verb, path, body, by, hops }: ApiCall): Promise<ApiAnswer> {
+    try {
+      const subject = subjectOfCall({ verb, path, body })
+      const principal = this.#deps.members.principals.judge(
+        by,
+        subject,
+        verb === 'POST' ? 'order' : 'question',
+      )
+      if (by.proof !== undefined) this.#askers.begin(principal)
+      return await this.#api.answer({ verb, path, body, principal, hops })
+    } catch (error) {
+      return problemAnswer(error)
+    }
+  }
+
+  async *events(
+    request: string,
+    by: Asker,
+    { signal, isBrief = false }: Watching,
+  ): AsyncIterable<string> {
+    const { clock, self, members } = this.#deps
+    const subject = subjectOfEvents(request)
+    const principal = members.principals.judge(by, subject, 'question')
+    this.#api.checkEvents(request, principal)
+    const both = AbortSignal.any([signal, this.#lifetime.signal])
+    const events = eventsOf(
+      {
+        owner: this.owner,
+        clock,
+        ownerName: self().name,
+        turn: () => (by.proof === undefined ? Promise.resolve() : this.#askers.turn(principal)),
+      },
+      this.#api.findRequest(request),
+      { signal: both, isBrief },
+    )
+    for await (const gathered of events) yield linesOf(gathered)
+  }
+
+  outputPlaces(id: string, asker: string): BlobLocations | undefined {
+    const request = this.owner.scheduler.state.requests.get(id)
+    return request && this.#locator.outputPlaces(request, asker)
+  }
+
+  locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
+    return this.#locator.locate(question, asker, signal)
+  }
+
+  announce(announcement: Announcement, from: string, signal: AbortSignal): Promise<Announced> {
+    return this.#locator.announce(announcement, from, signal)
+  }
+
+  /** Blob bytes that went between others by way of store nodes, since the start. */
+  get relayedBytes(): number {
+    return this.#locator.relayedBytes
+  }
+
+  async token(to: TokenHolder, { via }: Pick<Passed, 'via'>): Promise<string> {
+    const { clock, signer, members } = this.#deps
+    const { roles } =
+      via === undefined ? members.principals.node : this.#children.standingOf(to.holder, via)
+    const { holder, certificate } = to
+    const by = via === undefined ? {} : { via }
+    const token = { holder, certificate, roles: [...roles], ...by }
+    return mintToken(token, clock.wallMs() + TOKEN_MS, signer)
+  }
+
+  async certify({ holder, certificate }: Certified): Promise<Uint8Array<ArrayBuffer>> {
+    const { registrar } = this.#deps.members.trust
+    if (registrar === undefined)
+      throw new MeshError('MESH0120', 'certificates are renewed by the root, which is not reached')
+    return registrar.renew(certificate, holder)
+  }
+
+  results(keys: readonly Digest[]): Promise<readonly SignedResult[]> {
+    return this.#results.find(keys)
+  }
+  async offer(results: readonly SignedResult[], child: string): Promise<void> {
+    const taken = await this.#results.takeFrom(child, results)
+    this.#parent?.committed(taken)
+  }
+  /** The way up is there again. */
+  async lookAbove(): Promise<void> {
+    const parent = this.#parent
+    if (parent !== undefined) await this.#results.lookAbove((keys) => parent.results(keys))
+  }
+
+  parents(): readonly never[] {
+    return []
+  }
+  hopTo(peerId: string): string | undefined {
+    return this.owner.scheduler.members.of(peerId)?.via
+  }
+  problems(): string[] {
+    const { problem } = this.owner
+    return [
+      ...(problem === undefined ? [] : [problem]),
+      ...this.#journal.problems(),
+      ...this.#children.problems(),
+      ...(this.#deps.rootCopies?.problems() ?? []),
+      ...this.#deps.members.trust.problems(),
+    ]
+  }
+
+  attach(link: PeerLink, onCall = answerChild(this)): LinkHandlers {
+    this.#ephemeral?.expect(link.peerId)
+    return this.#children.attach(link, onCall)
+  }
+
+  /** A question of the API about the nodes at and below this one. */
+  survey(call: Extract<Call, { method: 'survey' }>, signal: AbortSignal): Promise<ApiAnswer> {
+    return this.#survey.answer(call, signal)
+  }
+
+  /** Has the worker of this node bring what leases take that wait for it. */
+  expectLeases(): void {
+    const { leasesAhead } = this.owner.scheduler
+    if (leasesAhead.length > 0) this.#deps.ownNode.expect(leasesAhead)
+  }
+
+  catchUp(): void {
+    this.#deps.ownNode.catchUp()
+  }
+
+  start(self: PeerRecord): void {
+    attachOwnNode(
+      {
+        owner: this.owner,
+        ownNode: this.#deps.ownNode,
+        desired: (peerId, seq) => this.#children.desired(peerId, seq),
+        tags: () => this.#rules.ownTags,
+      },
+      self,
+      this.#hello,
+    )
+    this.#deps.blobs.index.reached(self.peerId)
+    for (const request of this.owner.scheduler.state.requests.values())
+      this.#locator.addSources(request)
+    this.#locator.addOutputs(this.#wantedSteps())
+    this.#sourceCopies.makeAll()
+  }
+
+  *#wantedSteps(): Generator<Step> {
+    for (const { steps, wire } of this.owner.scheduler.state.requests.values())
+      for (const name of wire.graph.wanted) {
+        const step = steps.get(name)
+        if (step !== undefined) yield step
+      }
+  }
+
+  beat(): void {
+    const { nowMs, wallMs } = this.owner.moment()
+    this.owner.timeline.beat(nowMs)
+    this.owner.history.take(wallMs, { ...this.totals(), ended: this.owner.tally.jobs })
+    this.#children.heartbeat()
+    this.#keepNodes()
+    this.#api.power
+      .beat()
+      .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'machines are not followed'))
+    this.#ephemeral
+      ?.beat()
+      .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'members are not forgotten'))
+    this.#locator.addOutputs(this.#wantedSteps())
+    this.#sourceCopies.makeAll()
+    this.#leaseSets.beat(this.#lifetime.signal)
+    this.#imageKeeper.beat(this.#lifetime.signal)
+  }
+
+  #standingOf(peerId: string): Standing {
+    const standing = this.#deps.members.doorkeeper.standingOf(peerId)
+    if (standing !== undefined) return standing
+    throw new MeshError('MESH0123', `${peerId} does not belong to this mesh any more`)
+  }
+
+  #keepNodes(): void {
+    const nowMs = this.#deps.clock.nowMs()
+    if (nowMs - this.#keptAtMs < KEEP_NODES_MS) return
+    this.#keptAtMs = nowMs
+    void this.#knownNodes.keep(this.owner.scheduler)
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#knownNodes.keep(this.owner.scheduler)
+    this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
+    this.#replicator[Symbol.dispose]()
+    this.#children.close()
+    await this.owner.stop()
+    await this.#journal[Symbol.asyncDispose]()
+  }
+}
+
+export type { LocalAuthority }

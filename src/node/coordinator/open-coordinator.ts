@@ -1,0 +1,90 @@
+/** Opens what answers for the requests of this node: its own scheduler, and with parents the way up to theirs. */
+import type { Logger } from 'pino'
+import { may } from '../../wire/trust/roles.ts'
+import type { Config } from '../config/config.ts'
+import type { Host } from '../links/libp2p-host.ts'
+import { Links, PROTOCOLS } from '../links/links.ts'
+import type { Authority } from './calls/coordinator.ts'
+import { followRevocations } from './driver/follow-revocations.ts'
+import { openLocalAuthority, type LocalAuthority, type LocalDeps } from './local-coordinator.ts'
+import { TraceExport } from './driver/trace-export.ts'
+import { openTreeAuthority } from './tree-coordinator.ts'
+
+export interface OpenAuthorityDeps extends Omit<
+  LocalDeps,
+  'onWork' | 'traces' | 'hasParents' | 'takesChildren' | 'auditShare' | 'shares'
+> {
+  readonly log: Logger
+  readonly host: Host
+  /** Called with each new parent: the owner may be another one. */
+  readonly onParent: () => void
+  readonly version: string
+  readonly boot: string
+}
+
+export interface OpenedAuthority {
+  /** Answers for the requests of this node and of the nodes below it. */
+  readonly authority: Authority
+  /** The same as `authority` where the node has no parents. */
+  readonly local: LocalAuthority
+  readonly links: Links
+  readonly traces: TraceExport | undefined
+}
+
+/** The stack closes what this opens. Throws MESH0105, MESH0106, MESH0109. */
+export async function openAuthority(
+  deps: OpenAuthorityDeps,
+  config: Config,
+  paths: { readonly journal: string; readonly knownNodes: string; readonly outbox: string },
+  stack: AsyncDisposableStack,
+): Promise<OpenedAuthority> {
+  const { clock, log, host, members, self, version, boot } = deps
+  const { trust, principals } = members
+  const traces =
+    config.otlp === undefined
+      ? undefined
+      : stack.use(new TraceExport({ clock, log, name: config.name, version }, config.otlp))
+  const local = await openLocalAuthority(
+    {
+      ...deps,
+      traces,
+      onWork: (peer, jobCount) => host.worked(peer, jobCount),
+      hasParents: config.parents.length > 0,
+      takesChildren: config.listen.length > 0,
+      auditShare: config.auditShare,
+      shares: config.shares,
+    },
+    {
+      directory: paths.journal,
+      knownNodes: paths.knownNodes,
+      hello: { mesh: version, protocols: PROTOCOLS, boot },
+    },
+  )
+  stack.use(followRevocations(trust, local.owner))
+  const links = new Links(
+    { clock, log, host, rules: members.rules },
+    { mesh: version, boot, record: self, epoch: () => local.epoch },
+  )
+  if (config.parents.length === 0) return { authority: stack.use(local), local, links, traces }
+  const authority = await openTreeAuthority(
+    {
+      ...deps,
+      local,
+      async connect(address, handlers, signal) {
+        // The configured parents are dialled in their own turn; these are addresses learnt since the start.
+        const others = trust
+          .otherAddressesOf(address)
+          .filter((other) => !config.parents.includes(other))
+        const link = await links.dial(address, handlers, signal, others)
+        trust
+          .learnAddresses(link.remote.record)
+          .catch((error: unknown) => log.warn({ err: error }, 'addresses not kept'))
+        return link
+      },
+      principals,
+      may: (operation) => may(members.own().roles, operation),
+    },
+    { directory: paths.outbox, addresses: config.parents },
+  )
+  return { authority: stack.use(authority), local, links, traces }
+}

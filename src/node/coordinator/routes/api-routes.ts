@@ -1,0 +1,468 @@
+/**
+ * The questions and orders that an owner answers: for each its path, who may send it, what the audit log calls it, and
+ * the answer. A path that is not here does not exist.
+ */
+import type { Clock } from '../../../base/clock.ts'
+import { checkGraph } from '../../../scheduler/state/check-request.ts'
+import type { Request } from '../../../scheduler/state/model.ts'
+import { memberOf } from '../../../scheduler/state/crowding.ts'
+import { jobView, requestView, totals } from '../../../scheduler/explain/views.ts'
+import { type CacheStamp, Submission, type JobView, type RequestView } from '../../../wire/api.ts'
+import type { ActionCache } from '../../../store/action-cache.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { parseStorePath } from '../../../nix/store-path.ts'
+import type { BuiltObjects } from '../blobs/built-objects.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import { DeedQuery } from '../../../wire/deeds.ts'
+import { Doubt, type Doubted } from '../../../wire/doubt.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import { NewObjects, ObjectsQuery, type ObjectPlaces } from '../../../wire/store-objects.ts'
+import type { MachineBook } from '../../power/machine-book.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
+import type { LogTickets } from '../../trust/log-tickets.ts'
+import type { SecretStore } from '../../trust/secret-store.ts'
+import type { ApiRules, Rule } from './api-rules.ts'
+import { auditsView, jobDiff } from '../queries/comparison-views.ts'
+import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../queries/dry-run.ts'
+import { forgetNodes } from '../fleet/forget-nodes.ts'
+import type { ImageApi } from '../fleet/image-api.ts'
+import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
+import { LEVER_VERBS, type LeverApi, type LeverVerb } from './operator-api.ts'
+import { listJobs, listRequests, type Lists } from '../queries/lists.ts'
+import { logTarget } from '../queries/log-target.ts'
+import type { MembersApi } from '../fleet/members-api.ts'
+import type { NameResolver } from '../queries/name-resolver.ts'
+import type { Owner } from '../driver/driver.ts'
+import type { SecretsApi } from './secrets-api.ts'
+import { shellTarget } from '../queries/shell-target.ts'
+import type { SlotsApi } from './slots-api.ts'
+import type { Survey } from '../children/survey.ts'
+import type { TopApi } from './top-api.ts'
+import { bodyOf, type UserCall } from '../calls/user-call.ts'
+
+export interface OwnerApiDeps extends Pick<
+  PowerApiDeps,
+  'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
+> {
+  readonly owner: Owner
+  readonly actions: ActionCache
+  readonly self: () => PeerRecord
+  /** For what only nodes further below can say. */
+  readonly survey: Survey
+  readonly images: ImageApi
+  readonly objects: Pick<BuiltObjects, 'find'> & { take(objects: NewObjects): Promise<void> }
+  readonly members: MembersApi
+  /** At the root alone. */
+  readonly secrets: SecretStore | undefined
+  /** Called when a secret was set or removed. */
+  readonly onTags: () => void
+  readonly machines: MachineBook | undefined
+  readonly clock: Clock
+  /** The client of a request will not take its outputs, and may be gone soon. */
+  readonly onLeft: (request: Request) => void
+  readonly audit: AuditLog
+  readonly tickets: LogTickets
+  /** Clients may read logs and outputs of each other. */
+  readonly openLogs: () => boolean
+  /** Ends with the node. */
+  readonly signal: AbortSignal
+}
+
+/** What answers are made of. */
+export interface RouteParts extends OwnerApiDeps {
+  readonly names: NameResolver
+  readonly rules: ApiRules
+  readonly levers: LeverApi
+  readonly slots: SlotsApi
+  readonly top: TopApi
+  readonly secretsApi: SecretsApi
+  readonly power: PowerApi
+}
+
+interface RouteCall {
+  readonly call: UserCall
+  /** In the place of ID in the path; empty where the path has none. */
+  readonly id: string
+  readonly query: URLSearchParams
+}
+
+export interface Route {
+  /** Method and path below `/api/`. */
+  readonly name: string
+  readonly needs: Rule
+  /** The name of the order in the audit log; absent for what is not in it. */
+  readonly deed?: string
+  /** The body is in no log. */
+  readonly isSecret?: true
+  /** Absent for what is not answered in one piece. */
+  readonly answer?: (parts: RouteParts, asked: RouteCall) => unknown
+}
+
+const listsOf = ({ owner, names, self }: RouteParts): Lists => ({
+  scheduler: owner.scheduler,
+  find: names,
+  ownerName: self().name,
+  moment: owner.moment(),
+})
+
+const viewOf = ({ owner, self }: RouteParts, request: Request): RequestView =>
+  requestView(owner.scheduler, request, self().name, owner.moment())
+
+/** What users say of requests and jobs. */
+const leverRoutes = LEVER_VERBS.flatMap((verb: LeverVerb): Route[] => [
+  {
+    name: `POST requests/ID/${verb}`,
+    needs: 'steer',
+    deed: verb,
+    answer: ({ levers }, { id, call }) => levers.ofRequest(id, verb, call),
+  },
+  {
+    name: `POST jobs/ID/${verb}`,
+    needs: 'steer',
+    deed: verb,
+    answer: ({ levers }, { id, call }) => levers.ofJob(id, verb, call),
+  },
+])
+
+const ROUTES: readonly Route[] = [
+  {
+    name: 'GET whoami',
+    needs: 'nothing',
+    answer: ({ members }, { call }) => members.whoami(call.principal),
+  },
+  {
+    name: 'GET totals',
+    needs: 'look',
+    answer({ owner, self, machines }) {
+      const { name, peerId } = self()
+      const isRecovering = owner.moment().nowMs < owner.scheduler.recoveringUntilMs
+      const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
+      return { ...totals(owner.scheduler), root: { name, peerId }, isRecovering, brokenMachines }
+    },
+  },
+  { name: 'GET top', needs: 'look', answer: ({ top }) => top.view() },
+  {
+    name: 'GET timeline',
+    needs: 'look',
+    answer: ({ owner }, { query }) => owner.timeline.view(query.get('after') ?? '', owner.moment()),
+  },
+  {
+    name: 'GET history',
+    needs: 'look',
+    answer: ({ owner }, { query }) => owner.history.view(query.get('minutes')),
+  },
+
+  // Nodes.
+  {
+    name: 'GET nodes',
+    needs: 'look',
+    answer: ({ survey, signal }) => survey.nodes({ depth: 0, signal }),
+  },
+  { name: 'GET drains', needs: 'look', answer: ({ levers }) => levers.drains() },
+  {
+    name: 'POST nodes/drain',
+    needs: 'drain',
+    deed: 'drain',
+    answer: ({ levers }, { call }) => levers.drain(call),
+  },
+  {
+    name: 'POST nodes/undrain',
+    needs: 'drain',
+    deed: 'undrain',
+    answer: ({ levers }, { call }) => levers.undrain(call),
+  },
+  {
+    name: 'POST nodes/forget',
+    needs: 'drain',
+    deed: 'forget',
+    answer: ({ owner, members }, { call }) => forgetNodes(owner, members, call),
+  },
+  { name: 'GET slots', needs: 'look', answer: ({ slots }) => slots.view() },
+  {
+    name: 'POST nodes/slots',
+    needs: 'slots',
+    deed: 'slots',
+    answer: ({ slots }, { call }) => slots.ofNodes(call),
+  },
+
+  // Requests.
+  {
+    name: 'POST dry-run',
+    needs: 'submit',
+    async answer({ owner, actions }, { call }) {
+      const { graph } = parseWith(Submission, bodyOf(call), 'submission')
+      checkGraph(graph)
+      await owner.learnPrograms(programsIn(graph))
+      return dryRun(owner.scheduler, graph, actions)
+    },
+  },
+  {
+    name: 'GET requests',
+    needs: 'look',
+    answer: (parts, { query, call }) =>
+      listRequests(listsOf(parts), query).map((view) => parts.rules.seen(view, call.principal)),
+  },
+  {
+    name: 'GET requests/ID',
+    needs: 'look',
+    answer(parts, { id, query, call }) {
+      const request = parts.names.request(id)
+      if (query.get('outputs') === '1') parts.rules.checkRead(request.wire.id, call.principal)
+      return parts.rules.seen(viewOf(parts, request), call.principal)
+    },
+  },
+  {
+    name: 'GET requests/ID/outlook',
+    needs: 'read',
+    answer({ owner: { scheduler }, names, actions }, { id, query }) {
+      const request = names.request(id)
+      const isWanted = query.get('if') !== 'hopeless' || mayBeHopeless(scheduler, request)
+      return isWanted ? outlookOf(scheduler, request, actions) : NO_OUTLOOK
+    },
+  },
+  {
+    name: 'GET requests/ID/graph',
+    needs: 'read',
+    answer: ({ names }, { id }) => names.request(id).wire.graph,
+  },
+  { name: 'GET requests/ID/events', needs: 'read' },
+  {
+    name: 'POST requests/ID/leave',
+    needs: 'steer',
+    async answer(parts, { id }) {
+      const request = parts.names.request(id)
+      await parts.owner.applyDurably({ type: 'left', request: request.wire.id })
+      parts.onLeft(request)
+      return viewOf(parts, request)
+    },
+  },
+  {
+    name: 'POST requests/ID/lost',
+    needs: 'steer',
+    async answer(parts, { id, query }) {
+      const request = parts.names.request(id)
+      const derivation = query.get('derivation') ?? ''
+      await parts.owner.applyDurably({ type: 'lost', request: request.wire.id, derivation })
+      return viewOf(parts, request)
+    },
+  },
+
+  // Jobs.
+  {
+    name: 'GET jobs',
+    needs: 'look',
+    answer: (parts, { query, call }) =>
+      listJobs(listsOf(parts), query).map((view) => parts.rules.seenJob(view, call.principal)),
+  },
+  {
+    name: 'GET jobs/ID',
+    needs: 'look',
+    answer({ owner, names, rules }, { id, call }): JobView {
+      return rules.seenJob(jobView(owner.scheduler, names.step(id), owner.moment()), call.principal)
+    },
+  },
+  {
+    name: 'GET jobs/ID/why',
+    needs: 'look',
+    answer: ({ survey, names, signal }, { id, query }) =>
+      survey.why(names.step(id), query.get('node') ?? undefined, { depth: 0, signal }),
+  },
+  {
+    name: 'GET jobs/ID/diff',
+    needs: 'read',
+    answer({ owner, names, rules }, { id, call }) {
+      const diff = jobDiff(owner.scheduler, names, id)
+      rules.checkRead(diff.request, call.principal)
+      return diff
+    },
+  },
+  {
+    name: 'GET jobs/ID/shell-target',
+    needs: 'read',
+    answer: ({ names }, { id, query }) =>
+      shellTarget(names.step(id), Number(query.get('attempt') ?? 0)),
+  },
+  {
+    name: 'GET jobs/ID/log-target',
+    needs: 'read',
+    answer: ({ names, tickets }, { id, query, call }) =>
+      logTarget(names.step(id), query.get('attempt') ?? '0', (attempt) =>
+        tickets.mint(attempt, memberOf(call.principal.user)),
+      ),
+  },
+  {
+    name: 'POST jobs/ID/slots',
+    needs: 'steer',
+    deed: 'slots',
+    answer: ({ slots }, { id, call }) => slots.ofJob(id, call),
+  },
+  ...leverRoutes,
+  {
+    name: 'GET audits',
+    needs: 'look',
+    answer: ({ owner }) => auditsView(owner.scheduler, owner.moment()),
+  },
+
+  // Objects of Nix and Guix.
+  {
+    name: 'GET cache-stamp',
+    needs: 'look',
+    answer: ({ owner }): CacheStamp => ({ stamp: owner.scheduler.freshness.stamp }),
+  },
+  {
+    name: 'POST objects',
+    needs: 'look',
+    answer({ objects, rules }, { call }): Promise<ObjectPlaces> {
+      const { hashes } = parseWith(ObjectsQuery, bodyOf(call), 'question for store objects')
+      return objects.find(hashes, (user) => rules.mayRead(call.principal, user))
+    },
+  },
+  {
+    name: 'POST object-places',
+    needs: 'submit',
+    async answer({ objects }, { call }) {
+      const told = parseWith(NewObjects, bodyOf(call), 'new store objects')
+      const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)
+      if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
+      await objects.take(told)
+      return {}
+    },
+  },
+
+  // Images. To change what a name means may need more: see ImageApi.
+  { name: 'GET images', needs: 'look', answer: ({ images }) => images.list() },
+  { name: 'GET images/ID', needs: 'look', answer: ({ images }, { id }) => images.find(id) },
+  {
+    name: 'POST images/ID',
+    needs: 'nameImages',
+    deed: 'image put',
+    answer: ({ images }, { id, call }) => images.put(id, call),
+  },
+  {
+    name: 'POST images/ID/remove',
+    needs: 'nameImages',
+    deed: 'image rm',
+    answer: ({ images }, { id, call }) => images.remove(id, call),
+  },
+
+  // Members.
+  { name: 'GET tokens', needs: 'members', answer: ({ members }) => members.tokens() },
+  {
+    name: 'POST tokens',
+    needs: 'members',
+    deed: 'token create',
+    answer: ({ members }, { call }) => members.createToken(call),
+  },
+  {
+    name: 'POST tokens/ID/revoke',
+    needs: 'members',
+    deed: 'token revoke',
+    answer: ({ members }, { id, call }) => members.revokeToken(id, call),
+  },
+  { name: 'GET members', needs: 'members', answer: ({ members }) => members.members() },
+  {
+    name: 'POST members/ID/revoke',
+    needs: 'members',
+    deed: 'revoke',
+    answer: ({ members, owner }, { id, call }) => members.revoke(id, call, owner),
+  },
+  {
+    name: 'GET deeds',
+    needs: 'audit',
+    answer: ({ audit }, { query }) =>
+      audit.read(parseWith(DeedQuery, Object.fromEntries(query), 'question for the audit log')),
+  },
+
+  // Secrets.
+  { name: 'GET secrets', needs: 'look', answer: ({ secretsApi }) => secretsApi.list() },
+  {
+    name: 'POST secrets/ID',
+    needs: 'secrets',
+    deed: 'secret set',
+    isSecret: true,
+    answer: ({ secretsApi }, { id, call }) => secretsApi.set(id, call),
+  },
+  {
+    name: 'POST secrets/ID/remove',
+    needs: 'secrets',
+    deed: 'secret rm',
+    answer: ({ secretsApi }, { id }) => secretsApi.remove(id),
+  },
+
+  // Machines that can be switched.
+  { name: 'GET machines', needs: 'look', answer: ({ power }) => power.machines() },
+  {
+    name: 'POST machines/ID',
+    needs: 'machines',
+    deed: 'machine add',
+    answer: ({ power }, { id, call }) => power.put(id, call),
+  },
+  {
+    name: 'GET machines/ID',
+    needs: 'look',
+    answer: ({ power }, { id }) => power.machine(id),
+  },
+  {
+    name: 'POST machines/ID/remove',
+    needs: 'machines',
+    deed: 'machine rm',
+    answer: ({ power }, { id }) => power.remove(id),
+  },
+  {
+    name: 'POST machines/ID/boot',
+    needs: 'machines',
+    deed: 'machine boot',
+    answer: ({ power }, { id, call }) => power.boot(id, call),
+  },
+  {
+    name: 'POST machines/ID/provision',
+    needs: 'machines',
+    deed: 'machine provision',
+    answer: ({ power }, { id, call }) => power.provision(id, call),
+  },
+  {
+    name: 'POST machines/ID/clear',
+    needs: 'machines',
+    deed: 'machine clear',
+    answer: ({ power }, { id }) => power.clear(id),
+  },
+  { name: 'GET autoscale', needs: 'look', answer: ({ power }) => power.scale() },
+  {
+    name: 'POST autoscale',
+    needs: 'machines',
+    deed: 'autoscale',
+    answer: ({ power }, { call }) => power.setScale(call),
+  },
+  { name: 'GET power', needs: 'look', answer: ({ power }) => power.commands() },
+  {
+    name: 'POST power',
+    needs: 'machines',
+    deed: 'power',
+    answer: ({ power }, { call }) => power.order(call),
+  },
+
+  // Orders of nodes.
+  {
+    name: 'POST power-work',
+    needs: 'power',
+    answer: ({ power }, { call }) => power.work(call),
+  },
+  {
+    name: 'POST releases',
+    needs: 'build',
+    answer: ({ secretsApi }, { call }) => secretsApi.release(call),
+  },
+  {
+    name: 'POST doubts',
+    needs: 'build',
+    async answer({ actions }, { call }): Promise<Doubted> {
+      const doubt = parseWith(Doubt, bodyOf(call), 'doubt')
+      // A worker takes back only results that it built itself.
+      return { forgotten: await actions.forgetBuilt(call.principal.user, doubt) }
+    },
+  },
+]
+
+export const API_ROUTES: ReadonlyMap<string, Route> = new Map(
+  ROUTES.map((route) => [route.name, route]),
+)

@@ -1,0 +1,104 @@
+/** What a user needs for the questions and orders that the owner answers, and what of an answer the user may see. */
+import { MeshError } from '../../../base/errors.ts'
+import type { JobView, RequestView } from '../../../wire/api.ts'
+import { may, type OperationName } from '../../../wire/trust/roles.ts'
+import { denied, isOf } from '../../trust/denied.ts'
+import type { Principal } from '../../trust/principals.ts'
+import type { NameResolver } from '../queries/name-resolver.ts'
+import { EMPTY_DIGEST } from '../../../wire/digest.ts'
+
+/** `read` and `steer` are about one request or job: those of other users need more. */
+export type Rule = OperationName | 'read' | 'steer' | 'nothing'
+
+export interface ApiRulesDeps {
+  readonly names: Pick<NameResolver, 'request' | 'step'>
+  /** Clients may read logs and outputs of each other. */
+  readonly openLogs: () => boolean
+}
+
+export class ApiRules {
+  readonly #deps: ApiRulesDeps
+
+  constructor(deps: ApiRulesDeps) {
+    this.#deps = deps
+  }
+
+  /** Throws MESH0603. */
+  check(
+    { name, needs: rule }: { readonly name: string; readonly needs: Rule },
+    id: string,
+    principal: Principal,
+  ): void {
+    if (rule === 'nothing') return
+    if (rule !== 'read' && rule !== 'steer') {
+      if (!may(principal.roles, rule)) throw denied(principal, rule)
+      return
+    }
+    const user = this.#userOf(name.includes(' requests/') ? 'request' : 'job', id)
+    // The answer itself will say that there is no such request or job.
+    if (user === undefined) return
+    if (rule === 'steer') checkSteer(principal, user)
+    else if (!this.mayRead(principal, user))
+      throw denied(principal, isOf(user, principal) ? 'own' : 'readOthers', user)
+  }
+
+  /** Of what has outlived its request, whose user nobody knows any more, as well. Throws MESH0603. */
+  checkRead(request: string, principal: Principal): void {
+    const user = this.#userOf('request', request)
+    if (!this.mayRead(principal, user ?? '')) throw denied(principal, 'readOthers', user)
+  }
+
+  /** Logs, outputs and what was asked for. */
+  mayRead({ roles, ...principal }: Principal, user: string): boolean {
+    if (may(roles, 'readOthers')) return true
+    return may(roles, 'own') && (isOf(user, principal) || this.#deps.openLogs())
+  }
+
+  /** What everybody may see of a request: how it goes, and not what it gave. */
+  seen(view: RequestView, principal: Principal): RequestView {
+    if (this.mayRead(principal, view.user)) return view
+    const failures = view.failures.map(({ job, name, code, node }) => ({
+      job,
+      name,
+      code,
+      node,
+      message: '',
+      logTail: '',
+    }))
+    return { ...view, outputs: {}, failures }
+  }
+
+  /** The same of a job: of a failure the code, and no digest of an action, by which /ac gives outputs and log. */
+  seenJob(view: JobView, principal: Principal): JobView {
+    if (this.mayRead(principal, this.#deps.names.request(view.request).wire.user)) return view
+    const attempts = view.attempts.map((attempt) => ({
+      ...attempt,
+      action: EMPTY_DIGEST,
+      error: attempt.error && (/^MESH\d{4}/.exec(attempt.error)?.[0] ?? ''),
+    }))
+    const { failure, action: _action, ...shown } = view
+    return {
+      ...shown,
+      attempts,
+      ...(failure === undefined ? {} : { failure: { code: failure.code, message: '' } }),
+    }
+  }
+
+  #userOf(kind: 'request' | 'job', id: string): string | undefined {
+    const { names } = this.#deps
+    try {
+      const request = kind === 'request' ? names.request(id) : names.step(id).request
+      return request.wire.user
+    } catch (error) {
+      if (error instanceof MeshError) return undefined
+      throw error
+    }
+  }
+}
+
+/** Of what `user` has asked for. Throws MESH0603. */
+export function checkSteer(principal: Principal, user: string): void {
+  const isOwn = isOf(user, principal)
+  if (may(principal.roles, 'steerOthers') || (isOwn && may(principal.roles, 'own'))) return
+  throw denied(principal, isOwn ? 'own' : 'steerOthers', user)
+}

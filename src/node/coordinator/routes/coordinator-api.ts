@@ -1,0 +1,88 @@
+/** The part of the API that only the owner of requests can answer. Any node may ask, on behalf of its users. */
+import { MeshError } from '../../../base/errors.ts'
+import type { Request } from '../../../scheduler/state/model.ts'
+import type { Top } from '../../../wire/api.ts'
+import type { ApiAnswer } from '../../../wire/work-messages.ts'
+import { problemAnswer } from '../../process/problem.ts'
+import type { Principal } from '../../trust/principals.ts'
+import { decodeWord, urlOfPath } from '../calls/api-path.ts'
+import { API_ROUTES, type OwnerApiDeps, type RouteParts } from './api-routes.ts'
+import { ApiRules } from './api-rules.ts'
+import { AuditedOrders } from '../calls/audited.ts'
+import { LeverApi } from './operator-api.ts'
+import { PowerApi } from '../fleet/power-api.ts'
+import { NameResolver } from '../queries/name-resolver.ts'
+import { SecretsApi } from './secrets-api.ts'
+import { SlotsApi } from './slots-api.ts'
+import { TopApi } from './top-api.ts'
+import type { UserCall } from '../calls/user-call.ts'
+
+export class OwnerApi {
+  readonly #parts: RouteParts
+  readonly #orders: AuditedOrders
+
+  constructor(deps: OwnerApiDeps) {
+    const { owner } = deps
+    const { state } = owner.scheduler
+    const names = new NameResolver(state, { isCutOff: owner.hasParents })
+    const selfName = (): string => deps.self().name
+    this.#orders = new AuditedOrders(deps.audit)
+    this.#parts = {
+      ...deps,
+      names,
+      rules: new ApiRules({ names, openLogs: deps.openLogs }),
+      levers: new LeverApi({ owner, names, selfName }),
+      slots: new SlotsApi({ owner, names }),
+      top: new TopApi({ owner, selfName }),
+      power: new PowerApi({ ...deps, selfName }),
+      secretsApi: new SecretsApi({ ...deps, state, selfName }),
+    }
+  }
+
+  get power(): PowerApi {
+    return this.#parts.power
+  }
+
+  get top(): Top {
+    return this.#parts.top.view()
+  }
+
+  /** Never throws: errors are answers. */
+  async answer(call: UserCall): Promise<ApiAnswer> {
+    try {
+      return { status: 200, body: JSON.stringify(await this.#answer(call)) }
+    } catch (error) {
+      return problemAnswer(error)
+    }
+  }
+
+  async #answer(call: UserCall): Promise<unknown> {
+    const { verb, path, principal } = call
+    const { pathname, searchParams: query } = urlOfPath(path)
+    const [, , collection = '', id = '', action = ''] = pathname.split('/').map(decodeWord)
+    const isOfNodes = verb === 'POST' && collection === 'nodes'
+    const words = [collection, id === '' || isOfNodes ? id : 'ID', action]
+    const name = `${verb} ${words.filter((word) => word !== '').join('/')}`
+    const route = API_ROUTES.get(name)
+    if (route === undefined) throw new MeshError('MESH0601', `the API has no ${name}`)
+    // The body of an order about nodes says which ones.
+    const to = collection === 'nodes' ? '' : id
+    const { nowMs } = this.#parts.owner.moment()
+    return this.#orders.obey({ route, to, call, nowMs }, async () => {
+      this.#parts.rules.check(route, id, principal)
+      if (route.answer === undefined)
+        throw new MeshError('MESH0601', `the API has no ${verb} ${pathname}`)
+      return route.answer(this.#parts, { call, id, query })
+    })
+  }
+
+  /** Throws MESH0603. */
+  checkEvents(id: string, principal: Principal): void {
+    this.#parts.rules.check({ name: 'GET requests/ID/events', needs: 'read' }, id, principal)
+  }
+
+  /** By id or unique prefix. Throws MESH0601, MESH0602. */
+  findRequest(id: string): Request {
+    return this.#parts.names.request(id)
+  }
+}

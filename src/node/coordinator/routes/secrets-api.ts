@@ -1,0 +1,78 @@
+/** The part of the owner's API that is about secrets: see wire/trust/secrets.ts. */
+import { MeshError } from '../../../base/errors.ts'
+import { isLive } from '../../../scheduler/state/model.ts'
+import type { State } from '../../../scheduler/state/state.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import { CredentialName } from '../../../wire/names.ts'
+import {
+  ReleaseOrder,
+  SecretOrder,
+  sealReleased,
+  type ReleaseAnswer,
+  type SecretView,
+} from '../../../wire/trust/secrets.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import type { SecretStore } from '../../trust/secret-store.ts'
+
+export interface SecretsApiDeps {
+  /** Undefined at a node that is not the root. */
+  readonly secrets: SecretStore | undefined
+  readonly state: Pick<State, 'attempts'>
+  readonly selfName: () => string
+  /** The root's own worker has the tags that secrets ask for: called when they may be others. */
+  readonly onTags: () => void
+}
+
+export class SecretsApi {
+  readonly #deps: SecretsApiDeps
+
+  constructor(deps: SecretsApiDeps) {
+    this.#deps = deps
+  }
+
+  list(): SecretView[] {
+    return this.#store.list()
+  }
+
+  async set(name: string, call: UserCall): Promise<SecretView> {
+    if (call.hops > 0) throw readOnTheWay(this.#deps.selfName())
+    const order = parseWith(SecretOrder, bodyOf(call), 'secret')
+    const id = parseWith(CredentialName, name, 'name of a secret')
+    const view = await this.#store.put(id, order, byOf(call))
+    this.#deps.onTags()
+    return view
+  }
+
+  async remove(name: string): Promise<SecretView> {
+    const view = await this.#store.remove(name)
+    this.#deps.onTags()
+    return view
+  }
+
+  /** To the worker that has signed the question, for what it is to build now. */
+  release(call: UserCall): ReleaseAnswer {
+    const { attempt, key } = parseWith(ReleaseOrder, bodyOf(call), 'question for secrets')
+    const { state, selfName } = this.#deps
+    const found = state.attempts.get(attempt)
+    if (found === undefined || !isLive(found))
+      throw new MeshError('MESH0601', `no attempt ${attempt} runs that is given secrets`)
+    const { user, tags } = call.principal
+    // The root has them all.
+    const allowed = user === selfName() ? ('all' as const) : tags
+    const users = [...found.job.waiters].map(({ request }) => request.wire.user)
+    const to = { name: user, tags: allowed, users }
+    const released = this.#store.release(found.job.credentials, to)
+    return { sealed: sealReleased(released, key) }
+  }
+
+  get #store(): SecretStore {
+    if (this.#deps.secrets !== undefined) return this.#deps.secrets
+    throw new MeshError('MESH0120', 'secrets are kept by the root, which is not reached')
+  }
+}
+
+/** Whoever passes on what sets a secret has it. */
+export const readOnTheWay = (root: string): MeshError =>
+  new MeshError('MESH0604', 'nodes on the way could read the secret: set it at the root', {
+    hints: [`on ${root} itself, or from here: mesh --node https://${root}:7420 secret set …`],
+  })

@@ -1,0 +1,84 @@
+/** The part of the API by which people set how many processors nodes give builds, and jobs have. */
+import { MeshError } from '../../../base/errors.ts'
+import { isAhead } from '../../../scheduler/state/model.ts'
+import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
+import { slotsView } from '../../../scheduler/explain/slots-view.ts'
+import { jobView } from '../../../scheduler/explain/views.ts'
+import type { JobView } from '../../../wire/api.ts'
+import { parseWith } from '../../../wire/cbor.ts'
+import { JobSlotsOrder, SlotsOrder, type SlotsView } from '../../../wire/slots.ts'
+import { SLOT_ORDERS_MAX } from '../../../wire/work-messages.ts'
+import type { NameResolver } from '../queries/name-resolver.ts'
+import { normalSelector } from './operator-api.ts'
+import type { Owner } from '../driver/driver.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+
+export class SlotsApi {
+  readonly #owner: Owner
+  readonly #names: NameResolver
+
+  constructor({ owner, names }: { readonly owner: Owner; readonly names: NameResolver }) {
+    this.#owner = owner
+    this.#names = names
+  }
+
+  view(selector?: string): SlotsView {
+    return slotsView(this.#owner.scheduler, this.#owner.moment(), selector)
+  }
+
+  /** What holds for the selector afterwards. Throws MESH0002, MESH0211, MESH0604. */
+  async ofNodes(call: UserCall): Promise<SlotsView> {
+    const order = parseWith(SlotsOrder, bodyOf(call), 'slots')
+    const selector = normalSelector(order.selector)
+    const { slots } = this.#owner.scheduler.state.nodeFacts
+    if (order.cpus === null) this.#checkSet(selector)
+    else if (!slots.has(selector) && slots.size >= SLOT_ORDERS_MAX)
+      throw new MeshError(
+        'MESH0211',
+        `the processors of nodes are set ${SLOT_ORDERS_MAX} times, and that is the limit`,
+        { hints: ['see them: mesh slots', 'end one: mesh slots SELECTOR auto'] },
+      )
+    await this.#owner.applyDurably({
+      type: 'lever',
+      lever: { kind: 'slots', order: { ...order, selector } },
+      by: byOf(call),
+    })
+    return this.view(selector)
+  }
+
+  async ofJob(id: string, call: UserCall): Promise<JobView> {
+    const { cpus } = parseWith(JobSlotsOrder, bodyOf(call), 'slots of a job')
+    const step = this.#names.step(id)
+    const { derivation, request, phase } = step
+    if (!isAhead(step))
+      throw new MeshError(
+        'MESH0604',
+        `${derivation.name} (${step.id}) is ${phase}: it neither waits nor runs`,
+        { hints: ['those that do: mesh jobs --state waiting,running'] },
+      )
+    const target = { request: request.wire.id, derivation: derivation.name }
+    await this.#owner.applyDurably({
+      type: 'lever',
+      lever: { kind: 'size', target, cpus },
+      by: byOf(call),
+    })
+    return jobView(this.#owner.scheduler, step, this.#owner.moment())
+  }
+
+  /** Who lets go of what another selector holds is told so. */
+  #checkSet(selector: string): void {
+    const { scheduler } = this.#owner
+    if (scheduler.slots.active().some((order) => order.selector === selector)) return
+    const terms = parseSelector(selector)
+    for (const node of scheduler.nodes.values()) {
+      const other = isSelected(terms, node) ? scheduler.slots.of(node) : undefined
+      if (other === undefined) continue
+      const { name } = node.record
+      throw new MeshError(
+        'MESH0604',
+        `no processors are set for "${selector}" itself; those of ${name === selector ? 'that node' : name} are by "${other.selector}"`,
+        { hints: [`mesh slots '${other.selector}' auto`] },
+      )
+    }
+  }
+}

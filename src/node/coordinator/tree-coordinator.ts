@@ -1,0 +1,570 @@
+/**
+ * A node that has parents: what is submitted here goes up to its owner, questions follow it, and the leases
+ * that come down are passed on by the node's own scheduler. While no parent can be reached for a while the
+ * node is the head of what hangs below it: it then answers for what is submitted there, until that is done.
+ */
+import type { Logger } from 'pino'
+import { programsIn } from './queries/dry-run.ts'
+import { deadline, sleep, type Clock } from '../../base/clock.ts'
+import { MeshError, messageOf, hasCode } from '../../base/errors.ts'
+import type { Random } from '../../base/random.ts'
+import type { RequestView } from '../../wire/api.ts'
+import type { TokenHolder } from '../../wire/access-token.ts'
+import { Announced, type Announcement } from '../../wire/announcement.ts'
+import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { subjectOfRequest, type RequestWire } from '../../wire/facts.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { BesideNode } from '../power/power-controller.ts'
+import type { SignedResult } from '../../wire/result.ts'
+import { openProof, subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
+import type { OperationName } from '../../wire/trust/roles.ts'
+import {
+  ApiAnswer,
+  Certified as CertifiedAnswer,
+  Call,
+  Checked,
+  Done,
+  FEATURE_ANNOUNCE,
+  FEATURE_TOKEN,
+  FEATURE_TREE,
+  BlobLocations,
+  Owner as OwnerAnswer,
+  Results,
+  Token,
+  type Question,
+} from '../../wire/work-messages.ts'
+import {
+  answerChild,
+  type ApiCall,
+  type Authority,
+  type Certified,
+  type Passed,
+  type Watching,
+} from './calls/coordinator.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import { checkBlobs, keepBlobs, type CaredStore } from '../blobs/look-after-blobs.ts'
+import { moveBlobs } from '../blobs/move-blobs.ts'
+import { problemAnswer } from '../process/problem.ts'
+import { fromParent } from '../trust/link-rules.ts'
+import { usesSecrets } from '../trust/secret-store.ts'
+import { readOnTheWay } from './routes/secrets-api.ts'
+import { REQUEST_MS, type Asker, type Principals } from '../trust/principals.ts'
+import { handUpOrders } from './uplink/hand-up-orders.ts'
+import { holdImages } from './blobs/hold-images.ts'
+import type { ParentStatus } from '../links/parents.ts'
+import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
+import { checkSteer } from './routes/api-rules.ts'
+import { openOutbox, type Outbox } from './uplink/outbox.ts'
+import { joinLists } from './queries/join-lists.ts'
+import { isRefusal, OutgoingRequests } from './uplink/outgoing-requests.ts'
+import { holdsEnd, linesOf } from './driver/event-feed.ts'
+import { decodeWord, urlOfPath } from './calls/api-path.ts'
+import type { LocalAuthority } from './local-coordinator.ts'
+import { RootAbsence, silent, whileHeard } from './uplink/root-absence.ts'
+import { Unshared } from './uplink/unshared.ts'
+import { unreachable, viewOfWaiting } from './uplink/waiting-requests.ts'
+import { Uplink } from './uplink/uplink.ts'
+
+/** How long the owner may take to answer a question. */
+const ANSWER_MS = 15_000
+/** How long a job may be held up by asking above for a stored result. */
+const RESULTS_MS = 3_000
+const RETRY_MS = 500
+
+export interface TreeDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly log: Logger
+  readonly blobs: Blobs
+  readonly store: CaredStore
+  /** Answers for what this node owns, and passes leases on. */
+  readonly local: LocalAuthority
+  readonly self: () => PeerRecord
+  /** Opens a link to a parent at one address. */
+  readonly connect: (
+    address: string,
+    handlers: LinkHandlers,
+    signal: AbortSignal,
+  ) => Promise<PeerLink>
+  /** Called with each new parent: the owner may be another one. */
+  readonly onParent: () => void
+  readonly power: BesideNode
+  readonly principals: Principals
+  /** What this node may do in its mesh. */
+  readonly may: (operation: OperationName) => boolean
+}
+
+export async function openTreeAuthority(
+  deps: TreeDeps,
+  options: { readonly directory: string; readonly addresses: readonly string[] },
+): Promise<Authority> {
+  const outbox = await openOutbox({ directory: options.directory })
+  return new TreeAuthority(deps, outbox, options.addresses)
+}
+
+class TreeAuthority implements Authority {
+  readonly #deps: TreeDeps
+  readonly #local: LocalAuthority
+  readonly #outgoing: OutgoingRequests
+  readonly #uplink: Uplink
+  readonly #unshared = new Unshared()
+
+  constructor(deps: TreeDeps, outbox: Outbox, addresses: readonly string[]) {
+    const { clock, random, log, local, self } = deps
+    this.#deps = deps
+    this.#local = local
+    this.#outgoing = new OutgoingRequests({
+      clock,
+      log,
+      outbox,
+      local,
+      answersFor: (request) => this.#answersFor(request),
+      isReached: () => this.#uplink.link() !== undefined,
+      handOver: (request, from) => this.handOver(request, from),
+      ask: (path) =>
+        this.#askUp({
+          verb: 'POST',
+          path,
+          body: '',
+          by: { principal: deps.principals.node },
+          hops: 0,
+        }),
+    })
+    this.#uplink = new Uplink(
+      {
+        clock,
+        random,
+        log: log.child({ component: 'uplink' }),
+        self,
+        scheduler: local.owner.scheduler,
+        apply(event) {
+          local.owner.apply(event)
+          if (event.type === 'orders') local.expectLeases()
+        },
+        catchUp: () => local.catchUp(),
+        connect: deps.connect,
+        serve: (call, options) => this.#serveParent(call, options),
+        onWay: (parent) => deps.blobs.index.reached(parent),
+        onLink: () => {
+          deps.onParent()
+          void this.#outgoing.settleOffered()
+          this.#outgoing.forwardSoon()
+        },
+        onKnown: () => {
+          void this.#reconcile()
+          void this.#handUpOrders()
+        },
+      },
+      addresses,
+    )
+    local.useParent({
+      sync: () => this.#uplink.request(),
+      belowChanged: () => this.#uplink.belowChanged(),
+      results: (keys) => this.#resultsAbove(keys),
+      committed: (results) => {
+        if (deps.may('relay')) this.#unshared.add(results)
+      },
+    })
+  }
+
+  start(self: PeerRecord): void {
+    this.#local.start(self)
+    this.#uplink.start()
+  }
+
+  beat(): void {
+    this.#local.beat()
+    this.#uplink.beat()
+    if (this.#unshared.size > 0) void this.#share()
+    if (this.waiting.size === 0) return
+    if (this.#isHead) this.#outgoing.adopt()
+    else if (this.#uplink.link() !== undefined) this.#outgoing.forwardSoon()
+  }
+
+  parents(): readonly ParentStatus[] {
+    return this.#uplink.status()
+  }
+  hopTo(peerId: string): string | undefined {
+    return this.#local.hopTo(peerId) ?? this.#uplink.link()?.peerId
+  }
+  problems(): string[] {
+    const own = this.#local.problems()
+    const { problem } = this.#uplink
+    return problem === undefined ? own : [...own, problem]
+  }
+
+  attach(link: PeerLink): LinkHandlers {
+    return this.#local.attach(link, answerChild(this))
+  }
+
+  // ---- what the parent asks
+
+  async #serveParent(
+    any: Call,
+    { signal, peerId: parentId }: { readonly signal: AbortSignal; readonly peerId: string },
+  ): Promise<Uint8Array<ArrayBuffer>> {
+    const { store, blobs, self } = this.#deps
+    const call = fromParent(any)
+    switch (call.method) {
+      case 'appeared':
+        blobs.index.appeared(call.digests)
+        return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+      case 'check':
+        return encodeObject(Checked, await checkBlobs(store, call.entries, signal))
+      case 'keep':
+        return encodeObject(Done, keepBlobs(store.leases, parentId, call))
+      case 'images':
+        return encodeObject(Done, holdImages({ clock: this.#deps.clock, pins: store.pins }, call))
+      case 'pull':
+      case 'push':
+        return encodeObject(Done, await moveBlobs(blobs, call, signal))
+      case 'power':
+        if (call.programs === undefined) this.#deps.power.look()
+        else await this.#deps.power.checkPrograms(call.programs)
+        return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+      case 'survey':
+        return encodeObject(ApiAnswer, await this.#local.survey(call, signal))
+      case 'down': {
+        if (call.to !== self().peerId) return this.#local.calls.passDown(call, signal)
+        const inner = decodeObject(Call, call.call, 'call that was passed down')
+        if (inner.method === 'down') throw new MeshError('MESH0603', 'a call that goes down twice')
+        return this.#serveParent(inner, { signal, peerId: parentId })
+      }
+    }
+  }
+
+  /** Throws MESH0120. */
+  #link(): PeerLink {
+    const link = this.#uplink.link()
+    if (link === undefined) throw unreachable(this.#uplink.status())
+    return link
+  }
+
+  // ---- requests
+
+  get waiting(): ReadonlyMap<string, RequestWire> {
+    return this.#outgoing.waiting
+  }
+
+  /** Cut off from all parents, with somebody at or below it who builds. */
+  get #isHead(): boolean {
+    return this.#uplink.isCutOff && this.#local.hasWorkers
+  }
+
+  /** Healing moves no request: what could not be built here would wait for ever. It is kept for the root. */
+  #answersFor(request: RequestWire): boolean {
+    if (this.#local.ownsRequest(request.id)) return true
+    // The root alone has them.
+    if (usesSecrets(request)) return false
+    if (this.#uplink.link() !== undefined || !this.#isHead) return false
+    if (this.#uplink.isTop) return true
+    const { owner } = this.#local
+    // The node that hands the request over tries again, and by then the nodes here have reported which programs they
+    // have.
+    owner.apply(programsIn(request.graph))
+    return owner.scheduler.couldBuild(request)
+  }
+
+  async handOver(asked: RequestWire, from: Passed): Promise<OwnerAnswer> {
+    const { signal, hops, via } = from
+    if (this.#answersFor(asked)) return this.#local.handOver(asked, from)
+    const { proof } = asked
+    const request =
+      proof === undefined ? asked : { ...asked, proof: this.#deps.principals.passOn(proof, via) }
+    return this.#link().call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
+  }
+
+  /** Resolves when the request is journaled here, and the owner has it or could not be asked in time. */
+  async submit(asked: RequestWire, by: Asker): Promise<string | undefined> {
+    const subject = subjectOfRequest(asked)
+    const proof = this.#deps.principals.prove(by, subject, REQUEST_MS)
+    const request = { ...asked, proof }
+    if (!this.#answersFor(request)) return this.#outgoing.send(request)
+    await this.#local.submit(request)
+    return undefined
+  }
+
+  /** Those above hear what was built here while they were away, and the other way round. Never throws. */
+  async #reconcile(): Promise<void> {
+    await this.#share()
+    try {
+      await this.#local.lookAbove()
+    } catch (error) {
+      this.#deps.log.info({ reason: messageOf(error) }, 'results could not be looked up above yet')
+    }
+  }
+
+  /** Never throws. */
+  async #share(): Promise<void> {
+    const link = this.#uplink.link()
+    if (link?.remote.features.includes(FEATURE_TREE) !== true) return
+    const { clock, log } = this.#deps
+    using limit = deadline(
+      clock,
+      ANSWER_MS,
+      () => new MeshError('MESH0120', 'results were not taken in time'),
+    )
+    try {
+      await this.#unshared.share(
+        (peerId) => this.#uplink.isKnownAbove(peerId),
+        async (results) => {
+          await link.call({ method: 'offer', results: [...results] }, Done, {
+            signal: limit.signal,
+          })
+        },
+      )
+    } catch (error) {
+      log.info({ reason: messageOf(error) }, 'results could not be offered yet')
+    }
+  }
+
+  async #handUpOrders(): Promise<void> {
+    const by = { principal: this.#deps.principals.local }
+    try {
+      await handUpOrders({
+        owner: this.#local.owner,
+        log: this.#deps.log,
+        ask: (path, body) => this.#askUp({ verb: 'POST', path, body, by, hops: 0 }),
+      })
+    } catch (error) {
+      this.#deps.log.warn({ err: error }, 'orders for nodes could not be handed to the parent')
+    }
+  }
+
+  offer(results: readonly SignedResult[], child: string): Promise<void> {
+    return this.#local.offer(results, child)
+  }
+
+  // ---- questions
+
+  async answer(call: ApiCall): Promise<ApiAnswer> {
+    const id = idIn(call.path)
+    // In a ring the word that somebody else need not build it comes back to the one who said it.
+    if (
+      id !== undefined &&
+      call.verb === 'POST' &&
+      this.#outgoing.wasOffered(id) &&
+      this.#isOwnWord(call.by)
+    )
+      return problemAnswer(new MeshError('MESH0505', `${id} is being settled by this node itself`))
+    if (id !== undefined && this.#local.knows(decodeWord(id))) return this.#local.answer(call)
+    const kept = id === undefined ? undefined : await this.#viewOfKept(id, call)
+    if (kept !== undefined) return { status: 200, body: JSON.stringify(kept) }
+    const isList = call.verb === 'GET' && /^\/api\/(?:requests|jobs)(?:\?|$)/.test(call.path)
+    if (this.#uplink.link() === undefined) return this.#answerAlone(call)
+    if (call.verb === 'POST' && /^\/api\/secrets\/[^/]+$/.test(call.path))
+      return problemAnswer(readOnTheWay('ROOT'))
+    const above = await this.#askUp(call)
+    if (!isList || above.status !== 200 || this.#local.requestCount === 0) return above
+    return joinLists(call.path, above, await this.#local.answer(call))
+  }
+
+  /** Of a request that waits here, or was cancelled while it did. Throws MESH0603. */
+  async #viewOfKept(id: string, { path, by }: ApiCall): Promise<RequestView | undefined> {
+    const waiting = this.waiting.get(id)
+    const withdrawn = this.#outgoing.withdrawnView(id)
+    const { pathname } = urlOfPath(path)
+    if (pathname === `/api/requests/${id}`)
+      return waiting === undefined ? withdrawn : this.#view(waiting)
+    if (pathname !== `/api/requests/${id}/cancel`) return undefined
+    if (waiting === undefined || by.principal === undefined) return withdrawn
+    checkSteer(by.principal, waiting.user)
+    return this.#outgoing.withdraw(waiting)
+  }
+
+  /** Signed by this node, and come back to it. */
+  #isOwnWord({ proof }: Asker): boolean {
+    return proof !== undefined && openProof(proof).holder === this.#deps.self().peerId
+  }
+
+  /** What can be said while nobody above is reached. */
+  async #answerAlone(call: ApiCall): Promise<ApiAnswer> {
+    const isList = /^\/api\/requests(?:\?|$)/.test(call.path)
+    // Names of images are the root's: what this node knows of them would not be what they mean.
+    const isForRoot = /^\/api\/images(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
+    if (isForRoot) return problemAnswer(unreachable(this.#uplink.status()))
+    if (!this.#uplink.isCutOff && !isList) return problemAnswer(unreachable(this.#uplink.status()))
+    const answer = await this.#local.answer(call)
+    if (answer.status !== 200 || this.#uplink.isTop) return answer
+    const part = `${this.#deps.self().name} and the nodes below it`
+    const local = { ...answer, part }
+    if (!isList || this.waiting.size === 0) return local
+    const kept = [...this.waiting.values()].map((request) => this.#view(request))
+    return joinLists(call.path, { status: 200, body: JSON.stringify(kept), part }, local)
+  }
+
+  async #askUp({ verb, path, body, by, hops }: ApiCall): Promise<ApiAnswer> {
+    using limit = deadline(
+      this.#deps.clock,
+      ANSWER_MS,
+      () =>
+        new MeshError('MESH0120', `the root did not answer within ${ANSWER_MS / 1000} s`, {
+          hints: ['see more: mesh status'],
+        }),
+    )
+    try {
+      const proof = this.#deps.principals.prove(by, subjectOfCall({ verb, path, body }))
+      const call: Call = { method: 'api', verb, path, body, proof, hops }
+      return await this.#link().call(call, ApiAnswer, { signal: limit.signal })
+    } catch (error) {
+      return problemAnswer(error)
+    }
+  }
+
+  #view(request: RequestWire): RequestView {
+    const notice = `${unreachable(this.#uplink.status()).message}; the request is kept and sent when the root is back`
+    return viewOfWaiting(request, { nowWallMs: this.#deps.clock.wallMs(), notice })
+  }
+
+  async *events(id: string, by: Asker, from: Watching): AsyncIterable<string> {
+    const { clock, principals } = this.#deps
+    const { hops, signal, isBrief } = from
+    const absence = new RootAbsence(clock)
+    while (!signal.aborted) {
+      if (this.#local.ownsRequest(id)) {
+        yield* this.#local.events(id, by, from)
+        return
+      }
+      const withdrawn = this.#outgoing.withdrawnView(id)
+      if (withdrawn !== undefined) {
+        yield linesOf([
+          { type: 'end', at: new Date(clock.wallMs()).toISOString(), request: withdrawn },
+        ])
+        return
+      }
+      const request = this.waiting.get(id)
+      const refusal = this.#outgoing.refusalOf(id)
+      if (request === undefined && refusal !== undefined) throw refusal
+      const link = this.#uplink.link()
+      if (request !== undefined) {
+        const view = this.#view(request)
+        // Some clients look at the notices of requests, some at events. Equal ones are shown once.
+        const notices = absence.tell(view.notices.join('; '))
+        const at = new Date(clock.wallMs()).toISOString()
+        if (notices.length > 0) yield linesOf([{ type: 'request', at, request: view }, ...notices])
+        await sleep(clock, RETRY_MS, signal)
+        continue
+      }
+      try {
+        if (link === undefined) throw unreachable(this.#uplink.status())
+        if (!link.isHeard) throw silent(link)
+        using heard = whileHeard(clock, link, signal)
+        const proof = principals.prove(by, subjectOfEvents(id))
+        for await (const { status, body, places } of link.stream(
+          { method: 'events', request: id, proof, hops, ...(isBrief === true ? { isBrief } : {}) },
+          ApiAnswer,
+          { signal: heard.signal },
+        )) {
+          if (status !== 200)
+            throw new MeshError('MESH0601', `request ${id} is not known to the root`)
+          if (places !== undefined) this.#deps.blobs.index.told(places)
+          for (const notice of absence.ends()) yield linesOf([notice])
+          // Passed on as it came: whoever reads it parses it.
+          yield body
+          if (holdsEnd(body)) return
+        }
+      } catch (error) {
+        signal.throwIfAborted()
+        if (isRefusal(error)) throw error
+        const reason = messageOf(error)
+        if (!hasCode(error, 'MESH0120'))
+          this.#deps.log.info({ request: id, reason }, 'events broke off')
+        for (const notice of absence.lasts(reason)) yield linesOf([notice])
+        await sleep(clock, RETRY_MS, signal)
+      }
+    }
+  }
+
+  // ---- blobs and results
+
+  outputPlaces(request: string, asker: string): BlobLocations | undefined {
+    return this.#local.outputPlaces(request, asker)
+  }
+
+  /** The index is at the root; while that is not reached, what hangs below this node knows of itself. */
+  async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
+    const link = this.#uplink.link()
+    if (link === undefined) return this.#local.locate(question, asker, signal)
+    if (asker === this.#deps.self().peerId)
+      return link.call({ ...question, method: 'locate' }, BlobLocations, { signal })
+    // Whoever is not connected to the index is not told by it when something appears: it asks again.
+    return link.call({ ...question, method: 'locate', watch: [], asker }, BlobLocations, { signal })
+  }
+
+  /** Taken in here too, for the time when the root is not reached. */
+  async announce(
+    announcement: Announcement,
+    from: string,
+    signal: AbortSignal,
+  ): Promise<Announced> {
+    const here = await this.#local.announce(announcement, from, signal)
+    const link = this.#uplink.link()
+    if (link === undefined) return here
+    if (!link.remote.features.includes(FEATURE_ANNOUNCE))
+      throw new MeshError('MESH0121', `${link.remote.record.name} keeps no index: upgrade it`)
+    const of = from === this.#deps.self().peerId ? {} : { of: from }
+    return link.call({ method: 'announce', ...announcement, ...of }, Announced, { signal })
+  }
+
+  async token(to: TokenHolder, from: Pick<Passed, 'via' | 'signal'>): Promise<string> {
+    const link = this.#uplink.link()
+    const { signal } = from
+    if (link === undefined && this.#uplink.isCutOff) return this.#local.token(to, from)
+    if (link?.remote.features.includes(FEATURE_TOKEN) === false)
+      throw new MeshError('MESH0121', `${link.remote.record.name} gives no tokens: upgrade it`)
+    const { holder, certificate } = to
+    if (holder !== this.#deps.self().peerId) await this.#uplink.untilKnownAbove(holder, signal)
+    const call = { method: 'token', holder, certificate } as const
+    return (await this.#link().call(call, Token, { signal })).token
+  }
+
+  async certify(
+    { holder, certificate }: Certified,
+    signal: AbortSignal,
+  ): Promise<Uint8Array<ArrayBuffer>> {
+    const call = { method: 'certify', holder, certificate } as const
+    return (await this.#link().call(call, CertifiedAnswer, { signal })).certificate
+  }
+
+  async results(keys: readonly Digest[], signal: AbortSignal): Promise<readonly SignedResult[]> {
+    const here = await this.#local.results(keys)
+    return here.length > 0 ? here : this.#resultsAbove(keys, signal)
+  }
+
+  /** Never throws: what cannot be asked is built. */
+  async #resultsAbove(
+    keys: readonly Digest[],
+    signal?: AbortSignal,
+  ): Promise<readonly SignedResult[]> {
+    const link = this.#uplink.link()
+    const mayAsk = this.#deps.may('readResults')
+    if (!mayAsk || link?.remote.features.includes(FEATURE_TREE) !== true) return []
+    using limit = deadline(
+      this.#deps.clock,
+      RESULTS_MS,
+      () => new MeshError('MESH0120', 'stored results were not told in time'),
+      signal,
+    )
+    try {
+      const call: Call = { method: 'results', keys: [...keys] }
+      return (await link.call(call, Results, { signal: limit.signal })).results
+    } catch (error) {
+      this.#deps.log.debug({ reason: messageOf(error) }, 'no stored results from above')
+      return []
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#uplink[Symbol.asyncDispose]()
+    await this.#local[Symbol.asyncDispose]()
+    await this.#outgoing[Symbol.asyncDispose]()
+  }
+}
+
+/** The request or job that a question is about, also where it is for the jobs of one request. */
+function idIn(path: string): string | undefined {
+  const [, id] = /^\/api\/(?:requests|jobs)\/([^/?]+)/.exec(path) ?? []
+  if (id !== undefined || !path.startsWith('/api/jobs?')) return id
+  return urlOfPath(path).searchParams.get('request') ?? undefined
+}

@@ -1,0 +1,81 @@
+/**
+ * Hands orders for nodes to the parent that were given here while it was not reached: drains, numbers of processors, and
+ * the end of such orders. So the last word holds in the whole mesh, and is taken back where all others are.
+ */
+import type { Logger } from 'pino'
+import { leftMsOf } from '../../../scheduler/nodes/standing-orders.ts'
+import type { DrainOrder, UndrainOrder } from '../../../wire/api.ts'
+import type { SlotsOrder } from '../../../wire/slots.ts'
+import type { ApiAnswer } from '../../../wire/work-messages.ts'
+import type { Owner } from '../driver/driver.ts'
+
+interface Word {
+  readonly of: 'drains' | 'slots'
+  readonly path: string
+  readonly order: DrainOrder | UndrainOrder | SlotsOrder
+}
+
+/** What the parent refuses ends here too, for it decides. What it does not answer is kept for the next link. */
+export async function handUpOrders({
+  owner,
+  log,
+  ask,
+}: {
+  readonly owner: Pick<Owner, 'scheduler' | 'moment' | 'applyDurably'>
+  readonly log: Logger
+  readonly ask: (path: string, body: string) => Promise<ApiAnswer>
+}): Promise<void> {
+  const { drains, slots } = owner.scheduler
+  const { nowMs } = owner.moment()
+  const yieldTo = (of: Word['of'], selector: string): Promise<void> =>
+    owner.applyDurably({ type: 'lever', lever: { kind: 'yield', of, selector }, by: 'the parent' })
+  /** Undefined without an answer. */
+  const isTaken = async ({ path, order }: Word): Promise<boolean | undefined> => {
+    const { status, body } = await ask(path, JSON.stringify(order))
+    if (status >= 500 || status === 429) return undefined
+    if (status !== 200) log.warn({ path, order, answer: body }, 'the parent refused an order')
+    return status === 200
+  }
+
+  const [drained, slotted] = [drains.unknownAbove(), slots.unknownAbove()]
+  for (const { selector } of drained.outdated) await yieldTo('drains', selector)
+  for (const { selector } of slotted.outdated) await yieldTo('slots', selector)
+  const ended: Word[] = [
+    ...drained.ended.map(({ selector }) => ({
+      of: 'drains' as const,
+      path: '/api/nodes/undrain',
+      order: { selector },
+    })),
+    ...slotted.ended.map(({ selector }) => ({
+      of: 'slots' as const,
+      path: '/api/nodes/slots',
+      order: { selector, cpus: null, forMs: null, reason: '' },
+    })),
+  ]
+  // The parent soon names an order no more that it has ended.
+  for (const word of ended)
+    if ((await isTaken(word)) === false) await yieldTo(word.of, word.order.selector)
+  const given: Word[] = [
+    ...drained.given.map((order) => ({
+      of: 'drains' as const,
+      path: '/api/nodes/drain',
+      order: {
+        selector: order.selector,
+        reason: order.reason,
+        deadlineMs: leftMsOf(order, nowMs),
+      },
+    })),
+    ...slotted.given.map((order) => {
+      const { selector, cpus, reason } = order
+      const leftMs = leftMsOf(order, nowMs)
+      const forMs = leftMs === null ? null : Math.max(1, leftMs)
+      return {
+        of: 'slots' as const,
+        path: '/api/nodes/slots',
+        order: { selector, cpus, reason, forMs },
+      }
+    }),
+  ]
+  for (const word of given)
+    if ((await isTaken(word)) !== undefined) await yieldTo(word.of, word.order.selector)
+}

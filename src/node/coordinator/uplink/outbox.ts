@@ -1,0 +1,89 @@
+/**
+ * Requests that were submitted here for another owner. One that its owner does not journal soon is journaled here before it
+ * is acknowledged, and forwarded until the owner has it too.
+ */
+import { MeshError } from '../../../base/errors.ts'
+import { LevelHealer } from '../../../store/level-healer.ts'
+import { openLevel, readAll } from '../../../store/open-level.ts'
+import { decodeObject, encodeObject } from '../../../wire/cbor.ts'
+import { RequestWire, subjectOfRequest } from '../../../wire/facts.ts'
+
+/** Requests that wait to be forwarded; over it a submit answers "try later". */
+export const OUTBOX_MAX = 1_000
+
+export interface Outbox extends AsyncDisposable {
+  /** Its id and its room are taken. Throws MESH0604 where another request has the id, MESH0303 where too many wait. */
+  reserve(request: RequestWire): void
+  /** Resolves when it is on disk. Throws like `reserve`. */
+  put(request: RequestWire): Promise<void>
+  /** The owner has it. */
+  remove(id: string): Promise<void>
+  readonly waiting: ReadonlyMap<string, RequestWire>
+}
+
+export async function openOutbox(options: { readonly directory: string }): Promise<Outbox> {
+  const place = {
+    directory: options.directory,
+    holds: 'what waits to be sent to the root',
+    without: 'requests that the root has not heard of are then forgotten',
+  }
+  const db = await openLevel(place)
+  const healer = new LevelHealer(db)
+  let last: Promise<unknown> = Promise.resolve()
+  /** One write at a time. */
+  const write = (change: () => Promise<void>): Promise<void> => {
+    const done = last.then(() => healer.write(change))
+    last = done.catch(() => undefined)
+    return done
+  }
+  const waiting = new Map<string, RequestWire>()
+  for await (const [key, value] of readAll(db, place))
+    waiting.set(Buffer.from(key).toString(), decodeObject(RequestWire, value, 'forwarded request'))
+  /** Requests that are not on the disk, or not yet. */
+  const reserved = new Map<string, RequestWire>()
+  /** Ids that are on the disk, or about to be. */
+  const written = new Set(waiting.keys())
+  const reserve = (request: RequestWire): void => {
+    const { id } = request
+    const before = waiting.get(id) ?? reserved.get(id)
+    if (before !== undefined && !isSame(before, request))
+      throw new MeshError('MESH0604', `another request has the id ${id} already`)
+    if (before !== undefined) return
+    if (waiting.size + reserved.size >= OUTBOX_MAX)
+      throw new MeshError(
+        'MESH0303',
+        `${OUTBOX_MAX} requests wait for the root to be reachable already`,
+      )
+    reserved.set(id, request)
+  }
+  return {
+    waiting,
+    reserve,
+    async put(request) {
+      const { id } = request
+      reserve(request)
+      try {
+        const value = encodeObject(RequestWire, request)
+        written.add(id)
+        await write(() => db.put(Buffer.from(id), value, { sync: true }))
+        // The owner may have taken it meanwhile.
+        if (written.has(id)) waiting.set(id, request)
+      } finally {
+        reserved.delete(id)
+      }
+    },
+    async remove(id) {
+      waiting.delete(id)
+      reserved.delete(id)
+      if (written.delete(id)) await write(() => db.del(Buffer.from(id)))
+    },
+    async [Symbol.asyncDispose]() {
+      await last
+      await db.close()
+    },
+  }
+}
+
+/** A client that heard no answer sends its request again. */
+const isSame = (a: RequestWire, b: RequestWire): boolean =>
+  a.user === b.user && subjectOfRequest(a) === subjectOfRequest(b)

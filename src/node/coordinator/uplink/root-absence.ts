@@ -1,0 +1,76 @@
+/** Notices for those who follow a request while the root, which owns it, cannot be reached. */
+import type { Clock, Timer } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import type { Event } from '../../../wire/api.ts'
+
+/** A link that breaks is often replaced sooner than this. */
+const UNTOLD_MS = 3_000
+const LOOK_MS = 2_000
+const SILENT_LOOKS_MAX = 3
+
+/** For one stream of events: one notice when the root is lost, and one when it is back. */
+export class RootAbsence {
+  readonly #clock: Clock
+  #sinceMs: number | undefined
+  #isTold = false
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  /** To be called for as long as the root is away. */
+  lasts(reason: string): Event[] {
+    const nowMs = this.#clock.nowMs()
+    this.#sinceMs ??= nowMs
+    if (nowMs - this.#sinceMs < UNTOLD_MS) return []
+    return this.tell(`${reason}; waiting until the root is back`)
+  }
+
+  /** Without delay. Gives nothing if this absence was told already. */
+  tell(text: string): Event[] {
+    if (this.#isTold) return []
+    this.#isTold = true
+    return [this.#notice('lost', text)]
+  }
+
+  ends(): Event[] {
+    const wasTold = this.#isTold
+    this.#sinceMs = undefined
+    this.#isTold = false
+    return wasTold ? [this.#notice('back', 'the root is back')] : []
+  }
+
+  #notice(root: 'lost' | 'back', text: string): Event {
+    return { type: 'notice', at: new Date(this.#clock.wallMs()).toISOString(), text, root }
+  }
+}
+
+interface Parent {
+  readonly isHeard: boolean
+  readonly remote: { readonly record: { readonly name: string } }
+}
+
+export const silent = (link: Parent): MeshError =>
+  new MeshError(
+    'MESH0120',
+    `the root cannot be reached: ${link.remote.record.name} does not answer`,
+  )
+
+/** Aborts also when the parent is silent, as a machine without power is: its link stays open for half a minute. */
+export function whileHeard(
+  clock: Clock,
+  link: Parent,
+  signal: AbortSignal,
+): Disposable & { readonly signal: AbortSignal } {
+  const controller = new AbortController()
+  let timer: Timer
+  const lookLater = (silentLooks: number): void => {
+    if (silentLooks === SILENT_LOOKS_MAX) controller.abort(silent(link))
+    else timer = clock.setTimer(LOOK_MS, () => lookLater(link.isHeard ? 0 : silentLooks + 1))
+  }
+  lookLater(0)
+  return {
+    signal: AbortSignal.any([signal, controller.signal]),
+    [Symbol.dispose]: () => timer.cancel(),
+  }
+}

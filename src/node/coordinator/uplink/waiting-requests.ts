@@ -1,0 +1,67 @@
+/** What a node says of requests that wait for an owner above, and of parents that it does not reach. */
+import { withoutAddress } from '../../../base/connect-reason.ts'
+import { EXIT, MeshError } from '../../../base/errors.ts'
+import type { RequestView } from '../../../wire/api.ts'
+import type { RequestWire } from '../../../wire/facts.ts'
+import type { ParentStatus } from '../../links/parents.ts'
+
+/** Of what the parents advise. */
+const HINTS_MAX = 4
+
+export function viewOfWaiting(
+  request: RequestWire,
+  { nowWallMs, notice }: { readonly nowWallMs: number; readonly notice: string },
+): RequestView {
+  return {
+    id: request.id,
+    name: request.graph.name,
+    user: request.user,
+    state: 'waiting',
+    accepted: 'local',
+    owner: '',
+    detachable: false,
+    submittedAt: new Date(request.submittedAtWall).toISOString(),
+    endedAt: null,
+    counts: {
+      total: request.graph.derivations.length,
+      built: 0,
+      cached: 0,
+      failed: 0,
+      cancelled: 0,
+      running: 0,
+      waiting: request.graph.derivations.length,
+    },
+    outputs: {},
+    bytes: { peer: 0, mirror: 0, local: 0, root: 0 },
+    wallMs: Math.max(0, nowWallMs - request.submittedAtWall),
+    serialMs: 0,
+    ranLocally: 0,
+    failures: [],
+    exit: 0,
+    replicas: null,
+    notices: [notice],
+  }
+}
+
+/** One that was cancelled before an owner above had it. */
+export function viewOfWithdrawn(request: RequestWire, nowWallMs: number): RequestView {
+  const view = viewOfWaiting(request, { nowWallMs, notice: '' })
+  const counts = { ...view.counts, waiting: 0, cancelled: view.counts.total }
+  const endedAt = new Date(nowWallMs).toISOString()
+  return { ...view, counts, endedAt, state: 'cancelled', exit: EXIT.cancelled, notices: [] }
+}
+
+/** MESH0120 with each address and its own result. */
+export function unreachable(parents: readonly ParentStatus[]): MeshError {
+  const tried = parents.map(
+    ({ address, error }) =>
+      `${address}: ${error === null ? 'being tried' : withoutAddress(error, address)}`,
+  )
+  const hints = [...new Set(parents.flatMap((parent) => parent.hints))].slice(0, HINTS_MAX)
+  return new MeshError('MESH0120', `the root cannot be reached: ${tried.join('; ')}`, {
+    hints: [
+      ...(hints.length > 0 ? hints : ['what was accepted is kept and sent when the root is back']),
+      'see more: mesh status',
+    ],
+  })
+}

@@ -1,0 +1,45 @@
+/** What is taken into memory of one asker at a time. */
+import assert from 'node:assert/strict'
+import { IncomingMessage } from 'node:http'
+import { Socket } from 'node:net'
+import { test } from 'node:test'
+import { Bodies } from '../../../src/node/api/bodies.ts'
+import { turnOver } from '../../store/support.ts'
+
+test('bodies: of one asker eight are read at once, and others are not kept waiting', async () => {
+  const bodies = new Bodies()
+  const read: string[] = []
+  const admit = (asker: string): IncomingMessage => {
+    const request = new IncomingMessage(new Socket())
+    void bodies.admit(asker, request).then(() => read.push(asker))
+    return request
+  }
+  const sent = Array.from({ length: 10 }, () => admit('ann'))
+  admit('ben')
+  await turnOver()
+  assert.equal(read.join(' '), `${'ann '.repeat(8)}ben`)
+  // One that waits and leaves makes no room.
+  sent[9]?.destroy()
+  await turnOver()
+  assert.equal(read.length, 10)
+  sent[0]?.destroy()
+  await turnOver()
+  assert.equal(read.length, 11)
+})
+
+test('bodies: who follows many logs, or sends big blobs, may ask on', async () => {
+  const bodies = new Bodies()
+  const read: string[] = []
+  const admit = (name: string, head: Partial<IncomingMessage>): void => {
+    const request = Object.assign(new IncomingMessage(new Socket()), head)
+    void bodies.admit('ann', request).then(() => read.push(name))
+  }
+  const blob = { 'content-type': 'application/octet-stream' }
+  for (let at = 0; at < 10; at++) {
+    admit('log', { method: 'GET' })
+    admit('blob', { method: 'PUT', headers: blob })
+  }
+  admit('order', { method: 'POST' })
+  await turnOver()
+  assert.deepEqual([read.length, read.includes('order')], [21, true])
+})

@@ -1,0 +1,86 @@
+/** What `mesh status` calls a problem. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { statusOf } from '../../../src/node/api/status.ts'
+import { topView } from '../../../src/scheduler/explain/top.ts'
+import { totals } from '../../../src/scheduler/explain/views.ts'
+import { derivation, peerOf } from '../../scheduler/samples.ts'
+import { World } from '../../scheduler/world.ts'
+import { ManualClock } from '../manual-clock.ts'
+
+const OWN = {
+  record: { name: 'root', peerId: peerOf('root'), roles: ['root'], addresses: [], http: null },
+  version: '0',
+  by: {},
+  store: { blobs: 0, bytes: 0, freeBytes: 0 },
+  draining: false,
+  drain: undefined,
+  machineProblems: [],
+} satisfies Parameters<typeof statusOf>[1]
+
+async function problemsOf(
+  world: World,
+  isRecovering: boolean,
+  brokenMachines?: number,
+): Promise<readonly string[]> {
+  const root = { name: 'root', peerId: peerOf('root') }
+  const perSecond = { started: 0, ended: 0 }
+  const answers = new Map<string, object>([
+    ['/api/totals', { ...totals(world.scheduler), root, isRecovering, brokenMachines }],
+    ['/api/top', topView(world.scheduler, world.moment, { name: 'root', perSecond })],
+  ])
+  const authority = {
+    answer: ({ path }: { path: string }) =>
+      Promise.resolve({ status: 200, body: JSON.stringify(answers.get(path)) }),
+    parents: () => [],
+    problems: () => [],
+    waiting: new Map(),
+  }
+  const { problems } = await statusOf({ clock: new ManualClock(), authority }, OWN)
+  return problems
+}
+
+test('status: jobs that can never start are a problem, those that wait for a free node are none', async () => {
+  const world = new World()
+  world.node('n1', { cpus: 1 })
+  world.submit('r', [
+    ...['a', 'b'].map((name) => derivation(name)),
+    derivation('odd', { features: ['gpu'] }),
+  ])
+  world.pass(5_000)
+  const [problem, ...others] = await problemsOf(world, false)
+  assert.match(
+    problem ?? '',
+    /^1 job cannot start, for 5s: no node matches; closest is n1: .*gpu.*: mesh jobs --state waiting$/,
+  )
+  assert.deepEqual(others, [])
+})
+
+test('status: nodes that are coming back after a restart of the root are not called lost', async () => {
+  const world = new World()
+  world.node('n1').down()
+  assert.deepEqual(await problemsOf(world, true), [])
+  assert.deepEqual(await problemsOf(world, false), ['1 node is lost: mesh nodes'])
+})
+
+test('status: a machine that could not be switched is a problem, also where its node runs', async () => {
+  const world = new World()
+  world.node('n1')
+  assert.deepEqual(await problemsOf(world, false, 0), [])
+  assert.deepEqual(await problemsOf(world, false, 1), ['1 machine is broken: mesh machine ls'])
+})
+
+test('status: a root that says nothing is a problem, and is waited for no longer than five seconds', async () => {
+  const clock = new ManualClock()
+  const authority = {
+    answer: () => new Promise<never>(() => undefined),
+    parents: () => [],
+    problems: () => [],
+    waiting: new Map(),
+  }
+  const asked = statusOf({ clock, authority }, OWN)
+  clock.step(5_000)
+  const { root, problems } = await asked
+  assert.deepEqual(root, { name: null, peerId: null, connected: false })
+  assert.deepEqual(problems, ['the root did not answer within 5 s'])
+})

@@ -1,0 +1,74 @@
+/** Big blobs that come in several requests: what has arrived once is not sent again. */
+import assert from 'node:assert/strict'
+import { randomBytes } from 'node:crypto'
+import { join } from 'node:path'
+import { Readable } from 'node:stream'
+import { test } from 'node:test'
+import { Uploads } from '../../../src/node/api/uploads.ts'
+import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+import { log, StepClock, temporaryDirectory, turnOver } from '../../store/support.ts'
+
+const BYTES = randomBytes(3_000_000)
+const REF = { digest: sha256(BYTES), size: BYTES.byteLength }
+const HOUR_MS = 3600_000
+
+async function* broken(upTo: number): AsyncGenerator<Uint8Array> {
+  for (let at = 0; at < upTo; at += 100_000) yield BYTES.subarray(at, Math.min(at + 100_000, upTo))
+  throw new Error('the connection broke')
+}
+
+async function opened() {
+  const place = temporaryDirectory()
+  const clock = new StepClock()
+  const store = await openFsBlobStore({ clock, log }, { directory: join(place.path, 'store') })
+  const uploads = new Uploads({ clock, store })
+  return {
+    clock,
+    store,
+    uploads,
+    async [Symbol.asyncDispose]() {
+      uploads[Symbol.dispose]()
+      await store[Symbol.asyncDispose]()
+      place[Symbol.dispose]()
+    },
+  }
+}
+
+test('uploads: a broken one goes on where it stopped', async () => {
+  await using node = await opened()
+  const { uploads, store } = node
+  assert.equal(await uploads.resumeAt(REF), 0)
+  await assert.rejects(uploads.receive(REF, Readable.from(broken(1_000_000)), 0), /broke/)
+  assert.equal(await uploads.resumeAt(REF), 1_000_000)
+  const rest = (from: number): Readable => Readable.from([BYTES.subarray(from)])
+  await assert.rejects(uploads.receive(REF, rest(5), 5), { code: 'MESH0604' })
+  await uploads.receive(REF, rest(1_000_000), 1_000_000)
+  assert.deepEqual(await store.read(REF.digest, REF.size), new Uint8Array(BYTES))
+  assert.equal(await uploads.resumeAt(REF), 0)
+})
+
+test('uploads: a sender that left without a word gives way, and one that sends does not', async () => {
+  await using node = await opened()
+  const { uploads, clock, store } = node
+  const silent = new Readable({ read() {} })
+  const first = uploads.receive(REF, silent, 0)
+  silent.push(BYTES.subarray(0, 500_000))
+  const moving = uploads.resumeAt(REF)
+  silent.push(BYTES.subarray(500_000, 600_000))
+  assert.equal(await clock.run(moving), 0)
+  // Somebody else sends the same blob meanwhile: neither disturbs the other.
+  const ended = assert.rejects(first)
+  assert.equal(await clock.run(uploads.resumeAt(REF)), 600_000)
+  await ended
+  await uploads.receive(REF, Readable.from([BYTES]), 0)
+  assert.equal(await store.sizeOf(REF.digest), REF.size)
+})
+
+test('uploads: what nobody comes back for is dropped', async () => {
+  await using node = await opened()
+  const { uploads, clock } = node
+  await assert.rejects(uploads.receive(REF, Readable.from(broken(200_000)), 0), /broke/)
+  clock.step(HOUR_MS)
+  while ((await uploads.resumeAt(REF)) > 0) await turnOver()
+})
