@@ -16,8 +16,8 @@ import { systemOfKernel } from '../src/build/probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../src/build/probe/trial-program.ts'
 import { findTool } from '../src/build/tool-path.ts'
 import { hashingSink, ingest } from '../src/files/ingest.ts'
-import { openFileWorkers } from '../src/files/workers/file-workers.ts'
-import { removeTree } from '../src/files/workers/remove-job.ts'
+import { openFileWorkers } from '../src/files/threads/file-workers.ts'
+import { removeTree } from '../src/files/threads/remove-job.ts'
 import { openFsBlobStore } from '../src/store/fs-blob-store.ts'
 import {
   compared,

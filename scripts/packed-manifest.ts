@@ -5,7 +5,7 @@
 import { copyFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { z } from 'zod'
-import { OUTSIDE } from '../src/files/installation.ts'
+import { OUTSIDE } from '../src/install/installation.ts'
 
 type Manifest = Readonly<Record<string, unknown>>
 const Texts = z.record(z.string(), z.string())

@@ -5,7 +5,7 @@
 import { createWriteStream } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
-import { singleFile } from '../src/files/single-file.ts'
+import { singleFile } from '../src/install/single-file.ts'
 import { buildDist } from './build-dist.ts'
 import { pinnedNode, VERSION, withArch } from './packaging.ts'
 

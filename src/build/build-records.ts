@@ -6,8 +6,8 @@ import { mkdirSync, readdirSync, readFileSync, unlinkSync, writeFileSync } from 
 import { join } from 'node:path'
 import * as z from 'zod'
 import { hasCode } from '../base/errors.ts'
-import type { GroupPaths } from './groups/build-group.ts'
-import { CONTROLS } from './groups/group-places.ts'
+import type { GroupPaths } from './cgroups/build-group.ts'
+import { CONTROLS } from './cgroups/group-places.ts'
 import { bootId, liveStatOf } from '../proc/process-stat.ts'
 
 const GroupPath = z.object({ version: z.union([z.literal(1), z.literal(2)]), path: z.string() })

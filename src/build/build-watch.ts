@@ -6,7 +6,7 @@ import type { Clock, Timer } from '../base/clock.ts'
 import { messageOf } from '../base/errors.ts'
 import { beginOf, readDiskUse, type DiskUse } from './disk-use.ts'
 import type { BuildEnd } from './executor-protocol.ts'
-import type { BuildGroup } from './groups/build-group.ts'
+import type { BuildGroup } from './cgroups/build-group.ts'
 
 const LOOK_MS = 1000
 /** Reading the directories takes at most this part of the time, however many files there are. */

@@ -4,7 +4,7 @@
  */
 import { mkdirSync } from 'node:fs'
 import type { Clock } from '../base/clock.ts'
-import type { LaidOut } from '../files/workers/lay-job.ts'
+import type { LaidOut } from '../files/threads/lay-job.ts'
 
 const POOL_FILES_MAX = 500_000
 const POOL_BYTES_MAX = 16 * 1024 ** 3

@@ -2,7 +2,7 @@
 import { lstatSync, readdirSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
-import { ifThere } from '../files/if-there.ts'
+import { ifThere } from '../io/fs/if-there.ts'
 import { CHANGES, WRITABLE } from './sandbox-layout.ts'
 
 /** Entries between two turns of the event loop. */

@@ -2,7 +2,7 @@
  * Files of one tree with equal bytes. As hard links to the store they would be one file to a build: after `cp -a` a change
  * of one changes the others, and `tar` writes links. So all but the first are copies, as far as that is cheap.
  */
-import type { FileEntry } from '../files/workers/lay-job.ts'
+import type { FileEntry } from '../files/threads/lay-job.ts'
 
 /** Larger files are programs and archives, which nobody edits, and which images have under a hundred names. */
 const TWIN_BYTES_MAX = 1024 * 1024

@@ -12,8 +12,8 @@ import { Isolation } from '../wire/environment.ts'
 import { CredentialName } from '../wire/names.ts'
 import { Usage } from '../wire/result.ts'
 import { isSegment } from '../wire/tree.ts'
-import { CONTROLS, type Control } from './groups/group-places.ts'
-import type { MemoryUse } from './groups/memory-meter.ts'
+import { CONTROLS, type Control } from './cgroups/group-places.ts'
+import type { MemoryUse } from './cgroups/memory-meter.ts'
 
 /** Builds that one executor process runs at once; more are refused as a failure of the infrastructure. */
 const BUILDS_MAX = 1024

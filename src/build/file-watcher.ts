@@ -1,13 +1,13 @@
 /** Runs sandbox/file-watcher.c over the files of the host that a build without an image can read. */
 import { realpathSync, statSync } from 'node:fs'
 import { createInterface } from 'node:readline'
-import { ifThere } from '../files/if-there.ts'
+import { ifThere } from '../io/fs/if-there.ts'
 import { STORES } from '../nix/store-path.ts'
 import { sha256, type Digest } from '../wire/digest.ts'
 import { helperProgram } from './helper-program.ts'
 import { hostMounts } from './sandbox-layout.ts'
 import { prepareDirectory } from './sandbox.ts'
-import { spawnPiped } from '../files/spawn-piped.ts'
+import { spawnPiped } from '../io/process/spawn-piped.ts'
 
 export interface Scan {
   /** Of the name, type, mode, size and times of every file. */

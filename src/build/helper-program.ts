@@ -7,7 +7,7 @@ import { existsSync, readFileSync } from 'node:fs'
 import { copyFile, mkdir, mkdtemp, rename } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { promisify } from 'node:util'
-import { removeTree } from '../files/workers/remove-job.ts'
+import { removeTree } from '../files/threads/remove-job.ts'
 import { sha256 } from '../wire/digest.ts'
 import { findTool, SEARCH_PATH } from './tool-path.ts'
 

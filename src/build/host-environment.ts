@@ -4,7 +4,7 @@
  */
 import { statSync } from 'node:fs'
 import { join } from 'node:path'
-import { ifThere } from '../files/if-there.ts'
+import { ifThere } from '../io/fs/if-there.ts'
 import { encodeCbor } from '../wire/cbor.ts'
 import { digestBytes, sha256, type Digest } from '../wire/digest.ts'
 import { BASE_TOOLS, type Environment, type Isolation } from '../wire/environment.ts'

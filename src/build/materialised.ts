@@ -12,15 +12,15 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
-import { mapLimited, nextTurn } from '../files/map-limited.ts'
-import { inlineFileWorkers, runJob, type FileWorkers } from '../files/workers/file-workers.ts'
+import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
+import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/file-workers.ts'
 import type {
   FileEntry,
   LaidDirectory,
   LaidOut,
   LayInput,
   LaySource,
-} from '../files/workers/lay-job.ts'
+} from '../files/threads/lay-job.ts'
 import type { BlobStore } from '../store/blob-store.ts'
 import { diskError } from '../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'

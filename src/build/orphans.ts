@@ -8,8 +8,8 @@
  */
 import { sleep, type Clock } from '../base/clock.ts'
 import { readBuildRecords, removeBuildRecord, type BuildRecord } from './build-records.ts'
-import { BuildGroup } from './groups/build-group.ts'
-import { kernelControlFiles } from './groups/control-files.ts'
+import { BuildGroup } from './cgroups/build-group.ts'
+import { kernelControlFiles } from './cgroups/control-files.ts'
 import { allProcesses, bootId, liveStatOf } from '../proc/process-stat.ts'
 import { killLeftovers } from './leftovers.ts'
 import { killProcess } from '../proc/signal-processes.ts'

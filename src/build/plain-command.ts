@@ -3,7 +3,7 @@
  * any, and then becomes the build. A build that started at once could leave processes outside of them.
  */
 import { existsSync } from 'node:fs'
-import { findProgram } from '../files/find-program.ts'
+import { findProgram } from '../io/fs/find-program.ts'
 import { plainPath } from './attempt-directory.ts'
 import type { BuildSpec } from './executor-protocol.ts'
 import { DIRECTORY_VARIABLE } from './leftovers.ts'

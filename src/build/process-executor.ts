@@ -10,7 +10,7 @@ import { dirname, extname, join } from 'node:path'
 import type { Readable, Writable } from 'node:stream'
 import type { Clock, Timer } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
-import { spawnPiped } from '../files/spawn-piped.ts'
+import { spawnPiped } from '../io/process/spawn-piped.ts'
 import { removeCredentials } from './credentials/credential-files.ts'
 import {
   decodeReport,

@@ -14,9 +14,9 @@ import type {
   BuildSpec,
   SandboxChoice,
 } from './executor-protocol.ts'
-import type { BuildGroup } from './groups/build-group.ts'
-import type { ExecutorGroups } from './groups/executor-groups.ts'
-import type { BuildJobs } from './jobs/build-jobs.ts'
+import type { BuildGroup } from './cgroups/build-group.ts'
+import type { ExecutorGroups } from './cgroups/executor-groups.ts'
+import type { BuildJobs } from './jobserver/build-jobs.ts'
 import type { PipePool } from './pipe-pool.ts'
 import {
   NO_USAGE,

@@ -8,7 +8,7 @@
 import { constants } from 'node:os'
 import { quote } from '../base/quote.ts'
 import type { BuildEnd, BuildSpec, SandboxChoice } from './executor-protocol.ts'
-import type { StartControl } from './jobs/build-jobs.ts'
+import type { StartControl } from './jobserver/build-jobs.ts'
 import { placesOf, type HostLayout } from './sandbox-layout.ts'
 import { bwrapCommand } from './sandbox/bwrap-command.ts'
 import { helperCommand } from './sandbox/helper-command.ts'

@@ -16,7 +16,7 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { join } from 'node:path'
-import { ifThere } from '../files/if-there.ts'
+import { ifThere } from '../io/fs/if-there.ts'
 import { STORES, type StoreDirectory } from '../nix/store-path.ts'
 import type { BuildSpec } from './executor-protocol.ts'
 import { settingsOfTools } from './settings-of-tools.ts'

@@ -7,7 +7,7 @@
 import { chmod, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { messageOf } from '../base/errors.ts'
-import { removeTree } from '../files/workers/remove-job.ts'
+import { removeTree } from '../files/threads/remove-job.ts'
 import {
   FORBIDDEN,
   type BuildOutcome,

@@ -3,7 +3,7 @@
  * quietly do something else. Files that may hold passwords, or tell one machine from another, are left out.
  */
 import { accessSync, constants } from 'node:fs'
-import { namesIn } from '../files/names-in.ts'
+import { namesIn } from '../io/fs/names-in.ts'
 
 /** Names in /etc: settings of several tools, of languages and formats, and of those that make packages. */
 const IN_ETC = [

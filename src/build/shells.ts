@@ -8,7 +8,7 @@
 import { chmod, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
-import { runJob, type FileWorkers } from '../files/workers/file-workers.ts'
+import { runJob, type FileWorkers } from '../files/threads/file-workers.ts'
 import type { Action } from '../wire/action.ts'
 import type { Entry } from '../wire/tree.ts'
 import { makeAttemptDirectory } from './attempt-directory.ts'

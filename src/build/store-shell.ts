@@ -3,8 +3,8 @@
  * that name it fail without one. Guix gives its builders none.
  */
 import { realpathSync } from 'node:fs'
-import { readElf } from '../files/elf.ts'
-import { Libraries } from '../files/libraries.ts'
+import { readElf } from '../formats/elf.ts'
+import { Libraries } from '../formats/libraries.ts'
 import { STORES } from '../nix/store-path.ts'
 
 /** As a sandbox mounts them. */

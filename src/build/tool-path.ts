@@ -1,6 +1,6 @@
 /** Where programs of the host are looked up: fixed places, so that no daemon's PATH decides about builds. */
 import { existsSync } from 'node:fs'
-import { findOnPath } from '../files/find-program.ts'
+import { findOnPath } from '../io/fs/find-program.ts'
 import { BUILD_PATH } from '../wire/action.ts'
 
 /** NixOS and Guix System have their programs here, and in /bin and /usr/bin nothing but `sh` and `env`. */

@@ -1,5 +1,5 @@
 /** The input of `mesh submit`: a derivation file of the mesh, or derivations of Nix or Guix. */
-import type { ReadBlob } from '../files/lay-out.ts'
+import type { ReadBlob } from '../files/materialize.ts'
 import type { Graph } from '../wire/derivation.ts'
 import type { Client } from './client.ts'
 import type { OutputPlace } from './output-place.ts'

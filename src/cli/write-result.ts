@@ -2,7 +2,7 @@
 import { writeFile } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { MeshError, messageOf } from '../base/errors.ts'
-import { makeDirectories } from '../files/make-directories.ts'
+import { makeDirectories } from '../io/fs/make-directories.ts'
 import type { Context } from './context.ts'
 import { checkWritable } from './output-place.ts'
 

@@ -9,8 +9,8 @@ import { closeSync, constants, fstatSync, openSync, readSync, type BigIntStats }
 import { hasCode } from '../base/errors.ts'
 import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef } from '../wire/digest.ts'
 import type { Entry } from '../wire/tree.ts'
-import { PIECE_BYTES, readAt } from './file-io.ts'
-import { mapLimited, nextTurn } from './map-limited.ts'
+import { PIECE_BYTES, readAt } from '../io/fs/file-io.ts'
+import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
 import { changed, kindOf, refused, unreadable } from './refusal.ts'
 import { walk, type WalkOptions } from './walk.ts'
 

@@ -1,5 +1,5 @@
 /** Takes an archive of Nix apart: its files and directories become blobs, and all of it an entry. */
-import { collectBytes } from '../files/collect-bytes.ts'
+import { collectBytes } from '../io/async/collect-bytes.ts'
 import { SMALL_FILE_BYTES } from '../files/ingest.ts'
 import { MeshError } from '../base/errors.ts'
 import { BLOB_BYTES_MAX, Hasher, refOfBytes, type BlobRef } from '../wire/digest.ts'

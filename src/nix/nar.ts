@@ -1,7 +1,7 @@
 /** Archives of Nix and Guix: the one sequence of bytes that a file, link or directory has. */
 import { Hasher, type BlobRef, type Digest } from '../wire/digest.ts'
 import { decodeTree, type Entry } from '../wire/tree.ts'
-import type { ReadBlob } from '../files/lay-out.ts'
+import type { ReadBlob } from '../files/materialize.ts'
 
 export const NAR_MAGIC = 'nix-archive-1'
 /** Small pieces are sent together. */

@@ -1,7 +1,7 @@
 /** What a binary cache tells of an object, and the signature on it. */
 import { createPrivateKey, createPublicKey, sign, verify } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
-import { collectBytes } from '../files/collect-bytes.ts'
+import { collectBytes } from '../io/async/collect-bytes.ts'
 import { parseHash } from './hash-text.ts'
 import { encodeNix32 } from './nix32.ts'
 import type { NarSum } from './nar.ts'

@@ -7,7 +7,7 @@
  */
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../base/errors.ts'
-import { nextTurn } from '../files/map-limited.ts'
+import { nextTurn } from '../io/async/map-limited.ts'
 import { encodeBriefly } from '../wire/cbor.ts'
 import { digestFromBytes, type Digest } from '../wire/digest.ts'
 import type { Doubt } from '../wire/doubt.ts'

@@ -2,7 +2,7 @@
  * The one interface of everything that blobs are fetched from: peers over HTTP or over a frame channel,
  * and plain HTTP mirrors. A source is asked and may fail or lie; only the store decides what is true.
  */
-import type { HttpPlace } from '../files/workers/http-get.ts'
+import type { HttpPlace } from '../files/threads/http-get.ts'
 import type { ChunkList } from '../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
 

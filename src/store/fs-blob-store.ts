@@ -8,8 +8,8 @@
  */
 import { closeSync, constants, fstatSync, openSync, rmSync, statSync, type Stats } from 'node:fs'
 import { isDiskFull, MeshError } from '../base/errors.ts'
-import { collectBytes } from '../files/collect-bytes.ts'
-import { nextTurn } from '../files/map-limited.ts'
+import { collectBytes } from '../io/async/collect-bytes.ts'
+import { nextTurn } from '../io/async/map-limited.ts'
 import { sha256, type BlobRef, type Digest } from '../wire/digest.ts'
 import type { Entry } from '../wire/tree.ts'
 import type { BlobRecord } from './blob-record.ts'

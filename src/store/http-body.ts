@@ -1,7 +1,7 @@
 /** What comes of the body of an answer: without its encoding, as long as it has to be, or as blobs of a batch. */
 import { createBrotliDecompress, createGunzip, createInflate } from 'node:zlib'
 import { pipeline, type Readable } from 'node:stream'
-import { unzstd } from '../files/unzstd.ts'
+import { unzstd } from '../formats/unzstd.ts'
 import { BatchCutter, type BatchBlob } from '../wire/blob-batch.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError } from './blob-source.ts'

@@ -1,6 +1,6 @@
 /** Blobs in memory: a small real store for tests and simulations. */
 import { MeshError } from '../base/errors.ts'
-import { joined } from '../files/collect-bytes.ts'
+import { joined } from '../io/async/collect-bytes.ts'
 import { hashFile, ingest } from '../files/ingest.ts'
 import { readFile, rm } from 'node:fs/promises'
 import { refOfBytes, type BlobRef, type Digest } from '../wire/digest.ts'

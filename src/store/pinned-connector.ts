@@ -2,7 +2,7 @@
 import { createSecureContext } from 'node:tls'
 import type { buildConnector } from 'undici'
 import type { Clock } from '../base/clock.ts'
-import { certificateFault, connectPinned } from '../files/pinned-tls.ts'
+import { certificateFault, connectPinned } from '../io/net/pinned-tls.ts'
 import type { Digest } from '../wire/digest.ts'
 import { CONNECT_MS, SourceError } from './blob-source.ts'
 

@@ -1,6 +1,6 @@
 /** The blobs of a store for whoever reads them one after the other. */
 import { MeshError } from '../base/errors.ts'
-import type { ReadBlob } from '../files/lay-out.ts'
+import type { ReadBlob } from '../files/materialize.ts'
 import { cidOf, type BlobRef } from '../wire/digest.ts'
 import type { BlobReader, BlobStore } from './blob-store.ts'
 

@@ -2,7 +2,7 @@
 import type { ChildProcessWithoutNullStreams } from 'node:child_process'
 import { pipeline, type Readable } from 'node:stream'
 import { MeshError } from '../base/errors.ts'
-import { spawnPiped } from '../files/spawn-piped.ts'
+import { spawnPiped } from '../io/process/spawn-piped.ts'
 import { decoded } from './http-body.ts'
 
 /** What Node itself decodes, by the names that caches use. */

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { takeOwnership } from '../../src/build/attempt-directory.ts'
-import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { removeTree } from '../../src/files/threads/remove-job.ts'
 
 test('attempt-directory: removing follows no link, and needs no permission', async () => {
   const top = await mkdtemp(join(tmpdir(), 'mesh-remove-'))

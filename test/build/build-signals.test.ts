@@ -1,8 +1,8 @@
 /** What is left of a sealed build is looked for, unless the kernel has said that nothing is. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { BuildGroup } from '../../src/build/groups/build-group.ts'
-import { kernelControlFiles } from '../../src/build/groups/control-files.ts'
+import { BuildGroup } from '../../src/build/cgroups/build-group.ts'
+import { kernelControlFiles } from '../../src/build/cgroups/control-files.ts'
 import { BuildSignals } from '../../src/build/running/build-signals.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 

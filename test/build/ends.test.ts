@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { outcomeOfEnd } from '../../src/build/attempt/ends.ts'
-import type { MemoryUse } from '../../src/build/groups/memory-meter.ts'
+import type { MemoryUse } from '../../src/build/cgroups/memory-meter.ts'
 import { DESIRED } from '../fuzz/samples.ts'
 
 test('ends: a build that hides the end of a process for want of memory has failed', () => {

@@ -3,7 +3,7 @@
  * come with the controllers that the parent gives, a group with processes gives its children none but those of threads,
  * which makes the children useless, and none is removed while something is in it.
  */
-import type { ControlFiles } from '../../src/build/groups/control-files.ts'
+import type { ControlFiles } from '../../src/build/cgroups/control-files.ts'
 import { liveStatOf } from '../../src/proc/process-stat.ts'
 
 /** Processes of other groups are in the root. */

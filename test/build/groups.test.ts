@@ -11,10 +11,10 @@ import {
   kernelControlFiles,
   numberIn,
   type ControlFiles,
-} from '../../src/build/groups/control-files.ts'
-import { openGroups } from '../../src/build/groups/executor-groups.ts'
-import { CONTROLS, findPlaces, type Control } from '../../src/build/groups/group-places.ts'
-import { findHierarchies } from '../../src/build/groups/hierarchies.ts'
+} from '../../src/build/cgroups/control-files.ts'
+import { openGroups } from '../../src/build/cgroups/executor-groups.ts'
+import { CONTROLS, findPlaces, type Control } from '../../src/build/cgroups/group-places.ts'
+import { findHierarchies } from '../../src/build/cgroups/hierarchies.ts'
 import { liveStatOf } from '../../src/proc/process-stat.ts'
 import { until } from './builds.ts'
 import { FakeCgroups } from './fake-cgroups.ts'

@@ -8,7 +8,7 @@ import { imageRoot } from '../../src/build/image-root.ts'
 import { QEMU_FORMATS } from '../../src/build/probe/emulators.ts'
 import { probeSystems, systemOfKernel } from '../../src/build/probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../../src/build/probe/trial-program.ts'
-import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { lacks } from '../support/needs.ts'
 import { Builds, type Ran } from './builds.ts'
 

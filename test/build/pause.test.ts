@@ -9,7 +9,7 @@ import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { RunningBuild } from '../../src/build/running-build.ts'
 import { placeHelper } from '../support/programs.ts'
 import { openWalls, readRun } from './builds.ts'
-import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { lacks } from '../support/needs.ts'
 
 /** What an ended build has left is found by its attempt, which no other test at work may have. */

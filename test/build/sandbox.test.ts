@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import fc from 'fast-check'
-import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { removeTree } from '../../src/files/threads/remove-job.ts'
 import {
   LineDecoder,
   type SandboxChoice,

@@ -5,7 +5,7 @@ import { chmod, lstat, mkdir, readFile, symlink, writeFile } from 'node:fs/promi
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
-import { removeTree } from '../../src/files/workers/remove-job.ts'
+import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { lacks } from '../support/needs.ts'
 import {
   Builds,

@@ -18,7 +18,7 @@ import { join } from 'node:path'
 import { MeshError } from '../../src/base/errors.ts'
 import { matchesGlob } from '../../src/base/glob.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
-import { layOut } from '../../src/files/lay-out.ts'
+import { layOut } from '../../src/files/materialize.ts'
 import {
   BoostOrder,
   DrainOrder,

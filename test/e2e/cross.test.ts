@@ -6,7 +6,7 @@ import assert from 'node:assert/strict'
 import { cp } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
-import { readElf } from '../../src/files/elf.ts'
+import { readElf } from '../../src/formats/elf.ts'
 import { ARM64, lacks } from '../support/needs.ts'
 import { openMesh, submitted, type Desk } from './meshes.ts'
 

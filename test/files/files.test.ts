@@ -26,7 +26,7 @@ import {
   type IngestedBlob,
   type IngestOptions,
 } from '../../src/files/ingest.ts'
-import { layOut, type ReadBlob } from '../../src/files/lay-out.ts'
+import { layOut, type ReadBlob } from '../../src/files/materialize.ts'
 import { encodeCbor } from '../../src/wire/cbor.ts'
 import { digestBytes, EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/digest.ts'
 import { sameEntry, type Entry } from '../../src/wire/tree.ts'

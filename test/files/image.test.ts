@@ -13,9 +13,9 @@ import { describeImage } from '../../src/files/image/describe.ts'
 import { Inside } from '../../src/files/image/inside.ts'
 import { LeftOut } from '../../src/files/image/left-out.ts'
 import { readDirectory } from '../../src/files/image/read-directory.ts'
-import type { ReadBlob } from '../../src/files/lay-out.ts'
+import type { ReadBlob } from '../../src/files/materialize.ts'
 import type { Entry } from '../../src/wire/tree.ts'
-import { elfFile } from './elf-file.ts'
+import { elfFile } from '../formats/elf-file.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'mesh-image-test-'))
 after(() => rmSync(directory, { recursive: true, force: true }))

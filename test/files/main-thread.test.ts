@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { openMaterialised } from '../../src/build/materialised.ts'
-import { openFileWorkers } from '../../src/files/workers/file-workers.ts'
+import { openFileWorkers } from '../../src/files/threads/file-workers.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { log } from '../store/support.ts'
 

@@ -13,8 +13,8 @@ import {
   openFileWorkers,
   runJob,
   type FileWorkers,
-} from '../../src/files/workers/file-workers.ts'
-import type { Received, ReceiveInput } from '../../src/files/workers/receive-job.ts'
+} from '../../src/files/threads/file-workers.ts'
+import type { Received, ReceiveInput } from '../../src/files/threads/receive-job.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 import { serve } from '../store/support.ts'

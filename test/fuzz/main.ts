@@ -9,7 +9,7 @@ import { Worker } from 'node:worker_threads'
 import { circumstances, printTable, readFigures, writeResults } from '../../bench/report.ts'
 import { figure, type Figure } from '../../bench/subject.ts'
 import { messageOf } from '../../src/base/errors.ts'
-import { mapLimited } from '../../src/files/map-limited.ts'
+import { mapLimited } from '../../src/io/async/map-limited.ts'
 import type { Plan, Report } from './fuzz-thread.ts'
 import { TARGETS } from './targets.ts'
 

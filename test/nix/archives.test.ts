@@ -25,7 +25,7 @@ import { listingOf } from '../../src/nix/listing.ts'
 import { narString, pourBy, pourNar, sumOf } from '../../src/nix/nar.ts'
 import { readNar } from '../../src/nix/nar-reader.ts'
 import { ReferenceScanner, WantedHashes } from '../../src/nix/references.ts'
-import type { ReadBlob } from '../../src/files/lay-out.ts'
+import type { ReadBlob } from '../../src/files/materialize.ts'
 import { encodeTree, type Entry } from '../../src/wire/tree.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/digest.ts'
 

@@ -1,7 +1,7 @@
 /** Shared by the tests of chunks and partial blobs: lists of bytes at hand, and workers that tell what they did. */
-import { Chunker } from '../../src/files/fastcdc.ts'
-import { inlineFileWorkers, type FileWorkers } from '../../src/files/workers/file-workers.ts'
-import type { JobName } from '../../src/files/workers/jobs.ts'
+import { Chunker } from '../../src/formats/fastcdc.ts'
+import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
+import type { JobName } from '../../src/files/threads/jobs.ts'
 import type { ChunkList } from '../../src/wire/chunk-list.ts'
 import { refOf } from '../contract/blob-store.ts'
 import { turnOver } from './support.ts'

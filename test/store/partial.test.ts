@@ -19,7 +19,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
-import { mapLimited } from '../../src/files/map-limited.ts'
+import { mapLimited } from '../../src/io/async/map-limited.ts'
 import { openChunkIndex, type ChunkIndex } from '../../src/store/chunks/chunk-index.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { openPartialBlobs } from '../../src/store/partial/part-directory.ts'
@@ -362,8 +362,8 @@ test('partial-blobs: a map that cannot be read, files without the other and fore
 const WRITER = `
 import { readFileSync } from 'node:fs'
 import { systemClock } from ${JSON.stringify(import.meta.resolve('../../src/base/clock.ts'))}
-import { Chunker } from ${JSON.stringify(import.meta.resolve('../../src/files/fastcdc.ts'))}
-import { inlineFileWorkers } from ${JSON.stringify(import.meta.resolve('../../src/files/workers/file-workers.ts'))}
+import { Chunker } from ${JSON.stringify(import.meta.resolve('../../src/formats/fastcdc.ts'))}
+import { inlineFileWorkers } from ${JSON.stringify(import.meta.resolve('../../src/files/threads/file-workers.ts'))}
 import { openPartialBlobs } from ${JSON.stringify(import.meta.resolve('../../src/store/partial/part-directory.ts'))}
 import { sha256 } from ${JSON.stringify(import.meta.resolve('../../src/wire/digest.ts'))}
 const [directory, file] = process.argv.slice(1)

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
-import { inlineFileWorkers } from '../../src/files/workers/file-workers.ts'
+import { inlineFileWorkers } from '../../src/files/threads/file-workers.ts'
 import { SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openCasLink, type CasLink } from '../../src/store/cas-link.ts'

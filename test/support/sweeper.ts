@@ -1,6 +1,6 @@
 /** The child of a spawner that is no build. */
 import { readFileSync } from 'node:fs'
-import { ifThere } from '../../src/files/if-there.ts'
+import { ifThere } from '../../src/io/fs/if-there.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 
 export const sweeperOf = (spawner: number): number | undefined =>

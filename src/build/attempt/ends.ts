@@ -6,7 +6,7 @@ import type { Action } from '../../wire/action.ts'
 import type { Measured, Usage } from '../../wire/result.ts'
 import type { AttemptOutcome, Lease, Limits } from '../../wire/work-messages.ts'
 import type { BuildEnd, BuildOutcome } from '../executor.ts'
-import type { MemoryUse } from '../groups/memory-meter.ts'
+import type { MemoryUse } from '../cgroups/memory-meter.ts'
 import { describeLimit } from '../limit-failure.ts'
 import { MissingInputs } from './inputs.ts'
 

@@ -1,7 +1,7 @@
 /** What an action takes: brought into the store, and laid out on this host for as long as its build needs it. */
 import { basename } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
 import type { Action } from '../../wire/action.ts'

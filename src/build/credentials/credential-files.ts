@@ -4,7 +4,7 @@
  */
 import { chmod, mkdir, open, type FileHandle } from 'node:fs/promises'
 import { join } from 'node:path'
-import { removeTree } from '../../files/workers/remove-job.ts'
+import { removeTree } from '../../files/threads/remove-job.ts'
 import { plainPath } from '../attempt-directory.ts'
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor-protocol.ts'
 

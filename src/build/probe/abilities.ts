@@ -7,7 +7,7 @@
 import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { removeTree } from '../../files/workers/remove-job.ts'
+import { removeTree } from '../../files/threads/remove-job.ts'
 import type { Ability } from './known.ts'
 import { systemOfKernel } from './systems.ts'
 import { makeTrialProgram, ELF_KINDS, TRIAL_EXIT } from './trial-program.ts'

@@ -5,7 +5,7 @@
 import { mkdtemp } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { removeTree } from '../../files/workers/remove-job.ts'
+import { removeTree } from '../../files/threads/remove-job.ts'
 import { oneLine, type Ability } from './known.ts'
 import { tryProgram } from './try-program.ts'
 

@@ -8,7 +8,7 @@
  */
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { ifThere } from '../../files/if-there.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
 import { findTool } from '../tool-path.ts'
 import { ELF_KINDS, type ElfKind } from './trial-program.ts'
 

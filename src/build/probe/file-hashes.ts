@@ -1,8 +1,8 @@
 /** sha256 of programs of the host, remembered in a file by path, size, time and inode: hashing them all takes a second. */
 import { readFileSync, realpathSync, renameSync, statSync, writeFileSync } from 'node:fs'
 import * as z from 'zod'
-import { openFile, readAt } from '../../files/file-io.ts'
-import { ifThere } from '../../files/if-there.ts'
+import { openFile, readAt } from '../../io/fs/file-io.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
 import { DigestHex, Hasher, type Digest } from '../../wire/digest.ts'
 
 /** Files whose digests are kept; when full, it starts anew. */

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { dirname, join } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
-import { ifThere } from '../../files/if-there.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
 import { diskSpace, type DiskSpace } from '../../store/disk.ts'
 import { oneLine, probed, type Known } from './known.ts'
 

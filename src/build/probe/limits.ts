@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { availableParallelism, totalmem } from 'node:os'
 import { join } from 'node:path'
-import { ifThere } from '../../files/if-there.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
 import { probed, type Known } from './known.ts'
 
 /** The affinity mask, and the quotas of the control group and of those above it, rounded up. `root` is another root directory, for tests. */

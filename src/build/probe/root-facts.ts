@@ -5,7 +5,7 @@
 import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { removeTree } from '../../files/workers/remove-job.ts'
+import { removeTree } from '../../files/threads/remove-job.ts'
 import type { Ability } from './known.ts'
 import { probeAllSystems, tryInRoot, type Runnable } from './systems.ts'
 import { readUserland, resolveIn, type Platform } from './userland.ts'

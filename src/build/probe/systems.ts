@@ -8,7 +8,7 @@
 import { mkdirSync, mkdtempSync, writeFileSync } from 'node:fs'
 import { machine as kernelMachine, tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { removeTree } from '../../files/workers/remove-job.ts'
+import { removeTree } from '../../files/threads/remove-job.ts'
 import {
   EMULATOR_FLAGS,
   findEmulator,

@@ -21,7 +21,7 @@ export interface ElfKind {
 /** The exit code of a trial program that was started well. */
 export const TRIAL_EXIT = 42
 
-/** Systems that can be tried. The names are those of `src/files/elf.ts`. */
+/** Systems that can be tried. The names are those of `src/formats/elf.ts`. */
 export const ELF_KINDS: ReadonlyMap<string, ElfKind> = new Map([
   // pop edi; add edi, 41; mov eax, 60; syscall
   ['x86_64-linux', kind(64, 62, '5f 83c729 b83c000000 0f05')],

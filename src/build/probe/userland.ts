@@ -7,8 +7,8 @@
  */
 import { lstatSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import { join, posix } from 'node:path'
-import { readElf } from '../../files/elf.ts'
-import { ifThere } from '../../files/if-there.ts'
+import { readElf } from '../../formats/elf.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
 
 export interface Platform {
   /** `debian`, and `12`; a rolling distribution has no version. */

@@ -6,8 +6,8 @@ import type { ChildProcess } from 'node:child_process'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Usage } from '../../wire/result.ts'
 import type { BuildEnd, BuildSpec } from '../executor-protocol.ts'
-import type { BuildGroup } from '../groups/build-group.ts'
-import type { StartControl } from '../jobs/build-jobs.ts'
+import type { BuildGroup } from '../cgroups/build-group.ts'
+import type { StartControl } from '../jobserver/build-jobs.ts'
 
 /** How a build went, and what it used of what its own process can tell. */
 export interface BuildRun {

@@ -7,7 +7,7 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor-protocol.ts'
-import type { BuildGroup } from '../groups/build-group.ts'
+import type { BuildGroup } from '../cgroups/build-group.ts'
 import { childrenOf } from '../../proc/process-tree.ts'
 import { killLeftovers } from '../leftovers.ts'
 import { killProcess } from '../../proc/signal-processes.ts'

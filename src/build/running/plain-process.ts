@@ -5,7 +5,7 @@
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'
 import type { BuildSpec } from '../executor-protocol.ts'
-import { DESCRIPTORS, type StartControl } from '../jobs/build-jobs.ts'
+import { DESCRIPTORS, type StartControl } from '../jobserver/build-jobs.ts'
 import { gatedCommand, plainBuildOf } from '../plain-command.ts'
 import { endOf, NO_USAGE, type BuildProcess } from './build-process.ts'
 

@@ -4,16 +4,16 @@
  */
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
-import { writeJobsFile } from '../../jobs/jobs-file.ts'
+import { writeJobsFile } from '../../jobserver/jobs-file.ts'
 import type { BuildSpec } from '../executor-protocol.ts'
-import type { BuildGroup } from '../groups/build-group.ts'
+import type { BuildGroup } from '../cgroups/build-group.ts'
 import {
   DESCRIPTORS,
   SCRIPT_DESCRIPTORS,
   type BuildJobs,
   type JobControl,
   type StartControl,
-} from '../jobs/build-jobs.ts'
+} from '../jobserver/build-jobs.ts'
 import { CONTROL } from '../sandbox-layout.ts'
 
 export class Processors {

@@ -120,7 +120,7 @@ struct attributes {
 /* A build with more mounts of its own makes its whole root: each takes a descriptor on the way into a shared one. */
 #define TAKEN_MAX 512
 #define OPEN_FILES_SOFT 1024u
-/* Far from those that scripts use themselves; src/build/jobs/build-jobs.ts tells tools of the same. */
+/* Far from those that scripts use themselves; src/build/jobserver/build-jobs.ts tells tools of the same. */
 static const int JOBSERVER_FDS[] = {198, 199};
 
 struct spec {

@@ -4,7 +4,7 @@
  */
 import { quote } from '../../base/quote.ts'
 import type { BuildSpec } from '../executor-protocol.ts'
-import { SCRIPT_DESCRIPTORS } from '../jobs/build-jobs.ts'
+import { SCRIPT_DESCRIPTORS } from '../jobserver/build-jobs.ts'
 import { INNER_ID, type HostLayout } from '../sandbox-layout.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
 

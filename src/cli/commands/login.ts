@@ -2,7 +2,7 @@
 import { hostname } from 'node:os'
 import { MeshError } from '../../base/errors.ts'
 import { textOf } from '../../base/text.ts'
-import { collectBytes } from '../../files/collect-bytes.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { NodeName } from '../../wire/names.ts'
 import { SEED_BYTES } from '../../wire/signature.ts'
 import { openCertificate } from '../../wire/trust/certificate.ts'

@@ -1,7 +1,7 @@
 /** `mesh report`: a finished request as one page, to attach to a ticket. */
 import * as z from 'zod'
 import { formatSize } from '../../base/units.ts'
-import { readDashboard } from '../../files/dashboard-files.ts'
+import { readDashboard } from '../../install/dashboard-files.ts'
 import { needsOf } from '../../views/needs.ts'
 import { reportPage, stillAt } from '../../views/report.ts'
 import { EARLIER_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'

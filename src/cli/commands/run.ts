@@ -35,7 +35,7 @@ import { parseDuration, parseSize } from '../../base/units.ts'
 import { untilSteady } from '../until-steady.ts'
 import { Upload } from '../upload.ts'
 import { resultJson } from '../follow.ts'
-import { findOnPath } from '../../files/find-program.ts'
+import { findOnPath } from '../../io/fs/find-program.ts'
 import { tellOfLostRoot } from '../lost-root.ts'
 import { CommandOutput } from '../run-log.ts'
 import {

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readText } from '../../base/text.ts'
-import { collectBytes } from '../../files/collect-bytes.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { CREDENTIAL_BYTES_MAX } from '../../wire/derivation.ts'
 import { SecretView, type SecretOrder } from '../../wire/trust/secrets.ts'
 import { openClient } from '../client.ts'

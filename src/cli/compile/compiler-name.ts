@@ -4,7 +4,7 @@ import { readFileSync, statSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { remember } from '../../base/oldest.ts'
-import { findProgram, interpreterOf } from '../../files/find-program.ts'
+import { findProgram, interpreterOf } from '../../io/fs/find-program.ts'
 import { sha256 } from '../../wire/digest.ts'
 import type { Context } from '../context.ts'
 

@@ -1,6 +1,6 @@
 /** JSON (RFC 8259) with positions; a key that comes twice is refused. */
 import { mistaken } from '../../base/odd-characters.ts'
-import type { Outline } from '../../files/outline.ts'
+import type { Outline } from '../../formats/outline.ts'
 import { errorAt, type Located } from './located.ts'
 import { outlineOf } from './size-limits.ts'
 

@@ -1,7 +1,7 @@
 /** A parsed file that still knows where each of its values stands, so that every error can show the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
-import type { Outline, Position } from '../../files/outline.ts'
+import type { Outline, Position } from '../../formats/outline.ts'
 import { displayWidth } from '../text/style.ts'
 
 export type Path = readonly (string | number)[]

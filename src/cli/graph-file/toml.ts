@@ -1,5 +1,5 @@
 /** A derivation file in TOML. */
-import { TomlProblem, tomlValue } from '../../files/toml-value.ts'
+import { TomlProblem, tomlValue } from '../../formats/toml-value.ts'
 import { errorAt, type Located } from './located.ts'
 import { outlineOf } from './size-limits.ts'
 

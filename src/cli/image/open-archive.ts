@@ -8,7 +8,7 @@ import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { createGunzip } from 'node:zlib'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { unzstd } from '../../files/unzstd.ts'
+import { unzstd } from '../../formats/unzstd.ts'
 
 const MAGIC_BYTES = 6
 const PROGRAMS: Readonly<Record<'xz' | 'bzip2', readonly string[]>> = {

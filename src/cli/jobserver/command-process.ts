@@ -4,7 +4,7 @@ import { closeSync, constants as fileConstants, openSync } from 'node:fs'
 import { constants } from 'node:os'
 import { envCommand } from '../../base/env-command.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { findProgram } from '../../files/find-program.ts'
+import { findProgram } from '../../io/fs/find-program.ts'
 
 /** As `env` and shells have them. */
 const EXIT_NOT_FOUND = 127

@@ -3,7 +3,7 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { formatSize } from '../../base/units.ts'
-import type { ReadBlob } from '../../files/lay-out.ts'
+import type { ReadBlob } from '../../files/materialize.ts'
 import type { Progress } from './progress.ts'
 
 /** Nothing is printed for outputs that are written sooner. */

@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import type { ImageOrder } from '../../wire/images.ts'
 import type { Entry } from '../../wire/tree.ts'
-import type { ReadBlob } from '../lay-out.ts'
+import type { ReadBlob } from '../materialize.ts'
 import { Inside } from './inside.ts'
 import { recognise } from './recognise.ts'
 

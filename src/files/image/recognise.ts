@@ -1,5 +1,5 @@
 /** What an image is, found by looking into it: the system that its programs run on, and what people call it. */
-import { parseElf } from '../elf.ts'
+import { parseElf } from '../../formats/elf.ts'
 import type { Inside } from './inside.ts'
 
 export interface Recognised {

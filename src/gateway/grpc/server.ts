@@ -7,7 +7,7 @@ import {
 } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
-import { drained } from '../../files/drained.ts'
+import { drained } from '../../io/async/drained.ts'
 import { GrpcError, grpcErrorOf, STATUS } from './status.ts'
 
 /** A message of a client; some send 4 MiB of data and a head. */

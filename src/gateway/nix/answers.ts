@@ -1,6 +1,6 @@
 /** Answers of a binary cache: short texts, and archives of which a client may want the rest alone. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
-import { sent } from '../../files/drained.ts'
+import { sent } from '../../io/async/drained.ts'
 import type { Take } from '../../nix/nar.ts'
 
 export interface Archive {

@@ -8,7 +8,7 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
-import { whenClientLeaves } from '../../files/client-left.ts'
+import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { StoreObject } from '../../nix/closure.ts'
 import { pourNar } from '../../nix/nar.ts'
 import { cacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'

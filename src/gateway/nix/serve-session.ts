@@ -5,7 +5,7 @@
  */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import { ByteReader } from '../../nix/byte-reader.ts'
 import type { StoreDerivation } from '../../nix/derivation-text.ts'
 import {

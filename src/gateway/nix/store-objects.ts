@@ -1,7 +1,7 @@
 /** The objects of Nix and Guix stores that the mesh has, wherever it has them. */
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { remember } from '../../base/oldest.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
 import { listingOf, type Listing } from '../../nix/listing.ts'
 import type { PourBlob } from '../../nix/nar.ts'

@@ -1,8 +1,8 @@
 /** The services by which clients of the Remote Execution API write and read blobs, straight from and to the store. */
 import { Readable } from 'node:stream'
 import { hasCode } from '../../base/errors.ts'
-import { collectBytes } from '../../files/collect-bytes.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { around, encode, Message, set } from '../grpc/protobuf.ts'

@@ -2,7 +2,7 @@
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { constants, createZstdCompress } from 'node:zlib'
-import { unzstd } from '../../files/unzstd.ts'
+import { unzstd } from '../../formats/unzstd.ts'
 import { ByteWindow } from '../../store/byte-window.ts'
 import type { BlobRef } from '../../wire/digest.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'

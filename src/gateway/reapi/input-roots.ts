@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { remember } from '../../base/oldest.ts'
 import { plural } from '../../base/units.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/digest.ts'
 import {

@@ -5,7 +5,7 @@
 import type { Readable } from 'node:stream'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { plural } from '../../base/units.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BATCH_BYTES_MAX } from '../../wire/api.ts'
 import { BatchCutter, type BatchBlob } from '../../wire/blob-batch.ts'

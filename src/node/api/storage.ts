@@ -2,7 +2,7 @@
 import type { FastifyInstance } from 'fastify'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { whenClientLeaves } from '../../files/client-left.ts'
+import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Space as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/cbor.ts'

@@ -5,7 +5,7 @@
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import { SIZE_MS, SourceError, type BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { openCasLink, type CasLink } from '../../store/cas-link.ts'

@@ -8,7 +8,7 @@
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { KeptEntry } from '../../store/retention/kept.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'

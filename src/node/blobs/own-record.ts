@@ -7,7 +7,7 @@ import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { signRecord, type PeerFacts, type PeerRecord } from '../../wire/peer-record.ts'
 import type { Signer } from '../../wire/signature.ts'
-import { readPrivate, writePrivate } from '../../files/private-file.ts'
+import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const FILE = 'record-seq'
 /** Numbers that one life of the daemon may use; its addresses hardly ever change. */

@@ -8,7 +8,7 @@ import { promisify } from 'node:util'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { sha256, type Digest } from '../../wire/digest.ts'
-import { readPrivate, writePrivate } from '../../files/private-file.ts'
+import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { selfSigned } from './certificate.ts'
 
 const FILE = 'tls.pem'

@@ -1,8 +1,8 @@
 /** A TOML configuration file that still knows where each of its values stands, so that an error can show the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
-import { DEPTH_MAX, Outline, type Path, type Position } from '../../files/outline.ts'
-import { TomlProblem, tomlValue } from '../../files/toml-value.ts'
+import { DEPTH_MAX, Outline, type Path, type Position } from '../../formats/outline.ts'
+import { TomlProblem, tomlValue } from '../../formats/toml-value.ts'
 
 const EXCERPT_COLUMNS_MAX = 160
 

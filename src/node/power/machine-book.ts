@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { PrivateFile, readPrivateObject } from '../../files/private-file.ts'
+import { PrivateFile, readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/cbor.ts'
 import {
   POWER_COMMANDS_MAX,

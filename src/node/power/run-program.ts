@@ -1,7 +1,7 @@
 /** Runs a program that switches a machine: it has little time, and leaves no process behind. */
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { spawnPiped } from '../../files/spawn-piped.ts'
+import { spawnPiped } from '../../io/process/spawn-piped.ts'
 import { signalTree } from '../../proc/signal-processes.ts'
 
 /** Of what it prints; the rest is read and dropped. */

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { SEED_BYTES, signerOfSeed, type Signer } from '../../wire/signature.ts'
-import { openPrivateDirectory, readPrivate, writePrivate } from '../../files/private-file.ts'
+import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const KEY_FILE = 'key'
 /** A key that is to take the place of the other one. */

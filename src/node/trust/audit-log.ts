@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
-import { makeDirectories } from '../../files/make-directories.ts'
+import { makeDirectories } from '../../io/fs/make-directories.ts'
 import { Deed, type DeedQuery } from '../../wire/deeds.ts'
 
 const FILE_BYTES_MAX = 8 * 1024 * 1024

@@ -12,7 +12,7 @@ import { PeerId } from '../../wire/names.ts'
 import { SEED_BYTES, signerOfSeed, type Signer } from '../../wire/signature.ts'
 import { shortId } from '../../wire/trust/short-id.ts'
 import { signTrustFact, TrustFactBytes } from '../../wire/trust/trust-fact.ts'
-import { openPrivateDirectory, readPrivate, writePrivate } from '../../files/private-file.ts'
+import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const FILE = 'authority'
 const SUCCESSIONS_MAX = 64

@@ -7,7 +7,7 @@ import { decodeObject, encodeObject } from '../../wire/cbor.ts'
 import { PeerId, text } from '../../wire/names.ts'
 import { CertificateBytes, openCertificate } from '../../wire/trust/certificate.ts'
 import { TrustFactBytes } from '../../wire/trust/trust-fact.ts'
-import { readPrivate, writePrivate } from '../../files/private-file.ts'
+import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { readPeerId } from '../process/identity.ts'
 
 const FILE = 'membership'

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { PrivateFile, readPrivateObject } from '../../files/private-file.ts'
+import { PrivateFile, readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/cbor.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import {

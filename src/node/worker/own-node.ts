@@ -3,7 +3,7 @@
  * say what is here, `desired` messages what should be. A node without a worker says only that it is there.
  */
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
-import { OncePerTurn } from '../../files/once-per-turn.ts'
+import { OncePerTurn } from '../../io/async/once-per-turn.ts'
 import type { DesiredMessage, Lease, SyncMessage } from '../../wire/work-messages.ts'
 import { FactsTeller } from './facts-teller.ts'
 import type { NodeWorker } from './node-worker.ts'

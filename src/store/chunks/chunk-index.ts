@@ -9,8 +9,8 @@ import assert from 'node:assert/strict'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import { forgetOldest } from '../../base/oldest.ts'
-import { Chunker } from '../../files/fastcdc.ts'
-import type { FileWorkers } from '../../files/workers/file-workers.ts'
+import { Chunker } from '../../formats/fastcdc.ts'
+import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import {
   decodeChunkList,
   encodeChunkList,

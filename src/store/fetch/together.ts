@@ -1,6 +1,6 @@
 /** Fetching many entries in few questions, without losing what a single fetch can do. */
 import { hasCode } from '../../base/errors.ts'
-import { mapLimited } from '../../files/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 
 /** Entries of one fetch. */
 const TOGETHER_MAX = 512

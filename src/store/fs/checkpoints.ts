@@ -5,7 +5,7 @@
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
-import { mapLimited, nextTurn } from '../../files/map-limited.ts'
+import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import { syncFile } from './file-reads.ts'

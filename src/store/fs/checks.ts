@@ -7,9 +7,9 @@
  * missing, and is fetched again from a node that has it.
  */
 import { lstatSync } from 'node:fs'
-import { mapLimited } from '../../files/map-limited.ts'
-import { runJob, type FileWorkers } from '../../files/workers/file-workers.ts'
-import type { CheckedFile } from '../../files/workers/check-job.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import { runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
+import type { CheckedFile } from '../../files/threads/check-job.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'

@@ -2,7 +2,7 @@
 import { close } from 'node:fs'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { PIECE_BYTES, readAt } from '../../files/file-io.ts'
+import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
 
 /**

@@ -1,7 +1,7 @@
 /** Reading and syncing files of the store by path. Absence is a value; links are never followed. */
 import { closeSync, constants, fdatasync, open, openSync, readSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
-import { PIECE_BYTES, readAt } from '../../files/file-io.ts'
+import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
 
 export function openToRead(path: string): Promise<number | undefined> {
   return new Promise((resolve, reject) => {

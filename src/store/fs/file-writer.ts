@@ -1,13 +1,13 @@
 /** Blobs on their way into a file of the store: hashed while they are written, and compared at the end. */
 import { closeSync, fchmodSync, futimesSync, openSync, writeSync } from 'node:fs'
-import { PIECE_BYTES } from '../../files/file-io.ts'
+import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { SMALL_FILE_BYTES } from '../../files/ingest.ts'
 import {
   inlineFileWorkers,
   type FileWorkers,
   type RunningJob,
-} from '../../files/workers/file-workers.ts'
-import type { Step } from '../../files/workers/messages.ts'
+} from '../../files/threads/file-workers.ts'
+import type { Step } from '../../files/threads/messages.ts'
 import { refOfBytes, type BlobRef } from '../../wire/digest.ts'
 import { checkDigest, SizeGuard } from '../check-digest.ts'
 

@@ -11,7 +11,7 @@ import { dirname, join } from 'node:path'
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/digest.ts'
-import { replaceFile, replaceFileLater } from '../../files/replace-file.ts'
+import { replaceFile, replaceFileLater } from '../../io/fs/replace-file.ts'
 
 const STORE_FORMAT = 1
 

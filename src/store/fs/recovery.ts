@@ -9,7 +9,7 @@
 import { existsSync, lstatSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import type { Logger } from 'pino'
-import { nextTurn } from '../../files/map-limited.ts'
+import { nextTurn } from '../../io/async/map-limited.ts'
 import { isDigest, type Digest } from '../../wire/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobFiles } from './blob-files.ts'

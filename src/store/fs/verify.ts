@@ -1,7 +1,7 @@
 /** Whether the file of a blob has the bytes that its name says: for recovery, the scrubber and complaints. */
 import { closeSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
-import { readAt } from '../../files/file-io.ts'
+import { readAt } from '../../io/fs/file-io.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { openToRead } from './file-reads.ts'
 

@@ -6,7 +6,7 @@
  * its stream break off, never end.
  */
 import { closeSync, openSync } from 'node:fs'
-import { readAt, writeAllAt } from '../../files/file-io.ts'
+import { readAt, writeAllAt } from '../../io/fs/file-io.ts'
 
 const READ_BYTES = 256 * 1024
 /** What waits for the disk at most; at this the writer waits too. */

@@ -1,6 +1,6 @@
 /** A range of an open file, whole. */
 import { MeshError } from '../../base/errors.ts'
-import { readAt } from '../../files/file-io.ts'
+import { readAt } from '../../io/fs/file-io.ts'
 
 /** Throws MESH0502 when the file ends before. */
 export async function readRange(

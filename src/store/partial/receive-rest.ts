@@ -1,9 +1,9 @@
 /** Has a thread fetch the end of a file from a server, and tells how far it is. */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import type { FileWorkers } from '../../files/workers/file-workers.ts'
-import type { HttpPlace } from '../../files/workers/http-get.ts'
-import type { Received } from '../../files/workers/receive-job.ts'
+import type { FileWorkers } from '../../files/threads/file-workers.ts'
+import type { HttpPlace } from '../../files/threads/http-get.ts'
+import type { Received } from '../../files/threads/receive-job.ts'
 
 /** How often is looked at what came. */
 const LOOK_MS = 100

@@ -3,7 +3,7 @@
  * little before its turn is read back from the file, and where it is far behind all is left to a thread at
  * the end.
  */
-import { runJob, type FileWorkers } from '../../files/workers/file-workers.ts'
+import { runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import type { ChunkList } from '../../wire/chunk-list.ts'
 import { Hasher, type Digest } from '../../wire/digest.ts'
 import { readRange } from './read-range.ts'

@@ -8,7 +8,7 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { isDigest, type Digest } from '../../wire/digest.ts'
-import { replaceFile, syncDirectory } from '../../files/replace-file.ts'
+import { replaceFile, syncDirectory } from '../../io/fs/replace-file.ts'
 import { KeptEntry } from './kept.ts'
 
 const PINS_MAX = 10_000

@@ -10,7 +10,7 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { DigestHex, type Digest } from '../../wire/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
-import { replaceFileLater } from '../../files/replace-file.ts'
+import { replaceFileLater } from '../../io/fs/replace-file.ts'
 import type { Pace } from '../fs/verify.ts'
 
 const ROUND_MS = 30 * 24 * 60 * 60_000

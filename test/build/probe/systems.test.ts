@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { promisify } from 'node:util'
 import { findTool } from '../../../src/build/tool-path.ts'
-import { parseElf } from '../../../src/files/elf.ts'
+import { parseElf } from '../../../src/formats/elf.ts'
 import {
   probeAllSystems,
   probeSystems,

@@ -7,7 +7,7 @@ import type { Config } from '../../../src/node/config/config.ts'
 import { resolveConfig } from '../../../src/node/config/resolve-config.ts'
 import { memberConfig } from '../../../src/node/trust/member-config.ts'
 import { writeMembership } from '../../../src/node/trust/membership-file.ts'
-import { makeDirectories } from '../../../src/files/make-directories.ts'
+import { makeDirectories } from '../../../src/io/fs/make-directories.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { certify, FIRST, MEMBER } from '../../wire/trust/samples.ts'
 

@@ -6,7 +6,7 @@
  */
 import { dirname, join } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
-import { namesIn } from '../../../files/names-in.ts'
+import { namesIn } from '../../../io/fs/names-in.ts'
 import { askTool } from './ask-tool.ts'
 
 /** Programs by the names that a compiler knows them by. */

@@ -4,7 +4,7 @@
  */
 import { statSync } from 'node:fs'
 import { join } from 'node:path'
-import { namesIn } from '../../../files/names-in.ts'
+import { namesIn } from '../../../io/fs/names-in.ts'
 
 /** A library that is larger is left out: libLLVM, which graphics drivers bring, has over 100 MiB. */
 const LIBRARY_BYTES_MAX = 64 * 1024 * 1024

@@ -17,7 +17,7 @@ import {
   PROOF_SCHEME,
   QUESTION_HEADER,
 } from '../../../wire/trust/proof.ts'
-import { writePrivate } from '../../../files/private-file.ts'
+import { writePrivate } from '../../../io/fs/private-file.ts'
 import type { Asker, Principals, Purpose } from '../../trust/principals.ts'
 import type { Sessions } from './sessions.ts'
 

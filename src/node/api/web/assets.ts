@@ -1,7 +1,7 @@
 /** What browsers load, in the encodings that they read. */
 import { promisify } from 'node:util'
 import { brotliCompress, constants, gzip } from 'node:zlib'
-import { readDashboard } from '../../../files/dashboard-files.ts'
+import { readDashboard } from '../../../install/dashboard-files.ts'
 import { sha256 } from '../../../wire/digest.ts'
 
 const QUALITY = { [constants.BROTLI_PARAM_QUALITY]: 9 }

@@ -9,8 +9,8 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { promisify } from 'node:util'
 import { MeshError } from '../../../base/errors.ts'
-import { NODE_PROGRAMS, type Arch } from '../../../files/installation.ts'
-import { singleFile } from '../../../files/single-file.ts'
+import { NODE_PROGRAMS, type Arch } from '../../../install/installation.ts'
+import { singleFile } from '../../../install/single-file.ts'
 
 export const INSTALL_PATH = '/install/'
 /** This installation: as far from src/ as from dist/. */

@@ -9,7 +9,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { forgetOldest } from '../../../base/oldest.ts'
 import type { Random } from '../../../base/random.ts'
-import { readPrivate, writePrivate } from '../../../files/private-file.ts'
+import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/digest.ts'
 import type { Asker, Principals } from '../../trust/principals.ts'
 

@@ -9,7 +9,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
-import { mapLimited } from '../../../files/map-limited.ts'
+import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { Images } from '../../../scheduler/state/images.ts'
 import { sha256, type Digest } from '../../../wire/digest.ts'
 import type { NamedImage } from '../../../wire/images.ts'

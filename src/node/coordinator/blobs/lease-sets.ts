@@ -9,7 +9,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { mapLimited } from '../../../files/map-limited.ts'
+import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import { entriesOf } from '../../../wire/derivation.ts'
 import { SetDigest } from '../../../wire/set-digest.ts'

@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
-import { mapLimited } from '../../../files/map-limited.ts'
+import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { Answers, Ask, Copy, Event } from '../../../scheduler/state/events.ts'
 import type { Digest } from '../../../wire/digest.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'

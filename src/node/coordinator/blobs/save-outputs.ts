@@ -1,6 +1,6 @@
 /** Before a machine is switched off by itself: what is needed and it alone has goes to a store node that stays on. */
 import { plural } from '../../../base/units.ts'
-import { nextTurn } from '../../../files/map-limited.ts'
+import { nextTurn } from '../../../io/async/map-limited.ts'
 import { entriesOf } from '../../../scheduler/nodes/stores.ts'
 import { runsOf } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'

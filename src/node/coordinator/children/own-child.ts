@@ -1,5 +1,5 @@
 /** Makes this node a node of its own scheduler; messages cross on the next turn of the event loop. */
-import { OncePerTurn } from '../../../files/once-per-turn.ts'
+import { OncePerTurn } from '../../../io/async/once-per-turn.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { DesiredMessage } from '../../../wire/work-messages.ts'
 import { withTags } from '../../trust/link-rules.ts'

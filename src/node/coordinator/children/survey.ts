@@ -5,7 +5,7 @@
 import * as z from 'zod'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { mapLimited } from '../../../files/map-limited.ts'
+import { mapLimited } from '../../../io/async/map-limited.ts'
 import { mergeParts } from '../../../scheduler/explain/merge.ts'
 import type { Step } from '../../../scheduler/state/model.ts'
 import {

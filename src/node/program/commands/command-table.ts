@@ -1,7 +1,7 @@
 /** The commands of `mesh-node`, in the order of its help. What only one of them needs is loaded when it runs. */
 import { EXIT } from '../../../base/errors.ts'
 import type { Random } from '../../../base/random.ts'
-import { makeDirectories } from '../../../files/make-directories.ts'
+import { makeDirectories } from '../../../io/fs/make-directories.ts'
 import { configSchema } from '../../config/settings.ts'
 import { askReload } from '../../process/ask-reload.ts'
 import { openIdentity } from '../../process/identity.ts'

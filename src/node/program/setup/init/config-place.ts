@@ -4,7 +4,7 @@ import { access, link, open, rename, rm, stat, type FileHandle } from 'node:fs/p
 import { basename, dirname, join, resolve } from 'node:path'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../../../base/errors.ts'
 import { homePath } from '../../../../base/home-path.ts'
-import { makeDirectories } from '../../../../files/make-directories.ts'
+import { makeDirectories } from '../../../../io/fs/make-directories.ts'
 import type { CommandLine } from '../../../config/command-line.ts'
 import type { ConfigIo, Env } from '../../../config/config-io.ts'
 import { holdsLogin } from '../../../config/holds-login.ts'

@@ -1,0 +1,50 @@
+/** mesh as one file that a machine needs nothing else for: a short script, and behind it the packed installation. */
+import { readFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { pipeline, Readable } from 'node:stream'
+import { createGzip } from 'node:zlib'
+import { Hasher, sha256 } from '../wire/digest.ts'
+import { installationFiles, NODE_PROGRAMS, type Arch } from './installation.ts'
+import { bytesOf, tarOf } from '../formats/tar-writer.ts'
+
+/** Of the script, which is filled up to it. */
+const SCRIPT_BYTES = 4096
+
+export interface SingleFileOptions {
+  readonly arch: Arch
+  readonly version: string
+  /** The program for that machine. */
+  readonly node: string
+  readonly dist?: string
+}
+
+/** Equal installations give equal bytes. */
+export async function singleFile(root: string, options: SingleFileOptions): Promise<Readable> {
+  const { arch, version } = options
+  const files = await installationFiles(root, options)
+  const digests: string[] = []
+  for (const file of files) {
+    const hasher = new Hasher()
+    for await (const bytes of bytesOf(file)) hasher.update(bytes)
+    digests.push(`${file.path} ${hasher.digest()}`)
+  }
+  const script = await readFile(join(import.meta.dirname, 'single-file.sh'), 'utf8')
+  const values: Readonly<Record<string, string>> = {
+    VERSION: version,
+    PLATFORM: `linux-${arch}`,
+    ID: `${version}-${sha256(digests.join('\n')).slice(0, 16)}`,
+    START: String(SCRIPT_BYTES + 1),
+    NODE: NODE_PROGRAMS[arch],
+  }
+  const head = Buffer.alloc(SCRIPT_BYTES, '\n')
+  const text = script.replaceAll(/@([A-Z]+)@/g, (_, name: string) => values[name] ?? '')
+  if (Buffer.byteLength(text) >= SCRIPT_BYTES) throw new Error('the script is too long')
+  head.write(text)
+  return Readable.from(
+    (async function* () {
+      yield head
+      // An error of the source also destroys the compressor, whose reader gets it.
+      yield* pipeline(Readable.from(tarOf(files)), createGzip(), () => undefined)
+    })(),
+  )
+}

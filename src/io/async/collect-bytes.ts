@@ -1,0 +1,33 @@
+/** A stream as one array, for what is known to be small. */
+import { MeshError } from '../../base/errors.ts'
+
+/** Throws MESH0211, without reading on, when there is more than `bytesMax`. */
+export async function collectBytes(
+  source: AsyncIterable<Uint8Array>,
+  bytesMax: number,
+  what?: string,
+): Promise<Uint8Array<ArrayBuffer>> {
+  const pieces: Uint8Array[] = []
+  let size = 0
+  for await (const piece of source) {
+    size += piece.byteLength
+    if (size > bytesMax)
+      throw new MeshError(
+        'MESH0211',
+        `received over ${bytesMax} bytes${what === undefined ? '' : `, the limit for ${what}`}`,
+      )
+    pieces.push(piece)
+  }
+  return joined(pieces, size)
+}
+
+/** The pieces, of `sizeBytes` together, in an array that is nobody else's. */
+export function joined(pieces: readonly Uint8Array[], sizeBytes: number): Uint8Array<ArrayBuffer> {
+  const bytes = new Uint8Array(sizeBytes)
+  let at = 0
+  for (const piece of pieces) {
+    bytes.set(piece, at)
+    at += piece.byteLength
+  }
+  return bytes
+}

@@ -1,0 +1,57 @@
+/**
+ * One writer at a time for a directory, among the processes of this machine. The lock is an abstract socket of Linux: it
+ * leaves no file in the directory, and it ends with its process, also by `kill -9`. Other systems have no lock.
+ */
+import { once } from 'node:events'
+import { statSync } from 'node:fs'
+import { connect, createServer, type Socket } from 'node:net'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode } from '../../base/errors.ts'
+
+/** Undefined where one holder has kept the lock for `patienceMs`. */
+export async function lockDirectory(
+  clock: Clock,
+  directory: string,
+  patienceMs: number,
+): Promise<Disposable | undefined> {
+  const { dev, ino } = statSync(directory, { bigint: true })
+  const name = `\0mesh-directory-${dev}-${ino}`
+  for (;;) {
+    try {
+      return await hold(name)
+    } catch (error) {
+      if (!hasCode(error, 'EADDRINUSE')) return { [Symbol.dispose]: () => undefined }
+    }
+    if (!(await isReleased(clock, name, patienceMs))) return undefined
+  }
+}
+
+async function hold(name: string): Promise<Disposable> {
+  const waiting: Socket[] = []
+  const server = createServer((socket) => waiting.push(socket.on('error', () => undefined)))
+  await once(server.listen(name), 'listening')
+  // A waiter that is not accepted tries again.
+  server.on('error', () => undefined)
+  return {
+    [Symbol.dispose]() {
+      server.close()
+      for (const socket of waiting) socket.destroy()
+    },
+  }
+}
+
+/** The holder closes the connections of those who wait. One that is refused has come just too late for that. */
+function isReleased(clock: Clock, name: string, patienceMs: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = connect(name).resume()
+    const limit = clock.setTimer(patienceMs, () => {
+      resolve(false)
+      socket.destroy()
+    })
+    socket.on('error', () => undefined)
+    socket.on('close', () => {
+      limit.cancel()
+      resolve(true)
+    })
+  })
+}

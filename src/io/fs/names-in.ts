@@ -1,0 +1,13 @@
+/** The names in a directory. */
+import { readdirSync } from 'node:fs'
+import { hasCode } from '../../base/errors.ts'
+
+/** No names for a directory that is not there or cannot be read. */
+export function namesIn(directory: string): string[] {
+  try {
+    return readdirSync(directory)
+  } catch (error) {
+    if (hasCode(error, 'ENOENT', 'EACCES', 'ENOTDIR')) return []
+    throw error
+  }
+}

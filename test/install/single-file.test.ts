@@ -1,0 +1,22 @@
+/** mesh as one file, made while its installation changes. */
+import assert from 'node:assert/strict'
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { buffer } from 'node:stream/consumers'
+import { test } from 'node:test'
+import { OUTSIDE } from '../../src/install/installation.ts'
+import { singleFile } from '../../src/install/single-file.ts'
+import { temporaryDirectory } from '../store/support.ts'
+
+test('single file: a file that is gone is an error for the reader, and for nobody else', async () => {
+  using root = temporaryDirectory()
+  for (const directory of ['.', ...OUTSIDE.map((name) => `node_modules/${name}`)]) {
+    mkdirSync(join(root.path, directory), { recursive: true })
+    writeFileSync(join(root.path, directory, 'package.json'), '{}')
+  }
+  const node = join(root.path, 'node')
+  writeFileSync(node, 'a program')
+  const file = await singleFile(root.path, { arch: 'x64', version: '1', node })
+  rmSync(node)
+  await assert.rejects(buffer(file), { code: 'ENOENT' })
+})
