@@ -1,6 +1,11 @@
 /** Man pages from the tables of commands, for packages. */
-import { COMMANDS, GROUPS } from '../src/cli/command-table.ts'
-import { GLOBAL_OPTIONS, optionsOf, type CommandSpec, type OptionSpec } from '../src/cli/command.ts'
+import { COMMANDS, GROUPS } from '../src/cli/dispatch/command-table.ts'
+import {
+  GLOBAL_OPTIONS,
+  optionsOf,
+  type CommandSpec,
+  type OptionSpec,
+} from '../src/cli/invocation/command.ts'
 import { nodeHelp } from '../src/node/program/commands/node-help.ts'
 
 /** By file name. */

@@ -8,7 +8,7 @@ import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import { DERIVATIONS_MAX, tooManyDerivations } from '../wire/derivation.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
-import { IncludeScanner, isCSource } from './include-scanner.ts'
+import { IncludeScanner, isCSource } from './upload/include-scanner.ts'
 
 export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>

@@ -5,8 +5,8 @@ import {
   compareOutputs,
   DIFFERENCES_SHOWN_MAX,
   type Reader,
-} from '../../src/cli/compare-outputs.ts'
-import { differLines } from '../../src/cli/diff-view.ts'
+} from '../../src/cli/outputs/compare-outputs.ts'
+import { differLines } from '../../src/cli/views/diff-view.ts'
 import { sha256, type Digest } from '../../src/wire/digest.ts'
 import { encodeTree, decodeTree, type Entry } from '../../src/wire/tree.ts'
 

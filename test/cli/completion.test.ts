@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
-import { COMMANDS, SYNONYMS } from '../../src/cli/command-table.ts'
+import { COMMANDS, SYNONYMS } from '../../src/cli/dispatch/command-table.ts'
 import { expectedAfter } from '../../src/cli/completion/expected.ts'
 import { lacks } from '../support/needs.ts'
 import { FakeDaemon } from './fake-daemon.ts'

@@ -1,7 +1,7 @@
 /** What `mesh jobs` says of a job that failed without an attempt. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { jobShowLines } from '../../src/cli/query-views.ts'
+import { jobShowLines } from '../../src/cli/views/query-views.ts'
 import { jobView } from '../../src/scheduler/explain/views.ts'
 import { derivation, GIB } from '../scheduler/samples.ts'
 import { World } from '../scheduler/world.ts'

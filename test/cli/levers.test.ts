@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { drainLines, leverLine, quoted, undrainedLine } from '../../src/cli/lever-views.ts'
+import { drainLines, leverLine, quoted, undrainedLine } from '../../src/cli/views/operator-views.ts'
 import type { DrainView, NodeView } from '../../src/wire/api.ts'
 import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'

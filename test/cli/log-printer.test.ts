@@ -1,7 +1,7 @@
 /** Records of a log as lines of JSON. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { logPrinter } from '../../src/cli/log-printer.ts'
+import { logPrinter } from '../../src/cli/views/log-printer.ts'
 import { JobView } from '../../src/wire/api.ts'
 import { SILENT } from './silent-output.ts'
 

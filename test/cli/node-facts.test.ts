@@ -1,7 +1,7 @@
 /** `mesh nodes show`: what a node told of its machine, with where it comes from. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { nodeShowLines } from '../../src/cli/node-views.ts'
+import { nodeShowLines } from '../../src/cli/views/node-views.ts'
 import { NodeView } from '../../src/wire/api.ts'
 
 const T0 = '2026-11-22T10:00:00.000Z'

@@ -22,7 +22,7 @@ import {
   MARKER_FILE,
   outputPlaces,
   writePlaces,
-} from '../../src/cli/output-place.ts'
+} from '../../src/cli/outputs/output-place.ts'
 import { sha256, type Digest } from '../../src/wire/digest.ts'
 import type { Entry } from '../../src/wire/tree.ts'
 

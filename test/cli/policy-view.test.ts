@@ -1,8 +1,8 @@
 /** How much of a machine is for builds, as `mesh nodes`, `mesh nodes show` and `mesh top` tell it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { nodeLines, nodeShowLines } from '../../src/cli/node-views.ts'
-import { topLines } from '../../src/cli/top-view.ts'
+import { nodeLines, nodeShowLines } from '../../src/cli/views/node-views.ts'
+import { topLines } from '../../src/cli/views/top-view.ts'
 import type { NodeView, Top } from '../../src/wire/api.ts'
 import { PolicyView } from '../../src/wire/policy.ts'
 

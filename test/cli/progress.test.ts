@@ -18,7 +18,7 @@ import {
   wantsColour,
   type Style,
 } from '../../src/cli/text/style.ts'
-import { requestLines } from '../../src/cli/query-views.ts'
+import { requestLines } from '../../src/cli/views/query-views.ts'
 import type { AttemptView, Event, Failure, JobView, RequestView } from '../../src/wire/api.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { commandFiles, missingInput } from '../../src/cli/run-inputs.ts'
+import { commandFiles, missingInput } from '../../src/cli/run/run-inputs.ts'
 import { directoryWith } from '../support/directory-with.ts'
 
 const cwd = directoryWith({

@@ -1,7 +1,7 @@
 /** What `mesh slots` reads and prints; test/e2e/slots.test.ts has it against daemons. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { jobSlotsLine, nodeSlotsLines, slotsLines } from '../../src/cli/slots-views.ts'
+import { jobSlotsLine, nodeSlotsLines, slotsLines } from '../../src/cli/views/slots-views.ts'
 import type { JobView } from '../../src/wire/api.ts'
 import type { SlotsView } from '../../src/wire/slots.ts'
 import { PEER_ID } from './fake-daemon.ts'

@@ -1,7 +1,7 @@
 /** What `mesh status` says of the root and of the parents: who they are, and whether they are reached. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { statusLines } from '../../src/cli/query-views.ts'
+import { statusLines } from '../../src/cli/views/query-views.ts'
 import type { Status } from '../../src/wire/api.ts'
 
 const STATUS: Status = {

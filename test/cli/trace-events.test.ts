@@ -1,7 +1,7 @@
 /** A request as trace viewers draw it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { traceEvents } from '../../src/cli/trace-events.ts'
+import { traceEvents } from '../../src/cli/views/trace-events.ts'
 import { JobView } from '../../src/wire/api.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 

@@ -1,9 +1,9 @@
 /** The size of an input is that of its files. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { composeTree } from '../../src/cli/compose-tree.ts'
-import { TreeSizes } from '../../src/cli/tree-size.ts'
-import { Upload } from '../../src/cli/upload.ts'
+import { composeTree } from '../../src/cli/upload/compose-tree.ts'
+import { TreeSizes } from '../../src/cli/upload/tree-size.ts'
+import { Upload } from '../../src/cli/upload/upload.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import type { Entry } from '../../src/wire/tree.ts'
 

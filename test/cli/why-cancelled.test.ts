@@ -1,7 +1,7 @@
 /** `mesh why` of a cancelled job says who cancelled it, or which failure did. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { cancelReason } from '../../src/cli/why-cancelled.ts'
+import { cancelReason } from '../../src/cli/views/why-cancelled.ts'
 import type { Failure } from '../../src/wire/api.ts'
 import type { Deed } from '../../src/wire/deeds.ts'
 

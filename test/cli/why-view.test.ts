@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Why, type Verdict, type WhyNode } from '../../src/wire/api.ts'
 import { displayWidth } from '../../src/cli/text/style.ts'
-import { whyLines } from '../../src/cli/why-view.ts'
+import { whyLines } from '../../src/cli/views/why-view.ts'
 
 // Moments are shown in local time.
 process.env['TZ'] = 'UTC'

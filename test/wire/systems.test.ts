@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ELF_KINDS } from '../../src/build/probe/trial-program.ts'
-import { nodeSelector } from '../../src/cli/node-selector.ts'
+import { nodeSelector } from '../../src/cli/options/node-selector.ts'
 import {
   AnySystem,
   isHostSystem,

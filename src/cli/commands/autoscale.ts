@@ -3,10 +3,10 @@ import { EXIT, MeshError } from '../../base/errors.ts'
 import { formatLimit, parseDuration, plural } from '../../base/units.ts'
 import { hoursText, parseHours } from '../../base/week-hours.ts'
 import { MACHINES_MAX, ScaleOrder, ScaleView } from '../../wire/machines.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { printList } from '../print-list.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { printList } from '../views/print-list.ts'
 
 export async function autoscale(context: Context, args: Arguments): Promise<number> {
   const [verb, ...machines] = args.operands

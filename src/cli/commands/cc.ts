@@ -16,8 +16,8 @@ import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/deriv
 import { sha256 } from '../../wire/digest.ts'
 import { DerivationName } from '../../wire/names.ts'
 import type { Entry } from '../../wire/tree.ts'
-import { openClient, type Client } from '../client.ts'
-import type { Arguments } from '../command.ts'
+import { openClient, type Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
 import { compilationOf, placesOf, type Compilation } from '../compile/compilation.ts'
 import {
   compilerOf,
@@ -31,11 +31,11 @@ import { runCompiler } from '../compile/run-compiler.ts'
 import { isRereadable, isSelfContained, steeringVariable } from '../compile/stays-here.ts'
 import { isStrict, warningsOf, withoutErrors } from '../compile/warnings.ts'
 import { withoutModules } from '../compile/without-modules.ts'
-import type { Context } from '../context.ts'
+import type { Context } from '../invocation/context.ts'
 import { imageOf } from '../image/name-image.ts'
 import { inImages } from '../image/in-images.ts'
-import { cancelOnInterrupt, followRequest, submitGraph, thisSystem } from '../submission.ts'
-import { Upload } from '../upload.ts'
+import { cancelOnInterrupt, followRequest, submitGraph, thisSystem } from '../submit/submission.ts'
+import { Upload } from '../upload/upload.ts'
 import { checkedBytes } from '../../files/checked-bytes.ts'
 
 const EXIT_INTERRUPTED = 130

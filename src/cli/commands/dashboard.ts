@@ -6,9 +6,9 @@ import { pathToFileURL } from 'node:url'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { openPrivateDirectory, writePrivate } from '../../io/fs/private-file.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
 
 const Invited = z.object({
   code: z.string(),

@@ -3,20 +3,20 @@ import { EXIT } from '../../base/errors.ts'
 import { Hasher } from '../../wire/digest.ts'
 import { JobDiff } from '../../wire/comparisons.ts'
 import type { Entry } from '../../wire/tree.ts'
-import { openClient, type Client } from '../client.ts'
-import type { Arguments } from '../command.ts'
+import { openClient, type Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
 import {
   compareOutputs,
   type Comparison,
   type Difference,
   type Outputs,
   type Reader,
-} from '../compare-outputs.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { agreeLines, differLines, failedLines } from '../diff-view.ts'
-import { readTree } from '../read-tree.ts'
-import { resolveJob } from '../resolve-job.ts'
-import { wrongBytes } from '../wrong-bytes.ts'
+} from '../outputs/compare-outputs.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { agreeLines, differLines, failedLines } from '../views/diff-view.ts'
+import { readTree } from '../client/read-tree.ts'
+import { resolveJob } from '../client/resolve-job.ts'
+import { wrongBytes } from '../client/wrong-bytes.ts'
 import { entryCid } from './objects.ts'
 
 export async function diff(context: Context, args: Arguments): Promise<number> {

@@ -2,11 +2,11 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobState, JobView, RequestView } from '../../wire/api.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { askedRows, filterQuery, nodeFilterOf } from '../list-filters.ts'
-import { checkKnown } from '../or-nothing.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { askedRows, filterQuery, nodeFilterOf } from '../options/list-filters.ts'
+import { checkKnown } from '../client/or-nothing.ts'
 import {
   jobLines,
   jobShowLines,
@@ -14,10 +14,10 @@ import {
   requestLines,
   requestStateWord,
   viewOptions,
-} from '../query-views.ts'
-import { resolveJob } from '../resolve-job.ts'
+} from '../views/query-views.ts'
+import { resolveJob } from '../client/resolve-job.ts'
 import { diff } from './diff.ts'
-import { boost, cancel, hold, release, retry } from './levers.ts'
+import { boost, cancel, hold, release, retry } from './operator-actions.ts'
 
 const JOB_STATES = [...JobState.options, 'held', 'cached']
 const REQUEST_STATES = [...RequestView.shape.state.options, 'held']

@@ -9,12 +9,12 @@ import { openCertificate } from '../../wire/trust/certificate.ts'
 import { decodeJoinToken } from '../../wire/trust/join-token.ts'
 import { may } from '../../wire/trust/roles.ts'
 import { shortId } from '../../wire/trust/short-id.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { findSocket } from '../find-socket.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { findSocket } from '../remote/find-socket.ts'
 import { loginPath, readLogin, removeLogin, writeLogin } from '../remote/login-file.ts'
 import { joinByToken } from '../remote/member.ts'
-import { userName } from '../user-name.ts'
+import { userName } from '../invocation/user-name.ts'
 
 const TOKEN_BYTES_MAX = 4096
 

@@ -1,11 +1,11 @@
 /** `mesh members` and `mesh whoami`: who belongs to the mesh, and what they may do. */
 import * as z from 'zod'
 import { MemberView, WhoAmI } from '../../wire/trust/members.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { memberLines, whoAmILines } from '../member-views.ts'
-import { viewOptions } from '../query-views.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { memberLines, whoAmILines } from '../views/member-views.ts'
+import { viewOptions } from '../views/query-views.ts'
 
 export async function members(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)

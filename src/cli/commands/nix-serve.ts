@@ -5,9 +5,9 @@ import { pipeline } from 'node:stream/promises'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { Problem } from '../../wire/api.ts'
-import type { Arguments } from '../command.ts'
-import type { Context } from '../context.ts'
-import { findSocket } from '../find-socket.ts'
+import type { Arguments } from '../invocation/command.ts'
+import type { Context } from '../invocation/context.ts'
+import { findSocket } from '../remote/find-socket.ts'
 
 const HEAD_BYTES = 5
 const STANDARD_ERROR = 2

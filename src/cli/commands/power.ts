@@ -3,11 +3,11 @@ import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { PowerAction, PowerView } from '../../wire/machines.ts'
-import { openClient, type Client } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { printList } from '../print-list.ts'
-import { since, viewOptions } from '../query-views.ts'
+import { openClient, type Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { printList } from '../views/print-list.ts'
+import { since, viewOptions } from '../views/query-views.ts'
 
 /** The others have commands of their own. */
 const Switching = PowerAction.exclude(['provision', 'boot'])

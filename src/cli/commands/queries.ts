@@ -1,9 +1,9 @@
 /** The command that shows this node and the mesh around it on one screen. */
 import { Status } from '../../wire/api.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printFolded, printJson, printLines, type Context } from '../context.ts'
-import { statusLines } from '../query-views.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
+import { statusLines } from '../views/query-views.ts'
 
 export async function status(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)

@@ -7,12 +7,12 @@ import { reportPage, stillAt } from '../../views/report.ts'
 import { EARLIER_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
 import { RequestView } from '../../wire/api.ts'
 import { GraphJson } from '../../wire/derivation.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { orNothing } from '../or-nothing.ts'
-import { fetchJobs } from '../resolve-job.ts'
-import { writeResult } from '../write-result.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { orNothing } from '../client/or-nothing.ts'
+import { fetchJobs } from '../client/resolve-job.ts'
+import { writeResult } from '../outputs/write-result.ts'
 
 export async function report(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)

@@ -1,10 +1,10 @@
 /** `mesh nodes revoke NAME`: a machine or person belongs to the mesh no more, and what it made is looked at. */
 import { Revoked, type RevokeOrder } from '../../wire/trust/members.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { revokedLines } from '../member-views.ts'
-import { momentOption } from '../moment.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { revokedLines } from '../views/member-views.ts'
+import { momentOption } from '../options/moment.ts'
 
 export async function revoke(context: Context, args: Arguments, name: string): Promise<number> {
   const nowWallMs = context.clock.wallMs()

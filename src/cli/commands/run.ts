@@ -16,36 +16,36 @@ import { ARGS_MAX, DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../
 import { DerivationName, VariableName } from '../../wire/names.ts'
 import { SYSTEM_FORM, systemNamed } from '../../wire/systems.ts'
 import type { Entry } from '../../wire/tree.ts'
-import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { composeTree, segmentsOf } from '../compose-tree.ts'
-import { printJson, printLines, type Context } from '../context.ts'
+import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { composeTree, segmentsOf } from '../upload/compose-tree.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
 import { ingestPath } from '../graph-file/ingest-plan.ts'
 import { inImages } from '../image/in-images.ts'
 import { imageOf } from '../image/name-image.ts'
 import { errorJson } from '../../base/error-report.ts'
-import { errorLines, reportOf } from '../report-error.ts'
-import { checkWritable } from '../output-place.ts'
-import { commandFiles, isBelow, missingInput } from '../run-inputs.ts'
-import { bringBack } from '../run-outputs.ts'
-import { carriedName, RUN_SCRIPT } from '../run-script.ts'
-import { submitGraph, thisSystem } from '../submission.ts'
+import { errorLines, reportOf } from '../invocation/report-error.ts'
+import { checkWritable } from '../outputs/output-place.ts'
+import { commandFiles, isBelow, missingInput } from '../run/run-inputs.ts'
+import { bringBack } from '../run/run-outputs.ts'
+import { carriedName, RUN_SCRIPT } from '../run/run-script.ts'
+import { submitGraph, thisSystem } from '../submit/submission.ts'
 import { paint, printableLine } from '../text/style.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
-import { untilSteady } from '../until-steady.ts'
-import { Upload } from '../upload.ts'
-import { resultJson } from '../follow.ts'
+import { untilSteady } from '../upload/until-steady.ts'
+import { Upload } from '../upload/upload.ts'
+import { resultJson } from '../submit/follow.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
-import { tellOfLostRoot } from '../lost-root.ts'
-import { CommandOutput } from '../run-log.ts'
+import { tellOfLostRoot } from '../client/lost-root.ts'
+import { CommandOutput } from '../run/run-log.ts'
 import {
   EXIT_INTERRUPTED,
   followRun,
   type Followed,
   type RunDeps,
   type Submitted,
-} from '../run-follow.ts'
-import { withProgram } from '../run-program.ts'
+} from '../run/run-follow.ts'
+import { withProgram } from '../run/run-program.ts'
 
 /** Exit codes beside those of the command, as `docker run`, `env` and shells have them. */
 const EXIT_MESH_FAILED = 125

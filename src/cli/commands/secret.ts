@@ -5,12 +5,12 @@ import { readText } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { CREDENTIAL_BYTES_MAX } from '../../wire/derivation.ts'
 import { SecretView, type SecretOrder } from '../../wire/trust/secrets.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { hiddenInput } from '../hidden-input.ts'
-import { printList } from '../print-list.ts'
-import { since, viewOptions } from '../query-views.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { hiddenInput } from '../terminal/hidden-input.ts'
+import { printList } from '../views/print-list.ts'
+import { since, viewOptions } from '../views/query-views.ts'
 
 export async function secret(context: Context, args: Arguments): Promise<number> {
   const [verb, name] = args.operands

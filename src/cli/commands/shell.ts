@@ -4,10 +4,10 @@ import { Readable } from 'node:stream'
 import { EXIT, hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { ShellReady } from '../../wire/api.ts'
 import { parseWith } from '../../wire/cbor.ts'
-import { linesOf, openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printLines, type Context } from '../context.ts'
-import { resolveJob } from '../resolve-job.ts'
+import { linesOf, openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printLines, type Context } from '../invocation/context.ts'
+import { resolveJob } from '../client/resolve-job.ts'
 
 const REPORT_CHARS_MAX = 64 * 1024
 

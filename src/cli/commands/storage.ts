@@ -4,11 +4,11 @@ import { MeshError } from '../../base/errors.ts'
 import { formatSize, parseSize } from '../../base/units.ts'
 import { cidOf, parseCid } from '../../wire/digest.ts'
 import { GcReport, Pin, Storage } from '../../wire/storage.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printFolded, printJson, printLines, type Context } from '../context.ts'
-import { orNothing } from '../or-nothing.ts'
-import { gcLines, pinLines, pinnedCid, storageLines } from '../storage-views.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
+import { orNothing } from '../client/or-nothing.ts'
+import { gcLines, pinLines, pinnedCid, storageLines } from '../views/storage-views.ts'
 
 export async function du(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)

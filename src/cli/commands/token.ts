@@ -14,12 +14,12 @@ import {
   type TokenOrder,
 } from '../../wire/trust/members.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { makeToken } from '../make-token.ts'
-import { tokenLines, tokenMadeLines } from '../member-views.ts'
-import { viewOptions } from '../query-views.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { makeToken } from '../client/make-token.ts'
+import { tokenLines, tokenMadeLines } from '../views/member-views.ts'
+import { viewOptions } from '../views/query-views.ts'
 
 /** What a machine mostly is: it builds, keeps what it has built, and whoever works there may submit. */
 const ROLES_DEFAULT: readonly Role[] = ['worker', 'store', 'client']

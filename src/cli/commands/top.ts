@@ -2,12 +2,12 @@
 import { sleep } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { Top } from '../../wire/api.ts'
-import { openClient, type Client } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { timeOfDay } from '../moment.ts'
-import { openScreen } from '../screen.ts'
-import { HISTORY_MAX, topLines, type TopOptions } from '../top-view.ts'
+import { openClient, type Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { timeOfDay } from '../options/moment.ts'
+import { openScreen } from '../terminal/screen.ts'
+import { HISTORY_MAX, topLines, type TopOptions } from '../views/top-view.ts'
 
 const REFRESH_MS = 1000
 const FOOTER = 'q quits'

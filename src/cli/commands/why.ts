@@ -1,14 +1,14 @@
 /** `mesh why`: the daemon's explanation of one waiting job. */
 import { MeshError } from '../../base/errors.ts'
 import { Why, type JobView } from '../../wire/api.ts'
-import { openClient } from '../client.ts'
-import type { Arguments } from '../command.ts'
-import { printJson, printLines, type Context } from '../context.ts'
-import { isRequest, resolveJobs } from '../resolve-job.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { isRequest, resolveJobs } from '../client/resolve-job.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { plural } from '../../base/units.ts'
-import { fetchCancelReason } from '../why-cancelled.ts'
-import { whyLines } from '../why-view.ts'
+import { fetchCancelReason } from '../views/why-cancelled.ts'
+import { whyLines } from '../views/why-view.ts'
 
 const OTHERS_SHOWN_MAX = 5
 

@@ -6,7 +6,7 @@ import { promisify } from 'node:util'
 import { remember } from '../../base/oldest.ts'
 import { findProgram, interpreterOf } from '../../io/fs/find-program.ts'
 import { sha256 } from '../../wire/digest.ts'
-import type { Context } from '../context.ts'
+import type { Context } from '../invocation/context.ts'
 
 /** Its assembler or its libraries may be replaced while a warm process lives. */
 const FRESH_MS = 60_000

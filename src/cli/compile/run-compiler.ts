@@ -5,7 +5,7 @@ import { closeSync, fstatSync, openSync, readSync, unlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { randomId } from '../../base/random.ts'
-import type { Context } from '../context.ts'
+import type { Context } from '../invocation/context.ts'
 
 /** Larger sources are compiled here. */
 const OUTPUT_BYTES_MAX = 128 * 1024 * 1024

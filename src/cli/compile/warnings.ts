@@ -3,7 +3,7 @@
  * not the columns either: it knows only that there are some, and the compiler of this machine has to tell them.
  */
 import { stripVTControlCharacters } from 'node:util'
-import type { Context } from '../context.ts'
+import type { Context } from '../invocation/context.ts'
 import type { Compilation } from './compilation.ts'
 import { runCompiler } from './run-compiler.ts'
 

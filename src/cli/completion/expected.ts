@@ -1,5 +1,10 @@
 /** Finds the choices for the last word of an unfinished command line in the table of commands. Pure. */
-import { GLOBAL_OPTIONS, optionsOf, type CommandSpec, type OptionSpec } from '../command.ts'
+import {
+  GLOBAL_OPTIONS,
+  optionsOf,
+  type CommandSpec,
+  type OptionSpec,
+} from '../invocation/command.ts'
 
 export interface Expected {
   /** Words as they are, and placeholders in upper case such as `JOB`. */

@@ -1,8 +1,8 @@
 /** Ids and names of what the mesh has, each with what it stands for, by the placeholders of usage lines. */
 import * as z from 'zod'
 import { JobView, NodeView, RequestView } from '../../wire/api.ts'
-import type { Client } from '../client.ts'
-import { jobStateWord, requestStateWord } from '../query-views.ts'
+import type { Client } from '../client/client.ts'
+import { jobStateWord, requestStateWord } from '../views/query-views.ts'
 
 export type Row = readonly [word: string, text: string]
 

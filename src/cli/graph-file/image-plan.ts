@@ -10,7 +10,7 @@ import type { ImageView } from '../../wire/images.ts'
 import type { Entry } from '../../wire/tree.ts'
 import { LeftOut } from '../../files/image/left-out.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
-import type { Upload } from '../upload.ts'
+import type { Upload } from '../upload/upload.ts'
 import type { ImageNeed, IsolationNeed, Layer } from './image-description.ts'
 import type { Path } from './located.ts'
 

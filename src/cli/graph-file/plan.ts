@@ -7,7 +7,7 @@ import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/deriv
 import { isDigest } from '../../wire/digest.ts'
 import { InputName, VariableName } from '../../wire/names.ts'
 import { derivationOfSource } from '../../wire/source-derivation.ts'
-import { placeName } from '../output-place.ts'
+import { placeName } from '../outputs/output-place.ts'
 import { nearest } from '../../base/nearest.ts'
 import {
   sourceDerivation,

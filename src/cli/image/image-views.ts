@@ -1,7 +1,7 @@
 /** Images as people see them. */
 import { formatSize } from '../../base/units.ts'
 import type { ImageView } from '../../wire/images.ts'
-import { since, type ViewOptions } from '../query-views.ts'
+import { since, type ViewOptions } from '../views/query-views.ts'
 import { printableLine } from '../text/style.ts'
 import { table } from '../text/table.ts'
 

@@ -7,9 +7,9 @@ import { SYSTEM_FORM, systemNamed } from '../../wire/systems.ts'
 import { ImageView, type ImageOrder } from '../../wire/images.ts'
 import type { Described } from '../../files/image/describe.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
-import type { Client } from '../client.ts'
-import type { Context } from '../context.ts'
-import type { Upload } from '../upload.ts'
+import type { Client } from '../client/client.ts'
+import type { Context } from '../invocation/context.ts'
+import type { Upload } from '../upload/upload.ts'
 
 /** How long a store node is waited for; it goes on without the client. */
 const STORED_MS = 600_000

@@ -1,6 +1,6 @@
 /** Says how far it is while many files are read: one line that changes on a terminal, else one now and then. */
 import { formatSize, plural } from '../../base/units.ts'
-import type { Context } from '../context.ts'
+import type { Context } from '../invocation/context.ts'
 
 const TERMINAL_MS = 200
 const PLAIN_MS = 10_000

@@ -7,7 +7,7 @@ import { formatSize } from '../../base/units.ts'
 import { readAt, writeAllAt, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { Hasher } from '../../wire/digest.ts'
 import { IMAGE_BYTES_MAX } from '../../wire/images.ts'
-import type { Upload } from '../upload.ts'
+import type { Upload } from '../upload/upload.ts'
 
 /** Contents gather up to so much before they are written. */
 const WRITE_BYTES = 4 * 1024 * 1024

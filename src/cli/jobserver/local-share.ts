@@ -10,7 +10,7 @@ import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { Problem } from '../../wire/api.ts'
 import { parseWith } from '../../wire/cbor.ts'
 import { LOCAL_BUILDS_PATH, LocalShare, type LocalBuild } from '../../wire/local-build.ts'
-import type { Context } from '../context.ts'
+import type { Context } from '../invocation/context.ts'
 
 const RETRY = { firstMs: 500, maxMs: 10_000 } as const
 /** A line of the daemon is a number; what is longer is none. */

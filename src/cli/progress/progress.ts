@@ -1,10 +1,10 @@
 /** The progress display of `mesh submit` on stderr: which mode, and what each mode does with an event. */
 import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { isInForeground } from '../foreground.ts'
+import { isInForeground } from '../terminal/foreground.ts'
 import type { Event, RequestView } from '../../wire/api.ts'
-import type { Arguments } from '../command.ts'
-import type { Context, Output } from '../context.ts'
+import type { Arguments } from '../invocation/command.ts'
+import type { Context, Output } from '../invocation/context.ts'
 import { displayWidth } from '../text/style.ts'
 import {
   failureLines,

@@ -4,7 +4,7 @@
  */
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type { AttemptView, Event, Failure, JobView, RequestView } from '../../wire/api.ts'
-import { isSameReason } from '../same-reason.ts'
+import { isSameReason } from './same-reason.ts'
 
 /** Something that happened, for one line on the screen. */
 export type Transition =

@@ -18,7 +18,7 @@ import type { TrustBook } from '../../wire/trust/trust-book.ts'
 import { may } from '../../wire/trust/roles.ts'
 import { GREETING_PATH, hearAnswer, sayGreeting } from '../../wire/trust/web-greeting.ts'
 import { WORK_VERSION } from '../../wire/work-messages.ts'
-import { packageVersion } from '../version.ts'
+import { packageVersion } from '../invocation/version.ts'
 import type { TlsAgent } from './tls-agent.ts'
 
 /** How a person gets in. */

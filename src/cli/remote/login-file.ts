@@ -10,7 +10,7 @@ import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/pri
 import { decodeObject, encodeObject } from '../../wire/cbor.ts'
 import { SEED_BYTES } from '../../wire/signature.ts'
 import { Joined } from '../../wire/trust/greeting.ts'
-import type { Context } from '../context.ts'
+import type { Context } from '../invocation/context.ts'
 
 const FILE = 'login'
 

@@ -14,8 +14,8 @@ import {
   type Proof,
 } from '../../wire/trust/proof.ts'
 import { openJoined } from '../../wire/trust/trust-book.ts'
-import type { Context } from '../context.ts'
-import type { Aim, Asked, Route } from '../route.ts'
+import type { Context } from '../invocation/context.ts'
+import type { Aim, Asked, Route } from './route.ts'
 import { meet, THROUGH_PROXIES } from './greet.ts'
 import type { Login } from './login-file.ts'
 import { TlsAgent } from './tls-agent.ts'

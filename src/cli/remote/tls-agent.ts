@@ -8,7 +8,7 @@ import { connect, type TLSSocket } from 'node:tls'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { sha256, type Digest } from '../../wire/digest.ts'
-import { SOCKETS_MAX } from '../route.ts'
+import { SOCKETS_MAX } from './route.ts'
 
 const CONNECT_MS = 10_000
 

@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { parseNarInfo } from '../../nix/narinfo.ts'
 import type { FindObjects, FoundObject } from '../../nix/object-plan.ts'
 import { FoundObjects, OBJECTS_ASKED_MAX, type PathsQuery } from '../../wire/store-objects.ts'
-import type { Client } from '../client.ts'
+import type { Client } from '../client/client.ts'
 
 export function findObjectsBy(client: Client): FindObjects {
   return async (paths) => {

@@ -26,8 +26,8 @@ import {
 import { refOfBytes, sha256 } from '../../wire/digest.ts'
 import type { Entry } from '../../wire/tree.ts'
 import { API_BODY_BYTES_MAX } from '../../wire/work-messages.ts'
-import type { Upload } from '../upload.ts'
-import type { GraphPart } from '../graph-source.ts'
+import type { Upload } from '../upload/upload.ts'
+import type { GraphPart } from '../upload/graph-source.ts'
 import { LocalObjects } from './local-objects.ts'
 import { readDerivations, type StoreFile } from './read-derivations.ts'
 

@@ -1,0 +1,117 @@
+/** What changes the course of things: `drain`, `undrain`, `boost`, `hold`, `release`, `retry`, `cancel`. */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import {
+  DrainView,
+  JobView,
+  Priority,
+  RequestView,
+  Undrained,
+  type DrainOrder,
+} from '../../wire/api.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { leverTarget } from '../client/operator-target.ts'
+import {
+  drainLines,
+  drainListLines,
+  leverLine,
+  undrainedLine,
+  type Lever,
+} from '../views/operator-views.ts'
+import { momentOption } from '../options/moment.ts'
+import { nodeSelector } from '../options/node-selector.ts'
+import { viewOptions } from '../views/query-views.ts'
+
+const PRIORITY_BOOSTED = 100
+
+export async function drain(context: Context, args: Arguments): Promise<number> {
+  const [named] = args.operands
+  const selector = named === undefined ? undefined : nodeSelector(named)
+  const isList = args.flag('list')
+  if (isList === (selector !== undefined))
+    throw new MeshError(
+      'MESH0002',
+      isList ? 'mesh drain --list takes no selector' : 'mesh drain: NODE|SELECTOR is missing',
+      { hints: ['mesh drain --help', 'what is drained now: mesh drain --list'] },
+    )
+  const nowWallMs = context.clock.wallMs()
+  const deadlineWallMs = momentOption(args, 'deadline', { nowWallMs, side: 'future' })
+  using client = await openClient(context, args)
+  if (selector === undefined) {
+    const drains = await client.json(z.array(DrainView), '/api/drains', { isShown: true })
+    if (args.flag('json')) await printJson(context.stdout, drains)
+    else await printLines(context.stdout, drainListLines(drains, viewOptions(context)))
+    return 0
+  }
+  const order: DrainOrder = {
+    selector,
+    reason: args.text('reason') ?? '',
+    deadlineMs: deadlineWallMs === undefined ? null : deadlineWallMs - nowWallMs,
+  }
+  const view = await client.send(DrainView, 'POST', '/api/nodes/drain', order, { isShown: true })
+  if (args.flag('json')) await printJson(context.stdout, view)
+  else await printLines(context.stdout, drainLines(view, viewOptions(context)))
+  return 0
+}
+
+export async function undrain(context: Context, args: Arguments): Promise<number> {
+  const selector = nodeSelector(args.operand(0))
+  using client = await openClient(context, args)
+  const undrained = await client.send(
+    Undrained,
+    'POST',
+    '/api/nodes/undrain',
+    { selector },
+    { isShown: true },
+  )
+  if (args.flag('json')) await printJson(context.stdout, undrained)
+  else await printLines(context.stdout, [undrainedLine(selector, undrained)])
+  return 0
+}
+
+export function boost(context: Context, args: Arguments): Promise<number> {
+  const [, text] = args.operands
+  const priority =
+    text === undefined
+      ? PRIORITY_BOOSTED
+      : Priority.safeParse(/^\d{1,3}$/.test(text) ? Number(text) : undefined).data
+  if (priority === undefined)
+    throw new MeshError('MESH0002', `mesh boost: ${text}: expected a number from 0 to 100`)
+  return pull(context, args, 'boost', { priority })
+}
+
+export const hold = (context: Context, args: Arguments): Promise<number> =>
+  pull(context, args, 'hold', { reason: args.text('reason') ?? '' })
+
+export const release = (context: Context, args: Arguments): Promise<number> =>
+  pull(context, args, 'release', {})
+
+export const retry = (context: Context, args: Arguments): Promise<number> =>
+  pull(context, args, 'retry', { rebind: args.flag('rebind') })
+
+export const cancel = (context: Context, args: Arguments): Promise<number> =>
+  pull(context, args, 'cancel', {})
+
+type Pulled = JobView | RequestView
+
+async function pull(
+  context: Context,
+  args: Arguments,
+  lever: Lever,
+  body: Readonly<Record<string, unknown>>,
+): Promise<number> {
+  using client = await openClient(context, args)
+  const { kind, id } = await leverTarget(client, args.operand(0))
+  const [View, path] =
+    kind === 'job'
+      ? [JobView, `/api/jobs/${encodeURIComponent(id)}`]
+      : [RequestView, `/api/requests/${encodeURIComponent(id)}`]
+  // The answer has only what is so afterwards.
+  const before = lever === 'release' ? await client.json<Pulled>(View, path) : undefined
+  const view = await client.send<Pulled>(View, 'POST', `${path}/${lever}`, body)
+  if (args.flag('json')) await printJson(context.stdout, view)
+  else await printLines(context.stdout, [leverLine(lever, view, before)])
+  return 0
+}

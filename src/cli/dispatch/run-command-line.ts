@@ -1,0 +1,140 @@
+/**
+ * The command line of `mesh`, without its process: finds the command, runs it, and turns what it throws into a message
+ * and an exit code.
+ *
+ * Only what `mesh version` needs is imported here; the commands load the rest.
+ */
+import { EXIT, MeshError } from '../../base/errors.ts'
+import { nearest } from '../../base/nearest.ts'
+import { COMMANDS, GROUPS, SYNONYMS } from './command-table.ts'
+import {
+  GLOBAL_OPTIONS,
+  helpOf,
+  optionLine,
+  readArguments,
+  type CommandSpec,
+} from '../invocation/command.ts'
+import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
+import { errorJson } from '../../base/error-report.ts'
+import { errorLines, reportOf } from '../invocation/report-error.ts'
+
+/** Gives the exit code. `argv` begins after the name of the program. */
+export async function runCommandLine(context: Context, argv: readonly string[]): Promise<number> {
+  try {
+    return await findAndRun(context, argv)
+  } catch (error) {
+    return await tellError(context, argv, error)
+  }
+}
+
+/** Says what ended a command, also where it was thrown outside of it, and gives the exit code. */
+export async function tellError(
+  context: Context,
+  argv: readonly string[],
+  error: unknown,
+): Promise<number> {
+  const report = reportOf(error)
+  if (wantsJson(argv)) await printJson(context.stdout, errorJson(report))
+  else await printLines(context.stderr, errorLines(report, context.stderr.style))
+  return report.exit
+}
+
+/** The command that a command line names; undefined where there is none of that name. */
+export function specOf(argv: readonly string[]): CommandSpec | undefined {
+  const name = nameAt(argv, commandIndex(argv))
+  return COMMANDS.find((command) => command.name === name)
+}
+
+function nameAt(argv: readonly string[], at: number | undefined): string | undefined {
+  const word = at === undefined ? undefined : argv[at]
+  return word !== undefined && Object.hasOwn(SYNONYMS, word) ? SYNONYMS[word] : word
+}
+
+async function findAndRun(context: Context, given: readonly string[]): Promise<number> {
+  // People and scripts try these options first with any program.
+  const argv = given[0] === '--version' || given[0] === '-V' ? ['version'] : given
+  const at = commandIndex(argv)
+  const name = nameAt(argv, at)
+  if (argv.length === 0) {
+    await printFolded(context.stderr, overview())
+    return EXIT.usage
+  }
+  if (at === undefined || name === undefined || name === 'help') {
+    const topic = COMMANDS.find((command) => name === 'help' && command.name === argv.at(-1))
+    if (name !== 'help' && !argv.includes('-h') && !argv.includes('--help'))
+      throw new MeshError('MESH0002', 'a command is missing', { hints: ['mesh --help'] })
+    await printFolded(context.stdout, topic === undefined ? overview() : helpOf(topic))
+    return EXIT.ok
+  }
+  const spec = COMMANDS.find((command) => command.name === name)
+  if (spec === undefined)
+    throw new MeshError('MESH0002', `there is no command ${JSON.stringify(name)}`, {
+      hints: await hintsFor(name),
+    })
+  const args = readArguments(spec, [...argv.slice(0, at), ...argv.slice(at + 1)])
+  if (args.flag('help')) {
+    await printFolded(context.stdout, helpOf(spec))
+    return EXIT.ok
+  }
+  try {
+    return await (
+      await spec.load()
+    )(context, args)
+  } catch (error) {
+    if (error instanceof MeshError && error.code === 'MESH0502') {
+      const { complainOf } = await import('../client/wrong-bytes.ts')
+      // The original error is reported in any case.
+      await complainOf(error, context, args).catch(() => undefined)
+    }
+    throw error
+  }
+}
+
+async function hintsFor(name: string): Promise<string[]> {
+  const { isCompiler } = await import('../compile/compilation.ts')
+  // Build tools that take the first word of CC for a program beside the compiler keep this in their logs.
+  if (isCompiler(name))
+    return [
+      `mesh cc ${name} has the mesh compile`,
+      'for a tool that wants one program as its compiler, make a script of it: docs/compilers.md',
+    ]
+  const names = COMMANDS.map((command) => command.name)
+  const [close] = nearest(name, names)
+  return [close === undefined ? 'mesh --help' : `did you mean "mesh ${close}"?`]
+}
+
+/** Where the command's name stands: the first word that is no global option and no value of one. */
+function commandIndex(argv: readonly string[]): number | undefined {
+  for (let at = 0; at < argv.length; at++) {
+    const arg = argv[at] ?? ''
+    if (!arg.startsWith('-')) return at
+    if (GLOBAL_OPTIONS.some(({ name }) => arg === `--${name}`)) at++
+  }
+  return undefined
+}
+
+function overview(): string[] {
+  const nameWidth = Math.max(...COMMANDS.map(({ name }) => name.length))
+  return [
+    'Usage: mesh COMMAND [options]',
+    '',
+    'The client of a content-addressed distributed build mesh.',
+    ...GROUPS.flatMap(([title, names]) => [
+      '',
+      `${title}:`,
+      ...names.map((name) => {
+        const sentence = COMMANDS.find((command) => command.name === name)?.sentence ?? ''
+        return `  ${name.padEnd(nameWidth)}  ${sentence}`
+      }),
+    ]),
+    '',
+    'Options of every command (mesh COMMAND --help shows its own):',
+    ...GLOBAL_OPTIONS.map(optionLine),
+  ]
+}
+
+/** True when the caller wants JSON, also when the command line could not be read. */
+function wantsJson(argv: readonly string[]): boolean {
+  const end = argv.indexOf('--')
+  return argv.slice(0, end === -1 ? undefined : end).includes('--json')
+}

@@ -1,0 +1,61 @@
+/** How `mesh` reports errors: its own, and those of a newer daemon. */
+import {
+  errorLines as baseErrorLines,
+  reportOf as baseReportOf,
+  type ErrorReport,
+  type SystemErrors,
+} from '../../base/error-report.ts'
+import { paint, printable, type Style } from '../text/style.ts'
+
+/** An error of a newer daemon whose code this version does not know; it is shown as it came. */
+export class ForeignError extends Error {
+  override readonly name = 'ForeignError'
+  readonly code: string
+  readonly where: string | undefined
+  readonly hints: readonly string[]
+  readonly exit: number
+
+  constructor(
+    code: string,
+    message: string,
+    options: {
+      readonly where: string | undefined
+      readonly hints: readonly string[]
+      readonly exit: number
+    },
+  ) {
+    super(message)
+    this.code = code
+    this.where = options.where
+    this.hints = options.hints
+    this.exit = options.exit
+  }
+}
+
+/** Paths come from the command line of the user. */
+const FILE_ERRORS: SystemErrors = {
+  ENOENT: 'MESH0002',
+  EACCES: 'MESH0002',
+  EPERM: 'MESH0002',
+  ENOTDIR: 'MESH0002',
+  EISDIR: 'MESH0002',
+  EROFS: 'MESH0002',
+  EMFILE: 'MESH0002',
+  ENAMETOOLONG: 'MESH0002',
+  ELOOP: 'MESH0002',
+}
+
+export function reportOf(error: unknown): ErrorReport {
+  if (!(error instanceof ForeignError)) return baseReportOf(error, FILE_ERRORS)
+  const { code, message, where, hints, exit } = error
+  return { code, message, ...(where === undefined ? {} : { where }), hints, exit }
+}
+
+/** For stderr. */
+export function errorLines(report: ErrorReport, style: Style): string[] {
+  return baseErrorLines(report, {
+    code: (text) => paint(style, 'bad', text),
+    help: (text) => paint(style, 'strong', text),
+    text: printable,
+  })
+}

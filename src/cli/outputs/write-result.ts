@@ -1,0 +1,29 @@
+/** Where a command writes the file that it makes: a place that the user names, or stdout. */
+import { writeFile } from 'node:fs/promises'
+import { dirname, resolve } from 'node:path'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { makeDirectories } from '../../io/fs/make-directories.ts'
+import type { Context } from '../invocation/context.ts'
+import { checkWritable } from './output-place.ts'
+
+/** Directories that are missing on the way are made. Undefined for `-`, which is stdout. Throws MESH0209. */
+export async function writeResult(
+  { cwd, stdout }: Pick<Context, 'cwd' | 'stdout'>,
+  name: string,
+  text: string,
+): Promise<{ readonly name: string; readonly path: string } | undefined> {
+  if (name === '-') {
+    await stdout.write(text)
+    return undefined
+  }
+  const path = resolve(cwd, name)
+  const directory = dirname(path)
+  await checkWritable(directory)
+  try {
+    await makeDirectories(directory, 0o755)
+    await writeFile(path, text)
+  } catch (error) {
+    throw new MeshError('MESH0209', messageOf(error), { where: path, cause: error })
+  }
+  return { name, path }
+}

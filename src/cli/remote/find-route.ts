@@ -1,0 +1,90 @@
+/**
+ * Decides which node a command asks, and how: the one that the command line names, else the one of the environment,
+ * else a daemon on this machine that the user may ask, else the node of the last `mesh login`.
+ */
+import { MeshError } from '../../base/errors.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printLines, type Context } from '../invocation/context.ts'
+import { reachSocket } from './find-socket.ts'
+import { nodeFilterOf } from '../options/list-filters.ts'
+import { SocketRoute, type Route } from './route.ts'
+
+/**
+ * Options and variables that select a node, in order of precedence. `here`: a daemon on this machine; `there`: a URL;
+ * `member`: only the identity of the user, not a node.
+ */
+const FLAGS = [
+  { name: 'node', kind: 'there' },
+  { name: 'socket', kind: 'here' },
+  { name: 'data', kind: 'here' },
+] as const
+const VARIABLES = [
+  { name: 'MESH_NODE', kind: 'there' },
+  { name: 'MESH_SOCKET', kind: 'here' },
+  { name: 'MESH_TOKEN', kind: 'member' },
+  { name: 'MESH_DATA', kind: 'here' },
+] as const
+
+/** Throws MESH0101 and MESH0102, and for a node elsewhere what `MemberRoute.open` does. */
+export async function findRoute(context: Context, args: Arguments): Promise<Route> {
+  const { env } = context
+  const flag = FLAGS.find(
+    ({ name }) => args.flag(name) && (name !== 'node' || nodeFilterOf(args) === undefined),
+  )
+  const [variable, ...others] = VARIABLES.filter(({ name }) => env[name])
+  const chosen = flag ?? variable
+  if (flag === undefined && variable !== undefined) {
+    const isAside = ({ kind }: (typeof VARIABLES)[number]): boolean =>
+      (kind === 'here') !== (variable.kind === 'here')
+    await printLines(
+      context.stderr,
+      others
+        .filter(isAside)
+        .map(({ name }) => `note: ${name} is not used: ${variable.name} says which node is asked`),
+    )
+  }
+  switch (chosen?.kind) {
+    case 'there': {
+      const text = flag === undefined ? env[chosen.name] : args.text(chosen.name)
+      return elsewhere(context, urlOf(flag === undefined ? chosen.name : '--node', text ?? ''))
+    }
+    case 'member':
+      return elsewhere(context, undefined)
+    case 'here':
+      return SocketRoute.open(context.clock, () => reachSocket(context, args))
+    case undefined:
+      return found(context, args)
+  }
+}
+
+/** No daemon runs here, or it is not for this user. */
+const NONE_HERE: readonly string[] = ['MESH0101', 'MESH0102']
+
+async function found(context: Context, args: Arguments): Promise<Route> {
+  try {
+    return await SocketRoute.open(context.clock, () => reachSocket(context, args))
+  } catch (error) {
+    if (!(error instanceof MeshError) || !NONE_HERE.includes(error.code)) throw error
+    const { readLogin } = await import('./login-file.ts')
+    if ((await readLogin(context.env)) === undefined) throw error
+    return await elsewhere(context, undefined)
+  }
+}
+
+/** Undefined: where the login was. Loaded late: most questions stay on this machine. */
+async function elsewhere(context: Context, url: URL | undefined): Promise<Route> {
+  const [{ findMember }, { MemberRoute }] = await Promise.all([
+    import('./member.ts'),
+    import('./member-route.ts'),
+  ])
+  const login = await findMember(context)
+  return MemberRoute.open(context, login, url ?? new URL(login.url))
+}
+
+/** A port alone means this machine. `URL` would read it as the IPv4 address with that number. */
+function urlOf(source: string, text: string): URL {
+  const place = text.replace(/^:?(?=\d{1,5}$)/, '127.0.0.1:')
+  const url = URL.parse(place.includes('://') ? place : `https://${place}`)
+  if (url?.protocol === 'https:' && url.pathname === '/') return url
+  throw new MeshError('MESH0002', `${source} ${text}: expected https://HOST:PORT`)
+}

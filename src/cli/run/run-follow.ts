@@ -1,0 +1,93 @@
+/** Follows the request of `mesh run` to its end: shows the command's output, and says why it waits. */
+import type { Timer } from '../../base/clock.ts'
+import { formatSize } from '../../base/units.ts'
+import { RequestView, type JobView } from '../../wire/api.ts'
+import type { Derivation } from '../../wire/derivation.ts'
+import type { Client } from '../client/client.ts'
+import type { Context } from '../invocation/context.ts'
+import type { CommandOutput } from './run-log.ts'
+import { isProgramMissing } from './run-program.ts'
+import { isSameReason } from '../progress/same-reason.ts'
+import { cancelOnInterrupt, followRequest, tellUnanswered } from '../submit/submission.ts'
+
+export const EXIT_INTERRUPTED = 130
+/** After this time a script is told as well why its command waits. */
+const LONG_WAIT_MS = 5_000
+
+export interface RunDeps {
+  readonly client: Client
+  readonly context: Context
+  readonly output: CommandOutput
+  /** Prints a line of mesh on stderr. */
+  readonly say: (text: string) => void
+  /** The same, on a terminal only. */
+  readonly notice: (text: string) => void
+}
+
+export interface Submitted {
+  readonly id: string
+  readonly derivation: Derivation
+}
+
+export interface Followed {
+  readonly request: RequestView
+  readonly job: JobView | undefined
+  readonly isInterrupted: boolean
+}
+
+/** Undefined for a request that was cancelled here because no worker has its program. */
+export async function followRun(
+  { client, context, output, say, notice }: RunDeps,
+  { id, derivation }: Submitted,
+): Promise<Followed | undefined> {
+  using interrupts = cancelOnInterrupt({ client, context }, id, {
+    onNotice: notice,
+    exit: EXIT_INTERRUPTED,
+  })
+  let job: JobView | undefined
+  let isFetching = false
+  let isWithdrawn = false
+  let lastReason: JobView['why']
+  let longWait: Timer | undefined
+  using _ = { [Symbol.dispose]: () => longWait?.cancel() }
+  using unanswered = tellUnanswered(context.clock, say)
+  const explainWait = async (why: NonNullable<JobView['why']>): Promise<void> => {
+    lastReason = why
+    if (why.class !== 'unsatisfiable') {
+      notice(`waiting: ${why.text}`)
+      longWait ??= context.clock.setTimer(LONG_WAIT_MS, () => {
+        if (!context.stderr.isTty) say(`waiting: ${lastReason?.text}`)
+      })
+    } else if (derivation.tools.length > 0 && (await isProgramMissing(client, derivation))) {
+      isWithdrawn = true
+      await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
+    }
+    // This is shown to scripts too, since the job fails only after the wait limit.
+    else say(`waiting: ${why.text}`)
+  }
+  const request = await followRequest(client, id, {
+    async onEvent(event) {
+      if (event.type === 'notice') (event.root === undefined ? notice : say)(event.text)
+      if (event.type !== 'job') return
+      unanswered[Symbol.dispose]()
+      job = event.job
+      output.show(job)
+      const { node, fetched } = job.attempts.at(-1) ?? {}
+      if (fetched !== undefined && !isFetching) {
+        isFetching = true
+        notice(`${node} is fetching ${formatSize(fetched.ofBytes)} of inputs`)
+      }
+      const { why, state } = job
+      if (state !== 'waiting') {
+        longWait?.cancel()
+        longWait = undefined
+      } else if (why !== undefined && why.class !== 'lookup' && !isSameReason(lastReason, why))
+        await explainWait(why)
+    },
+    onNotice: notice,
+    signal: new AbortController().signal,
+  })
+  const isInterrupted = interrupts.count > 0
+  if (isWithdrawn && request?.state === 'cancelled' && !isInterrupted) return undefined
+  return request && { request, job, isInterrupted }
+}

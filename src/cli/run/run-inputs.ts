@@ -1,0 +1,83 @@
+/**
+ * The files that a command of `mesh run` is sent without being told: those that it names, and what C sources among them
+ * include. And, after a failure, what it was probably not sent.
+ */
+import { readdirSync } from 'node:fs'
+import { dirname, join, normalize } from 'node:path'
+import { quote } from '../../base/quote.ts'
+import { segmentsOf } from '../upload/compose-tree.ts'
+import { IncludeScanner, isCSource, statOf } from '../upload/include-scanner.ts'
+
+const BUILD_TOOL = /^(?:make|ninja|cargo|cmake|npm|meson|go|mvn|gradle)$/
+/** What compilers, interpreters and shells say about a file that is not there. */
+const MISSING =
+  /No such file or directory|file not found|No module named|Cannot find (?:module|package)|Can't locate |cannot load such file/
+
+/** Relative paths of files below `cwd`, each once. */
+export function commandFiles(cwd: string, words: readonly string[]): string[] {
+  return reachedFiles(cwd, words).filter((path) => !path.startsWith('../'))
+}
+
+/** Also included files that are not below `cwd`. */
+function reachedFiles(cwd: string, words: readonly string[]): string[] {
+  const named = namedFiles(cwd, words)
+  return [...new Set([...named, ...new IncludeScanner(cwd).scan(named.filter(isCSource), words)])]
+}
+
+/** Words of the command that name a file below the working directory; the command itself only when it has a slash. */
+function namedFiles(cwd: string, words: readonly string[]): string[] {
+  return words.flatMap((word, at) => {
+    const path = segmentsOf(word)?.join('/')
+    if (path === undefined || path === '' || (at === 0 && !word.includes('/'))) return []
+    return isFile(cwd, path) ? [path] : []
+  })
+}
+
+/** A file that the command names or includes, and that cannot be sent: it is not below `cwd`. */
+function fileAbove(cwd: string, words: readonly string[]): string | undefined {
+  return [...words.map((word) => normalize(word)), ...reachedFiles(cwd, words)].find(
+    (path) => path.startsWith('../') && isFile(cwd, path),
+  )
+}
+
+const isFile = (cwd: string, path: string): boolean => statOf(cwd, path)?.isFile() === true
+
+/** A hint for a failed command: the job was probably not given the files of this directory that it needs. */
+export function missingInput(
+  cwd: string,
+  [program = '', ...words]: readonly string[],
+  { inputs, stderr }: { readonly inputs: readonly string[]; readonly stderr: string },
+): string | undefined {
+  const isSent = (path: string): boolean => inputs.some((input) => isBelow(path, input))
+  const directory = words.find((word) => {
+    const path = segmentsOf(word)?.join('/')
+    return path !== undefined && !isSent(path) && statOf(cwd, path)?.isDirectory()
+  })
+  if (directory !== undefined)
+    return `the directory ${directory} was not sent: mesh run -i ${quote(directory)} -- ${program} …`
+  if (inputs.length === 0 && BUILD_TOOL.test(program))
+    return `no file of this directory was sent: mesh run -i . -- ${program} …`
+  if (!MISSING.test(stderr)) return undefined
+  const missed = stderr
+    .split('\n')
+    .flatMap((line) => (MISSING.test(line) ? line.split(/[\s:'"‘’]+/) : []))
+  const output = namedFiles(cwd, [program, ...words]).find(
+    (file) => !isSent(file) && missed.includes(file),
+  )
+  if (output !== undefined)
+    return `${output} is an output, and so was not sent: mesh run -i ${quote(output)} -o ${quote(output)} -- ${program} …`
+  const above = fileAbove(cwd, [program, ...words])
+  if (above !== undefined)
+    return `${above} was not sent: only files below the working directory are. Run the command from ${/^(?:\.\.\/)+/.exec(above)?.[0]}`
+  const beside = namedFiles(cwd, [program, ...words])
+    .map((file) => dirname(file))
+    .find((place) =>
+      readdirSync(join(cwd, place)).some((name) => !isSent(normalize(join(place, name)))),
+    )
+  return beside === undefined
+    ? undefined
+    : `only files that the command names were sent, not what is beside them: mesh run -i ${quote(beside)} -- ${program} …`
+}
+
+export const isBelow = (path: string, above: string): boolean =>
+  above === '' || path === above || path.startsWith(`${above}/`)

@@ -1,0 +1,106 @@
+/** Puts what a command of `mesh run` has made to where it would be if the command had run here. */
+import { chmodSync, lstatSync, statSync } from 'node:fs'
+import { cp, rename, rm } from 'node:fs/promises'
+import { basename, dirname, join } from 'node:path'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { randomId, type Random } from '../../base/random.ts'
+import { layOut, type ReadBlob } from '../../files/materialize.ts'
+import { sameEntry, type Entry } from '../../wire/tree.ts'
+import { readTree } from '../client/read-tree.ts'
+import { isBelow } from './run-inputs.ts'
+
+const IF_THERE = { throwIfNoEntry: false } as const
+
+interface Deps {
+  readonly read: ReadBlob
+  readonly random: Random
+  readonly say: (text: string) => void
+}
+
+/** What is at one path. */
+interface Place {
+  /** As the command has left it, and where that is laid out. */
+  readonly made: Entry
+  readonly from: string
+  /** As the command was given it. */
+  readonly sent: Entry | undefined
+  readonly to: string
+}
+
+/**
+ * Lays the outputs out in a directory beside, then moves each file to its place. `outputs` are relative to `cwd`. Throws
+ * MESH0209.
+ */
+export async function bringBack(
+  deps: Deps,
+  { made, sent }: Pick<Place, 'made' | 'sent'>,
+  { cwd, outputs }: { readonly cwd: string; readonly outputs: readonly string[] },
+): Promise<void> {
+  const from = join(cwd, temporaryName(deps))
+  const named = outputs.map((path) => join(cwd, path))
+  try {
+    await layOut(deps.read, made, from)
+    await merge(deps, named, { made, from, sent, to: cwd })
+  } finally {
+    await rm(from, { recursive: true, force: true })
+  }
+}
+
+const temporaryName = ({ random }: Deps): string => `.${randomId(random, 'mesh')}`
+
+/**
+ * As the command would have written them: files are replaced, directories filled, and nothing is removed. What it has not
+ * changed in a directory is left alone, since its user may have. The only links that are followed are those to
+ * directories on the way to a named output, unless the command has replaced the link.
+ */
+async function merge(deps: Deps, named: readonly string[], place: Place): Promise<void> {
+  const { made, from, sent, to } = place
+  const isNamed = named.some((path) => isBelow(path, to))
+  if (sent !== undefined && sameEntry(sent, made)) {
+    if (!isNamed) return
+    if (made.kind === 'symlink')
+      deps.say(
+        `${basename(to)} is a link, as before: what it leads to comes back only with a -o of its own`,
+      )
+  }
+  const isReplaced = sent?.kind === 'symlink' && named.includes(to)
+  const isFollowed = isNamed && made.kind === 'dir' && !isReplaced
+  const there = (isFollowed ? statSync : lstatSync)(to, IF_THERE)
+  if (there === undefined) return await move(deps, from, to)
+  if (there.isDirectory() !== (made.kind === 'dir'))
+    throw new MeshError(
+      'MESH0209',
+      `${to} is ${there.isDirectory() ? 'a directory' : 'no directory'}, the output is not; it is left alone`,
+    )
+  if (made.kind === 'file' && there.isFile()) chmodSync(from, modeOf(there.mode, made.executable))
+  if (made.kind !== 'dir') return await move(deps, from, to)
+  const listing = sent?.kind === 'dir' ? await readTree(deps.read, sent) : []
+  const before = new Map(listing.map(({ name, entry }) => [name, entry]))
+  for (const { name, entry } of await readTree(deps.read, made))
+    await merge(deps, named, {
+      made: entry,
+      from: join(from, name),
+      sent: before.get(name),
+      to: join(to, name),
+    })
+}
+
+/** Who may read and write a file stays; who may read a program may run it. */
+const modeOf = (mode: number, isProgram: boolean): number =>
+  (mode & 0o666) | (isProgram ? (mode & 0o444) >> 2 : 0)
+
+/** Also into a directory that is a mount, where a file that is half copied never has the name of the output. */
+async function move(deps: Deps, from: string, to: string): Promise<void> {
+  try {
+    await rename(from, to)
+  } catch (error) {
+    if (!hasCode(error, 'EXDEV')) throw error
+    const near = join(dirname(to), temporaryName(deps))
+    try {
+      await cp(from, near, { recursive: true, verbatimSymlinks: true })
+      await rename(near, to)
+    } finally {
+      await rm(near, { recursive: true, force: true })
+    }
+  }
+}

@@ -1,0 +1,214 @@
+/** The end of a request for the person who waits for it: its progress, its outputs as files, its exit code. */
+import { resolve } from 'node:path'
+import { FetchAnswer, RequestView as RequestViewSchema, type RequestView } from '../../wire/api.ts'
+import { EXIT, MeshError } from '../../base/errors.ts'
+import type { Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { entryCid } from '../commands/objects.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import type { ReadBlob } from '../../files/materialize.ts'
+import type { GraphSource } from '../upload/graph-source.ts'
+import { readKeys } from '../terminal/keys.ts'
+import { outputPlaces, writePlaces } from '../outputs/output-place.ts'
+import { quietLines } from '../progress/lines.ts'
+import { isQuiet, NO_PROGRESS, type Progress } from '../progress/progress.ts'
+import { cancelOnInterrupt, followRequest } from './submission.ts'
+import { differencesOf } from './report-differences.ts'
+import { printableLine } from '../text/style.ts'
+
+/** How often lost outputs are asked to be built again. */
+const LOST_MAX = 3
+
+export interface Following {
+  readonly client: Client
+  readonly context: Context
+  readonly progress: Progress
+}
+
+/**
+ * Has the daemon fetch the outputs. What nobody has any more is built again, as often as its owner does
+ * that. Undefined when the user detached meanwhile; throws MESH0501.
+ */
+export async function bringOutputs(
+  following: Following,
+  ended: RequestView,
+): Promise<RequestView | undefined> {
+  const { client, progress } = following
+  let request = ended
+  for (let tries = 0; request.state !== 'cancelled'; tries++) {
+    const lost = await lostOutputs(client, request.outputs)
+    if (lost.length === 0) break
+    if (tries === LOST_MAX)
+      throw new MeshError('MESH0501', `no node has the outputs of ${lost.join(', ')}`, {
+        hints: [`see what became of them: mesh jobs ${request.id}`],
+      })
+    for (const name of lost) {
+      progress.notice(`no node has the outputs of ${name} any more; it is built again`)
+      await client.send(
+        RequestViewSchema,
+        'POST',
+        `/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`,
+      )
+    }
+    const again = await follow(following, request.id)
+    if (again === undefined) return undefined
+    request = again
+  }
+  return request
+}
+
+/** Names of the derivations whose outputs cannot be had. */
+async function lostOutputs(
+  client: Client,
+  outputs: RequestView['outputs'],
+): Promise<readonly string[]> {
+  const fetchAll = async (wanted: RequestView['outputs']): Promise<boolean> => {
+    const entries = Object.values(wanted).flatMap((named) => Object.values(named))
+    try {
+      await client.send(FetchAnswer, 'POST', '/api/blobs/fetch', entries, { isLong: true })
+      return true
+    } catch (error) {
+      if (error instanceof MeshError && error.code === 'MESH0501') return false
+      throw error
+    }
+  }
+  if (await fetchAll(outputs)) return []
+  const lost: string[] = []
+  for (const [name, named] of Object.entries(outputs))
+    if (!(await fetchAll({ [name]: named }))) lost.push(name)
+  return lost
+}
+
+/**
+ * The request at its end, or undefined when its user detached. ^C cancels the request unless `onInterrupt` says what it
+ * does.
+ */
+export async function follow(
+  { client, context, progress }: Following,
+  id: string,
+  onInterrupt?: () => void,
+): Promise<RequestView | undefined> {
+  const detach = new AbortController()
+  const onNotice = (text: string): void => progress.notice(text)
+  using interrupts =
+    onInterrupt === undefined
+      ? cancelOnInterrupt({ client, context }, id, { onNotice, exit: EXIT.cancelled })
+      : Object.assign(context.onInterrupt(onInterrupt), { interrupt: onInterrupt })
+  let isInterrupted = false
+  // Where there is a terminal to press them at, and to show the progress on.
+  const keys =
+    context.stdin.isTTY && context.stderr.isTty
+      ? readKeys(context, {
+          onKey(key) {
+            // After ^C the end is near: a letter then is the beginning of the next command.
+            if (key === 'd' && !isInterrupted) detach.abort()
+            if (key !== '\x03') return
+            isInterrupted = true
+            interrupts.interrupt()
+          },
+          onLeave: () => progress.hide(),
+        })
+      : undefined
+  try {
+    return await followRequest(client, id, {
+      async onEvent(event) {
+        progress.event(event)
+        // A wait that may have no end is told also to those who want no progress.
+        if (progress === NO_PROGRESS && event.type === 'notice' && event.root === 'lost')
+          await printLines(context.stderr, [`mesh: ${printableLine(event.text)}`])
+      },
+      onNotice,
+      isBrief: progress === NO_PROGRESS,
+      signal: detach.signal,
+    })
+  } finally {
+    keys?.[Symbol.dispose]()
+  }
+}
+
+/** Writes the outputs where `out` is given, prints the result, and returns the exit code. */
+export async function conclude(
+  { client, context, progress }: Following,
+  args: Arguments,
+  ended: RequestView,
+  {
+    out,
+    read = client.blob,
+    placed = async (place) => place,
+  }: {
+    readonly out?: string
+    readonly read?: ReadBlob
+    /** Chooses the part of an output that is written. */
+    readonly placed?: GraphSource['placed']
+  },
+): Promise<number> {
+  const isWritten = ended.state !== 'cancelled' && out !== undefined
+  const places = await Promise.all(
+    (isWritten ? outputPlaces(ended.outputs) : []).map((place) => placed(place, read)),
+  )
+  if (out !== undefined && places.length > 0)
+    await writePlaces(
+      { clock: context.clock, read, random: context.random },
+      resolve(context.cwd, out),
+      places,
+    )
+  const differences = await differencesOf(client, ended.failures)
+  progress.finish(ended)
+  const { style } = context.stderr
+  if (!isQuiet(context, args))
+    await printLines(
+      context.stderr,
+      differences.flatMap(({ lines }) => lines),
+    )
+  // The JSON on stdout has the failures.
+  else if (!args.flag('json')) await printLines(context.stderr, quietLines(style, ended))
+  if (args.flag('json')) {
+    const told = new Map(differences.map(({ job, paths }) => [job, paths]))
+    const failures = ended.failures.map((failure) => {
+      const differing = told.get(failure.job)
+      return differing === undefined ? failure : { ...failure, differing }
+    })
+    await printJson(context.stdout, { ...resultJson(ended), failures })
+  } else
+    await printLines(
+      context.stdout,
+      places.map(({ name }) => `${out}/${name}`),
+    )
+  return ended.exit
+}
+
+/** The object of `mesh submit --json`. Part of the public interface. */
+export function resultJson(request: RequestView): Record<string, unknown> {
+  const { built, cached, failed, cancelled } = request.counts
+  const { state, bytes, wallMs, serialMs, ranLocally, failures, replicas } = request
+  const outputs = Object.fromEntries(
+    Object.entries(request.outputs).map(([derivation, made]) => [
+      derivation,
+      Object.fromEntries(
+        Object.entries(made).map(([output, entry]) => [
+          output,
+          entry.kind === 'symlink'
+            ? { kind: entry.kind, target: entry.target, executable: false }
+            : {
+                cid: entryCid(entry),
+                kind: entry.kind,
+                executable: entry.kind === 'file' && entry.executable,
+              },
+        ]),
+      ),
+    ]),
+  )
+  return {
+    v: 1,
+    request: request.id,
+    state,
+    jobs: { built, cached, failed, cancelled },
+    outputs,
+    replicas,
+    bytes,
+    wallMs,
+    serialMs,
+    ranLocally,
+    failures,
+  }
+}

@@ -1,0 +1,65 @@
+/** Finds out what the files are that `mesh submit` is given. */
+import { resolve } from 'node:path'
+import { MeshError } from '../../base/errors.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { entryOfCid } from '../commands/objects.ts'
+import type { Context } from '../invocation/context.ts'
+import { hintsOf } from '../graph-file/hints.ts'
+import { ingestPlan } from '../graph-file/ingest-plan.ts'
+import { parseDescription } from '../graph-file/parse-description.ts'
+import { planGraph } from '../graph-file/plan.ts'
+import { graphOfStdin, readGraphFile, readStdin } from '../graph-file/read-graph-file.ts'
+import { imageOf } from '../image/name-image.ts'
+import type { GraphSource } from '../upload/graph-source.ts'
+import { placeName } from '../outputs/output-place.ts'
+import { thisSystem } from './submission.ts'
+
+export async function openGraphSource(context: Context, args: Arguments): Promise<GraphSource> {
+  const files = args.operands.filter((file) => file.endsWith('.drv'))
+  if (args.operands.length > 1 && files.length < args.operands.length)
+    throw new MeshError('MESH0002', 'mesh submit: only .drv files can be submitted together', {
+      hints: ['one FILE may hold many derivations, or submit each by itself'],
+    })
+  if (files.length > 0) {
+    const { openDerivations } = await import('../store-graph/store-source.ts')
+    return openDerivations(files.map((file) => resolve(context.cwd, file)))
+  }
+  const text = args.operand(0) === '-' ? await readStdin(context) : undefined
+  if (text !== undefined) {
+    const { listedDerivations } = await import('../store-graph/listed-derivations.ts')
+    const listed = listedDerivations(text, args.all('attr'))
+    if (listed !== undefined) {
+      const { openDerivations } = await import('../store-graph/store-source.ts')
+      return openDerivations(listed.paths, listed.problems)
+    }
+  }
+  const file =
+    text === undefined
+      ? await readGraphFile(context, args.operand(0))
+      : await graphOfStdin(context, text)
+  const plan = planGraph(file.located, parseDescription(file.located), {
+    attributes: args.all('attr'),
+    system: thisSystem(),
+  })
+  const wanted = new Set(plan.wanted)
+  return {
+    places: plan.derivations
+      .filter(({ name }) => wanted.has(name))
+      .flatMap(({ name, outputs }) => outputs.map((output) => placeName(name, output))),
+    hints: hintsOf(plan),
+    graph: async (client, upload) => ({
+      graph: await ingestPlan(
+        {
+          located: file.located,
+          directory: file.directory,
+          upload,
+          entryOfCid: (cid) => entryOfCid(client, cid),
+          imageOf: (name) => imageOf(client, name),
+        },
+        plan,
+        file.name,
+      ),
+      laterCount: 0,
+    }),
+  }
+}

@@ -1,0 +1,43 @@
+/** Reads what is typed or pasted at a terminal and must not be seen there. */
+import type { Context } from '../invocation/context.ts'
+import { readKeys } from './keys.ts'
+
+const END_KEY = '\x04'
+const INTERRUPT_KEY = '\x03'
+const ERASE_KEYS = ['\x7f', '\b']
+const ERASE_LINE_KEY = '\x15'
+
+/**
+ * All up to ^D, which `prompt` asks for once nothing more is shown. Of more than `bytesMax` bytes it gives one more than
+ * that, and forgets the rest.
+ */
+export async function* hiddenInput(
+  context: Pick<Context, 'stdin' | 'stderr' | 'clock'>,
+  prompt: string,
+  bytesMax: number,
+): AsyncGenerator<Uint8Array> {
+  const { promise, resolve } = Promise.withResolvers<Uint8Array>()
+  const typed: number[] = []
+  const keys = readKeys(context, {
+    onEnter: () => void context.stderr.write(`${prompt}\n`),
+    onKey(key) {
+      if (key === END_KEY) {
+        keys[Symbol.dispose]()
+        resolve(Uint8Array.from(typed))
+      } else if (key === INTERRUPT_KEY) {
+        keys[Symbol.dispose]()
+        process.kill(process.pid, 'SIGINT')
+      } else if (ERASE_KEYS.includes(key)) eraseCharacter(typed)
+      else if (key === ERASE_LINE_KEY) typed.length = typed.lastIndexOf(0x0a) + 1
+      // The key that ends a line sends a carriage return.
+      else if (typed.length <= bytesMax) typed.push(key === '\r' ? 0x0a : key.charCodeAt(0))
+    },
+  })
+  yield await promise
+}
+
+/** The last character, which may have several bytes of UTF-8. */
+function eraseCharacter(typed: number[]): void {
+  let last = typed.pop()
+  while (last !== undefined && last >= 0x80 && last < 0xc0) last = typed.pop()
+}

@@ -1,0 +1,17 @@
+/** Inputs that are edited while they are read or sent: nothing was submitted yet, so all of them are read again. */
+import { ChangedFile } from '../../files/refusal.ts'
+
+const TRIES_MAX = 5
+
+export async function untilSteady<T>(
+  readAndSend: () => Promise<T>,
+  onNotice: (text: string) => void,
+): Promise<T> {
+  for (let tries = 1; ; tries += 1)
+    try {
+      return await readAndSend()
+    } catch (error) {
+      if (!(error instanceof ChangedFile) || tries === TRIES_MAX) throw error
+      onNotice(`${error.message}: the inputs are read again`)
+    }
+}

@@ -1,0 +1,168 @@
+/** What `mesh token`, `mesh members` and `mesh whoami` print. Pure. */
+import { formatDuration, formatLimit, plural } from '../../base/units.ts'
+import type { MemberView, Revoked, TokenView, WhoAmI } from '../../wire/trust/members.ts'
+import { OPERATIONS, ROLE_TEXTS, may, type OperationName } from '../../wire/trust/roles.ts'
+import type { NewToken } from '../client/make-token.ts'
+import { dateTime } from '../options/moment.ts'
+import { since, type ViewOptions } from './query-views.ts'
+import { printableLine } from '../text/style.ts'
+import { table } from '../text/table.ts'
+
+/** The one command to paste, and how to see that it was the right mesh. `code` is for a camera. */
+export function tokenMadeLines(
+  made: NewToken,
+  code: readonly string[],
+  options: ViewOptions,
+): string[] {
+  const { roles, token, mesh, uses, tags, id, install } = made
+  const times = uses.max === 1 ? 'works once' : `works ${uses.max} times`
+  const life = formatLimit(Date.parse(made.expiresAt) - options.nowWallMs)
+  const isNode = roles.some((role) => role !== 'client' && role !== 'operator')
+  const who = isNode ? `a machine as ${roles.join(', ')}` : `a person as ${roles.join(', ')}`
+  const tagged =
+    tags.length === 0
+      ? ''
+      : ` with ${tags.length === 1 ? 'the tag' : 'the tags'} ${tags.join(', ')}`
+  return [
+    `To add ${who}${tagged}, run this there (${times}, for ${life}):`,
+    '',
+    // Through a pipe the token is in no list of processes.
+    `    echo ${token} | ${isNode ? 'mesh-node join --run' : 'mesh login'}`,
+    ...(install === undefined || !isNode
+      ? []
+      : [
+          '',
+          'A machine without mesh gets it from this one, joins, and starts it at each boot:',
+          '',
+          `    curl -fsk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)" -o mesh && echo ${token} | sh mesh mesh-node join --service`,
+        ]),
+    '',
+    `  mesh ${mesh}  (the other side shows the same; compare it)`,
+    `  take it back: mesh token revoke ${id}`,
+    ...(code.length === 0 ? [] : ['', ...code]),
+  ]
+}
+
+export function tokenLines(tokens: readonly TokenView[], options: ViewOptions): string[] {
+  if (tokens.length === 0) return ['no join token was made yet: mesh token create']
+  return table(
+    [
+      { header: 'TOKEN', cell: ({ id }) => id },
+      { header: 'STATE', cell: ({ state }) => state },
+      { header: 'USED', align: 'right', cell: ({ uses }) => `${uses.count}/${uses.max}` },
+      { header: 'ROLES', cell: ({ roles }) => roles.join(',') },
+      { header: 'TAGS', cell: ({ tags }) => tags.join(',') },
+      {
+        header: 'LEFT',
+        align: 'right',
+        cell: ({ state, expiresAt }) => (state === 'usable' ? leftOf(expiresAt, options) : ''),
+      },
+      { header: 'BY', spare: 2, cell: ({ by }) => by },
+      {
+        header: 'AGE',
+        spare: 3,
+        align: 'right',
+        cell: ({ createdAt }) => since(createdAt, options),
+      },
+      {
+        header: 'USED BY',
+        spare: 1,
+        cell: ({ usedBy }) => usedBy.map(({ name }) => name).join(', '),
+      },
+    ],
+    tokens,
+    options,
+  )
+}
+
+export function memberLines(members: readonly MemberView[], options: ViewOptions): string[] {
+  return table(
+    [
+      { header: 'MEMBER', cell: ({ name }) => name },
+      { header: 'ROLES', cell: ({ roles }) => roles.join(',') },
+      { header: 'TAGS', cell: ({ tags }) => tags.join(',') },
+      { header: 'AGE', align: 'right', cell: ({ joinedAt }) => since(joinedAt, options) },
+      { header: 'CERTIFICATE', cell: (member) => certificateText(member, options) },
+      { header: 'PEER ID', spare: 1, cell: ({ peerId }) => peerId },
+    ],
+    members,
+    options,
+  )
+}
+
+function certificateText({ revoked, expiresAt }: MemberView, options: ViewOptions): string {
+  if (revoked !== undefined) {
+    const why = revoked.reason === '' ? '' : `: ${revoked.reason}`
+    return `revoked ${since(revoked.at, options)} ago by ${revoked.by}${why}`
+  }
+  const left = Date.parse(expiresAt) - options.nowWallMs
+  return left > 0 ? `${formatDuration(left)} left` : `ended ${formatDuration(-left)} ago`
+}
+
+export function whoAmILines({ user, root, mesh, roles, tags }: WhoAmI): string[] {
+  const names = Object.keys(OPERATIONS).filter(isOperation)
+  const [can, cannot] = [true, false].map((is) => names.filter((name) => may(roles, name) === is))
+  return [
+    `${printableLine(user)} in mesh ${mesh ?? '(none)'}, whose root is ${printableLine(root)}`,
+    ...roles.map((role) => `  ${role.padEnd(8)}  ${ROLE_TEXTS[role]}`),
+    ...(tags.length === 0 ? [] : [`  ${'tags'.padEnd(8)}  ${tags.join(', ')}`]),
+    `may (${plural(can?.length ?? 0, 'thing')}):`,
+    ...(can ?? []).map((name) => `  ${OPERATIONS[name].text}`),
+    ...(cannot?.length === 0 ? [] : ['may not:']),
+    ...(cannot ?? []).map(
+      (name) => `  ${OPERATIONS[name].text}  (takes ${OPERATIONS[name].roles.join(' or ')})`,
+    ),
+  ]
+}
+
+const isOperation = (name: string): name is OperationName => Object.hasOwn(OPERATIONS, name)
+
+const leftOf = (at: string, { nowWallMs }: ViewOptions): string =>
+  formatDuration(Math.max(0, Date.parse(at) - nowWallMs))
+
+const JOBS_NAMED_MAX = 5
+
+/** What became of a member's work, and what else can be done. */
+export function revokedLines(
+  { member, tokens, restarted, distrusted, more }: Revoked,
+  {
+    sinceWallMs,
+    isRebuilt,
+  }: { readonly sinceWallMs: number | undefined; readonly isRebuilt: boolean },
+): string[] {
+  const { name } = member
+  const jobs = (list: readonly { readonly name: string }[], count = list.length): string => {
+    const named = list.slice(0, JOBS_NAMED_MAX).map((job) => printableLine(job.name))
+    return `${named.join(', ')}${count > named.length ? ` and ${count - named.length} more` : ''}`
+  }
+  const left = distrusted.filter((one) => !one.isRebuilt)
+  const from = member.revoked?.since ?? ''
+  const moment = Date.parse(from) === 0 ? 'ever' : from
+  return [
+    `${name} is cut off: its connections end within seconds, wherever they are`,
+    ...(sinceWallMs === undefined
+      ? []
+      : [
+          sinceWallMs === 0
+            ? '  none of its results count any more'
+            : `  its results since ${dateTime(sinceWallMs)} no longer count`,
+        ]),
+    ...(tokens.length === 0
+      ? []
+      : [`  join tokens that it knew no longer work: ${tokens.join(', ')}`]),
+    ...(restarted.length === 0 ? [] : [`  runs elsewhere now: ${jobs(restarted)}`]),
+    ...distrusted.map(
+      (one) =>
+        `  ${one.request} of ${one.user} rests on it: ${jobs(one.jobs, one.jobCount)}${one.isRebuilt ? '; built again' : ''}`,
+    ),
+    ...(more === 0 ? [] : [`  and ${plural(more, 'request')} more`]),
+    ...(left.length > 0 && !isRebuilt
+      ? [`build those again that have ended: mesh nodes revoke ${name} --since ${moment} --rebuild`]
+      : []),
+    ...(sinceWallMs !== undefined
+      ? []
+      : [
+          `what it made counts as before; if it may have lied: mesh nodes revoke ${name} --since DATE`,
+        ]),
+  ]
+}

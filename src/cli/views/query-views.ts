@@ -1,0 +1,203 @@
+/** What `mesh jobs`, `requests` and `status` print: pure functions from answers to lines. */
+import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { heldText, jobNote } from '../../views/job-note.ts'
+import {
+  PRIORITY_DEFAULT,
+  type AttemptView,
+  type JobView,
+  type RequestView,
+  type Status,
+} from '../../wire/api.ts'
+import type { SlotsMark } from '../../wire/slots.ts'
+import type { Context } from '../invocation/context.ts'
+import { paint, printableLine, type Style } from '../text/style.ts'
+import { table, type Column, type TableOptions } from '../text/table.ts'
+import { withoutAddress } from '../../base/connect-reason.ts'
+import { formatDuration, formatSize, plural } from '../../base/units.ts'
+
+export interface ViewOptions extends TableOptions {
+  readonly nowWallMs: number
+}
+
+/** How long ago that was. */
+export const since = (iso: string, { nowWallMs }: ViewOptions): string =>
+  formatDuration(nowWallMs - Date.parse(iso))
+
+/** How the views of this call are laid out. */
+export const viewOptions = ({ stdout, clock }: Context): ViewOptions => ({
+  style: stdout.style,
+  width: stdout.columns(),
+  nowWallMs: clock.wallMs(),
+})
+
+const last = (job: JobView): AttemptView | undefined => decisiveAttempt(job.attempts)
+
+export function jobLines(jobs: readonly JobView[], options: ViewOptions): string[] {
+  return table(
+    [
+      { header: 'JOB', cell: ({ id }) => id },
+      { header: 'REQUEST', spare: 1, cell: ({ request }) => request },
+      { header: 'STATE', cell: jobStateWord },
+      { header: 'NODE', cell: (job) => (job.cached ? '' : (last(job)?.node ?? '')) },
+      { header: 'TIME', align: 'right', cell: (job) => attemptTime(last(job), options) },
+      { header: 'NAME', cell: ({ name }) => name },
+      { header: 'NOTE', cell: jobNote },
+    ],
+    jobs,
+    options,
+  )
+}
+
+export const jobStateWord = (job: JobView): string =>
+  job.cached ? 'cached' : job.held !== undefined && job.state === 'waiting' ? 'held' : job.state
+
+const slotsText = ({ cpus, by, at }: SlotsMark, options: ViewOptions): string =>
+  `${plural(cpus, 'processor')}, set by ${by} ${since(at, options)} ago`
+
+/** How long it ran, or has run. */
+export function attemptTime(attempt: AttemptView | undefined, { nowWallMs }: ViewOptions): string {
+  if (attempt === undefined) return ''
+  const end = attempt.endedAt === null ? nowWallMs : Date.parse(attempt.endedAt)
+  return formatDuration(end - Date.parse(attempt.startedAt))
+}
+
+/** One job with its attempts. */
+export function jobShowLines(job: JobView, options: ViewOptions): string[] {
+  const note = jobNote(job)
+  const facts: [string, string][] = [
+    ['state', `${jobStateWord(job)}${note === '' ? '' : `: ${note}`}`],
+    ['request', job.request],
+    ['key', job.key ?? 'not known before its inputs are'],
+  ]
+  if (job.priority !== undefined) facts.push(['priority', String(job.priority)])
+  const cpus = last(job)?.cpus
+  if (job.slots !== undefined) facts.push(['slots', slotsText(job.slots, options)])
+  if (cpus !== undefined && job.state === 'running') facts.push(['has', plural(cpus, 'processor')])
+  if (job.verify !== undefined) {
+    const { wanted, builders, isEqual } = job.verify
+    const who = builders.length === 0 ? '' : `: ${builders.join(', ')}`
+    const how = isEqual ? '' : `, and they differ: mesh jobs diff ${job.id}`
+    facts.push(['verify', `${builders.length} of ${wanted} built it${who}${how}`])
+  }
+  if (job.rewinds > 0) facts.push(['rewinds', `${job.rewinds} (a lost output was built again)`])
+  return [
+    `${printableLine(job.name)} (${job.id})`,
+    ...facts.map(([name, text]) => `  ${name.padEnd(10)}${printableLine(text)}`),
+    ...(job.attempts.length === 0
+      ? []
+      : [
+          '',
+          ...table(
+            [
+              { header: 'ATTEMPT', align: 'right', cell: ({ n }) => String(n) },
+              { header: 'STATE', cell: ({ state }) => state },
+              { header: 'NODE', cell: ({ node }) => node },
+              { header: 'TIME', align: 'right', cell: (one) => attemptTime(one, options) },
+              {
+                header: 'EXIT',
+                align: 'right',
+                cell: ({ exitCode }) => (exitCode === null ? '' : String(exitCode)),
+              },
+              { header: 'ENVIRONMENT', spare: 1, cell: ({ environment }) => environment },
+              { header: 'NOTE', cell: ({ error }) => error ?? '' },
+            ],
+            job.attempts,
+            options,
+          ),
+        ]),
+  ]
+}
+
+const countCell = (name: keyof RequestView['counts']): Omit<Column<RequestView>, 'header'> => ({
+  align: 'right',
+  cell: ({ counts }) => String(counts[name]),
+})
+
+export function requestLines(requests: readonly RequestView[], options: ViewOptions): string[] {
+  return table(
+    [
+      { header: 'REQUEST', cell: ({ id }) => id },
+      { header: 'BY', spare: 1, cell: ({ user }) => user },
+      { header: 'AGE', align: 'right', cell: ({ submittedAt }) => since(submittedAt, options) },
+      { header: 'STATE', cell: requestStateWord },
+      {
+        header: 'PRIO',
+        align: 'right',
+        spare: 3,
+        cell: ({ priority }) =>
+          priority === undefined || priority === PRIORITY_DEFAULT ? '' : String(priority),
+      },
+      { header: 'BUILT', ...countCell('built') },
+      { header: 'CACHED', spare: 2, ...countCell('cached') },
+      { header: 'RUN', ...countCell('running') },
+      { header: 'WAIT', ...countCell('waiting') },
+      { header: 'FAIL', ...countCell('failed') },
+      {
+        header: 'COPIES',
+        align: 'right',
+        spare: 4,
+        cell: ({ replicas }) => (replicas === null ? '' : String(replicas)),
+      },
+      { header: 'NAME', cell: ({ name }) => name },
+      { header: 'NOTE', cell: requestNote },
+    ],
+    requests,
+    options,
+  )
+}
+
+export const requestStateWord = ({ state, held }: RequestView): string =>
+  held !== undefined && isActive(state) ? 'held' : state
+
+const isActive = (state: RequestView['state']): boolean =>
+  state === 'waiting' || state === 'running'
+
+/** What went wrong or holds it up, in a few words, and the command that tells more. */
+function requestNote({ id, state, held, why, failures }: RequestView): string {
+  if (held !== undefined && isActive(state)) return heldText(held)
+  const [failure] = failures
+  if (failure !== undefined)
+    return `${failure.name}: ${failure.message || failure.code}${failures.length > 1 ? `; ${failures.length - 1} more` : ''}`
+  return isActive(state) && why !== undefined ? `waiting: ${why.text} (mesh why ${id})` : ''
+}
+
+/** One screen: this node, the mesh, the queue, the store; then what is wrong. */
+export function statusLines(status: Status, style: Style): string[] {
+  const { root } = status
+  const nodes = Object.entries(status.nodes).filter(([, count]) => count > 0)
+  const total = nodes.reduce((sum, [, count]) => sum + count, 0)
+  const isLinked = status.parents.some(({ connected }) => connected)
+  // Who is cut off answers for what is below, as a root does.
+  const isAlone = root.peerId === status.peerId
+  const rootText = status.roles.includes('root')
+    ? 'this node is the root'
+    : isAlone
+      ? 'root not connected: this node answers for those below it'
+      : `root ${root.name ?? 'unknown'} (${root.connected ? 'connected' : isLinked ? 'no answer' : 'not connected'})`
+  const kept = status.requests.local
+  const lines = [
+    `mesh  node ${paint(style, 'strong', printableLine(status.name))} (${status.peerId})  ${rootText}`,
+    `  roles    ${status.roles.join(', ')}${status.draining ? '; draining: takes nothing new' : ''}  version ${printableLine(status.version)}`,
+    ...(total === 0
+      ? [
+          `  nodes    not known until the root answers${kept > 0 ? `; ${plural(kept, 'request')} kept here until then` : ''}`,
+        ]
+      : [
+          `  nodes    ${total}: ${nodes.map(([state, count]) => `${count} ${state}`).join(', ')}  cpus ${status.cpus.busy} of ${status.cpus.total} busy`,
+          `  queue    ${status.jobs.waiting} waiting, ${status.jobs.running} running  ${plural(status.requests.active, 'active request')}${kept > 0 ? `, ${kept} kept here until the root answers` : ''}`,
+        ]),
+    `  store    ${plural(status.store.blobs, 'blob')}, ${formatSize(status.store.bytes)}; ${formatSize(status.store.freeBytes)} free on the disk`,
+  ]
+  for (const { address, connected, error, hints } of status.parents) {
+    const reason = error === null ? '' : `: ${printableLine(withoutAddress(error, address))}`
+    // Most parents have an address of IPv4 and one of IPv6.
+    const unused = isLinked && error === null ? 'in reserve' : `not connected${reason}`
+    lines.push(
+      `  parent   ${printableLine(address)}  ${connected ? 'connected' : unused}`,
+      ...hints.map((hint) => `           ${printableLine(hint)}`),
+    )
+  }
+  for (const problem of status.problems)
+    lines.push(`${paint(style, 'warn', '!')} ${printableLine(problem)}`)
+  return lines
+}

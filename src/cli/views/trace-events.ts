@@ -1,0 +1,94 @@
+/**
+ * A request as a timeline, in the format of events that Perfetto and chrome://tracing open: a group for each machine, in
+ * it a row for each job that it ran at once, and arrows from what a job takes to the job.
+ */
+import type { AttemptView, JobView } from '../../wire/api.ts'
+import { PHASES, rowsInTime, spansOf, WAITING, type Span, type Traced } from '../../views/spans.ts'
+
+/** Times are in microseconds. */
+interface TraceEvent {
+  readonly ph: 'M' | 'X' | 's' | 'f'
+  readonly name: string
+  readonly pid: number
+  readonly tid: number
+  readonly ts?: number
+  readonly dur?: number
+  readonly cat?: string
+  /** Both ends of an arrow have the same. */
+  readonly id?: number
+  /** Binds the end of an arrow to the span around it. */
+  readonly bp?: 'e'
+  readonly args?: Readonly<Record<string, unknown>>
+}
+
+export function traceEvents(traced: Traced): TraceEvent[] {
+  const { spans, waits } = spansOf(traced)
+  const groups = [...new Set([...(waits.length === 0 ? [] : [WAITING]), ...spans.map(groupOf)])]
+  const events: TraceEvent[] = groups.map((name, at) => ({
+    ph: 'M',
+    name: 'process_name',
+    pid: at + 1,
+    tid: 0,
+    args: { name },
+  }))
+  // A build that others had asked for may have begun before the request.
+  const originMs = spans.reduce((ms, span) => Math.min(ms, span.fromMs), traced.fromMs)
+  const micros = (ms: number): number => Math.round((ms - originMs) * 1000)
+  /** Where the job ended, and where it began. */
+  const ends = new Map<string, TraceEvent>()
+  const begins = new Map<string, TraceEvent>()
+  for (const [span, row] of rowsInTime([...waits, ...spans])) {
+    const { job, attempt, fromMs, toMs } = span
+    const place = { pid: groups.indexOf(span.group) + 1, tid: row + 1 }
+    const ts = micros(fromMs)
+    const event: TraceEvent = {
+      ...{ ph: 'X', name: job.name, ...place, ts },
+      dur: Math.max(1, micros(toMs) - ts),
+      cat: attempt === undefined ? WAITING : attempt.state,
+      args: detailsOf(job, attempt),
+    }
+    events.push(event, ...phasesOf(attempt, event))
+    if (attempt === undefined) continue
+    if (!begins.has(job.name)) begins.set(job.name, event)
+    if (attempt.state === 'done') ends.set(job.name, event)
+  }
+  let id = 0
+  for (const [name, to] of begins)
+    for (const need of traced.needs.get(name) ?? []) {
+      const from = ends.get(need)
+      if (from?.ts === undefined || from.dur === undefined || to.ts === undefined) continue
+      const arrow = { name: 'needs', cat: 'needs', id: ++id }
+      events.push(
+        { ph: 's', ...arrow, pid: from.pid, tid: from.tid, ts: from.ts + from.dur - 1 },
+        { ph: 'f', bp: 'e', ...arrow, pid: to.pid, tid: to.tid, ts: to.ts },
+      )
+    }
+  return events
+}
+
+const groupOf = ({ group }: Span): string => group
+
+/** Spans inside that of the attempt, one after the other. */
+function phasesOf(attempt: AttemptView | undefined, around: TraceEvent): TraceEvent[] {
+  if (attempt === undefined || attempt.endedAt === null) return []
+  let ts = around.ts ?? 0
+  const endTs = ts + (around.dur ?? 0)
+  return PHASES.flatMap((phase) => {
+    const dur = Math.min((attempt.phases[phase] ?? 0) * 1000, endTs - ts)
+    if (dur <= 0) return []
+    const event: TraceEvent = { ph: 'X', name: phase, pid: around.pid, tid: around.tid, ts, dur }
+    ts += dur
+    return event
+  })
+}
+
+function detailsOf(job: JobView, attempt: AttemptView | undefined): Record<string, unknown> {
+  if (attempt === undefined) return { job: job.id, why: job.why?.text }
+  const { id, state, environment, cpus, usage, error, exitCode } = attempt
+  return {
+    ...{ job: job.id, attempt: id, state, environment, cpus },
+    cpuMs: usage?.cpuMs,
+    memoryBytes: usage?.maxRssBytes,
+    ...(error === null ? {} : { error, exitCode }),
+  }
+}

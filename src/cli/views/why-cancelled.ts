@@ -1,0 +1,44 @@
+/** Why a job was cancelled: by a person, or since another job of its request failed. */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import { RequestView, type Why } from '../../wire/api.ts'
+import { Deed, DEEDS_MAX } from '../../wire/deeds.ts'
+import type { Client } from '../client/client.ts'
+import { dateTime } from '../options/moment.ts'
+import { printableLine } from '../text/style.ts'
+
+export async function fetchCancelReason(
+  client: Client,
+  { job, request: id }: Pick<Why, 'job' | 'request'>,
+): Promise<string> {
+  const request = await client.json(RequestView, `/api/requests/${encodeURIComponent(id)}`)
+  return cancelReason(job, request, await deedsSince(client, Date.parse(request.submittedAt)))
+}
+
+/** `deeds` are those of the time since the request was submitted; empty where they may not be read. */
+export function cancelReason(
+  job: string,
+  { id, failures, endedAt }: Pick<RequestView, 'id' | 'failures' | 'endedAt'>,
+  deeds: readonly Deed[],
+): string {
+  const deed = deeds.find(
+    ({ did, to, denied }) => did === 'cancel' && (to === id || to === job) && !denied,
+  )
+  const when = deed?.at ?? endedAt
+  const time = when === null ? '' : ` at ${dateTime(Date.parse(when), { hasSeconds: true })}`
+  const [failure] = failures
+  if (deed === undefined && failure !== undefined)
+    return `${failure.name} failed, which cancels the other jobs of ${id}: mesh logs ${failure.job}; with mesh submit --keep-going they are built`
+  const who = deed === undefined ? '' : ` by ${printableLine(deed.by)}`
+  return `${deed?.to ?? id} was cancelled${who}${time}; submitted again, it takes what was built from the cache`
+}
+
+async function deedsSince(client: Client, sinceWallMs: number): Promise<readonly Deed[]> {
+  try {
+    const query = `sinceWallMs=${sinceWallMs}&limit=${DEEDS_MAX}`
+    return await client.json(z.array(Deed), `/api/deeds?${query}`)
+  } catch (error) {
+    if (error instanceof MeshError) return []
+    throw error
+  }
+}
