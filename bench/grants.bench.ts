@@ -15,7 +15,7 @@ import { openJournal, type Journal } from '../src/node/coordinator/journal/journ
 import { Owner } from '../src/node/coordinator/driver/driver.ts'
 import { openActionCache } from '../src/store/action-cache.ts'
 import { CACHE, openLevel } from '../src/store/open-level.ts'
-import { encodeObject } from '../src/wire/cbor.ts'
+import { encodeObject } from '../src/wire/codec/cbor.ts'
 import { Fact } from '../src/wire/facts.ts'
 import { derivation, requestWire } from '../test/scheduler/samples.ts'
 import { newSigner, PullingNode, type Pulling } from './farm/pulling-nodes.ts'

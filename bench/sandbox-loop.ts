@@ -5,9 +5,14 @@ import { existsSync } from 'node:fs'
 import { chmod, mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import type { BuildSpec } from '../src/build/executor.ts'
-import { helperProgram } from '../src/build/helper-program.ts'
-import { placesOf, readHostLayout, WRITABLE, type HostLayout } from '../src/build/sandbox-layout.ts'
+import type { BuildSpec } from '../src/build/executor/executor.ts'
+import { helperProgram } from '../src/build/sandbox/helper-program.ts'
+import {
+  placesOf,
+  readHostLayout,
+  WRITABLE,
+  type HostLayout,
+} from '../src/build/sandbox/sandbox-layout.ts'
 import { helperCommand } from '../src/build/sandbox/helper-command.ts'
 import { timed } from './subject.ts'
 

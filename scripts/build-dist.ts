@@ -1,7 +1,7 @@
 /** Makes `dist/` of a package: the programs in a few files, and those in C for each machine that can be compiled for. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { compileHelper } from '../src/build/helper-program.ts'
+import { compileHelper } from '../src/build/sandbox/helper-program.ts'
 import { bundle } from './bundle.ts'
 import { compileSmallParts } from './compile-small.ts'
 

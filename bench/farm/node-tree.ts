@@ -15,7 +15,7 @@ import {
 import type { Effect, Event } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { actionDigest, decodeAction } from '../../src/wire/action.ts'
-import { encodeObject } from '../../src/wire/cbor.ts'
+import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import type { PeerRecord } from '../../src/wire/peer-record.ts'
 import { signResult, type ActionResult } from '../../src/wire/result.ts'

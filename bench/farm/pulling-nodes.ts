@@ -6,7 +6,7 @@ import { generateKeyPairSync } from 'node:crypto'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import type { Owner } from '../../src/node/coordinator/driver/driver.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
-import { decodeObject, encodeObject } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { signResult } from '../../src/wire/result.ts'
 import { peerIdOf, type Signer } from '../../src/wire/signature.ts'
 import {

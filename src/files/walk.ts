@@ -7,7 +7,7 @@
  */
 import { lstatSync, opendirSync, readdirSync, readlinkSync, type BigIntStats } from 'node:fs'
 import { join } from 'node:path'
-import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { sha256, type BlobRef } from '../wire/digest.ts'
 import {
   encodeTree,

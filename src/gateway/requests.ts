@@ -1,6 +1,6 @@
 /** The mesh as a user of it sees it: what clients of other protocols need to have something built. */
 import { Event } from '../wire/api.ts'
-import { parseWith } from '../wire/cbor.ts'
+import { parseWith } from '../wire/codec/cbor.ts'
 import type { ApiAnswer } from '../wire/work-messages.ts'
 import type { IndexedObject } from './nix/object-index.ts'
 

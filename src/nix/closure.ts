@@ -6,7 +6,7 @@
  * objects are the same blobs in all closures.
  */
 import { MeshError } from '../base/errors.ts'
-import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { isDigest, refOfBytes, type BlobRef } from '../wire/digest.ts'
 import {
   decodeTree,

@@ -8,7 +8,7 @@
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { nextTurn } from '../io/async/map-limited.ts'
-import { encodeBriefly } from '../wire/cbor.ts'
+import { encodeBriefly } from '../wire/codec/cbor.ts'
 import { digestFromBytes, type Digest } from '../wire/digest.ts'
 import type { Doubt } from '../wire/doubt.ts'
 import {

@@ -1,6 +1,6 @@
 /** Lists what a store has to hand over for some entries. */
 import { MeshError } from '../base/errors.ts'
-import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { cidOf, type BlobRef, type Digest } from '../wire/digest.ts'
 import { decodeTree, type Entry } from '../wire/tree.ts'
 import type { BlobStore } from './blob-store.ts'

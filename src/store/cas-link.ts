@@ -19,7 +19,7 @@ import {
   type CasMessage,
 } from '../wire/cas-messages.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
-import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../wire/frame-channel.ts'
+import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../wire/codec/frame-channel.ts'
 import { SourceError, STALL_MS, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
 import { CasAnswerer } from './cas/answerer.ts'

@@ -11,7 +11,7 @@ import { MeshError, messageOf } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import type { HttpPlace } from '../files/threads/http-get.ts'
 import { encodeBatchRequest } from '../wire/cas-messages.ts'
-import { OBJECT_BYTES_MAX } from '../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { ChunkList } from '../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
 import {

@@ -3,7 +3,7 @@
  * again, which costs a third of a millisecond, and others are.
  */
 import { oldestOf } from '../base/oldest.ts'
-import { encodeBriefly } from '../wire/cbor.ts'
+import { encodeBriefly } from '../wire/codec/cbor.ts'
 import type { Digest } from '../wire/digest.ts'
 import { SignedResult, type ActionResult } from '../wire/result.ts'
 

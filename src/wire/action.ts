@@ -6,7 +6,7 @@
  * of its own (and its results are keyed as unsealed).
  */
 import * as z from 'zod'
-import { decodeCanonical, encodeBriefly, encodeCbor, encodeObject } from './cbor.ts'
+import { decodeCanonical, encodeBriefly, encodeCbor, encodeObject } from './codec/cbor.ts'
 import { DigestBytes, digestBytes, sha256, type Digest } from './digest.ts'
 import {
   ARGS_MAX,

@@ -1,7 +1,7 @@
 /** What an answer of the API says. */
 import { isErrorCode, MeshError } from '../base/errors.ts'
 import { Problem } from './api.ts'
-import { parseWith } from './cbor.ts'
+import { parseWith } from './codec/cbor.ts'
 import type { ApiAnswer } from './work-messages.ts'
 
 /** The JSON of a good answer. Throws what any other one tells. */

@@ -6,7 +6,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
-import { decodeObject, encodeObject, OBJECT_BYTES_MAX } from './cbor.ts'
+import { decodeObject, encodeObject, OBJECT_BYTES_MAX } from './codec/cbor.ts'
 import { CHUNKS_MAX } from './chunk-list.ts'
 import { BlobRefWire, DigestBytes, Size, type Digest } from './digest.ts'
 

@@ -6,7 +6,7 @@
  * after a list counts only when the sha256 of the whole is right.
  */
 import * as z from 'zod'
-import { decodeCanonical, encodeObject } from './cbor.ts'
+import { decodeCanonical, encodeObject } from './codec/cbor.ts'
 import { digestBytes, DigestBytes, digestFromBytes, type BlobRef, type Digest } from './digest.ts'
 
 /** Blobs over this have a chunk list; smaller ones are fetched whole. */

@@ -6,7 +6,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
-import { encodeObject } from './cbor.ts'
+import { encodeObject } from './codec/cbor.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from './digest.ts'
 import {
   CredentialName,

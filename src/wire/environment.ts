@@ -1,7 +1,7 @@
 /** Environments: where an action runs on a node, and the fingerprint that keys a host's own toolchain. */
 import * as z from 'zod'
 import { forgetOldest } from '../base/oldest.ts'
-import { encodeCbor } from './cbor.ts'
+import { encodeCbor } from './codec/cbor.ts'
 import { DigestBytes, DigestHex, digestBytes, sha256, type Digest } from './digest.ts'
 import { Feature, ImageName, System, text, ToolName } from './names.ts'
 import { programNameOf } from './tool-search.ts'

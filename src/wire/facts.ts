@@ -6,7 +6,7 @@
  */
 import * as z from 'zod'
 import { Failure, Priority, WaitLimitMs } from './api.ts'
-import { decodeObject, encodeObject } from './cbor.ts'
+import { decodeObject, encodeObject } from './codec/cbor.ts'
 import { BlobRefWire, DigestBytes, sha256, type Digest } from './digest.ts'
 import { NamedImage } from './images.ts'
 import { DERIVATIONS_MAX, GraphWire, VERIFY_MAX } from './derivation.ts'

@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
-import { decodeCanonical, decodeObject, encodeObject } from './cbor.ts'
+import { decodeCanonical, decodeObject, encodeObject } from './codec/cbor.ts'
 import { BlobRefJson, BlobRefWire, DigestBytes, DigestHex, type Digest } from './digest.ts'
 import { AttemptId, NodeName, OutputName, PeerId, System } from './names.ts'
 import { Isolation, userlandSchema } from './environment.ts'

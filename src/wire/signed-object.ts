@@ -4,7 +4,7 @@
  */
 import type { z } from 'zod'
 import { MeshError } from '../base/errors.ts'
-import { decodeCanonical, encodeObject } from './cbor.ts'
+import { decodeCanonical, encodeObject } from './codec/cbor.ts'
 import { SIGNATURE_BYTES, signBytes, verifyBytes, type Signer } from './signature.ts'
 
 /** One kind of statement. */

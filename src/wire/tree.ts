@@ -6,7 +6,7 @@
  * duplicate name ever reaches a file system.
  */
 import * as z from 'zod'
-import { decodeCanonical, encodeObject } from './cbor.ts'
+import { decodeCanonical, encodeObject } from './codec/cbor.ts'
 import { DigestBytes, DigestHex, Size, type BlobRef, type Digest } from './digest.ts'
 import { text } from './names.ts'
 

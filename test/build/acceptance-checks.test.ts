@@ -9,7 +9,7 @@ import {
   REFUSAL_MS_DEFAULT,
   type AcceptanceChecks,
   type Refused,
-} from '../../src/build/acceptance-checks.ts'
+} from '../../src/build/host/acceptance-checks.ts'
 import { encodeAction, makeAction } from '../../src/wire/action.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { jobKey, resolveDerivation } from '../../src/wire/derivation.ts'

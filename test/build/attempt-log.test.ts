@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import fc from 'fast-check'
-import { closeLog, tailOf } from '../../src/build/attempt-log.ts'
+import { closeLog, tailOf } from '../../src/build/logs/attempt-log.ts'
 import { encodeLogRecord, LogDecoder, type LogRecord } from '../../src/wire/log-record.ts'
 
 let directory: string

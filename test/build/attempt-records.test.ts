@@ -10,7 +10,7 @@ import {
   type AttemptRecord,
   type Holder,
   type RecordsOptions,
-} from '../../src/build/attempt-records.ts'
+} from '../../src/build/attempt/attempt-records.ts'
 import { KeptLogs } from '../../src/build/attempt/kept-logs.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
 import { sha256, type Digest } from '../../src/wire/digest.ts'

@@ -1,7 +1,7 @@
 /** What a build may not have too much of, besides time, output and memory: each limit kills all of it and is named. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
-import { describeLimit, diskLimitOf } from '../../src/build/limit-failure.ts'
+import { describeLimit, diskLimitOf } from '../../src/build/executor/limit-failure.ts'
 import { SEALED_METHODS, Builds, processesWith, uniqueSleep, until } from './builds.ts'
 
 const MIB = 2 ** 20

@@ -6,18 +6,18 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { systemClock } from '../../src/base/clock.ts'
-import { openExecutor } from '../../src/build/open-executor.ts'
+import { openExecutor } from '../../src/build/executor/open-executor.ts'
 import type {
   Build,
   BuildOutcome,
   BuildSpec,
   Executor,
   SandboxChoice,
-} from '../../src/build/executor.ts'
-import type { SandboxForbid } from '../../src/build/executor-protocol.ts'
-import { PipePool } from '../../src/build/pipe-pool.ts'
-import { readHostLayout } from '../../src/build/sandbox-layout.ts'
-import { prepareDirectory, probeSandbox } from '../../src/build/sandbox.ts'
+} from '../../src/build/executor/executor.ts'
+import type { SandboxForbid } from '../../src/build/executor/executor-protocol.ts'
+import { PipePool } from '../../src/build/executor/pipe-pool.ts'
+import { readHostLayout } from '../../src/build/sandbox/sandbox-layout.ts'
+import { prepareDirectory, probeSandbox } from '../../src/build/sandbox/sandbox.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { LogDecoder, type LogRecord } from '../../src/wire/log-record.ts'

@@ -2,7 +2,7 @@
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { systemClock } from '../../src/base/clock.ts'
-import { openExecutor } from '../../src/build/open-executor.ts'
+import { openExecutor } from '../../src/build/executor/open-executor.ts'
 import { EXECUTOR, placeHelper } from '../support/programs.ts'
 
 const [directory = '', mark = '', by = '', manner = ''] = process.argv.slice(2)

@@ -5,7 +5,7 @@ import { mkdtemp, readFile, rename, rm, utimes, writeFile } from 'node:fs/promis
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { openHostEnvironment, timesOf } from '../../src/build/host-environment.ts'
+import { openHostEnvironment, timesOf } from '../../src/build/host/host-environment.ts'
 import { EnvironmentJson, fingerprintOf } from '../../src/wire/environment.ts'
 
 const none = { method: 'none', reasons: [], program: '' } as const

@@ -4,7 +4,7 @@ import { chmod, copyFile, mkdir, mkdtemp, readFile, symlink, writeFile } from 'n
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import { imageRoot } from '../../src/build/image-root.ts'
+import { imageRoot } from '../../src/build/inputs/image-root.ts'
 import { QEMU_FORMATS } from '../../src/build/probe/emulators.ts'
 import { probeSystems, systemOfKernel } from '../../src/build/probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../../src/build/probe/trial-program.ts'

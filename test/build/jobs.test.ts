@@ -1,7 +1,7 @@
 /** The number of processors that a running build is told, in every kind of sandbox. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { JOBS_FILE } from '../../src/build/executor-protocol.ts'
+import { JOBS_FILE } from '../../src/build/executor/executor-protocol.ts'
 import { SEALED_METHODS, Builds, readRun, type SealedMethod, whyNot } from './builds.ts'
 
 /** Prints the number whenever it is another, until it is 3. */

@@ -1,7 +1,7 @@
 /** The line that closes a log says why, for every kind of end. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { lastLine } from '../../src/build/last-line.ts'
+import { lastLine } from '../../src/build/logs/last-line.ts'
 import { cidOf, sha256 } from '../../src/wire/digest.ts'
 import type { AttemptOutcome } from '../../src/wire/work-messages.ts'
 

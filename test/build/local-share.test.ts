@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { shareOut } from '../../src/build/local-share.ts'
+import { shareOut } from '../../src/build/host/local-share.ts'
 
 const builds = (...allotted: number[]) =>
   allotted.map((cpus, at) => ({ attempt: `a-${at}`, allotted: cpus }))

@@ -1,7 +1,7 @@
 /** Which parts of a word are paths of a build. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { aroundBuildRoot } from '../../src/build/moved-paths.ts'
+import { aroundBuildRoot } from '../../src/build/attempt/moved-paths.ts'
 
 test('moved-paths: paths of the build are found in lists, scripts and options, and no others', () => {
   for (const [word, moved] of [

@@ -1,7 +1,7 @@
 /** Builds that run many short jobs and write down when each begins and ends, to see how many run at once. */
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import type { BuildInput } from '../../src/build/executor.ts'
+import type { BuildInput } from '../../src/build/executor/executor.ts'
 import { NEWER_TOOLS } from '../support/needs.ts'
 
 const NEWER_AT = '/build/in/newer'

@@ -12,8 +12,8 @@ import {
   LineDecoder,
   type SandboxChoice,
   type SandboxForbid,
-} from '../../src/build/executor-protocol.ts'
-import { parseReport } from '../../src/build/sandbox-command.ts'
+} from '../../src/build/executor/executor-protocol.ts'
+import { parseReport } from '../../src/build/sandbox/sandbox-command.ts'
 import { lacks } from '../support/needs.ts'
 import { openWalls } from './builds.ts'
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { statSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import { readHostLayout } from '../../src/build/sandbox-layout.ts'
+import { readHostLayout } from '../../src/build/sandbox/sandbox-layout.ts'
 import { Builds } from './builds.ts'
 
 const JOBS = { jobs: 2, jobsMost: 2 } as const

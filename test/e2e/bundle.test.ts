@@ -7,7 +7,7 @@ import { promisify } from 'node:util'
 import { z } from 'zod'
 import { lateSchema } from '../../scripts/late-schema.ts'
 import { withLateSchemas } from '../../scripts/late-schemas.ts'
-import { decodeObject, encodeObject } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
 const SOURCES = join(import.meta.dirname, '../../bin')

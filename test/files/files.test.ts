@@ -27,7 +27,7 @@ import {
   type IngestOptions,
 } from '../../src/files/ingest.ts'
 import { layOut, type ReadBlob } from '../../src/files/materialize.ts'
-import { encodeCbor } from '../../src/wire/cbor.ts'
+import { encodeCbor } from '../../src/wire/codec/cbor.ts'
 import { digestBytes, EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/digest.ts'
 import { sameEntry, type Entry } from '../../src/wire/tree.ts'
 

@@ -1,6 +1,6 @@
 /** One valid message of each kind, with everything in it that may be in it: what hostile ones are made of. */
 import type { CasMessage } from '../../src/wire/cas-messages.ts'
-import { encodeCbor, encodeObject } from '../../src/wire/cbor.ts'
+import { encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { encodeAction } from '../../src/wire/action.ts'
 import type { Fact, RequestWire } from '../../src/wire/facts.ts'

@@ -9,8 +9,8 @@ import { getNetConfig } from '@libp2p/utils'
 import { yamux } from '@libp2p/yamux'
 import { multiaddr } from '@multiformats/multiaddr'
 import { z } from 'zod'
-import { encodeCbor, encodeObject } from '../../src/wire/cbor.ts'
-import type { FrameChannel } from '../../src/wire/frame-channel.ts'
+import { encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
+import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import {
   ApiAnswer,

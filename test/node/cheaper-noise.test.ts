@@ -6,7 +6,7 @@ import { noise } from '@chainsafe/libp2p-noise'
 import type { ConnectionEncrypter } from '@libp2p/interface'
 import { createLibp2p } from 'libp2p'
 import { hasCrypto, withKnownKeys } from '../../src/node/links/cheaper-noise.ts'
-import type { FrameChannel } from '../../src/wire/frame-channel.ts'
+import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { host, never, PROTOCOL, until } from './hosts.ts'
 
 async function realNoise(): Promise<ConnectionEncrypter> {

@@ -1,5 +1,5 @@
 /** A host in a process of its own, to be stopped and killed: answers each frame with itself. */
-import { WORK_FRAME_BYTES_MAX } from '../../src/wire/frame-channel.ts'
+import { WORK_FRAME_BYTES_MAX } from '../../src/wire/codec/frame-channel.ts'
 import { host, LOOPBACK } from './hosts.ts'
 
 const [identity = '9', listen = LOOPBACK, protocol = ''] = process.argv.slice(2)

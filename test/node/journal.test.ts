@@ -6,7 +6,7 @@ import { after, test } from 'node:test'
 import { Level } from 'level'
 import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
 import { CACHE, openLevel } from '../../src/store/open-level.ts'
-import { encodeCbor } from '../../src/wire/cbor.ts'
+import { encodeCbor } from '../../src/wire/codec/cbor.ts'
 import type { Fact } from '../../src/wire/facts.ts'
 import { temporaryDirectory } from '../store/support.ts'
 

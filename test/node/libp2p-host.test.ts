@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
 import { findListener, type Host } from '../../src/node/links/libp2p-host.ts'
-import type { FrameChannel } from '../../src/wire/frame-channel.ts'
+import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { StepClock } from '../store/support.ts'
 import { bareAddress, host, LOOPBACK, never, PROTOCOL, until } from './hosts.ts'
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import { encodeObject } from '../../src/wire/cbor.ts'
+import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import {
   HEARTBEAT_MS,
   WorkMessage,

@@ -3,7 +3,7 @@
  * nodes that do what they are told. Everything happens at once unless a test says otherwise.
  */
 import assert from 'node:assert/strict'
-import { decodeObject, encodeObject } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
 import type { Digest } from '../../src/wire/digest.ts'
 import type { Derivation } from '../../src/wire/derivation.ts'

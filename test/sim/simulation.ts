@@ -5,7 +5,7 @@
  */
 import { createHash } from 'node:crypto'
 import type { z } from 'zod'
-import { decodeObject, encodeObject } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { Digest } from '../../src/wire/digest.ts'
 import type { Userland } from '../../src/wire/environment.ts'
 import type { ActionResult } from '../../src/wire/result.ts'

@@ -12,7 +12,7 @@ import {
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { openMaterialised } from '../../src/build/materialised.ts'
+import { openMaterialised } from '../../src/build/inputs/materialized.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
 import { openFetcher } from '../../src/store/fetcher.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'

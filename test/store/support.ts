@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import type { TestContext } from 'node:test'
 import { pino } from 'pino'
 import type { Random } from '../../src/base/random.ts'
-import type { FrameChannel } from '../../src/wire/frame-channel.ts'
+import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 export const log = pino({ level: 'silent' })

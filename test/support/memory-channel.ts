@@ -3,7 +3,7 @@
  *
  * A small real implementation, held to the same suite as libp2p streams (test/node/frame-stream.test.ts).
  */
-import type { FrameChannel } from '../../src/wire/frame-channel.ts'
+import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 
 /** A send resolves once no more than this waits unread at the other end. */
 const HIGH_WATER_BYTES = 64 * 1024

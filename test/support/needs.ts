@@ -7,7 +7,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { findTool } from '../../src/build/tool-path.ts'
+import { findTool } from '../../src/build/host/tool-path.ts'
 
 /** Programs on PATH, or files by their absolute paths, with the Debian packages that provide them. */
 const PACKAGES = {

@@ -9,7 +9,7 @@ import {
   makeAction,
   type Action,
 } from '../../src/wire/action.ts'
-import { decodeCbor, encodeCbor } from '../../src/wire/cbor.ts'
+import { decodeCbor, encodeCbor } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import {
   dependenciesOf,
@@ -20,7 +20,7 @@ import {
   resolveDerivation,
   type Derivation,
 } from '../../src/wire/derivation.ts'
-import { decodeObject, encodeObject } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { Entry } from '../../src/wire/tree.ts'
 import { anyDerivation } from './arbitraries.ts'
 import { ACTION, DERIVATION } from './samples.ts'

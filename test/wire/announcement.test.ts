@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Announcement, ANNOUNCEMENT_ITEMS_MAX } from '../../src/wire/announcement.ts'
-import { decodeObject, encodeCbor, encodeObject } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { digestBytes, sha256 } from '../../src/wire/digest.ts'
 
 const to = { digest: sha256('a'), count: 1 }

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import * as dagCbor from '@ipld/dag-cbor'
 import fc from 'fast-check'
-import { CborWriter } from '../../src/wire/cbor-writer.ts'
+import { CborWriter } from '../../src/wire/codec/cbor-writer.ts'
 
 const writer = new CborWriter()
 const hex = (bytes: Uint8Array | undefined): string | undefined =>

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
 import { MeshError } from '../../src/base/errors.ts'
-import { decodeCbor, encodeCbor, parseWith } from '../../src/wire/cbor.ts'
+import { decodeCbor, encodeCbor, parseWith } from '../../src/wire/codec/cbor.ts'
 
 const COUNT = 1_000
 

@@ -8,7 +8,7 @@ import {
   decodeCasFrame,
   encodeCasMessage,
 } from '../../src/wire/cas-messages.ts'
-import { decodeCbor, encodeCbor, OBJECT_BYTES_MAX } from '../../src/wire/cbor.ts'
+import { decodeCbor, encodeCbor, OBJECT_BYTES_MAX } from '../../src/wire/codec/cbor.ts'
 import {
   CHUNK_BYTES_MAX,
   CHUNK_BYTES_MIN,
@@ -21,7 +21,7 @@ import {
   type ChunkList,
 } from '../../src/wire/chunk-list.ts'
 import { digestBytes, sha256 } from '../../src/wire/digest.ts'
-import { CAS_FRAME_BYTES_MAX } from '../../src/wire/frame-channel.ts'
+import { CAS_FRAME_BYTES_MAX } from '../../src/wire/codec/frame-channel.ts'
 
 /** A list of chunks with these lengths. */
 function listOf(lengths: readonly number[]): ChunkList {

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { decodeAction, encodeAction } from '../../src/wire/action.ts'
-import { encodeObject } from '../../src/wire/cbor.ts'
+import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { jobKey, resolveDerivation } from '../../src/wire/derivation.ts'
 import { fingerprintOf } from '../../src/wire/environment.ts'

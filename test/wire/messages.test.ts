@@ -14,7 +14,7 @@ import {
   type CasMessage,
   type DataPiece,
 } from '../../src/wire/cas-messages.ts'
-import { decodeObject, encodeCbor, encodeObject, parseWith } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeCbor, encodeObject, parseWith } from '../../src/wire/codec/cbor.ts'
 import { CREDENTIALS_MAX } from '../../src/wire/derivation.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { Fact } from '../../src/wire/facts.ts'

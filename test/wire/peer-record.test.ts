@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { mintToken, openToken } from '../../src/wire/access-token.ts'
-import { decodeObject, encodeObject } from '../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import {
   isSignedByItself,

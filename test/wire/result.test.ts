@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { sign } from 'node:crypto'
 import { test } from 'node:test'
-import { decodeCbor, encodeCbor } from '../../src/wire/cbor.ts'
+import { decodeCbor, encodeCbor } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import {
   ActionResultJson,

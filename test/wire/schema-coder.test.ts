@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import * as dagCbor from '@ipld/dag-cbor'
 import { z } from 'zod'
-import { CborReader } from '../../src/wire/cbor-reader.ts'
+import { CborReader } from '../../src/wire/codec/cbor-reader.ts'
 import {
   decodeCanonical,
   decodeCbor,
@@ -11,9 +11,9 @@ import {
   encodeEach,
   encodeObject,
   parseWith,
-} from '../../src/wire/cbor.ts'
+} from '../../src/wire/codec/cbor.ts'
 import { Fact } from '../../src/wire/facts.ts'
-import { coderOf } from '../../src/wire/schema-coder.ts'
+import { coderOf } from '../../src/wire/codec/schema-coder.ts'
 import { WorkMessage } from '../../src/wire/work-messages.ts'
 import { mutateCbor } from '../fuzz/mutate-cbor.ts'
 import { FACTS, MESSAGES } from '../fuzz/samples.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { encodeCbor, OBJECT_BYTES_MAX } from '../../src/wire/cbor.ts'
+import { encodeCbor, OBJECT_BYTES_MAX } from '../../src/wire/codec/cbor.ts'
 import { digestBytes, EMPTY_DIGEST, sha256 } from '../../src/wire/digest.ts'
 import {
   blobOf,

@@ -6,7 +6,7 @@ import type { Phases } from '../../wire/facts.ts'
 import { encodeLogRecord } from '../../wire/log-record.ts'
 import type { Measured } from '../../wire/result.ts'
 import type { Lease, Limits, RunningAttempt } from '../../wire/work-messages.ts'
-import type { Build, BuildSpec } from '../executor.ts'
+import type { Build, BuildSpec } from '../executor/executor.ts'
 import type { InputMeter } from './input-meter.ts'
 
 /** A live log: the spool file and how much of it is written. */

@@ -12,9 +12,9 @@ import { join } from 'node:path'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { makeWritable } from '../attempt-directory.ts'
-import { outerIds, WRITABLE } from '../sandbox-layout.ts'
-import { Spares } from '../spares.ts'
+import { makeWritable } from './attempt-directory.ts'
+import { outerIds, WRITABLE } from '../sandbox/sandbox-layout.ts'
+import { Spares } from '../executor/spares.ts'
 
 /** Small directories wait for so long at most, so that others are told of the result first. */
 const LATER_MS = 100

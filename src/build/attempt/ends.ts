@@ -5,9 +5,9 @@ import { formatSize } from '../../base/units.ts'
 import type { Action } from '../../wire/action.ts'
 import type { Measured, Usage } from '../../wire/result.ts'
 import type { AttemptOutcome, Lease, Limits } from '../../wire/work-messages.ts'
-import type { BuildEnd, BuildOutcome } from '../executor.ts'
+import type { BuildEnd, BuildOutcome } from '../executor/executor.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
-import { describeLimit } from '../limit-failure.ts'
+import { describeLimit } from '../executor/limit-failure.ts'
 import { MissingInputs } from './inputs.ts'
 
 const MESSAGE_CHARS_MAX = 4096

@@ -5,7 +5,7 @@
 import { forgetOldest } from '../../base/oldest.ts'
 import { decodeAction, type Action } from '../../wire/action.ts'
 import type { Lease } from '../../wire/work-messages.ts'
-import type { MaterialisedTrees } from '../materialised.ts'
+import type { MaterialisedTrees } from '../inputs/materialized.ts'
 import type { Runnable } from '../probe/systems.ts'
 import type { KnownClosures } from './known-closures.ts'
 import { layInputs, obtainInputs, type Obtain } from './inputs.ts'

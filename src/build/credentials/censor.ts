@@ -1,6 +1,6 @@
 /** Takes the secrets out of one stream of a build's output, on its way to the log. */
 import type { Clock, Timer } from '../../base/clock.ts'
-import type { BuildSpec } from '../executor-protocol.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { SecretFilter } from './secret-filter.ts'
 import { SecretPatterns } from './secret-patterns.ts'
 

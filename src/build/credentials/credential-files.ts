@@ -5,8 +5,8 @@
 import { chmod, mkdir, open, type FileHandle } from 'node:fs/promises'
 import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { plainPath } from '../attempt-directory.ts'
-import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor-protocol.ts'
+import { plainPath } from '../attempt/attempt-directory.ts'
+import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
 
 interface Written {
   /** Kept open: by then its path may lead elsewhere. */

@@ -2,7 +2,7 @@
  * Finds out which make a build would find, by running it where the build will run: in the same walls, root
  * and PATH. Once for each such environment.
  */
-import type { BuildSpec } from '../executor-protocol.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
 import { makeStyleOf, type MakeStyle } from '../../jobserver/make-style.ts'
 

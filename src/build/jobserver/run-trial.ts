@@ -3,7 +3,7 @@ import { mkdtemp, readFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { LogDecoder } from '../../wire/log-record.ts'
-import { RunningBuild, type BuildDeps } from '../running-build.ts'
+import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import type { RunTrial } from './make-probe.ts'
 
 /** In temporary directories below `directory`, which is that of the sandbox. */

@@ -11,13 +11,13 @@ import { join } from 'node:path'
 import { readText } from '../../base/text.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { Feature } from '../../wire/names.ts'
-import type { BuildEnd, Executor } from '../executor.ts'
+import type { BuildEnd, Executor } from '../executor/executor.ts'
 import {
   OPERATOR_MS_MAX,
   OPERATOR_OUTPUT_BYTES_MAX,
   runOperatorProgram,
-} from '../operator-program.ts'
-import { SEARCH_PATH } from '../tool-path.ts'
+} from '../host/operator-program.ts'
+import { SEARCH_PATH } from '../host/tool-path.ts'
 import { oneLine } from './known.ts'
 
 /** Of all programs together. */

@@ -7,8 +7,8 @@
  */
 import { machine, release } from 'node:os'
 import type { DiskSpace } from '../../store/disk.ts'
-import type { SandboxChoice } from '../executor-protocol.ts'
-import { outerIds } from '../sandbox-layout.ts'
+import type { SandboxChoice } from '../executor/executor-protocol.ts'
+import { outerIds } from '../sandbox/sandbox-layout.ts'
 import { probeAbilities, type Abilities } from './abilities.ts'
 import { probeBuildPlace, ranIn } from './build-place.ts'
 import { probeCgroups, type Cgroups } from './cgroups.ts'

@@ -1,6 +1,6 @@
 /** Why builds have no walls on a machine, and what its owner can do about it. */
 import { readFileSync } from 'node:fs'
-import { FORBIDDEN, type SandboxChoice } from '../executor-protocol.ts'
+import { FORBIDDEN, type SandboxChoice } from '../executor/executor-protocol.ts'
 
 /** Settings by which a system lets nobody but root make namespaces, as Ubuntu does since 24.04, with that value. */
 const SETTINGS = [

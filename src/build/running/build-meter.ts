@@ -5,13 +5,18 @@
 import { writeFileSync } from 'node:fs'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
-import { removeBuildRecord, writeBuildRecord } from '../build-records.ts'
-import { BuildWatch } from '../build-watch.ts'
-import type { BuildEnd, BuildLimits, BuildOutcome, BuildSpec } from '../executor-protocol.ts'
+import { removeBuildRecord, writeBuildRecord } from '../executor/build-records.ts'
+import { BuildWatch } from './build-watch.ts'
+import type {
+  BuildEnd,
+  BuildLimits,
+  BuildOutcome,
+  BuildSpec,
+} from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import type { ExecutorGroups } from '../cgroups/executor-groups.ts'
 import { MemoryMeter } from '../cgroups/memory-meter.ts'
-import type { Spares } from '../spares.ts'
+import type { Spares } from '../executor/spares.ts'
 import { descendantsOf } from '../../proc/process-tree.ts'
 
 interface BuildMeterDeps {

@@ -6,10 +6,10 @@
  * Always SIGKILL: a build has nothing to tidy up, its directory goes.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
-import type { BuildSpec } from '../executor-protocol.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import { childrenOf } from '../../proc/process-tree.ts'
-import { killLeftovers } from '../leftovers.ts'
+import { killLeftovers } from '../executor/leftovers.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
 import { signalTree } from '../../proc/signal-processes.ts'
 

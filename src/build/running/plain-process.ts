@@ -4,9 +4,9 @@
  */
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'
-import type { BuildSpec } from '../executor-protocol.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { DESCRIPTORS, type StartControl } from '../jobserver/build-jobs.ts'
-import { gatedCommand, plainBuildOf } from '../plain-command.ts'
+import { gatedCommand, plainBuildOf } from './plain-command.ts'
 import { endOf, NO_USAGE, type BuildProcess } from './build-process.ts'
 
 /** Throws what the system says of a builder that cannot be started, or `ended` tells it. */

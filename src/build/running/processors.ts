@@ -5,7 +5,7 @@
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { writeJobsFile } from '../../jobserver/jobs-file.ts'
-import type { BuildSpec } from '../executor-protocol.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import {
   DESCRIPTORS,
@@ -14,7 +14,7 @@ import {
   type JobControl,
   type StartControl,
 } from '../jobserver/build-jobs.ts'
-import { CONTROL } from '../sandbox-layout.ts'
+import { CONTROL } from '../sandbox/sandbox-layout.ts'
 
 export class Processors {
   readonly #directory: string

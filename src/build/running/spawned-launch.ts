@@ -1,15 +1,15 @@
 /** A build whose process the spawner starts, and whose log it writes. */
 import type { Clock } from '../../base/clock.ts'
-import type { BuildSpec } from '../executor-protocol.ts'
-import { plainBuildOf, programOf } from '../plain-command.ts'
-import { signalName } from '../sandbox-command.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
+import { plainBuildOf, programOf } from './plain-command.ts'
+import { signalName } from '../sandbox/sandbox-command.ts'
 import {
   commonPlacesOf,
   ownPlacesOf,
   placesOf,
   type HostLayout,
   type SandboxMount,
-} from '../sandbox-layout.ts'
+} from '../sandbox/sandbox-layout.ts'
 import { commandWords, helperWords, placeWords } from '../sandbox/helper-command.ts'
 import type { SpawnedBuild, SpawnedEnd, Spawner } from '../spawner/spawner.ts'
 import type { OutputListener } from './build-output.ts'

@@ -3,7 +3,7 @@
  * stands still so does its time.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
-import type { BuildEnd, BuildLimits } from '../executor-protocol.ts'
+import type { BuildEnd, BuildLimits } from '../executor/executor-protocol.ts'
 
 type Limits = Pick<BuildLimits, 'timeoutMs' | 'maxSilentMs'>
 /** Longer timers would fire at once. */

@@ -2,8 +2,8 @@
  * How bubblewrap is started: it makes the walls by its arguments, which it reads from descriptor 5, and goes
  * on with a script that runs the build.
  */
-import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor-protocol.ts'
-import { INNER_ID, type HostLayout, type SandboxMount } from '../sandbox-layout.ts'
+import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
+import { INNER_ID, type HostLayout, type SandboxMount } from './sandbox-layout.ts'
 import { credentialsInput, EMPTY_MODE, takeCredentials } from './credentials-script.ts'
 import { runScript, sealArgs } from './run-script.ts'
 import type { Inside, SandboxCommand } from './started-sandbox.ts'

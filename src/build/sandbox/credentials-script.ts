@@ -2,8 +2,8 @@
  * How the credentials of a build get behind the walls of bubblewrap and unshare: a shell whose working directory
  * is in memory reads from descriptor 3 what it is to write there. Nothing of it is in a file or an argument.
  */
-import type { BuildSpec } from '../executor-protocol.ts'
-import type { HostLayout } from '../sandbox-layout.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
+import type { HostLayout } from './sandbox-layout.ts'
 
 /** The mode that their directory has until they are in it. */
 export const EMPTY_MODE = '0700'

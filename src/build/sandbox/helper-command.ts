@@ -3,14 +3,14 @@
  * descriptor 3, as words that end in NUL. A build behind it cannot see them.
  */
 import { basename, join } from 'node:path'
-import type { BuildSpec, ImageRoot } from '../executor-protocol.ts'
+import type { BuildSpec, ImageRoot } from '../executor/executor-protocol.ts'
 import {
   CHANGES,
   OVERLAY_SCRATCH,
   STORE_GROUPS,
   type HostLayout,
   type SandboxMount,
-} from '../sandbox-layout.ts'
+} from './sandbox-layout.ts'
 import type { Inside, SandboxCommand } from './started-sandbox.ts'
 
 export function helperCommand(

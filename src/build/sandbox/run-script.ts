@@ -3,9 +3,9 @@
  * descriptor 4 runs the build and reports in the same lines as the helper does.
  */
 import { quote } from '../../base/quote.ts'
-import type { BuildSpec } from '../executor-protocol.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { SCRIPT_DESCRIPTORS } from '../jobserver/build-jobs.ts'
-import { INNER_ID, type HostLayout } from '../sandbox-layout.ts'
+import { INNER_ID, type HostLayout } from './sandbox-layout.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
 
 /** The command that gives up all rights and goes on with the script on descriptor 4. */

@@ -1,5 +1,5 @@
 /** What starts a sandbox, and what it is to hold: the same for each method. */
-import type { SandboxMount } from '../sandbox-layout.ts'
+import type { SandboxMount } from './sandbox-layout.ts'
 
 export interface SandboxCommand {
   readonly command: string

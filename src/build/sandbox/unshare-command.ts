@@ -4,8 +4,8 @@
  */
 import { join } from 'node:path'
 import { quote } from '../../base/quote.ts'
-import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor-protocol.ts'
-import type { HostLayout, SandboxMount } from '../sandbox-layout.ts'
+import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
+import type { HostLayout, SandboxMount } from './sandbox-layout.ts'
 import { credentialsInput, EMPTY_MODE, takeCredentials } from './credentials-script.ts'
 import { runScript, sealArgs } from './run-script.ts'
 import type { Inside, SandboxCommand } from './started-sandbox.ts'

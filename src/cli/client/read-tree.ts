@@ -1,7 +1,7 @@
 /** The listing of a directory, read from the daemon and checked against its digest. */
 import { MeshError } from '../../base/errors.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { cidOf, Hasher } from '../../wire/digest.ts'
 import { decodeTree, type Tree } from '../../wire/tree.ts'
 import { wrongBytes } from './wrong-bytes.ts'

@@ -8,7 +8,7 @@ import { backoffMs } from '../../base/backoff.ts'
 import { sleep } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { Problem } from '../../wire/api.ts'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 import { LOCAL_BUILDS_PATH, LocalShare, type LocalBuild } from '../../wire/local-build.ts'
 import type { Context } from '../invocation/context.ts'
 

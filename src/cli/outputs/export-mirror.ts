@@ -20,7 +20,7 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { JobView } from '../../wire/api.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { decodeChunkList, isChunked } from '../../wire/chunk-list.ts'
 import {
   cidOf,

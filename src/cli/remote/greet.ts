@@ -1,7 +1,7 @@
 /** The first words with a node over HTTPS: they prove whose certificate the server shows, and make a member. */
 import { request as httpRequest, type IncomingMessage } from 'node:http'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { Signer } from '../../wire/signature.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'

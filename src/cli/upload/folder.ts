@@ -1,6 +1,6 @@
 /** A directory that is put together in memory, and its listings, which go to the upload. */
 import { MeshError } from '../../base/errors.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { sha256 } from '../../wire/digest.ts'
 import { encodeTree, TREE_DEPTH_MAX, TREE_ENTRIES_MAX, type Entry } from '../../wire/tree.ts'
 import type { Upload } from './upload.ts'

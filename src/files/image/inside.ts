@@ -6,7 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import { checkedBytes } from '../checked-bytes.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { ReadBlob } from '../materialize.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { IMAGE_ENTRIES_MAX } from '../../wire/images.ts'
 import { decodeTree, entryIn, type Entry, type Tree } from '../../wire/tree.ts'
 

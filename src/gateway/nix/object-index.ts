@@ -8,7 +8,7 @@ import * as z from 'zod'
 import { onDemand } from '../../base/on-demand.ts'
 import { hashIn } from '../../nix/store-path.ts'
 import { isDamage, condemnCache, openCache, type Database } from '../../store/open-level.ts'
-import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { BlobRefWire, type BlobRef } from '../../wire/digest.ts'
 
 /** Objects that are known; beyond it the one that was added longest ago goes. About 150 bytes each. */

@@ -2,7 +2,7 @@
 import { fstatSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { decodeObject } from '../../wire/cbor.ts'
+import { decodeObject } from '../../wire/codec/cbor.ts'
 import { openFile } from './file-io.ts'
 import { makeDirectories } from './make-directories.ts'
 import { replaceFileLater } from './replace-file.ts'

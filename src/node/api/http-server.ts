@@ -20,7 +20,7 @@ import {
   PREFER_BRIEF,
   type Status,
 } from '../../wire/api.ts'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 import { needs, type RouteRule } from './api-access.ts'
 import { isDigest, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/mirrors.ts'

@@ -1,7 +1,7 @@
 /** Builds beside the mesh on this machine: each is told its share of the processors for as long as it is connected. */
 import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 import { needs } from './api-access.ts'
 import { LOCAL_BUILDS_PATH, LocalBuild, type LocalShare } from '../../wire/local-build.ts'
 import type { LocalTakers } from '../worker/local-takers.ts'

@@ -13,7 +13,7 @@ import { ObjectPlaces, PathsQuery, type FoundObjects } from '../../wire/store-ob
 import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BLOCKING } from '../../wire/api.ts'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/derivation.ts'
 import { printedIn } from '../../wire/log-record.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'

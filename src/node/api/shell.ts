@@ -1,10 +1,10 @@
 /** Shells for users of this node: each lives as long as the connection of the client that asked for it. */
 import { MeshError } from '../../base/errors.ts'
-import type { HostEnvironment } from '../../build/host-environment.ts'
+import type { HostEnvironment } from '../../build/host/host-environment.ts'
 import type { Shells } from '../../build/shells.ts'
 import { decodeAction } from '../../wire/action.ts'
 import { ShellQuery, ShellTarget, type ShellReady } from '../../wire/api.ts'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 
 export interface ShellDoorDeps {
   readonly shells: Shells | undefined

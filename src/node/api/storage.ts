@@ -5,7 +5,7 @@ import { MeshError } from '../../base/errors.ts'
 import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Space as StoreSpace } from '../../store/retention/space.ts'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 import { needs } from './api-access.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
 import {

@@ -1,7 +1,7 @@
 /** A user's submission as the request that travels to its owner. */
 import { checkGraph } from '../../scheduler/state/check-request.ts'
 import { Submission } from '../../wire/api.ts'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import { RequestId } from '../../wire/names.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'

@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Leases } from '../../store/retention/leases.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { blobOf, decodeTree, type Entry } from '../../wire/tree.ts'
 import type { Call, Checked, Done } from '../../wire/work-messages.ts'

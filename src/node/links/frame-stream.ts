@@ -9,7 +9,7 @@ import assert from 'node:assert/strict'
 import type { Stream, StreamMessageEvent } from '@libp2p/interface'
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import type { FrameChannel } from '../../wire/frame-channel.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { tellWindowSeldom } from './fewer-writes.ts'
 
 const HEAD_BYTES = 4

@@ -10,7 +10,7 @@ import type {
 } from '@libp2p/interface'
 import type { lpStream } from '@libp2p/utils'
 import { MeshError } from '../../base/errors.ts'
-import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import {
   ANSWER_BYTES_MAX,
   Greeting,

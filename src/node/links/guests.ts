@@ -12,7 +12,7 @@ import type {
 } from '@libp2p/interface'
 import type { Logger } from 'pino'
 import { exactMs, sleep, threadMs, type Clock } from '../../base/clock.ts'
-import type { FrameChannel } from '../../wire/frame-channel.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { TimeShares } from './time-shares.ts'
 import { Arrivals } from './arrivals.ts'
 import type { FrameReading } from './frame-stream.ts'

@@ -7,7 +7,7 @@ import {
   LOG_FRAME_BYTES_MAX,
   WORK_FRAME_BYTES_MAX,
   type FrameChannel,
-} from '../../wire/frame-channel.ts'
+} from '../../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import {
   CAS_PROTOCOL,

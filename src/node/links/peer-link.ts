@@ -9,9 +9,9 @@ import type { Logger } from 'pino'
 import type { z } from 'zod'
 import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { hasCode, isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
-import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { withLast } from '../../base/with-last.ts'
-import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/frame-channel.ts'
+import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import {
   WorkMessage,
   type Call,

@@ -1,7 +1,7 @@
 /** The logs of attempts of this node: the spool of one that runs, the blob of one that has ended. */
 import { open, type FileHandle } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
-import type { AttemptRecords } from '../../build/attempt-records.ts'
+import type { AttemptRecords } from '../../build/attempt/attempt-records.ts'
 import type { LiveLog } from '../../build/attempt/attempt.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef } from '../../wire/digest.ts'

@@ -7,7 +7,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { PrivateFile, readPrivateObject } from '../../io/fs/private-file.ts'
-import { encodeObject } from '../../wire/cbor.ts'
+import { encodeObject } from '../../wire/codec/cbor.ts'
 import {
   POWER_COMMANDS_MAX,
   MACHINES_MAX,

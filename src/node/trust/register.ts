@@ -4,7 +4,7 @@
  */
 import { LevelHealer } from '../../store/level-healer.ts'
 import { openLevel, readAll } from '../../store/open-level.ts'
-import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { StoredMember, StoredToken } from '../../wire/trust/members.ts'
 
 const TOKEN = 't'

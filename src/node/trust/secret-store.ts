@@ -7,7 +7,7 @@ import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { PrivateFile, readPrivateObject } from '../../io/fs/private-file.ts'
-import { encodeObject } from '../../wire/cbor.ts'
+import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import {
   SECRETS_MAX,

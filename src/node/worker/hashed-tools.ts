@@ -1,7 +1,7 @@
 /** Digests of the programs of this machine that derivations ask for; a program is hashed when it is first named. */
 import { watch, type FSWatcher } from 'node:fs'
 import type { Logger } from 'pino'
-import type { HostEnvironment } from '../../build/host-environment.ts'
+import type { HostEnvironment } from '../../build/host/host-environment.ts'
 import type { Digest } from '../../wire/digest.ts'
 import { aliasOf, type ToolSearch } from '../../wire/tool-search.ts'
 

@@ -6,7 +6,7 @@
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import type { FileWatcher, Scan, WatcherListener } from '../../build/file-watcher.ts'
+import type { FileWatcher, Scan, WatcherListener } from '../../build/running/file-watcher.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { HostFilesWire } from '../../wire/host-files.ts'
 

@@ -12,12 +12,12 @@ import {
   AttemptRecords,
   defaultKeepBytes,
   type AttemptRecord,
-} from '../../build/attempt-records.ts'
-import { acceptanceChecks } from '../../build/acceptance-checks.ts'
-import type { Executor } from '../../build/executor.ts'
+} from '../../build/attempt/attempt-records.ts'
+import { acceptanceChecks } from '../../build/host/acceptance-checks.ts'
+import type { Executor } from '../../build/executor/executor.ts'
 import { CONTROLS } from '../../build/cgroups/group-places.ts'
-import { openMaterialised, type MaterialisedTrees } from '../../build/materialised.ts'
-import { measureSpeed } from '../../build/measure-speed.ts'
+import { openMaterialised, type MaterialisedTrees } from '../../build/inputs/materialized.ts'
+import { measureSpeed } from '../../build/host/measure-speed.ts'
 import { Shells, type ShellDeps } from '../../build/shells.ts'
 import { Worker } from '../../build/worker.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
@@ -37,8 +37,8 @@ import { PolicyKeeper } from './policy-keeper.ts'
 import { openSensors } from './sensors/sensors.ts'
 import { Slots } from './slots.ts'
 import { HostFiles } from './host-files.ts'
-import { startFileWatcher } from '../../build/file-watcher.ts'
-import { outerIds } from '../../build/sandbox-layout.ts'
+import { startFileWatcher } from '../../build/running/file-watcher.ts'
+import { outerIds } from '../../build/sandbox/sandbox-layout.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock

@@ -7,7 +7,7 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { ActionCache } from '../../store/action-cache.ts'
-import { parseWith } from '../../wire/cbor.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
 import { Doubted, type Doubt } from '../../wire/doubt.ts'
 
 /** An owner that could not be reached is asked again after this time, until this process ends. */

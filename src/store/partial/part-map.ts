@@ -8,7 +8,7 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { decodeObject, encodeObject } from '../../wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { CHUNKED_BYTES_MAX, CHUNKS_MAX } from '../../wire/chunk-list.ts'
 import { DigestBytes } from '../../wire/digest.ts'
 

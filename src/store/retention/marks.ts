@@ -1,6 +1,6 @@
 /** Which blobs are reached from what is kept: compact sets of digests, and the walk through trees that fills them. */
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/digest.ts'
 import { decodeTree, type Tree } from '../../wire/tree.ts'
 import type { KeptEntry } from './kept.ts'

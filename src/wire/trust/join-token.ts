@@ -8,7 +8,7 @@
 import { base58btc } from 'multiformats/bases/base58'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { decodeCanonical, encodeObject } from '../cbor.ts'
+import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
 import { sha256 } from '../digest.ts'
 import { text } from '../names.ts'
 import { peerIdOf, PUBLIC_KEY_BYTES, publicKeyBytes } from '../signature.ts'

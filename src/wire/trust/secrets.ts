@@ -12,7 +12,7 @@ import * as z from 'zod'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../derivation.ts'
 import { AttemptId, CredentialName, text } from '../names.ts'
 import { Tag, WallMs } from './certificate.ts'
-import { decodeObject, encodeObject } from '../cbor.ts'
+import { decodeObject, encodeObject } from '../codec/cbor.ts'
 import { BOX_KEY_BYTES, seal, unseal, type BoxKeys } from './sealed-box.ts'
 
 export const SECRETS_MAX = 256

@@ -7,7 +7,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { decodeObject, encodeObject } from '../cbor.ts'
+import { decodeObject, encodeObject } from '../codec/cbor.ts'
 import { digestBytes, sha256, type Digest } from '../digest.ts'
 import { PeerId } from '../names.ts'
 import { SIGNATURE_BYTES, signBytes, verifyBytes, type Signer } from '../signature.ts'

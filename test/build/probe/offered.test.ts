@@ -1,7 +1,7 @@
 /** What is offered of what was found: the configuration may restrict, and cannot claim (R10, T34, T37). */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { imageEnvironments } from '../../../src/build/image-root.ts'
+import { imageEnvironments } from '../../../src/build/inputs/image-root.ts'
 import { NO_CUSTOM_FACTS, parseFacts } from '../../../src/build/probe/custom-facts.ts'
 import type { OfferFacts } from '../../../src/build/probe/machine-facts.ts'
 import { offeredOf, type Declared, type Offered } from '../../../src/build/probe/offered.ts'

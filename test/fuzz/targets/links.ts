@@ -6,8 +6,8 @@ import {
   type LinkHandlers,
   type PeerLink,
 } from '../../../src/node/links/peer-link.ts'
-import { decodeObject, encodeObject } from '../../../src/wire/cbor.ts'
-import type { FrameChannel } from '../../../src/wire/frame-channel.ts'
+import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
+import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import {
   ApiAnswer,
   Done,

@@ -9,7 +9,7 @@ import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { desiredMessage } from '../../../src/node/coordinator/children/desired-message.ts'
 import { UplinkSession } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { WAIT_MS_DEFAULT } from '../../../src/wire/api.ts'
-import { decodeObject, encodeObject } from '../../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { Fact } from '../../../src/wire/facts.ts'
 import type { ActionResult } from '../../../src/wire/result.ts'
 import {

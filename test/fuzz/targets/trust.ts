@@ -1,6 +1,6 @@
 /** What is signed, and what a stranger may say first. */
 import assert from 'node:assert/strict'
-import { decodeObject, encodeObject } from '../../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../../src/wire/digest.ts'
 import { SIGNATURE_BYTES } from '../../../src/wire/signature.ts'
 import { openCertificate } from '../../../src/wire/trust/certificate.ts'

@@ -13,7 +13,7 @@ import {
   encodeCasMessage,
   encodeData,
 } from '../../../src/wire/cas-messages.ts'
-import { decodeObject, encodeObject } from '../../../src/wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { CHUNK_BYTES_MIN, decodeChunkList, encodeChunkList } from '../../../src/wire/chunk-list.ts'
 import { GraphWire } from '../../../src/wire/derivation.ts'
 import { sha256 } from '../../../src/wire/digest.ts'

@@ -32,7 +32,7 @@ import {
   STATUS_MESSAGE,
   SYMLINK_NODE,
 } from '../../../src/gateway/reapi/messages.ts'
-import { describeLimit } from '../../../src/build/limit-failure.ts'
+import { describeLimit } from '../../../src/build/executor/limit-failure.ts'
 import type { Clock } from '../../../src/base/clock.ts'
 import type { Failure } from '../../../src/wire/api.ts'
 import { systemRandom } from '../../../src/base/random.ts'

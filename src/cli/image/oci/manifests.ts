@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { systemNamed } from '../../../wire/systems.ts'
 import { OciDigest, readDocument, type Content } from './content.ts'
 

@@ -7,7 +7,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { readDocument, type Content } from './content.ts'
 import {
   imageOfParts,

@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import * as z from 'zod'
 import { MeshError } from '../../../base/errors.ts'
 import type { Random } from '../../../base/random.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../../wire/digest.ts'
 import {
   ANY_QUESTION,

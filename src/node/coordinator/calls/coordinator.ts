@@ -23,7 +23,7 @@ import {
 } from '../../../wire/work-messages.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { TokenHolder } from '../../../wire/access-token.ts'
-import { encodeObject } from '../../../wire/cbor.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import type { ParentStatus } from '../../links/parents.ts'
 import type { ChildCall } from '../../trust/link-rules.ts'

@@ -1,6 +1,6 @@
 /** A node asks the owner where objects of Nix and Guix are. */
 import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { ObjectPlaces, type ObjectsQuery } from '../../../wire/store-objects.ts'
 
 export function askObjects(

@@ -1,6 +1,6 @@
 /** A worker asks the root for the secrets of a build that is about to begin. Nobody on the way can read them. */
 import type { GiveCredentials } from '../../../build/attempt/credentials.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { openReleased, ReleaseAnswer, type ReleaseOrder } from '../../../wire/trust/secrets.ts'
 import { makeBoxKeys } from '../../../wire/trust/sealed-box.ts'
 

@@ -2,7 +2,7 @@
 import type { Logger } from 'pino'
 import type { z } from 'zod'
 import { MeshError } from '../../../base/errors.ts'
-import { encodeObject } from '../../../wire/cbor.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { Call, Done, FEATURE_TREE, type DesiredMessage } from '../../../wire/work-messages.ts'

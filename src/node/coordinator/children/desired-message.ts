@@ -1,7 +1,7 @@
 /** What a node is told to do, as the message that says so. Pure; the simulator makes its messages here too. */
 import type { Action } from '../../../wire/action.ts'
 import type { NodeRef } from '../../../wire/facts.ts'
-import { WORK_FRAME_BYTES_MAX } from '../../../wire/frame-channel.ts'
+import { WORK_FRAME_BYTES_MAX } from '../../../wire/codec/frame-channel.ts'
 import { traceparentOf } from '../../../wire/traceparent.ts'
 import { ANCESTORS_MAX, type DesiredMessage, type Lease } from '../../../wire/work-messages.ts'
 import type { Desired, Grant } from '../../../scheduler/state/events.ts'

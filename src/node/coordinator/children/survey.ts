@@ -15,7 +15,7 @@ import {
 import { standingView } from '../../../scheduler/explain/standing-view.ts'
 import { nodeView, whyView } from '../../../scheduler/explain/views.ts'
 import { NodeView, WhyPart, type Why } from '../../../wire/api.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { ApiAnswer, type Call, type RequirementWire } from '../../../wire/work-messages.ts'
 import type { PeerLink } from '../../links/peer-link.ts'

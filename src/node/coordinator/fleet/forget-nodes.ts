@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import { nearest } from '../../../base/nearest.ts'
 import { ForgetOrder, type Forgotten } from '../../../wire/api.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { MembersApi } from './members-api.ts'
 import type { Owner } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'

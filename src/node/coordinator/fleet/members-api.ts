@@ -1,7 +1,7 @@
 /** The part of the owner's API that is about members and join tokens: see wire/trust/members.ts. */
 import { isIP } from 'node:net'
 import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { encodeJoinToken, type RootAddress } from '../../../wire/trust/join-token.ts'
 import {
   RevokeOrder,

@@ -1,6 +1,6 @@
 /** The part of the owner's API that is about machines which can be switched: see wire/machines.ts. */
 import { MeshError, messageOf } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import {
   MachineOrder,
   PowerOrder,

@@ -15,7 +15,7 @@ import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { isDamage, openLevel, type Database } from '../../../store/open-level.ts'
 import { LevelHealer } from '../../../store/level-healer.ts'
-import { decodeObject, encodeEach, encodeObject } from '../../../wire/cbor.ts'
+import { decodeObject, encodeEach, encodeObject } from '../../../wire/codec/cbor.ts'
 import { Fact, unknownFactType } from '../../../wire/facts.ts'
 import { Evidence } from './evidence.ts'
 import {

@@ -17,7 +17,7 @@ import {
   type RequestView,
   type Undrained,
 } from '../../../wire/api.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { DRAINS_MAX } from '../../../wire/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import type { Owner } from '../driver/driver.ts'

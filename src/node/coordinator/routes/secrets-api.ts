@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import { isLive } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
-import { parseWith } from '../../../wire/cbor.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
 import { CredentialName } from '../../../wire/names.ts'
 import {
   ReleaseOrder,

@@ -5,7 +5,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import { LevelHealer } from '../../../store/level-healer.ts'
 import { openLevel, readAll } from '../../../store/open-level.ts'
-import { decodeObject, encodeObject } from '../../../wire/cbor.ts'
+import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import { RequestWire, subjectOfRequest } from '../../../wire/facts.ts'
 
 /** Requests that wait to be forwarded; over it a submit answers "try later". */

@@ -10,7 +10,7 @@ import { parseElf } from '../../../formats/elf.ts'
 import type { BlobStore } from '../../../store/blob-store.ts'
 import { Hasher } from '../../../wire/digest.ts'
 import { decodeTree, type Entry, type Tree } from '../../../wire/tree.ts'
-import { OBJECT_BYTES_MAX } from '../../../wire/cbor.ts'
+import { OBJECT_BYTES_MAX } from '../../../wire/codec/cbor.ts'
 import { cpioOf, fileEntry, MODE, type CpioEntry } from './cpio.ts'
 import { INIT } from './machine-scripts.ts'
 

@@ -1,0 +1,127 @@
+/**
+ * The executor that runs builds in this process, by the spawner. When the spawner dies its builds fail, and the next
+ * build starts another one.
+ */
+import { messageOf } from '../../base/errors.ts'
+import { openGround, type BuildGround } from './build-ground.ts'
+import {
+  SANDBOX_METHODS,
+  whyNotSealed,
+  whyRefused,
+  type BuildLimits,
+  type BuildOutcome,
+  type BuildSpec,
+  type Controls,
+  type SandboxChoice,
+  type SandboxForbid,
+} from './executor-protocol.ts'
+import type { Build, Executor, ExecutorDeps } from './executor.ts'
+import { helperProgram } from '../sandbox/helper-program.ts'
+import { RunningBuild } from '../running/running-build.ts'
+import { prepareDirectory } from '../sandbox/sandbox.ts'
+import { Spawner } from '../spawner/spawner.ts'
+
+/**
+ * Undefined where the spawner does not run, and where its walls do not work: another method may wall builds in there, which
+ * the spawner cannot start.
+ */
+export async function openLocalExecutor(
+  { clock, log }: ExecutorDeps,
+  { directory, forbid }: { readonly directory: string; readonly forbid: SandboxForbid },
+): Promise<Executor | undefined> {
+  const isPlain = SANDBOX_METHODS.every((method) => method === 'none' || forbid.includes(method))
+  if (forbid.includes('helper') && !isPlain) return undefined
+  await using stack = new AsyncDisposableStack()
+  const home = await prepareDirectory(directory)
+  let spawner: Spawner
+  let program: string
+  try {
+    program = await helperProgram(home)
+    spawner = new Spawner(program, home)
+    stack.defer(() => spawner[Symbol.asyncDispose]())
+    // An old kernel ends it before it answers.
+    await spawner.makeFifos([])
+  } catch (error) {
+    log.info({ reason: messageOf(error) }, 'there is no spawner: another process starts builds')
+    return undefined
+  }
+  const ground = await openGround(clock, {
+    directory,
+    forbid: isPlain ? forbid : ['bwrap', 'unshare'],
+    spawner() {
+      if (spawner.problem === undefined) return spawner
+      log.warn({ reason: spawner.problem }, 'the spawner is started again')
+      return (spawner = new Spawner(program, home))
+    },
+    onError: (error) => log.warn({ reason: messageOf(error) }, 'job control of builds'),
+  })
+  stack.use(ground)
+  if (!isPlain && ground.deps.sandbox.method !== 'helper') return undefined
+  return new LocalExecutor(ground, stack.move())
+}
+
+class LocalExecutor implements Executor {
+  readonly #ground: BuildGround
+  /** Closes the ground, then the spawner. */
+  readonly #parts: AsyncDisposable
+  readonly #builds = new Map<string, RunningBuild>()
+  #isClosing = false
+
+  constructor(ground: BuildGround, parts: AsyncDisposable) {
+    this.#ground = ground
+    this.#parts = parts
+  }
+
+  get sandbox(): SandboxChoice {
+    return this.#ground.deps.sandbox
+  }
+  get controls(): Controls {
+    return this.#ground.controls
+  }
+
+  start(spec: BuildSpec): Build {
+    const refusal =
+      whyRefused(spec, { isClosing: this.#isClosing, running: this.#builds }) ??
+      whyNotSealed(spec, this.sandbox)
+    if (refusal !== undefined) return new RefusedBuild(`attempt ${spec.attempt}: ${refusal}`)
+    const listeners: ((sizeBytes: number) => void)[] = []
+    const running = new RunningBuild(this.#ground.deps, spec, (sizeBytes) => {
+      for (const listener of listeners) listener(sizeBytes)
+    })
+    this.#builds.set(spec.attempt, running)
+    void running.outcome.then(() => this.#builds.delete(spec.attempt))
+    return {
+      outcome: running.outcome,
+      cancel: () => running.cancel(),
+      setLimits: (limits) => running.setLimits(limits),
+      setJobs: (jobs, options) => running.setJobs(jobs, options?.isHard),
+      freeze: (isFrozen) => running.freeze(isFrozen),
+      onLog: (listener) => void listeners.push(listener),
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#isClosing = true
+    const builds = [...this.#builds.values()]
+    for (const build of builds) build.cancel()
+    await Promise.all(builds.map((build) => build.outcome))
+    await this.#parts[Symbol.asyncDispose]()
+  }
+}
+
+class RefusedBuild implements Build {
+  readonly outcome: Promise<BuildOutcome>
+
+  constructor(message: string) {
+    this.outcome = Promise.resolve({
+      end: { kind: 'infrastructure', message },
+      usage: { wallMs: 0, cpuMs: 0, maxRssBytes: 0 },
+      logBytes: 0,
+    })
+  }
+  cancel(): void {}
+  setLimits(_limits: BuildLimits): void {}
+  setJobs(): void {}
+  freeze(): void {}
+  onLog(): void {}
+}

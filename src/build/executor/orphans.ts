@@ -1,0 +1,83 @@
+/**
+ * Ends what builds left running when the executor that ran them was killed.
+ *
+ * A process belongs to a build if it is in the build's control group; if it descends from the build's first process, or
+ * is in its session or process group, and the record of that process still holds (same number, start time and boot of
+ * the machine); and, for plain builds, if a variable of its environment says so. All other processes stay: the kernel
+ * may have reused a number.
+ */
+import { sleep, type Clock } from '../../base/clock.ts'
+import { readBuildRecords, removeBuildRecord, type BuildRecord } from './build-records.ts'
+import { BuildGroup } from '../cgroups/build-group.ts'
+import { kernelControlFiles } from '../cgroups/control-files.ts'
+import { allProcesses, bootId, liveStatOf } from '../../proc/process-stat.ts'
+import { killLeftovers } from './leftovers.ts'
+import { killProcess } from '../../proc/signal-processes.ts'
+
+/** Rounds of killing, 10 ms apart. */
+const ROUNDS_MAX = 200
+
+/** Ends the processes of all attempts of a data directory, before its executor starts. Returns how many are left. */
+export async function endAllOrphans(clock: Clock, dataDirectory: string): Promise<number> {
+  let left = 0
+  for (const record of readBuildRecords(dataDirectory))
+    left += await endRecorded(clock, dataDirectory, record)
+  return left + (await killLeftovers(clock, dataDirectory, 'below'))
+}
+
+/** Ends the processes of one attempt. Returns how many are left. */
+export async function endOrphans(
+  clock: Clock,
+  dataDirectory: string,
+  { attempt, directory }: { readonly attempt: string; readonly directory: string },
+): Promise<number> {
+  let left = 0
+  for (const record of readBuildRecords(dataDirectory))
+    if (record.attempt === attempt) left += await endRecorded(clock, dataDirectory, record)
+  return left + (await killLeftovers(clock, directory, 'attempt'))
+}
+
+async function endRecorded(
+  clock: Clock,
+  dataDirectory: string,
+  record: BuildRecord,
+): Promise<number> {
+  let left = 0
+  if (record.boot === bootId()) {
+    const group = new BuildGroup(kernelControlFiles, record.groups)
+    left = (await group.kill(clock)) + (await killTree(clock, record))
+    await group.remove(clock)
+  }
+  if (left === 0) removeBuildRecord(dataDirectory, record.attempt)
+  return left
+}
+
+/** Ends the session, group and tree of the recorded process, if that process still exists. */
+async function killTree(clock: Clock, record: BuildRecord): Promise<number> {
+  const first = liveStatOf(record.pid)
+  if (first === undefined || first.startTicks !== record.startTicks) return 0
+  // The first process is killed last, since the others are found by its number.
+  for (let round = 0; ; round += 1) {
+    const found = belonging(record.pid).filter((pid) => pid !== record.pid)
+    if (found.length === 0 || round === ROUNDS_MAX) {
+      killProcess(record.pid)
+      return found.length
+    }
+    found.forEach(killProcess)
+    await sleep(clock, 10)
+  }
+}
+
+/** The processes of the session, of the group and of the tree of `first`. */
+function belonging(first: number): number[] {
+  const all = allProcesses().filter(({ pid, state }) => pid !== process.pid && state !== 'Z')
+  const found = new Set<number>()
+  for (const { pid, session, group } of all)
+    if (session === first || group === first) found.add(pid)
+  // A child may have a lower number than its parent, and is then found in a later round.
+  for (let before = -1; before !== found.size;) {
+    before = found.size
+    for (const { pid, parent } of all) if (parent === first || found.has(parent)) found.add(pid)
+  }
+  return [...found]
+}

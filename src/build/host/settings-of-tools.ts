@@ -1,0 +1,47 @@
+/**
+ * Settings that tools of a distribution keep outside of /usr. Without them the tools fail or, as those that make packages,
+ * quietly do something else. Files that may hold passwords, or tell one machine from another, are left out.
+ */
+import { accessSync, constants } from 'node:fs'
+import { namesIn } from '../../io/fs/names-in.ts'
+
+/** Names in /etc: settings of several tools, of languages and formats, and of those that make packages. */
+const IN_ETC = [
+  /^(?:fonts|mime\.types|papersize|sgml|xml|X11|crypto-policies)$/,
+  /^(?:java.*|perl|mono|ocamlfind\.conf.*|octaverc|clang)$/,
+  /^(?:asciidoc|ghostscript|groff|ImageMagick.*|texmf|chromium.*|firefox.*)$/,
+  /^(?:ld\.so\.conf.*|dpkg|rpm|makepkg\.conf.*)$/,
+]
+/** Names in directories whose other files may hold passwords: those of Maven's users, of sites with R, and more. */
+const PARTS: Readonly<Record<string, RegExp>> = {
+  '/etc/maven': /^(?:m2\.conf|logging)$/,
+  '/etc/R': /^(?:Makeconf|Renviron|ldpaths|repositories)$/,
+  '/etc/ssl': /^openssl\.cnf$/,
+  '/etc/pki/tls': /^openssl\.cnf$/,
+  '/var/lib': /^(?:dpkg|ghc|ghostscript|texmf)$/,
+}
+const PHP = '/etc/php'
+const OF_PHP = /^(?:cli|mods-available)$/
+
+/** Paths of the settings that this machine has and this process may read. */
+export function settingsOfTools(): string[] {
+  const paths = namesIn('/etc').filter((name) => IN_ETC.some((names) => names.test(name)))
+  const versions = namesIn(PHP).map((version) => [`${PHP}/${version}`, OF_PHP] as const)
+  return [
+    ...paths.map((name) => `/etc/${name}`),
+    ...[...Object.entries(PARTS), ...versions].flatMap(([directory, names]) =>
+      namesIn(directory)
+        .filter((name) => names.test(name))
+        .map((name) => `${directory}/${name}`),
+    ),
+  ].filter(isReadable)
+}
+
+function isReadable(path: string): boolean {
+  try {
+    accessSync(path, constants.R_OK)
+    return true
+  } catch {
+    return false
+  }
+}

@@ -1,0 +1,27 @@
+/** Where programs of the host are looked up: fixed places, so that no daemon's PATH decides about builds. */
+import { existsSync } from 'node:fs'
+import { findOnPath } from '../../io/fs/find-program.ts'
+import { BUILD_PATH } from '../../wire/action.ts'
+
+/** NixOS and Guix System have their programs here, and in /bin and /usr/bin nothing but `sh` and `env`. */
+const PROFILES = ['/run/current-system/sw', '/run/current-system/profile'] as const
+
+/** For programs that the node itself uses. */
+export const SEARCH_PATH = [
+  '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin',
+  ...PROFILES.flatMap((profile) => [`${profile}/sbin`, `${profile}/bin`]),
+].join(':')
+
+/** The directory that has `bin`, `lib` and `share` of such a machine; undefined on others. */
+export const systemProfile = (): string | undefined =>
+  PROFILES.find((profile) => existsSync(`${profile}/bin/sh`))
+
+/** Where this machine has the programs that a build finds in its default PATH. */
+export function buildPath(): string {
+  const profile = systemProfile()
+  return profile === undefined ? BUILD_PATH : `${profile}/bin`
+}
+
+/** The first executable file of that name, or undefined. */
+export const findTool = (name: string, searchPath = SEARCH_PATH): string | undefined =>
+  findOnPath(name, searchPath)

@@ -1,0 +1,166 @@
+/** `builtin:fetch`: the worker itself gets a declared source from one of its URLs and checks its sha256. */
+import { createReadStream, createWriteStream } from 'node:fs'
+import { rename } from 'node:fs/promises'
+import { pipeline } from 'node:stream/promises'
+import { request } from 'undici'
+import type { Clock } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import { decoded } from '../../store/http-body.ts'
+import { openOutward, withoutPassword } from '../../store/outward.ts'
+import { within, withStallLimit } from '../../store/stall-limit.ts'
+import { Hasher, type Digest } from '../../wire/digest.ts'
+
+/** The largest source that is fetched from a URL. */
+const SOURCE_BYTES_MAX = 64 * 1024 ** 3
+const CONNECT_MS = 10_000
+/** A server that is silent for so long waits until the others were asked; then it has this many times as long. */
+const SILENCE_MS = 10_000
+const LONGER = 4
+/** Some servers make an archive before they send it. */
+const SOURCE_SILENCE_MS_MAX = 300_000
+
+class Silence extends Error {}
+
+export type FetchEnd =
+  | { readonly kind: 'fetched' }
+  /** A server gave other bytes than declared: the derivation or the server is wrong, and a retry does not help. */
+  | { readonly kind: 'wrong'; readonly message: string }
+  | { readonly kind: 'unreachable'; readonly message: string }
+
+/**
+ * Writes the source to `path`, trying the URLs in turn, and silent servers again after the others. `mirror:///NAME`
+ * stands for NAME at each mirror. `say` gets a line for people about each try.
+ */
+export async function fetchSource(
+  { clock }: { readonly clock: Clock },
+  options: {
+    readonly urls: readonly string[]
+    readonly mirrors: readonly string[]
+    /** Undefined where the caller checks what came. */
+    readonly sha256: Digest | undefined
+    readonly path: string
+    readonly signal: AbortSignal
+  },
+  say: (line: string) => void,
+): Promise<FetchEnd> {
+  const urls = options.urls.flatMap((url) =>
+    url.startsWith('mirror:///')
+      ? options.mirrors.map(
+          (mirror) => `${mirror.replace(/\/+$/, '')}/${url.slice('mirror:///'.length)}`,
+        )
+      : [url],
+  )
+  const results: string[] = []
+  let wrong: string | undefined
+  const tries = urls.map((url) => ({ url, silenceMs: SILENCE_MS }))
+  for (let next = tries.shift(); next !== undefined; next = tries.shift()) {
+    const { url } = next
+    // The log is shown to the submitter, who must not learn the password of the operator's mirror.
+    const shown = URL.canParse(url) ? withoutPassword(url) : url
+    // The last URL has all the time: no other one could be asked meanwhile.
+    const silenceMs = tries.length === 0 ? SOURCE_SILENCE_MS_MAX : next.silenceMs
+    options.signal.throwIfAborted()
+    say(`fetching ${shown}`)
+    let outcome: { readonly got: Digest } | { readonly error: string }
+    try {
+      outcome = await fetchOne(url, { ...options, clock, silenceMs })
+    } catch (error) {
+      options.signal.throwIfAborted()
+      outcome = { error: messageOf(error) }
+      if (error instanceof Silence && silenceMs < SOURCE_SILENCE_MS_MAX)
+        tries.push({ url, silenceMs: Math.min(LONGER * silenceMs, SOURCE_SILENCE_MS_MAX) })
+    }
+    if ('got' in outcome && outcome.got === (options.sha256 ?? outcome.got))
+      return { kind: 'fetched' }
+    const line =
+      'got' in outcome
+        ? `${shown}: sha256 is ${outcome.got}, declared is ${options.sha256}`
+        : `${shown}: ${outcome.error}`
+    if ('got' in outcome) wrong ??= line
+    say(line)
+    results.push(line)
+  }
+  if (wrong !== undefined) return { kind: 'wrong', message: wrong }
+  return {
+    kind: 'unreachable',
+    message:
+      results.length === 0 ? 'no mirror is configured for mirror:/// URLs' : results.join('; '),
+  }
+}
+
+interface Wanted {
+  readonly sha256: Digest | undefined
+  readonly path: string
+  readonly signal: AbortSignal
+}
+
+async function fetchOne(
+  url: string,
+  {
+    sha256,
+    path,
+    signal,
+    clock,
+    silenceMs,
+  }: Wanted & { readonly clock: Clock; readonly silenceMs: number },
+): Promise<{ readonly got: Digest } | { readonly error: string }> {
+  const { protocol } = new URL(url)
+  if (protocol !== 'http:' && protocol !== 'https:')
+    return { error: `${protocol} is not fetched, only http: and https:` }
+  const dispatcher = openOutward(url, { connectMs: CONNECT_MS })
+  const silence = (): Error => new Silence(`sent nothing for ${silenceMs / 1000} s`)
+  try {
+    const asking = request(url, {
+      dispatcher,
+      signal,
+      headers: { accept: '*/*', 'accept-encoding': 'identity', 'user-agent': 'mesh' },
+    })
+    const { statusCode, headers, body } = await within(clock, asking, silenceMs, silence)
+    if (statusCode !== 200) {
+      await body.dump()
+      return { error: `HTTP status ${statusCode}` }
+    }
+    const got = await save(withStallLimit(clock, body, silenceMs, silence), path, signal)
+    const encoding = headers['content-encoding']
+    if (sha256 === undefined || got === sha256 || typeof encoding !== 'string') return { got }
+    return { got: (await isInside({ sha256, path, signal }, encoding)) ? sha256 : got }
+  } finally {
+    await dispatcher.destroy()
+  }
+}
+
+/**
+ * Whether the decoded body has the declared digest; if so, the decoded file replaces the one at `path`. The body is
+ * first taken as it was sent, as curl does, since servers often declare an encoding for archives that are not encoded.
+ */
+async function isInside({ sha256, path, signal }: Wanted, encoding: string): Promise<boolean> {
+  const inside = `${path}.decoded`
+  try {
+    const body = decoded(createReadStream(path), encoding.toLowerCase())
+    if ((await save(body, inside, signal)) !== sha256) return false
+  } catch {
+    signal.throwIfAborted()
+    return false // The body does not have that encoding: the caller reports the digest of the body as sent.
+  }
+  await rename(inside, path)
+  return true
+}
+
+async function save(
+  body: AsyncIterable<Uint8Array>,
+  path: string,
+  signal: AbortSignal,
+): Promise<Digest> {
+  const hasher = new Hasher()
+  let size = 0
+  async function* hashed(): AsyncIterable<Uint8Array> {
+    for await (const chunk of body) {
+      size += chunk.byteLength
+      if (size > SOURCE_BYTES_MAX) throw new RangeError(`more than ${SOURCE_BYTES_MAX} bytes`)
+      hasher.update(chunk)
+      yield chunk
+    }
+  }
+  await pipeline(hashed(), createWriteStream(path), { signal })
+  return hasher.digest()
+}

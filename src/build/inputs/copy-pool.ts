@@ -1,0 +1,55 @@
+/**
+ * The directory with the writable copies that trees for overlays link to (files/workers/lay-job.ts). A pool that is full or
+ * old is removed as a whole and begun anew; existing trees keep their links.
+ */
+import { mkdirSync } from 'node:fs'
+import type { Clock } from '../../base/clock.ts'
+import type { LaidOut } from '../../files/threads/lay-job.ts'
+
+const POOL_FILES_MAX = 500_000
+const POOL_BYTES_MAX = 16 * 1024 ** 3
+/** The copies are not hashed again, as the blobs of the store are each day. */
+const POOL_MS_MAX = 24 * 60 * 60_000
+
+export interface CopyPoolDeps {
+  readonly clock: Clock
+  /** A path that does not exist yet. */
+  readonly newPath: () => string
+  readonly remove: (path: string) => void
+}
+
+export class CopyPool {
+  readonly #deps: CopyPoolDeps
+  #current:
+    | { readonly path: string; readonly sinceMs: number; count: number; bytes: number }
+    | undefined
+
+  constructor(deps: CopyPoolDeps) {
+    this.#deps = deps
+  }
+
+  /** The directory for the next copies. */
+  open(): string {
+    const nowMs = this.#deps.clock.nowMs()
+    const { sinceMs = nowMs, count = 0, bytes = 0 } = this.#current ?? {}
+    if (nowMs - sinceMs >= POOL_MS_MAX || count >= POOL_FILES_MAX || bytes >= POOL_BYTES_MAX)
+      this.clear()
+    if (this.#current === undefined) {
+      const path = this.#deps.newPath()
+      mkdirSync(path, { mode: 0o700 })
+      this.#current = { path, sinceMs: nowMs, count: 0, bytes: 0 }
+    }
+    return this.#current.path
+  }
+
+  added({ count, bytes }: LaidOut['pooled']): void {
+    if (this.#current === undefined) return
+    this.#current.count += count
+    this.#current.bytes += bytes
+  }
+
+  clear(): void {
+    if (this.#current !== undefined) this.#deps.remove(this.#current.path)
+    this.#current = undefined
+  }
+}

@@ -1,0 +1,28 @@
+/**
+ * Files of one tree with equal bytes. As hard links to the store they would be one file to a build: after `cp -a` a change
+ * of one changes the others, and `tar` writes links. So all but the first are copies, as far as that is cheap.
+ */
+import type { FileEntry } from '../../files/threads/lay-job.ts'
+
+/** Larger files are programs and archives, which nobody edits, and which images have under a hundred names. */
+const TWIN_BYTES_MAX = 1024 * 1024
+/** The bytes of all copies in one tree are bounded: a small listing may name one blob very often. */
+const TWINS_BYTES_MAX = 64 * 1024 * 1024
+/** A copy takes at least one block of the disk. */
+const BLOCK_BYTES = 4096
+
+export class EqualFiles {
+  readonly #seen = new Set<string>()
+  #copiedBytes = 0
+
+  /** To be asked for each file of the tree. */
+  needsCopy({ digest, size, executable }: FileEntry): boolean {
+    if (size === 0 || size > TWIN_BYTES_MAX || this.#copiedBytes >= TWINS_BYTES_MAX) return false
+    // The store has another file for a program.
+    const key = executable ? `x${digest}` : digest
+    const isTwin = this.#seen.has(key)
+    if (isTwin) this.#copiedBytes += Math.max(size, BLOCK_BYTES)
+    else this.#seen.add(key)
+    return isTwin
+  }
+}

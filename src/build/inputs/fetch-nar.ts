@@ -1,0 +1,122 @@
+/** Fetches an object from a binary cache of Nix into a store, whatever the archive is compressed with. */
+import { Readable } from 'node:stream'
+import { request, type Dispatcher } from 'undici'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { narInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
+import { hashIn } from '../../nix/store-path.ts'
+import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { openOutward } from '../../store/outward.ts'
+import { unpacked } from '../../store/unpacked.ts'
+import type { Entry } from '../../wire/tree.ts'
+
+const CONNECT_MS = 10_000
+/** How long a cache may send nothing. */
+const SILENT_MS = 60_000
+/** Without a byte between them. */
+const TRIES_MAX = 3
+
+/**
+ * From its cache, or from another one that has the same. Throws what was wrong first: MESH0504 for a cache that does not
+ * send it, MESH0502 for one that sends something else.
+ */
+export async function fetchNar(
+  store: BlobStore,
+  info: NarInfo,
+  signal: AbortSignal,
+): Promise<Entry> {
+  try {
+    return await fetchFrom(store, info, signal)
+  } catch (error) {
+    signal.throwIfAborted()
+    for (const cache of info.caches ?? []) {
+      const other = await askCache(cache, info, signal)
+      if (other === undefined) continue
+      try {
+        return await fetchFrom(store, other, signal)
+      } catch {
+        signal.throwIfAborted() // the next one may do better
+      }
+    }
+    throw error
+  }
+}
+
+const openCache = (url: string): Dispatcher =>
+  openOutward(url, {
+    connectMs: CONNECT_MS,
+    headersTimeout: SILENT_MS,
+    bodyTimeout: SILENT_MS,
+  })
+
+/** Asks another cache for the same archive. The hash of the archive is known, so the answer needs no signature. */
+async function askCache(
+  cache: string,
+  { path, nar }: NarInfo,
+  signal: AbortSignal,
+): Promise<NarInfo | undefined> {
+  const dispatcher = openCache(cache)
+  try {
+    const hash = hashIn(path)
+    const { body } = await request(new URL(`${hash}.narinfo`, cache), { dispatcher, signal })
+    const other = parseNarInfo(await narInfoText(body))
+    return other?.nar.sha256 === nar.sha256
+      ? { ...other, url: new URL(other.url, cache).href }
+      : undefined
+  } catch {
+    signal.throwIfAborted()
+    return undefined
+  } finally {
+    await dispatcher.destroy()
+  }
+}
+
+async function fetchFrom(
+  store: BlobStore,
+  { path, url, compression, nar }: NarInfo,
+  signal: AbortSignal,
+): Promise<Entry> {
+  const dispatcher = openCache(url)
+  try {
+    const body = Readable.from(resumed(url, { dispatcher, signal }), { objectMode: false })
+    const archive = unpacked(body, compression)
+    return await readKnownNar(archive, sinkInto(store), { nar, where: `${url} (${path})` })
+  } catch (error) {
+    signal.throwIfAborted()
+    if (error instanceof MeshError && error.code !== 'MESH0210') throw error
+    throw new MeshError('MESH0504', `${url}: ${messageOf(error)}`, { cause: error })
+  } finally {
+    await dispatcher.destroy()
+  }
+}
+
+/** The body, which goes on where it was when the connection broke. */
+async function* resumed(
+  url: string,
+  options: { readonly dispatcher: Dispatcher; readonly signal: AbortSignal },
+): AsyncGenerator<Uint8Array> {
+  let at = 0
+  for (let tries = 1; ; tries++) {
+    const before = at
+    try {
+      const headers = at === 0 ? {} : { range: `bytes=${at}-` }
+      const { statusCode, body } = await request(url, { ...options, headers })
+      if (statusCode !== 200 && !(statusCode === 206 && at > 0)) {
+        await body.dump()
+        throw new MeshError('MESH0504', `${url}: HTTP status ${statusCode}`)
+      }
+      // A server may not know ranges.
+      let skip = statusCode === 200 ? at : 0
+      for await (const piece of body as AsyncIterable<Uint8Array>) {
+        const rest = piece.subarray(skip)
+        skip -= piece.byteLength - rest.byteLength
+        at += rest.byteLength
+        if (rest.byteLength > 0) yield rest
+      }
+      return
+    } catch (error) {
+      if (error instanceof MeshError || options.signal.aborted) throw error
+      if (at === before && tries >= TRIES_MAX) throw error
+    }
+  }
+}

@@ -1,0 +1,446 @@
+/**
+ * Entries of the store as paths of this host, for the bind mounts of builds.
+ *
+ * A file is the store's own file; a directory is made once, out of hard links to the store's files, and kept for the
+ * next build until room is needed. A build must see them read-only: whoever could write here would write into the
+ * store. Trees are not reused by the next process, since a crash may have left them incomplete. A tree is also made
+ * anew after a day, when its blobs have to be hashed again, and after the store has found damage.
+ */
+import { chmodSync, constants, mkdirSync, renameSync } from 'node:fs'
+import { chmod, copyFile, mkdir, rename, rmdir, symlink, utimes } from 'node:fs/promises'
+import { join } from 'node:path'
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
+import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
+import type {
+  FileEntry,
+  LaidDirectory,
+  LaidOut,
+  LayInput,
+  LaySource,
+} from '../../files/threads/lay-job.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { diskError } from '../../store/disk.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
+import { cidOf, type BlobRef } from '../../wire/digest.ts'
+import { TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
+import { EqualFiles } from './equal-files.ts'
+import { CopyPool } from './copy-pool.ts'
+
+/** Names in all kept trees together, and bytes that their links hold on the disk. */
+const KEPT_ENTRIES_MAX = 2_000_000
+const KEPT_BYTES_MAX = 64 * 1024 ** 3
+/** How long a tree is used for new builds. Its files were hashed when the tree was made, or up to a day before. */
+const TREE_BELIEVED_MS = 24 * 60 * 60_000
+/** Other work gets its turn after this many paths were looked up: about 1 ms. */
+const PATHS_PER_TURN = 256
+/** Directories that one job makes, and bytes of their listings. */
+const DIRECTORIES_PER_JOB = 32
+const LISTING_BYTES_PER_JOB = 128 * 1024
+/** Listings of about a hundred names: linking them on this thread costs less than the messages to another one. */
+const LINKED_HERE_BYTES_MAX = 8 * 1024
+/** A name has some 70 bytes of a listing, and takes as long to link as 8 KiB to hash. */
+const BYTES_PER_LISTING_BYTE = 128
+/** Of one tree: while one asks for paths, each thread has another. */
+const JOBS_AT_ONCE = 4
+/** Like the store's files: a build must not see when its inputs came. */
+const FILE_TIME_SECONDS = 1
+/** The time in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
+const WRITABLE_TIME_SECONDS = 315_619_200
+
+/** A new file, sharing its bytes where the file system can. */
+const CLONE = constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE
+
+/** A symbolic link has no bytes to mount: the executor makes it itself out of its target. */
+type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
+
+type DirEntry = Extract<Entry, { kind: 'dir' }>
+/** `writable` trees have links too, to copies. `object` is `link` with the directory modes of a Nix store. */
+type How = 'link' | 'object' | 'writable' | 'copy'
+
+interface TreesOptions {
+  readonly directory: string
+  readonly entriesMax?: number
+  readonly bytesMax?: number
+  /** The identity of builds, on a machine whose sandbox can mount overlays. */
+  readonly writableBy?: { readonly uid: number; readonly gid: number } | undefined
+}
+
+interface Materialised {
+  /** A read-only file, or a directory of hard links: only to be mounted read-only. */
+  readonly path: string
+  /** The path may go away from now on. Idempotent. */
+  release(): void
+}
+
+export interface MaterialisedTrees extends AsyncDisposable {
+  /** Everything must be in the store. Throws MESH0501 for what is not, MESH0503 for a full disk. */
+  acquire(entry: MountableEntry, how?: 'link' | 'object'): Promise<Materialised>
+  /** Whether `acquireWritable` may be called. */
+  readonly hasWritable: boolean
+  /** Like `acquire`, with files that belong to the build and have writable modes: only to be the lower layer of an overlay. */
+  acquireWritable(entry: DirEntry): Promise<Materialised>
+  /** Removes all that nobody uses: their links keep evicted blobs on the disk. */
+  trim(): Promise<void>
+  /**
+   * To be called when a blob of the store was damaged: existing trees may have a link to it and are not given to new
+   * builds.
+   */
+  distrust(): void
+  /** Real copies at `path`, which must not exist; for builds without a sandbox. After a failure the caller removes what there is. */
+  copyOut(entry: Entry, path: string): Promise<void>
+}
+
+/** Takes `directory` for itself, and empties it. It is on the file system of the store, for hard links. */
+export async function openMaterialised(
+  deps: TreesDeps,
+  options: TreesOptions,
+): Promise<MaterialisedTrees> {
+  const trees = new Trees(deps, options)
+  await trees.clear()
+  return trees
+}
+
+interface TreesDeps {
+  readonly clock: Clock
+  readonly store: BlobStore
+  readonly log: Logger
+  readonly workers?: FileWorkers
+}
+
+interface KeptTree {
+  readonly path: string
+  readonly madeAtMs: number
+  readonly entryCount: number
+  readonly bytes: number
+  useCount: number
+}
+
+class Trees implements MaterialisedTrees {
+  readonly #clock: Clock
+  readonly #store: BlobStore
+  readonly #log: Logger
+  readonly #workers: FileWorkers
+  readonly #directory: string
+  readonly #entriesMax: number
+  readonly #bytesMax: number
+  readonly #writableBy: TreesOptions['writableBy']
+  readonly #pool: CopyPool
+  /** By `keyOf`; least recently used first. */
+  readonly #kept = new Map<string, KeptTree>()
+  readonly #making = new Map<string, Promise<KeptTree>>()
+  #entryCount = 0
+  #bytes = 0
+  #temporaries = 0
+  #distrustCount = 0
+  #removing: Promise<void> = Promise.resolve()
+
+  constructor(deps: TreesDeps, options: TreesOptions) {
+    this.#writableBy = options.writableBy
+    this.#pool = new CopyPool({
+      clock: deps.clock,
+      newPath: () => this.#newTemporary(),
+      remove: (path) => this.#discard(path),
+    })
+    this.#clock = deps.clock
+    this.#store = deps.store
+    this.#log = deps.log
+    this.#workers = deps.workers ?? inlineFileWorkers()
+    this.#directory = options.directory
+    this.#entriesMax = options.entriesMax ?? KEPT_ENTRIES_MAX
+    this.#bytesMax = options.bytesMax ?? KEPT_BYTES_MAX
+  }
+
+  async clear(): Promise<void> {
+    await mkdir(this.#directory, { recursive: true, mode: 0o755 })
+    // What an earlier process left goes in the background: it may be a million links.
+    const stale = join(this.#directory, 'stale')
+    if (!(await isGone(stale))) await runJob(this.#workers, 'remove-tree', stale)
+    const left: string[] = []
+    for (const name of ['tree', 'tmp'])
+      if (!(await isGone(join(this.#directory, name)))) left.push(name)
+    if (left.length > 0) await mkdir(stale)
+    for (const name of left) await rename(join(this.#directory, name), join(stale, name))
+    for (const name of ['tree', 'tmp']) await mkdir(join(this.#directory, name))
+    if (left.length > 0) this.#remove(stale)
+  }
+
+  async acquire(entry: MountableEntry, how: 'link' | 'object' = 'link'): Promise<Materialised> {
+    if (entry.kind === 'file') {
+      const path = await this.#store.pathOf(entry.digest, entry.executable)
+      if (path === undefined) throw missing(entry)
+      return { path, release: () => undefined }
+    }
+    return await this.#acquire(entry, how)
+  }
+
+  get hasWritable(): boolean {
+    return this.#writableBy !== undefined
+  }
+
+  acquireWritable(entry: DirEntry): Promise<Materialised> {
+    return this.#acquire(entry, 'writable')
+  }
+
+  async #acquire(entry: DirEntry, how: How): Promise<Materialised> {
+    const key = keyOf(entry, how)
+    let tree = this.#kept.get(key)
+    if (tree !== undefined && this.#clock.nowMs() - tree.madeAtMs >= TREE_BELIEVED_MS) {
+      this.#forget(key, tree)
+      tree = undefined
+    }
+    // Again when it was evicted between its making and our turn.
+    while (tree === undefined || this.#kept.get(key) !== tree) tree = await this.#make(entry, how)
+    tree.useCount++
+    this.#kept.delete(key)
+    this.#kept.set(key, tree)
+    let isReleased = false
+    return {
+      path: tree.path,
+      release: () => {
+        if (isReleased) return
+        isReleased = true
+        tree.useCount--
+        if (this.#kept.get(key) !== tree) this.#removeUnused(tree)
+        this.#evict()
+      },
+    }
+  }
+
+  async #make(entry: DirEntry, how: How): Promise<KeptTree> {
+    const key = keyOf(entry, how)
+    const existing = this.#making.get(key)
+    if (existing !== undefined) return existing
+    const making = this.#makeTree(entry, how).finally(() => this.#making.delete(key))
+    this.#making.set(key, making)
+    return making
+  }
+
+  async #makeTree(entry: DirEntry, how: How): Promise<KeptTree> {
+    const key = keyOf(entry, how)
+    const temporary = this.#newTemporary()
+    // The path is new each time: a tree that is no longer given out may still be in use.
+    const path = join(this.#directory, 'tree', `${key}.${this.#temporaries}`)
+    const madeAtMs = this.#clock.nowMs()
+    const distrustCount = this.#distrustCount
+    try {
+      const { entryCount, bytes } = await this.#lay(entry, temporary, how)
+      moveTree(temporary, path)
+      const tree = { path, madeAtMs, entryCount, bytes, useCount: 0 }
+      this.#entryCount += tree.entryCount
+      this.#bytes += tree.bytes
+      this.#kept.set(key, tree)
+      // A blob was found damaged while the tree was made, and the tree may have a link to it.
+      if (this.#distrustCount !== distrustCount) this.#forget(key, tree)
+      return tree
+    } catch (error) {
+      await runJob(this.#workers, 'remove-tree', temporary)
+      throw diskError(error, this.#directory)
+    }
+  }
+
+  /** The directory and all that is in it, level by level. After a failure the caller removes what there is. */
+  async #lay(ref: BlobRef, path: string, how: How): Promise<LaidTree> {
+    mkdirSync(path, { mode: 0o700 })
+    const tree: LaidTree = { entryCount: 0, bytes: 0 }
+    const equal = new EqualFiles()
+    let level: LaidOut['below'] = [{ path, ref }]
+    for (let depth = 0; level.length > 0; depth++) {
+      if (depth >= TREE_DEPTH_MAX)
+        throw new MeshError('MESH0210', `${path} lies deeper than ${TREE_DEPTH_MAX} directories`)
+      const made = await mapLimited(inBatches(level), JOBS_AT_ONCE, (batch) =>
+        this.#layBatch(batch, how, equal),
+      )
+      for (const { entryCount, bytes } of made) {
+        tree.entryCount += entryCount
+        tree.bytes += bytes
+      }
+      level = made.flatMap(({ below }) => below)
+    }
+    return tree
+  }
+
+  async #layBatch(batch: LaidOut['below'], how: How, equal: EqualFiles): Promise<LaidOut> {
+    const directories: LaidDirectory[] = []
+    for (const { path, ref } of batch) {
+      const tree = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
+      if (tree === undefined) throw missing(ref)
+      directories.push({ path, tree })
+    }
+    const owner = how === 'writable' ? this.#writableBy : undefined
+    const input: LayInput = {
+      directories,
+      how: how === 'copy' ? 'copy' : 'link',
+      timeSeconds: owner === undefined ? FILE_TIME_SECONDS : WRITABLE_TIME_SECONDS,
+      directoryMode: how === 'object' ? 0o555 : undefined,
+      writable: owner && { ...owner, pool: this.#pool.open() },
+    }
+    const listingBytes = batch.reduce((sum, { ref }) => sum + ref.size, 0)
+    const isFew = (how === 'link' || how === 'object') && listingBytes <= LINKED_HERE_BYTES_MAX
+    const workers = isFew ? inlineFileWorkers() : this.#workers
+    const workBytes =
+      how === 'link' || how === 'object' ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
+    const job = workers.start('lay-directories', input, workBytes)
+    try {
+      let step = await job.next()
+      while (step.kind === 'part')
+        step = await job.next(await this.#sourcesOf(step.part.files, equal))
+      this.#pool.added(step.result.pooled)
+      return step.result
+    } catch (error) {
+      // One that is gone although it was there twice: somebody evicts as fast as we ask.
+      throw hasCode(error, 'ENOENT') ? new MeshError('MESH0501', messageOf(error)) : error
+    } finally {
+      await job.stop()
+    }
+  }
+
+  async #sourcesOf(files: readonly FileEntry[], equal: EqualFiles): Promise<LaySource[]> {
+    const sources: LaySource[] = []
+    for (const [at, file] of files.entries()) {
+      if (at % PATHS_PER_TURN === PATHS_PER_TURN - 1) await nextTurn()
+      sources.push({ path: await this.#pathOf(file), isCopied: equal.needsCopy(file) })
+    }
+    return sources
+  }
+
+  async #pathOf(file: FileEntry): Promise<string> {
+    const path = await this.#store.pathOf(file.digest, file.executable)
+    if (path === undefined) throw missing(file)
+    return path
+  }
+
+  async copyOut(entry: Entry, path: string): Promise<void> {
+    try {
+      switch (entry.kind) {
+        case 'dir':
+          await this.#lay(entry, path, 'copy')
+          return
+        case 'symlink':
+          await symlink(entry.target, path)
+          return
+        case 'file':
+          await copyFile(await this.#pathOf(entry), path, CLONE)
+          await chmod(path, entry.executable ? 0o755 : 0o644)
+          await utimes(path, FILE_TIME_SECONDS, FILE_TIME_SECONDS)
+      }
+    } catch (error) {
+      throw diskError(error, path)
+    }
+  }
+
+  #newTemporary(): string {
+    return join(this.#directory, 'tmp', String(++this.#temporaries))
+  }
+
+  trim(): Promise<void> {
+    this.#evict({ entries: 0, bytes: 0 })
+    this.#pool.clear()
+    return this.#removing
+  }
+
+  /** Removes unused trees, least recently used first, while there are more. */
+  #evict(max = { entries: this.#entriesMax, bytes: this.#bytesMax }): void {
+    for (const [key, tree] of this.#kept) {
+      if (this.#entryCount <= max.entries && this.#bytes <= max.bytes) return
+      if (tree.useCount === 0) this.#forget(key, tree)
+    }
+  }
+
+  distrust(): void {
+    this.#distrustCount++
+    this.#pool.clear()
+    for (const [key, tree] of this.#kept) this.#forget(key, tree)
+  }
+
+  /** New builds do not get this tree any more; builds that use it keep it. */
+  #forget(key: string, tree: KeptTree): void {
+    this.#kept.delete(key)
+    this.#entryCount -= tree.entryCount
+    this.#bytes -= tree.bytes
+    this.#removeUnused(tree)
+  }
+
+  #removeUnused(tree: KeptTree): void {
+    if (tree.useCount === 0) this.#discard(tree.path)
+  }
+
+  #discard(path: string): void {
+    const temporary = this.#newTemporary()
+    moveTree(path, temporary)
+    this.#remove(temporary)
+  }
+
+  /** One after the other, so that removing never takes all threads. */
+  #remove(path: string): void {
+    this.#removing = this.#removing
+      .then(() => runJob(this.#workers, 'remove-tree', path))
+      .catch((error: unknown) => this.#log.warn({ err: error, path }, 'old tree not removed'))
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled(this.#making.values())
+    await this.#removing
+  }
+}
+
+const keyOf = ({ digest }: DirEntry, how: How): string =>
+  how === 'link' ? digest : `${digest}.${how}`
+
+/** Only root can move a read-only directory to another parent, since that changes its `..`. */
+function moveTree(from: string, to: string): void {
+  try {
+    renameSync(from, to)
+  } catch (error) {
+    if (!hasCode(error, 'EACCES')) throw error
+    chmodSync(from, 0o755)
+    renameSync(from, to)
+    chmodSync(to, 0o555)
+  }
+}
+
+interface LaidTree {
+  entryCount: number
+  bytes: number
+}
+
+/** Removes an empty directory; false where there is one that is not empty. */
+async function isGone(path: string): Promise<boolean> {
+  try {
+    await rmdir(path)
+    return true
+  } catch (error) {
+    if (hasCode(error, 'ENOENT')) return true
+    if (hasCode(error, 'ENOTEMPTY', 'EEXIST')) return false
+    throw error
+  }
+}
+
+function inBatches(directories: LaidOut['below']): LaidOut['below'][] {
+  const batches: LaidOut['below'][number][][] = []
+  let batch: LaidOut['below'][number][] = []
+  let listingBytes = 0
+  for (const directory of directories) {
+    if (batch.length >= DIRECTORIES_PER_JOB || listingBytes >= LISTING_BYTES_PER_JOB) {
+      batches.push(batch)
+      batch = []
+      listingBytes = 0
+    }
+    batch.push(directory)
+    listingBytes += directory.ref.size
+  }
+  if (batch.length > 0) batches.push(batch)
+  return batches
+}
+
+function missing(ref: BlobRef): MeshError {
+  return new MeshError(
+    'MESH0501',
+    `${cidOf(ref.digest)} (${ref.size} bytes) is not in the store of this node`,
+    {
+      where: cidOf(ref.digest),
+    },
+  )
+}

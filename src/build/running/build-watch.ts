@@ -1,0 +1,105 @@
+/**
+ * Looks at a running build now and then for what nothing tells of by itself: how much disk it takes, how
+ * large its outputs have become, and whether it was refused a process.
+ */
+import type { Clock, Timer } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import { beginOf, readDiskUse, type DiskUse } from './disk-use.ts'
+import type { BuildEnd } from '../executor/executor-protocol.ts'
+import type { BuildGroup } from '../cgroups/build-group.ts'
+
+const LOOK_MS = 1000
+/** Reading the directories takes at most this part of the time, however many files there are. */
+const LOOK_SHARE = 0.1
+
+interface WatchedLimits {
+  readonly processesMax: number
+  readonly maxOutputBytes?: number | undefined
+  readonly diskBytes?: number | undefined
+}
+
+export class BuildWatch {
+  readonly #clock: Clock
+  readonly #directory: string
+  readonly #group: Pick<BuildGroup, 'refused'>
+  readonly #limits: () => WatchedLimits
+  readonly #onEnd: (end: BuildEnd) => void
+  readonly #beganAtMs: number
+  #timer: Timer | undefined
+  #diskDueMs = 0
+  #isOver = false
+
+  /** `limits` is asked at each look; `onEnd` is called with the limit that was reached. */
+  constructor(
+    deps: { readonly clock: Clock; readonly group: Pick<BuildGroup, 'refused'> },
+    directory: string,
+    limits: () => WatchedLimits,
+    onEnd: (end: BuildEnd) => void,
+  ) {
+    this.#clock = deps.clock
+    this.#group = deps.group
+    this.#directory = directory
+    this.#beganAtMs = beginOf(directory)
+    this.#limits = limits
+    this.#onEnd = onEnd
+  }
+
+  start(): void {
+    this.#timer = this.#clock.setTimer(LOOK_MS, () => this.#look())
+  }
+
+  /** The last look, once no process of the build is alive: what it took, and the limit that it reached unseen. */
+  async finish(): Promise<{ readonly use: DiskUse; readonly end: BuildEnd | undefined }> {
+    this.#stop()
+    const use = await this.#readDisk()
+    return { use, end: this.#judgeProcesses() ?? this.#judgeDisk(use) }
+  }
+
+  #stop(): void {
+    this.#isOver = true
+    this.#timer?.cancel()
+  }
+
+  #end(end: BuildEnd | undefined): void {
+    if (end === undefined || this.#isOver) return
+    this.#stop()
+    this.#onEnd(end)
+  }
+
+  /** A fork bomb is found at the next look, however long the directories take. */
+  #look(): void {
+    this.start()
+    this.#end(this.#judgeProcesses())
+    if (!this.#isOver && this.#clock.nowMs() >= this.#diskDueMs) void this.#lookAtDisk()
+  }
+
+  async #lookAtDisk(): Promise<void> {
+    const beganAtMs = this.#clock.nowMs()
+    this.#diskDueMs = Number.POSITIVE_INFINITY
+    try {
+      this.#end(this.#judgeDisk(await this.#readDisk(() => this.#isOver)))
+    } catch (error) {
+      this.#end({ kind: 'infrastructure', message: `looking at its disk: ${messageOf(error)}` })
+    }
+    this.#diskDueMs = beganAtMs + (this.#clock.nowMs() - beganAtMs) / LOOK_SHARE
+  }
+
+  #readDisk(isOver = () => false): Promise<DiskUse> {
+    return readDiskUse(this.#directory, { beganAtMs: this.#beganAtMs, isOver })
+  }
+
+  /** A refused process counts also where the build got by without it: it would not everywhere. */
+  #judgeProcesses(): BuildEnd | undefined {
+    if (this.#group.refused === 0) return undefined
+    return { kind: 'limit', limit: 'processes', value: this.#limits().processesMax }
+  }
+
+  #judgeDisk({ bytes, outputBytes }: DiskUse): BuildEnd | undefined {
+    const { maxOutputBytes, diskBytes } = this.#limits()
+    if (maxOutputBytes !== undefined && outputBytes > maxOutputBytes)
+      return { kind: 'limit', limit: 'output', value: maxOutputBytes }
+    if (diskBytes !== undefined && Math.max(bytes, outputBytes) > diskBytes)
+      return { kind: 'limit', limit: 'disk', value: diskBytes }
+    return undefined
+  }
+}

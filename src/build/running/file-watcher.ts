@@ -1,0 +1,78 @@
+/** Runs sandbox/file-watcher.c over the files of the host that a build without an image can read. */
+import { realpathSync, statSync } from 'node:fs'
+import { createInterface } from 'node:readline'
+import { ifThere } from '../../io/fs/if-there.ts'
+import { STORES } from '../../nix/store-path.ts'
+import { sha256, type Digest } from '../../wire/digest.ts'
+import { helperProgram } from '../sandbox/helper-program.ts'
+import { hostMounts } from '../sandbox/sandbox-layout.ts'
+import { prepareDirectory } from '../sandbox/sandbox.ts'
+import { spawnPiped } from '../../io/process/spawn-piped.ts'
+
+export interface Scan {
+  /** Of the name, type, mode, size and times of every file. */
+  readonly digest: Digest
+  /** The latest change of any file or directory. */
+  readonly newestWallMs: number
+  /** Directories whose changes only the next scan finds. */
+  readonly unwatchedCount: number
+}
+
+export interface WatcherListener {
+  /** Called at most once between two scans. A scan that is under way may have missed the change. */
+  changed(path: string): void
+  scanned(scan: Scan): void
+  /** The program has ended by itself. */
+  ended(reason: string): void
+}
+
+export interface FileWatcher extends Disposable {
+  scan(): void
+}
+
+/** `data` is the data directory. Rejects where the helper program cannot be had. */
+export async function startFileWatcher(
+  { data, ignored }: { readonly data: string; readonly ignored: readonly string[] },
+  listener: WatcherListener,
+): Promise<FileWatcher> {
+  const program = await helperProgram(await prepareDirectory(data))
+  const mounts = hostMounts()
+  // An object in a store of Nix or Guix never changes: its path, which is in the table of mounts, stands for it.
+  const roots = mounts
+    .filter(({ kind, from }) => kind !== 'link' && !STORES.some((store) => from.startsWith(store)))
+    .map(({ from }) => from)
+  const skipped = [data, ...ignored].map((path) => ifThere(() => realpathSync(path)) ?? path)
+  const args = [
+    String(Math.floor(statSync('/').birthtimeMs / 1000)),
+    ...roots.map((path) => `+${path}`),
+    ...skipped.map((path) => `-${path}`),
+  ]
+  const child = spawnPiped(program, args, {
+    env: { MESH_WATCHER: '1' },
+    // ^C in the terminal of the daemon must not end the watcher while builds still finish.
+    detached: true,
+  })
+  const lines = createInterface({ input: child.stdout })
+  lines.on('line', (line) => {
+    const [kind, sum, newest, unwatched] = line.split(' ')
+    if (kind === 'changed') listener.changed(line.slice('changed '.length))
+    else
+      listener.scanned({
+        digest: sha256(JSON.stringify([mounts, sum])),
+        newestWallMs: Number(newest),
+        unwatchedCount: Number(unwatched),
+      })
+  })
+  let isOver = false
+  const end = (reason?: string): void => {
+    if (isOver) return
+    isOver = true
+    lines.removeAllListeners('line')
+    child.kill('SIGKILL')
+    if (reason !== undefined) listener.ended(reason)
+  }
+  for (const source of [child, child.stdin, lines])
+    source.on('error', ({ message }: Error) => end(message))
+  child.on('exit', (code, signal) => end(`it ended with ${signal ?? code}`))
+  return { scan: () => void child.stdin.write('s'), [Symbol.dispose]: () => end() }
+}

@@ -1,0 +1,53 @@
+/**
+ * The command that starts a plain build: a shell waits until it is in the control groups of the build, if there are
+ * any, and then becomes the build. A build that started at once could leave processes outside of them.
+ */
+import { existsSync } from 'node:fs'
+import { findProgram } from '../../io/fs/find-program.ts'
+import { plainPath } from '../attempt/attempt-directory.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
+import { DIRECTORY_VARIABLE } from '../executor/leftovers.ts'
+import { BUILD_PATH } from '../../wire/action.ts'
+import { buildPath } from '../host/tool-path.ts'
+
+const ENV = '/usr/bin/env'
+const SHELL = '/bin/sh'
+/**
+ * The shell waits for a line on descriptor 3 and then executes `env`, so that the build inherits no variable of the
+ * shell. Node has raised the limit of open files to the maximum; programs that use select() or close all descriptors
+ * rely on the usual limit of 1024.
+ */
+const GATE = `read -r go <&3 || exit 125; exec 3<&-; ulimit -Sn 1024 2>/dev/null; exec ${ENV} -i "$@"`
+
+export interface PlainBuild {
+  readonly builder: string
+  readonly args: readonly string[]
+  readonly env: Readonly<Record<string, string>>
+  readonly cwd: string
+}
+
+/** The paths of its directory stand in the place of those below `/build`. `jobEnv` is set where the derivation sets nothing. */
+export function plainBuildOf(spec: BuildSpec, jobEnv: PlainBuild['env'] = {}): PlainBuild {
+  const [builder = '', ...args] = spec.argv
+  const env: Record<string, string> = { [DIRECTORY_VARIABLE]: spec.directory, ...jobEnv }
+  for (const [name, value] of Object.entries(spec.env))
+    env[name] = plainPath(spec, value).replaceAll(':/build/in/', () => `:${spec.directory}/in/`)
+  if (env['PATH'] === BUILD_PATH) env['PATH'] = buildPath()
+  return { builder: plainPath(spec, builder), args, env, cwd: plainPath(spec, spec.cwd) }
+}
+
+/** The path of its builder. Throws ENOENT or EACCES for one that cannot be started. */
+export const programOf = ({ builder, env, cwd }: PlainBuild): string =>
+  findProgram(builder, { path: env['PATH'] ?? buildPath(), cwd })
+
+/** Undefined where it can only be started at once. Throws ENOENT or EACCES for a builder that cannot be. */
+export function gatedCommand(
+  build: PlainBuild,
+): { readonly command: string; readonly args: readonly string[] } | undefined {
+  if (!existsSync(ENV) || !existsSync(SHELL)) return undefined
+  const program = programOf(build)
+  // It would be taken for a variable.
+  if (program.includes('=')) return undefined
+  const variables = Object.entries(build.env).map(([name, value]) => `${name}=${value}`)
+  return { command: SHELL, args: ['-c', GATE, 'sh', ...variables, program, ...build.args] }
+}

@@ -1,0 +1,275 @@
+/**
+ * One build in the executor process: its directory, its walls, its log, its limits, and its end, each of them
+ * a part in `running/`. What is here is their order, and why the build ended: the first reason counts.
+ */
+import { join } from 'node:path'
+import type { Clock } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import { copyInputs, makeAttemptDirectory, takeOwnership } from '../attempt/attempt-directory.ts'
+import { writeCredentials } from '../credentials/credential-files.ts'
+import type {
+  BuildEnd,
+  BuildLimits,
+  BuildOutcome,
+  BuildSpec,
+  SandboxChoice,
+} from '../executor/executor-protocol.ts'
+import type { BuildGroup } from '../cgroups/build-group.ts'
+import type { ExecutorGroups } from '../cgroups/executor-groups.ts'
+import type { BuildJobs } from '../jobserver/build-jobs.ts'
+import type { PipePool } from '../executor/pipe-pool.ts'
+import {
+  NO_USAGE,
+  startFailure,
+  type BuildLaunch,
+  type BuildProcess,
+  type BuildRun,
+} from './build-process.ts'
+import { BuildSignals } from './build-signals.ts'
+import { FatalLines } from './fatal-lines.ts'
+import { openLaunch } from './open-launch.ts'
+import { Processors } from './processors.ts'
+import { TimeLimits } from './time-limits.ts'
+import { BuildMeter } from './build-meter.ts'
+import type { HostLayout } from '../sandbox/sandbox-layout.ts'
+import type { Spares } from '../executor/spares.ts'
+import type { Spawner } from '../spawner/spawner.ts'
+
+export interface BuildDeps {
+  readonly clock: Clock
+  readonly pipes: PipePool
+  readonly sandbox: SandboxChoice
+  readonly layout: HostLayout
+  /** Gives the spawner that is running; left out where this process starts the builds itself. */
+  readonly spawner?: (() => Spawner) | undefined
+  /** Left out where builds are told of no number. */
+  readonly jobs?: BuildJobs
+  /** Left out where nothing need be measured or limited. */
+  readonly groups?: ExecutorGroups
+  readonly spareGroups?: Spares<BuildGroup>
+  /** Where it is written down what runs, for whoever comes after us; left out where nobody does. */
+  readonly dataDirectory?: string
+}
+
+export class RunningBuild {
+  /** Never rejects. */
+  readonly outcome: Promise<BuildOutcome>
+  readonly #deps: BuildDeps
+  readonly #spec: BuildSpec
+  readonly #onLog: (sizeBytes: number) => void
+  readonly #time: TimeLimits
+  /** Undefined for a build that is told of no number. */
+  readonly #processors: Processors | undefined
+  #limits: BuildLimits
+  #output: BuildLaunch | undefined
+  readonly #fatalLines: FatalLines
+  #meter: BuildMeter | undefined
+  /** From its first process to the end of that. */
+  #signals: BuildSignals | undefined
+  /** What was asked for last, also before there was anything to stop. */
+  #isFrozen = false
+  #killedBy: BuildEnd | undefined
+  #isOver = false
+
+  constructor(deps: BuildDeps, spec: BuildSpec, onLog: (sizeBytes: number) => void) {
+    this.#deps = deps
+    this.#spec = spec
+    this.#onLog = onLog
+    this.#limits = spec.limits
+    this.#fatalLines = new FatalLines(
+      join(spec.directory, 'log'),
+      () => this.#limits.fatal ?? [],
+      (line) => this.#kill({ kind: 'limit', limit: 'fatal', line }),
+    )
+    this.#time = new TimeLimits(deps.clock, spec.limits, (end) => this.#kill(end))
+    if (spec.jobs !== undefined)
+      this.#processors = new Processors(spec.directory, spec.jobs, { isHard: spec.isHard === true })
+    this.outcome = this.#run()
+  }
+
+  cancel(): void {
+    if (!this.#isOver) this.#kill({ kind: 'cancelled' })
+  }
+
+  setLimits(limits: BuildLimits): void {
+    this.#limits = limits
+    this.#time.set(limits)
+    this.#output?.limit(limits.maxLogBytes)
+  }
+
+  setJobs(jobs: number, isHard?: boolean): void {
+    this.#processors?.set(jobs, isHard)
+    // Before there is a process there may be no directory yet; it is told the last number then.
+    if (this.#signals !== undefined) this.#tellJobs()
+  }
+
+  /** Stops all of it where it stands, or lets it go on. Its limits of time stand still meanwhile. */
+  freeze(isFrozen: boolean): void {
+    this.#isFrozen = isFrozen
+    if (this.#signals === undefined || this.#killedBy !== undefined) return
+    if (isFrozen === this.#time.isStopped) return
+    if (isFrozen) {
+      this.#signals.stop()
+      this.#output?.note('note: it stands still, for its machine has no processor for it now\n')
+      this.#time.stop()
+    } else {
+      this.#signals.goOn()
+      this.#output?.note('note: it goes on\n')
+      this.#time.goOn()
+    }
+  }
+
+  async #run(): Promise<BuildOutcome> {
+    let ran: BuildRun
+    try {
+      ran = await this.#runLogged()
+    } catch (error) {
+      const message = `attempt ${this.#spec.attempt}: ${messageOf(error)}`
+      ran = { end: { kind: 'infrastructure', message }, usage: NO_USAGE }
+    }
+    const wallMs = this.#time.elapsedMs
+    const { memory, diskBytes } = (await this.#meter?.end({ hasEndedItself: false })) ?? {}
+    return {
+      end: ran.end,
+      usage: { wallMs, ...ran.usage },
+      logBytes: this.#output?.sizeBytes ?? 0,
+      memory,
+      diskBytes,
+    }
+  }
+
+  /** With its log closed and its jobserver gone at the end, however that comes. */
+  async #runLogged(): Promise<BuildRun> {
+    const { credentials, isolation } = this.#spec
+    await using output = await openLaunch(this.#deps, this.#spec, {
+      onOutput: () => this.#time.heard(),
+      onGrowth: (sizeBytes) => {
+        this.#onLog(sizeBytes)
+        this.#fatalLines.grown()
+      },
+      onEnd: (end) => this.#kill(end),
+    })
+    this.#output = output
+    output.limit(this.#limits.maxLogBytes)
+    try {
+      await this.#prepare(output)
+      const isPlain = isolation === 'host'
+      await using files = isPlain && credentials ? await writeCredentials(this.#spec) : undefined
+      void files
+      return await this.#execute(output)
+    } finally {
+      await this.#processors?.end()
+    }
+  }
+
+  async #prepare(output: BuildLaunch): Promise<void> {
+    const { layout, sandbox, jobs } = this.#deps
+    const isPlain = this.#spec.isolation === 'host'
+    makeAttemptDirectory(this.#spec, isPlain ? undefined : layout)
+    if (isPlain) await copyInputs(this.#spec)
+    const isScript = !isPlain && sandbox.method !== 'helper'
+    const problem = await this.#processors?.open(
+      // Builders of Nix and Guix get no jobserver: their outputs may depend on nothing of the machine.
+      this.#spec.store === undefined ? jobs : undefined,
+      this.#spec,
+      { isScript },
+    )
+    if (problem !== undefined) output.note(`note: ${problem}\n`)
+  }
+
+  async #execute(output: BuildLaunch): Promise<BuildRun> {
+    this.#meter = this.#openMeter()
+    let started: BuildProcess | undefined
+    try {
+      const { control } = this.#processors ?? {}
+      const { group } = this.#meter ?? {}
+      if (this.#killedBy === undefined) started = await output.start({ control, group })
+    } catch (error) {
+      this.#killedBy ??= startFailure(this.#spec, error)
+    }
+    if (started === undefined) {
+      await output.drain()
+      return { end: this.#killedBy ?? { kind: 'cancelled' }, usage: NO_USAGE }
+    }
+    this.#release(started)
+    if (started.pid !== undefined) this.#begin(started.pid, started, output)
+    const ended = await started.ended
+    if (ended.error !== undefined) this.#killedBy ??= startFailure(this.#spec, ended.error)
+    await this.#clear({ isReaped: ended.code !== null || ended.signal !== null })
+    await output.drain()
+    await this.#fatalLines.end()
+    const ownerRuns = this.#spec.store !== undefined
+    await takeOwnership(join(this.#spec.directory, 'out'), { ownerRuns })
+    const hasEndedItself = this.#killedBy === undefined && ended.code === 0
+    const measured = await this.#meter?.end({ hasEndedItself })
+    this.#killedBy ??= measured?.reached
+    const { end, usage } = started.judge(ended, output.stderrTail)
+    return { end: this.#killedBy ?? end, usage }
+  }
+
+  #openMeter(): BuildMeter | undefined {
+    const { clock, groups, spareGroups, dataDirectory } = this.#deps
+    if (groups === undefined) return undefined
+    const meter = new BuildMeter({ clock, groups, spareGroups, dataDirectory }, this.#spec, {
+      limits: () => this.#limits,
+      onEnd: (end) => this.#kill(end),
+    })
+    this.#processors?.limit(meter.group)
+    return meter
+  }
+
+  /** What cannot be limited, or found again after us, does not become the build. */
+  #release({ pid, release, isGrouped = false }: BuildProcess): void {
+    try {
+      if (pid !== undefined) this.#meter?.begin(pid, { isGrouped })
+      release()
+    } catch (error) {
+      this.#killedBy ??= {
+        kind: 'infrastructure',
+        message: `starting the build: ${messageOf(error)}`,
+      }
+    }
+  }
+
+  /** It has a process: what was asked for meanwhile is done now. */
+  #begin(pid: number, { isInit = false }: BuildProcess, output: BuildLaunch): void {
+    const { clock } = this.#deps
+    this.#signals = new BuildSignals(clock, this.#spec, { pid, isInit, group: this.#meter?.group })
+    this.#processors?.begin(pid, (line) => output.note(line))
+    this.#tellJobs()
+    if (this.#isFrozen) this.freeze(true)
+    this.#time.start()
+    if (this.#killedBy !== undefined) this.#signals.kill()
+  }
+
+  /** Its first process is gone: so is the build. */
+  async #clear(end: { readonly isReaped: boolean }): Promise<void> {
+    this.#isOver = true
+    this.#time.end()
+    const signals = this.#signals
+    this.#signals = undefined
+    const left = (await signals?.killLeft(end)) ?? 0
+    if (left > 0)
+      this.#killedBy ??= {
+        kind: 'infrastructure',
+        message: `${left} processes of the build cannot be killed`,
+      }
+  }
+
+  #tellJobs(): void {
+    try {
+      this.#processors?.tell()
+    } catch (error) {
+      this.#kill({
+        kind: 'infrastructure',
+        message: `telling it how many processors it has: ${messageOf(error)}`,
+      })
+    }
+  }
+
+  #kill(end: BuildEnd): void {
+    if (this.#killedBy !== undefined) return
+    this.#killedBy = end
+    this.#signals?.kill()
+  }
+}

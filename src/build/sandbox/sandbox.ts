@@ -1,0 +1,148 @@
+/**
+ * Finds the strongest sandbox that this machine can give, and proves it with a trial build.
+ *
+ * Nothing is concluded from versions or settings: kernels, containers and security modules forbid
+ * namespaces in too many ways. What ran the trial works; what did not is told with its exact error.
+ */
+import { chmod, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
+import { basename, join } from 'node:path'
+import { messageOf } from '../../base/errors.ts'
+import { removeTree } from '../../files/threads/remove-job.ts'
+import {
+  FORBIDDEN,
+  type BuildOutcome,
+  type BuildSpec,
+  type SandboxChoice,
+  type SandboxForbid,
+} from '../executor/executor-protocol.ts'
+import { HELPER_SOURCE, helperProgram } from './helper-program.ts'
+import { systemOfKernel } from '../probe/systems.ts'
+import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../probe/trial-program.ts'
+import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
+import { BUILD_PATH } from '../../wire/action.ts'
+import { findTool } from '../host/tool-path.ts'
+
+const TRIAL_MS = 20_000
+const UNFILTERED_EXIT = 6
+/**
+ * Exits 0 only where the identity is right, and neither the tools nor the root can be written; with
+ * UNFILTERED_EXIT where all that is so and no system call is refused.
+ */
+const TRIAL = `[ "$(id -u)" = 1000 ] || exit 2
+if (: > /usr/.mesh) 2>/dev/null || (: > /.mesh) 2>/dev/null; then exit 3; fi
+[ ! -e /root/. ] && [ ! -e /home ] || exit 4
+echo yes > /build/out/out || exit 5
+if chmod 4755 /build/out/out 2>/dev/null; then exit ${UNFILTERED_EXIT}; fi`
+
+/** Where the sandbox keeps its own files below the data directory. */
+export const sandboxDirectory = (dataDirectory: string): string => join(dataDirectory, 'sandbox')
+
+/** Makes it, for nobody else to look into. */
+export async function prepareDirectory(dataDirectory: string): Promise<string> {
+  const directory = sandboxDirectory(dataDirectory)
+  await mkdir(directory, { recursive: true, mode: 0o700 })
+  return directory
+}
+
+/** Removes what a killed executor left of its temporary files. Only one executor works in a data directory. */
+export async function removeStale(dataDirectory: string): Promise<void> {
+  const directory = await prepareDirectory(dataDirectory)
+  for (const name of await readdir(directory))
+    if (/^(?:pipes|trial|compile|etc)-/.test(name)) await removeTree(join(directory, name))
+}
+
+/** `directory` is that of the sandbox. */
+export async function probeSandbox(
+  deps: Omit<TrialDeps, 'sandbox'>,
+  { directory, forbid }: { readonly directory: string; readonly forbid?: SandboxForbid },
+): Promise<SandboxChoice> {
+  const reasons: string[] = []
+  for (const method of ['helper', 'bwrap', 'unshare'] as const) {
+    if (forbid?.includes(method)) {
+      reasons.push(`${method}: ${FORBIDDEN}`)
+      continue
+    }
+    try {
+      const program = method === 'helper' ? await helperProgram(directory) : findTool(method)
+      if (program === undefined) {
+        reasons.push(`${method}: ${method} is not installed`)
+        continue
+      }
+      const choice = { method, program, reasons }
+      const trial = { ...deps, sandbox: choice }
+      const trials = [tryOut(trial, directory), problemOfImages(trial, directory)] as const
+      // Both trials have to end before the next method is tried, also where one fails.
+      await Promise.allSettled(trials)
+      const [isFiltered, imageProblem] = await Promise.all(trials)
+      return { ...choice, isFiltered, imageProblem }
+    } catch (error) {
+      reasons.push(
+        `${method}: ${messageOf(error)
+          .trim()
+          .replaceAll(/\s*\n\s*/g, '; ')}`,
+      )
+    }
+  }
+  return { method: 'none', program: '', reasons, imageProblem: 'there is no sandbox' }
+}
+
+/** Enters an image that has one program; undefined where it ran. */
+async function problemOfImages(deps: TrialDeps, directory: string): Promise<string | undefined> {
+  if (deps.sandbox.method !== 'helper') return `the sandbox ${deps.sandbox.method} has no images`
+  const kind = ELF_KINDS.get(systemOfKernel())
+  if (kind === undefined) return `no trial program for ${systemOfKernel()}`
+  const attempt = await mkdtemp(join(directory, 'trial-'))
+  const layer = await mkdtemp(join(directory, 'trial-'))
+  try {
+    await chmod(layer, 0o755)
+    await writeFile(join(layer, 'trial'), makeTrialProgram(kind), { mode: 0o755 })
+    const { end } = await runTrial(deps, attempt, {
+      isolation: 'image',
+      image: { layers: [layer] },
+      argv: ['/trial'],
+    })
+    if (end.kind === 'exited' && end.code === TRIAL_EXIT) return undefined
+    return 'message' in end ? end.message : `the trial ended as ${JSON.stringify(end)}`
+  } finally {
+    await removeTree(attempt)
+    await removeTree(layer)
+  }
+}
+
+type TrialDeps = Pick<BuildDeps, 'clock' | 'pipes' | 'sandbox' | 'layout' | 'spawner'>
+
+function runTrial(
+  deps: TrialDeps,
+  directory: string,
+  what: Pick<BuildSpec, 'isolation' | 'argv' | 'image'>,
+): Promise<BuildOutcome> {
+  const spec: BuildSpec = {
+    ...what,
+    attempt: basename(directory),
+    directory,
+    env: { PATH: BUILD_PATH },
+    cwd: '/build/work',
+    inputs: [{ path: '/build/in/trial', source: { kind: 'file', hostPath: HELPER_SOURCE } }],
+    network: false,
+    limits: { timeoutMs: TRIAL_MS, maxSilentMs: TRIAL_MS, maxLogBytes: 64 * 1024 },
+  }
+  return new RunningBuild(deps, spec, () => {}).outcome
+}
+
+/** Whether system calls are refused. Throws where the walls do not hold. */
+async function tryOut(deps: TrialDeps, directory: string): Promise<boolean> {
+  const attempt = await mkdtemp(join(directory, 'trial-'))
+  try {
+    const { end } = await runTrial(deps, attempt, {
+      isolation: 'namespace',
+      argv: ['/bin/sh', '-c', TRIAL],
+    })
+    if (end.kind !== 'exited')
+      throw new Error('message' in end ? end.message : `the trial ended as ${JSON.stringify(end)}`)
+    if (end.code !== 0 && end.code !== UNFILTERED_EXIT)
+      throw new Error(`the trial's walls do not hold: exit ${end.code}`)
+    return end.code === 0
+  } finally {
+    await removeTree(attempt)
+  }
+}

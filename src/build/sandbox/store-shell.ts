@@ -1,0 +1,53 @@
+/**
+ * `/bin/sh` of builds of Nix. Their sandbox elsewhere has a shell that is no input: `system`, `popen`, and scripts
+ * that name it fail without one. Guix gives its builders none.
+ */
+import { realpathSync } from 'node:fs'
+import { readElf } from '../../formats/elf.ts'
+import { Libraries } from '../../formats/libraries.ts'
+import { STORES } from '../../nix/store-path.ts'
+
+/** As a sandbox mounts them. */
+interface Place {
+  readonly kind: 'file' | 'link'
+  readonly from: string
+  readonly at: string
+}
+
+const PLACE = '/bin/sh'
+/** Builders that are shells, as nearly all of nixpkgs are: inputs, which all machines have alike. */
+const SHELLS = /(?:^|[/-])(?:(?:ba|da|a|k|mk|z)?sh|busybox)$/
+const FILES_MAX = 32
+
+const isInStore = (path: string): boolean =>
+  STORES.some((directory) => path.startsWith(`${directory}/`))
+
+/** The places of `/bin/sh`, and of what it needs, for a build with this builder. */
+export function shellFor(builder: string): readonly Place[] {
+  return isInStore(builder) && SHELLS.test(builder)
+    ? [{ kind: 'link', from: builder, at: PLACE }]
+    : ownShell()
+}
+
+/** The shell of this machine, with its loader and libraries; empty where they cannot be given to a build. */
+function ownShell(): Place[] {
+  const libraries = new Libraries()
+  const mounts: Place[] = []
+  const open = [{ path: PLACE, rpaths: [] as readonly string[] }]
+  for (let next = open.shift(); next !== undefined; next = open.shift()) {
+    const { path, rpaths } = next
+    if (mounts.some(({ at }) => at === path)) continue
+    const elf = readElf(path)
+    if (elf === undefined || mounts.length >= FILES_MAX) return []
+    const from = realpathSync(path)
+    // The store of a build has its inputs alone, also where this machine has its own programs there.
+    if (isInStore(from)) return []
+    mounts.push({ kind: 'file', from, at: path })
+    if (elf.interpreter !== undefined) open.push({ path: elf.interpreter, rpaths: [] })
+    for (const needed of libraries.neededBy({ elf, path, rpaths })) {
+      if (needed.path === undefined) return []
+      open.push({ path: needed.path, rpaths: needed.rpaths })
+    }
+  }
+  return mounts
+}

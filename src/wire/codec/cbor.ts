@@ -1,0 +1,140 @@
+/**
+ * Canonical dag-cbor: the bytes of everything that is hashed, and the body of every message.
+ *
+ * dag-cbor has one encoding per value (sorted keys, shortest integers), so re-encoding what was decoded
+ * proves that the bytes were canonical.
+ */
+import * as dagCbor from '@ipld/dag-cbor'
+import * as z from 'zod'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { shortened } from '../../base/shortened.ts'
+import { CborWriter } from './cbor-writer.ts'
+import { CborReader } from './cbor-reader.ts'
+import { KEYS_MAX, parseFirst } from './parse-first.ts'
+import { coderOf } from './schema-coder.ts'
+
+/** The largest hashed object (tree, action, result) that is decoded. */
+export const OBJECT_BYTES_MAX = 4 * 1024 * 1024
+/**
+ * Lists, maps and byte strings of one value. Each takes up to 250 times the memory of its bytes: without
+ * this one frame would fill the heap. The largest messages have half as many.
+ */
+const PARTS_MAX = 1024 * 1024
+/** Major types of CBOR. */
+const [BYTES, TEXT, LIST, MAP, TAG] = [2, 3, 4, 5, 6]
+
+const writer = new CborWriter()
+const reader = new CborReader()
+
+export function encodeCbor(value: unknown): Uint8Array<ArrayBuffer> {
+  return writer.encode(value) ?? new Uint8Array(dagCbor.encode(value))
+}
+
+/** Throws MESH0210 for anything but one dag-cbor value without trailing bytes. */
+export function decodeCbor(bytes: Uint8Array, what: string): unknown {
+  if (bytes.byteLength > 2 * KEYS_MAX) checkParts(bytes, what)
+  try {
+    return dagCbor.decode(bytes)
+  } catch (error) {
+    throw new MeshError('MESH0210', `${what} is not dag-cbor: ${shortened(messageOf(error))}`)
+  }
+}
+
+/**
+ * Throws MESH0210 for what takes far more memory and time than its bytes let expect. Looks at heads alone (RFC
+ * 8949, 3), and ends where one is malformed.
+ */
+function checkParts(bytes: Uint8Array, what: string): void {
+  const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
+  let parts = 0
+  for (let at = 0; at < buffer.byteLength;) {
+    const [major, minor] = [(buffer[at] ?? 0) >> 5, (buffer[at] ?? 0) & 31]
+    at += 1
+    // No length needs eight bytes.
+    const width = minor < 24 ? 0 : 1 << (minor - 24)
+    if (minor > 27 || at + width > buffer.byteLength) return
+    const count = width === 0 ? minor : width > 4 ? Infinity : buffer.readUIntBE(at, width)
+    at += width
+    if (major === BYTES || major === TEXT) at += count
+    if (major === MAP && count > KEYS_MAX)
+      throw new MeshError(
+        'MESH0210',
+        `${what} has a map of ${count} keys, the limit is ${KEYS_MAX}`,
+      )
+    if (major === BYTES || (major >= LIST && major <= TAG)) parts += 1
+    if (parts > PARTS_MAX)
+      throw new MeshError('MESH0210', `${what} has more than ${PARTS_MAX} parts`)
+  }
+}
+
+/** Encodes through the schema, so that what leaves has the declared form. */
+export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
+  const coder = coderOf(schema)
+  return writer.made(() => coder.write(writer, value)) ?? encodeCbor(z.encode(schema, value))
+}
+
+/**
+ * Like `encodeObject`, for bytes that are dropped soon. Few bytes are part of Node's pool of small buffers: memory of
+ * their own costs as much as encoding them.
+ */
+export function encodeBriefly<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
+  const coder = coderOf(schema)
+  return writer.made(() => coder.write(writer, value), pooledCopy) ?? encodeObject(schema, value)
+}
+
+function pooledCopy(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
+  const { buffer, byteOffset, byteLength } = Buffer.allocUnsafe(bytes.byteLength)
+  const copy = new Uint8Array(buffer, byteOffset, byteLength)
+  copy.set(bytes)
+  return copy
+}
+
+/** Like `encodeObject` for each value, for bytes that are dropped together: they share their memory. */
+export function encodeEach<T>(schema: z.ZodType<T>, values: readonly T[]): Uint8Array[] {
+  const coder = coderOf(schema)
+  return (
+    writer.madeEach(values, (value) => coder.write(writer, value)) ??
+    values.map((value) => encodeObject(schema, value))
+  )
+}
+
+/** Decodes one message or object through its schema. Unknown keys are dropped. Throws MESH0210. */
+export function decodeObject<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T {
+  return readFast(schema, bytes, what) ?? parseWith(schema, decodeCbor(bytes, what), what)
+}
+
+/** Undefined for what is not valid, not canonical, or has something that this version does not know. */
+function readFast<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T | undefined {
+  if (bytes.byteLength > 2 * KEYS_MAX) checkParts(bytes, what)
+  const value = reader.decode(bytes, coderOf(schema).read)
+  return isRead(schema, value) ? value : undefined
+}
+
+/** A value that was read by its schema is one of its type. */
+const isRead = <T>(_: z.ZodType<T>, value: unknown): value is T => value !== undefined
+
+/** Like `decodeObject` for hashed objects: also refuses every encoding but the canonical one. */
+export function decodeCanonical<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T {
+  if (bytes.byteLength > OBJECT_BYTES_MAX)
+    throw new MeshError(
+      'MESH0210',
+      `${what} has ${bytes.byteLength} bytes, the limit is ${OBJECT_BYTES_MAX}`,
+    )
+  const read = readFast(schema, bytes, what)
+  if (read !== undefined && reader.isExact) return read
+  const value = read ?? parseWith(schema, decodeCbor(bytes, what), what)
+  if (Buffer.compare(encodeObject(schema, value), bytes) !== 0)
+    throw new MeshError('MESH0210', `${what} is not in its canonical encoding`)
+  return value
+}
+
+/** Parses a decoded value; the first problem is named with its path. Throws MESH0210. */
+export function parseWith<T>(schema: z.ZodType<T>, value: unknown, what: string): T {
+  const result = parseFirst(schema, value)
+  if (result.success) return result.data
+  const issue = result.error.issues[0]
+  const path =
+    issue === undefined || issue.path.length === 0 ? '' : ` at ${issue.path.map(String).join('.')}`
+  const reason = `${path}: ${issue?.message ?? 'malformed'}`
+  throw new MeshError('MESH0210', `${what}${shortened(reason)}`)
+}

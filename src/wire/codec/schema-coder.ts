@@ -1,0 +1,259 @@
+/**
+ * Reads and writes values of a schema in one pass over their bytes: the same as dag-cbor and zod one after the other,
+ * which cbor.ts falls back on. Each schema is compiled into two functions when they are first used, so that V8 sees
+ * one kind of object at each place in the code.
+ */
+import * as z from 'zod'
+import type { CborReader } from './cbor-reader.ts'
+import { compareKeys, isRecord, keyOf, ODD, type CborWriter } from './cbor-writer.ts'
+import { CoderSource } from './coder-source.ts'
+import { DigestBytes } from '../digest.ts'
+import { KEYS_MAX, parseFirst } from './parse-first.ts'
+import { ReadText } from './read-text.ts'
+import { checksOf } from './schema-checks.ts'
+import { WrittenTexts } from './written-texts.ts'
+
+type Schema = z.core.$ZodType
+
+/** Both check all that the schema asks for, and throw ODD for what is wrong or not known here. */
+export interface Coder {
+  write: (to: CborWriter, value: unknown) => void
+  read: (from: CborReader) => unknown
+}
+
+/** Statements that write the variable `v` to `to`, and statements that read `v` from `from`. */
+interface Code {
+  readonly write: string
+  readonly read: string
+}
+
+const coders = new WeakMap<Schema, Coder>()
+
+export function coderOf(schema: Schema): Coder {
+  const known = coders.get(schema)
+  if (known !== undefined) return known
+  const compile = (): Coder => {
+    const source = new CoderSource()
+    const { write, read } = ownCodeOf(source, schema)
+    const made = source.evaluate(`{ write(to, v) {${write}}, read(from) {let v;${read};return v} }`)
+    return Object.assign(coder, made)
+  }
+  const coder: Coder = {
+    write: (to, value) => compile().write(to, value),
+    read: (from) => compile().read(from),
+  }
+  coders.set(schema, coder)
+  return coder
+}
+
+/** An object has a coder of its own: many schemas share it, and it may have itself as a part. */
+function codeOf(source: CoderSource, schema: Schema): Code {
+  return schema instanceof z.ZodObject ? call(source, coderOf(schema)) : ownCodeOf(source, schema)
+}
+
+function call(source: CoderSource, coder: Coder): Code {
+  const name = source.name(coder)
+  return { write: `${name}.write(to, v)`, read: `v = ${name}.read(from)` }
+}
+
+function ownCodeOf(source: CoderSource, schema: Schema): Code {
+  if (schema === DigestBytes)
+    return remembering(source, { write: 'to.digest(v)', read: 'v = from.hex(32)' })
+  const checks = checksOf(source, schema)
+  const bare = checks === undefined ? undefined : bareCodeOf(source, schema)
+  if (bare === undefined) return call(source, plainCoder(schema))
+  // The checks come last, since they expect a value of the kind.
+  const code = { write: `${bare.write};${checks}`, read: `${bare.read};${checks}` }
+  return isText(schema) ? remembering(source, code) : code
+}
+
+const isText = (schema: Schema): boolean =>
+  schema instanceof z.ZodString || schema instanceof z.ZodLiteral || schema instanceof z.ZodEnum
+
+/** The statements run only for a text that this place has not written, or read, lately. */
+function remembering(source: CoderSource, { write, read }: Code): Code {
+  const written = source.name(new WrittenTexts())
+  const last = source.name(new ReadText())
+  return {
+    write: `if (!${written}.repeat(to, v)) {const start = to.at;${write};${written}.keep(to, v, start)}`,
+    read: `if (${last}.isRepeated(from)) v = ${last}.text
+      else {const start = from.at;${read};${last}.keep(from, v, start)}`,
+  }
+}
+
+/** For kinds of schemas that are not known here. */
+const plainCoder = (schema: Schema): Coder => ({
+  write: (to, value) => to.value(z.encode(schema, value)),
+  read(from) {
+    from.isExact = false
+    const parsed = parseFirst(schema, from.value())
+    if (!parsed.success) throw ODD
+    return parsed.data
+  },
+})
+
+/** Without what the schema asks for beyond its kind. Undefined for a kind that is not known here. */
+function bareCodeOf(source: CoderSource, schema: Schema): Code | undefined {
+  if (schema instanceof z.ZodString) return leaf('string', 'text')
+  if (schema instanceof z.ZodNumber) return leaf('number', 'number')
+  if (schema instanceof z.ZodBoolean) return leaf('boolean', 'boolean')
+  if (schema instanceof z.ZodLiteral) return choice(source, schema.def.values)
+  if (schema instanceof z.ZodEnum) return choice(source, Object.values(schema.def.entries))
+  if (schema instanceof z.ZodCustom || schema instanceof z.ZodUnknown) return ANYTHING
+  if (schema instanceof z.ZodOptional || schema instanceof z.ZodDefault)
+    return codeOf(source, schema.def.innerType)
+  if (schema instanceof z.ZodNullable) return nullable(codeOf(source, schema.def.innerType))
+  if (schema instanceof z.ZodArray) return list(codeOf(source, schema.def.element))
+  if (schema instanceof z.ZodTuple && schema.def.rest === null)
+    return tuple(schema.def.items.map((item) => codeOf(source, item)))
+  if (schema instanceof z.ZodRecord) return record(source, schema.def)
+  if (schema instanceof z.ZodObject && schema.def.catchall === undefined)
+    return object(source, schema.def.shape)
+  if (schema instanceof z.ZodDiscriminatedUnion) return union(source, schema.def)
+  return undefined
+}
+
+/** Writes the value of an expression as a part of `v`. */
+const writing = (expression: string, { write }: Code): string =>
+  `{const part = ${expression};{const v = part;${write}}}`
+/** Reads a part of `v`, and runs a statement that takes it as `v`. */
+const reading = ({ read }: Code, statement: string): string => `{let v;${read};${statement}}`
+
+const leaf = (type: string, method: keyof CborReader & keyof CborWriter): Code => ({
+  write: `if (typeof v !== '${type}') throw ODD;to.${method}(v)`,
+  read: `v = from.${method}()`,
+})
+
+const ANYTHING: Code = { write: 'to.value(v)', read: 'v = from.value()' }
+
+function choice(source: CoderSource, values: readonly unknown[]): Code {
+  const check = `if (!${source.name(new Set(values))}.has(v)) throw ODD`
+  return { write: `${check};${ANYTHING.write}`, read: `${ANYTHING.read};${check}` }
+}
+
+const nullable = ({ write, read }: Code): Code => ({
+  write: `if (v === null) to.value(null);else {${write}}`,
+  read: `if (from.takeNull()) v = null;else {${read}}`,
+})
+
+const list = (element: Code): Code => ({
+  write: `if (!Array.isArray(v)) throw ODD;to.list(v.length)
+    for (let at = 0; at < v.length; at++) ${writing('v[at]', element)}`,
+  read: `{const all = v = []
+    for (let left = from.list(); left > 0; left--) ${reading(element, 'all.push(v)')}}`,
+})
+
+const tuple = (items: readonly Code[]): Code => ({
+  write: `if (!Array.isArray(v) || v.length !== ${items.length}) throw ODD;to.list(v.length)
+    ${items.map((item, at) => writing(`v[${at}]`, item)).join('')}`,
+  read: `if (from.list() !== ${items.length}) throw ODD
+    {const all = v = [];${items.map((item) => reading(item, 'all.push(v)')).join('')}}`,
+})
+
+const isFields = (value: unknown): boolean =>
+  typeof value === 'object' && value !== null && isRecord(value)
+const mustHaveFields = (source: CoderSource): string =>
+  `if (!${source.name(isFields)}(v)) throw ODD`
+
+function record(
+  source: CoderSource,
+  { keyType, valueType, mode }: z.ZodRecord['def'],
+): Code | undefined {
+  // Others name their keys, or change them.
+  const isPlain = keyType instanceof z.ZodString && checksOf(source, keyType) !== undefined
+  if (!isPlain || mode === 'loose') return undefined
+  const [key, value] = [codeOf(source, keyType), codeOf(source, valueType)]
+  return {
+    write: `${mustHaveFields(source)}
+      {const names = to.sorted(Object.keys(v));to.map(names.length)
+      for (const name of names) {${writing('name', key)}${writing('v[name]', value)}}}`,
+    read: `{const all = v = {};let left = from.map();if (left > ${KEYS_MAX}) throw ODD
+      for (let before = -1, name; left > 0; left--) {
+        before = from.sortedAfter(before);${reading(key, 'name = v')}
+        if (name === '__proto__') throw ODD;${reading(value, 'all[name] = v')}}}`,
+  }
+}
+
+function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): Code {
+  const fields = Object.entries(shape).map(([name, schema], place) => ({
+    name,
+    quoted: JSON.stringify(name),
+    key: source.name(keyOf(name)),
+    variable: `field${place}`,
+    mayMiss: schema instanceof z.ZodOptional,
+    missing: missingOf(source, schema, `field${place}`),
+    code: codeOf(source, schema),
+  }))
+  const sorted = fields.toSorted((a, b) => compareKeys(a.name, b.name))
+  const taken = sorted.map(({ variable, quoted, mayMiss }) => {
+    const otherwise = mayMiss ? '' : 'else throw ODD'
+    return `const ${variable} = v[${quoted}];if (${variable} !== undefined) count++;${otherwise}`
+  })
+  const written = sorted.map(
+    ({ variable, key, code }) =>
+      `if (${variable} !== undefined) {to.words(${key});${writing(variable, code)}}`,
+  )
+  const read = sorted.map(
+    ({ variable, key, code, missing }) => `let ${variable}
+      if (left > 0 && from.takeWords(${key})) {left--;${reading(code, `${variable} = v`)}}
+      else {${missing}}`,
+  )
+  // Values have their fields in the order of the schema. A literal is the fastest way to make the first ones.
+  const firstOptional = fields.findIndex(({ mayMiss }) => mayMiss)
+  const first = firstOptional === -1 ? fields : fields.slice(0, firstOptional)
+  const literal = first.map(({ quoted, variable }) => `${quoted}: ${variable}`)
+  const added = fields
+    .slice(first.length)
+    .map(({ quoted, variable }) => `if (${variable} !== undefined) v[${quoted}] = ${variable}`)
+  return {
+    write: [
+      "if (typeof v !== 'object' || v === null) throw ODD",
+      'let count = 0',
+      ...taken,
+      // Once the fields are read, V8 knows the prototype without asking for it.
+      mustHaveFields(source),
+      'to.map(count)',
+      ...written,
+    ].join(';'),
+    // Keys that are left over are unknown to this version.
+    read: [
+      'let left = from.map()',
+      ...read,
+      'if (left > 0) throw ODD',
+      `v = {${literal.join()}}`,
+      ...added,
+    ].join(';'),
+  }
+}
+
+/** The statements for a field that is not among the bytes. */
+function missingOf(source: CoderSource, schema: Schema, variable: string): string {
+  if (schema instanceof z.ZodDefault)
+    return `from.isExact = false;${variable} = ${source.name(schema.def)}.defaultValue`
+  if (!(schema instanceof z.ZodOptional)) return 'throw ODD'
+  const { _zod: internals } = schema.def.innerType
+  return internals.optin === undefined ? '' : 'throw ODD'
+}
+
+/** Undefined where an option does not name its values. */
+function union(
+  source: CoderSource,
+  { discriminator, options }: z.ZodDiscriminatedUnion['def'],
+): Code | undefined {
+  const chosen = new Map<unknown, Coder>()
+  for (const option of options) {
+    const { _zod: internals } = option
+    const values = internals.propValues?.[discriminator]
+    if (values === undefined) return undefined
+    for (const value of values) chosen.set(value, coderOf(option))
+  }
+  const optionOf = source.name((name: unknown): Coder => {
+    const option = chosen.get(name)
+    if (option === undefined) throw ODD
+    return option
+  })
+  return {
+    write: `${mustHaveFields(source)};${optionOf}(v[${JSON.stringify(discriminator)}]).write(to, v)`,
+    read: `v = ${optionOf}(from.fieldAhead(${source.name(keyOf(discriminator))})).read(from)`,
+  }
+}
