@@ -23,26 +23,38 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
       '@ipld/dag-cbor',
     ],
   },
-  files: {
-    folders: ['wire', 'base'],
-    packages: ['node:*', 'zod', 'smol-toml'],
-  },
+  io: { folders: ['wire', 'base'], packages: ['node:*'] },
+  formats: { folders: ['io', 'wire', 'base'], packages: ['node:*', 'smol-toml'] },
+  files: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
+  install: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*'] },
   proc: { folders: ['base'], packages: ['node:*'] },
-  jobs: { folders: ['wire', 'base'], packages: ['node:*'] },
+  jobserver: { folders: ['wire', 'base'], packages: ['node:*'] },
   scheduler: { folders: ['wire', 'base'], packages: ['node:assert/strict'] },
   gossip: { folders: ['wire', 'base'], packages: ['*'] },
-  store: { folders: ['files', 'wire', 'base'], packages: ['*'] },
+  store: { folders: ['files', 'formats', 'io', 'wire', 'base'], packages: ['*'] },
   views: { folders: ['wire', 'base'], packages: [] },
-  nix: { folders: ['files', 'wire', 'base'], packages: ['node:*', '@noble/curves/*'] },
-  build: { folders: ['nix', 'store', 'files', 'jobs', 'proc', 'wire', 'base'], packages: ['*'] },
-  gateway: { folders: ['nix', 'store', 'files', 'views', 'wire', 'base'], packages: ['*'] },
+  nix: {
+    folders: ['files', 'formats', 'io', 'wire', 'base'],
+    packages: ['node:*', '@noble/curves/*'],
+  },
+  build: {
+    folders: ['nix', 'store', 'files', 'formats', 'io', 'jobserver', 'proc', 'wire', 'base'],
+    packages: ['*'],
+  },
+  gateway: {
+    folders: ['nix', 'store', 'files', 'formats', 'io', 'views', 'wire', 'base'],
+    packages: ['*'],
+  },
   node: {
     folders: [
       'gateway',
+      'install',
       'nix',
       'build',
       'store',
       'files',
+      'formats',
+      'io',
       'gossip',
       'scheduler',
       'proc',
@@ -54,7 +66,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
   web: { folders: ['views', 'wire', 'base'], packages: ['preact', 'preact/*', 'uplot'] },
   cli: {
-    folders: ['nix', 'files', 'jobs', 'views', 'wire', 'base'],
+    folders: ['nix', 'files', 'formats', 'io', 'jobserver', 'views', 'wire', 'base'],
     packages: ['node:*', 'zod', 'undici', 'smol-toml', 'uqr'],
   },
 }
@@ -73,10 +85,46 @@ const ROOMS: Record<string, readonly string[]> = {
     'trust',
     'blobs',
     'worker',
-    'owner',
+    'coordinator',
     'logs',
-    'doors',
+    'api',
     'program',
+  ],
+  'node/coordinator': [
+    'journal',
+    'driver',
+    'calls',
+    'blobs',
+    'children',
+    'queries',
+    'fleet',
+    'routes',
+    'uplink',
+  ],
+  io: ['async', 'fs', 'net', 'process'],
+  cli: [
+    'text',
+    'invocation',
+    'options',
+    'terminal',
+    'remote',
+    'client',
+    'outputs',
+    'upload',
+    'views',
+    'image',
+    'graph-file',
+    'store-graph',
+    'progress',
+    'submit',
+    'run',
+    'compile',
+    'jobserver',
+    'help',
+    'completion',
+    'commands',
+    'dispatch',
+    'warm',
   ],
 }
 
@@ -229,7 +277,7 @@ test('tidy: rooms import only rooms below them', () => {
   const wrong: string[] = []
   for (const [folder, rooms] of Object.entries(ROOMS)) {
     const levelOf = (path: string): number => {
-      const [, , room = '', file] = path.split('/')
+      const [room = '', file] = path.slice(`src/${folder}/`.length).split('/')
       return file === undefined ? rooms.length : rooms.indexOf(room)
     }
     for (const file of src.filter(({ path }) => path.startsWith(`src/${folder}/`))) {

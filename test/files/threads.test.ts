@@ -43,7 +43,7 @@ interface World {
 /** The same test with threads and without. */
 function withWorkers(what: string, run: (world: World) => Promise<void>): void {
   for (const kind of ['threads', 'inline'] as const)
-    test(`files/workers: ${kind}: ${what}`, async () => {
+    test(`files/threads: ${kind}: ${what}`, async () => {
       const path = mkdtempSync(join(tmpdir(), 'mesh-'))
       await using workers =
         kind === 'inline' ? inlineFileWorkers() : openFileWorkers({ clock, log })
@@ -218,7 +218,7 @@ withWorkers('directories are removed whatever is in them', async ({ path, worker
   assert.equal(existsSync(top), false)
 })
 
-test('files/workers: a long job lets others have their turn', async () => {
+test('files/threads: a long job lets others have their turn', async () => {
   const path = mkdtempSync(join(tmpdir(), 'mesh-'))
   await using workers = openFileWorkers({ clock, log }, { threads: 1 })
   try {
@@ -238,7 +238,7 @@ test('files/workers: a long job lets others have their turn', async () => {
   }
 })
 
-test('files/workers: when a thread dies its jobs fail, and the next job has another', async () => {
+test('files/threads: when a thread dies its jobs fail, and the next job has another', async () => {
   const warnings: string[] = []
   const program = join(import.meta.dirname, 'dying-worker.ts')
   await using workers = openFileWorkers(
@@ -251,7 +251,7 @@ test('files/workers: when a thread dies its jobs fail, and the next job has anot
   await runJob(workers, 'hash-file', program)
 })
 
-test('files/workers: one job too many is refused, and there is room after one', async () => {
+test('files/threads: one job too many is refused, and there is room after one', async () => {
   await using workers = openFileWorkers({ clock, log }, { jobsMax: 1 })
   const first = runJob(workers, 'hash-file', import.meta.filename)
   await assert.rejects(runJob(workers, 'hash-file', import.meta.filename), { code: 'MESH0505' })
@@ -259,14 +259,14 @@ test('files/workers: one job too many is refused, and there is room after one', 
   await runJob(workers, 'hash-file', import.meta.filename)
 })
 
-test('files/workers: the end of all fails what is under way', async () => {
+test('files/threads: the end of all fails what is under way', async () => {
   const workers = openFileWorkers({ clock, log })
   const job = runJob(workers, 'hash-file', import.meta.filename)
   await Promise.all([assert.rejects(job, { code: 'MESH0505' }), workers[Symbol.asyncDispose]()])
   await assert.rejects(runJob(workers, 'hash-file', import.meta.filename), { code: 'MESH0108' })
 })
 
-test('files/workers: a thread that was idle for a while ends, and the next job has another', async () => {
+test('files/threads: a thread that was idle for a while ends, and the next job has another', async () => {
   const stepped = new StepClock()
   const warnings: string[] = []
   await using workers = openFileWorkers({
@@ -284,7 +284,7 @@ test('files/workers: a thread that was idle for a while ends, and the next job h
   assert.deepEqual(warnings, [])
 })
 
-test('files/workers: no thread is started for a few megabytes, but one for more of them', async () => {
+test('files/threads: no thread is started for a few megabytes, but one for more of them', async () => {
   const stepped = new StepClock()
   await using workers = openFileWorkers({ clock: stepped, log })
   let startCount = 0
@@ -302,7 +302,7 @@ test('files/workers: no thread is started for a few megabytes, but one for more 
   process.off('worker', count)
 })
 
-test('files/workers: idle threads keep no process alive', () => {
+test('files/threads: idle threads keep no process alive', () => {
   const module = join(import.meta.dirname, '../../src/files/threads/file-workers.ts')
   const clockModule = join(import.meta.dirname, '../../src/base/clock.ts')
   const program = `

@@ -90,7 +90,7 @@ export const MESH = join(PROGRAMS, 'mesh')
 export const MESH_NODE = join(PROGRAMS, 'mesh-node')
 export const MESH_SERVE = join(PROGRAMS, 'mesh-serve')
 /** It finds the sandbox helper compiled. */
-export const EXECUTOR = join(current, 'dist/build/executor-process.js')
+export const EXECUTOR = join(current, 'dist/build/executor/executor-process.js')
 /** An executor of the sources with this data directory need not compile the helper. */
 export function placeHelper(dataDirectory: string): void {
   const options = { recursive: true, filter: (path: string) => !path.endsWith('.c') }

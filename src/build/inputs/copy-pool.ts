@@ -1,5 +1,5 @@
 /**
- * The directory with the writable copies that trees for overlays link to (files/workers/lay-job.ts). A pool that is full or
+ * The directory with the writable copies that trees for overlays link to (files/threads/lay-job.ts). A pool that is full or
  * old is removed as a whole and begun anew; existing trees keep their links.
  */
 import { mkdirSync } from 'node:fs'

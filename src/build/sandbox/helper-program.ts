@@ -15,7 +15,7 @@ const COMPILE_MS = 60_000
 const COMPILERS = ['cc', 'gcc', 'clang'] as const
 const NAME = 'mesh-sandbox'
 /** Beside the source a package has the compiled programs. */
-const SOURCE_DIRECTORY = join(import.meta.dirname, 'sandbox')
+const SOURCE_DIRECTORY = import.meta.dirname
 export const HELPER_SOURCE = join(SOURCE_DIRECTORY, 'mesh-sandbox.c')
 /** The helper, and what is included in it. */
 const SOURCES = [

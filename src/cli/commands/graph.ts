@@ -14,7 +14,7 @@ import type { PlannedLayer } from '../graph-file/image-plan.ts'
 import { outputsUsedBy, planGraph, type PlannedInput } from '../graph-file/plan.ts'
 import { readGraphFile } from '../graph-file/read-graph-file.ts'
 import { thisSystem } from '../submit/submission.ts'
-import { entryCid } from './objects.ts'
+import { entryCid } from '../client/entry-cid.ts'
 
 /** What is drawn; dependencies come before what needs them. */
 interface Drawn {

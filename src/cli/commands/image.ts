@@ -28,7 +28,7 @@ import { readDirectory } from '../../files/image/read-directory.ts'
 import { viewOptions } from '../views/query-views.ts'
 import { thisSystem } from '../submit/submission.ts'
 import { Upload } from '../upload/upload.ts'
-import { entryOfCid } from './objects.ts'
+import { entryOfCid } from '../client/entry-cid.ts'
 
 const VERBS = { put, ls, show, rm, capture } as const
 

@@ -6,13 +6,13 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import { layOut, type ReadBlob } from '../../files/materialize.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
-import { cidOf, Hasher, parseCid } from '../../wire/digest.ts'
+import { Hasher, parseCid } from '../../wire/digest.ts'
 import type { RequestView } from '../../wire/api.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/tree.ts'
 import { openClient, type Client } from '../client/client.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { orNothing } from '../client/or-nothing.ts'
+import { entryCid, entryOfCid } from '../client/entry-cid.ts'
 import { checkWritable, outputPlaces } from '../outputs/output-place.ts'
 import { readTree } from '../client/read-tree.ts'
 import { requestWithOutputs } from '../client/request-outputs.ts'
@@ -184,13 +184,6 @@ export async function stat(context: Context, args: Arguments): Promise<number> {
 
 const KINDS = { file: 'file', dir: 'directory', symlink: 'symbolic link' } as const
 
-/** The CID towards people; a symbolic link has none. */
-export function entryCid(entry: Entry): string | undefined {
-  return entry.kind === 'symlink'
-    ? undefined
-    : cidOf(entry.digest, entry.kind === 'dir' ? 'object' : 'raw')
-}
-
 function describe(entry: Entry): Record<string, unknown> {
   return entry.kind === 'symlink'
     ? { kind: entry.kind, target: entry.target }
@@ -221,29 +214,4 @@ async function entryAt(
     place += `/${segment}`
   }
   return { entry, reader }
-}
-
-/** The entry that a CID stands for: a file without its executable bit, or a directory. Throws MESH0002, MESH0601. */
-export async function entryOfCid(client: Client, text: string): Promise<Entry> {
-  const object = parseCid(text)
-  if (object === undefined)
-    throw new MeshError(
-      'MESH0002',
-      `${JSON.stringify(text)} is no CID of a file or directory (bafkrei…, bafyrei… or 64 hex digits)`,
-    )
-  const size = await orNothing(client.sizeOf(object.digest))
-  if (size === undefined)
-    throw new MeshError(
-      'MESH0601',
-      `no node has ${text}, and no mirror of the node that was asked`,
-      {
-        hints: [
-          `what its mirrors say: mesh mirror test --cid ${text}`,
-          'to name another: mesh-node --mirror URL',
-        ],
-      },
-    )
-  return object.kind === 'object'
-    ? { kind: 'dir', digest: object.digest, size }
-    : { kind: 'file', digest: object.digest, size, executable: false }
 }

@@ -4,7 +4,7 @@ import { FetchAnswer, RequestView as RequestViewSchema, type RequestView } from 
 import { EXIT, MeshError } from '../../base/errors.ts'
 import type { Client } from '../client/client.ts'
 import type { Arguments } from '../invocation/command.ts'
-import { entryCid } from '../commands/objects.ts'
+import { entryCid } from '../client/entry-cid.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { GraphSource } from '../upload/graph-source.ts'

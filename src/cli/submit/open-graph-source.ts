@@ -2,7 +2,7 @@
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../invocation/command.ts'
-import { entryOfCid } from '../commands/objects.ts'
+import { entryOfCid } from '../client/entry-cid.ts'
 import type { Context } from '../invocation/context.ts'
 import { hintsOf } from '../graph-file/hints.ts'
 import { ingestPlan } from '../graph-file/ingest-plan.ts'

@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import type { Failure } from '../../wire/api.ts'
 import { JobDiff } from '../../wire/comparisons.ts'
 import type { Client } from '../client/client.ts'
-import { compareDiff, differingPair } from '../commands/diff.ts'
+import { compareDiff, differingPair } from '../outputs/compare-builds.ts'
 import { differenceLines, placeOf } from '../views/diff-view.ts'
 
 /** Failures that are looked into, and paths told of each; `mesh jobs diff` tells more. */

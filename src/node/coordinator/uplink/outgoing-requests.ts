@@ -11,7 +11,6 @@ import type { RequestView } from '../../../wire/api.ts'
 import type { RequestWire } from '../../../wire/facts.ts'
 import type { ApiAnswer, Owner as OwnerAnswer } from '../../../wire/work-messages.ts'
 import type { Passed } from '../calls/coordinator.ts'
-import type { LocalAuthority } from '../local-coordinator.ts'
 import type { Outbox } from './outbox.ts'
 import { viewOfWithdrawn } from './waiting-requests.ts'
 
@@ -30,7 +29,11 @@ interface OutgoingDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly outbox: Outbox
-  readonly local: Pick<LocalAuthority, 'submit' | 'ownsRequest'>
+  /** This node's own coordinator, which takes a request when the node is cut off. */
+  readonly local: {
+    submit(request: RequestWire): Promise<undefined>
+    ownsRequest(id: string): boolean
+  }
   /** Whether this node answers for the request now. */
   readonly answersFor: (request: RequestWire) => boolean
   /** Whether there is a link to a parent. */
