@@ -3,7 +3,7 @@
  *
  * A schema tells of all problems, and a message of 16 MiB has room for millions of wrong elements: telling of
  * them took 80 s and 3 GB. `abortEarly` is how zod's own `validate` stops, but only where a type is wrong; here
- * lists also stop where an element breaks a rule. test/wire/cbor.test.ts counts.
+ * lists also stop where an element breaks a rule. test/wire/codec/cbor.test.ts counts.
  */
 import * as z from 'zod'
 

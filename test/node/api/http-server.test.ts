@@ -1,0 +1,124 @@
+/** The API on its socket: what it answers by itself, before anybody is asked. */
+import assert from 'node:assert/strict'
+import { once } from 'node:events'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { pino } from 'pino'
+import { Agent, request } from 'undici'
+import { systemClock } from '../../../src/base/clock.ts'
+import type { ApiDoor } from '../../../src/node/api/http-server.ts'
+import { lateApi } from '../../../src/node/api/late-api.ts'
+import { listenOnSocket } from '../../../src/node/api/unix-socket.ts'
+import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { BATCH_CONTENT_TYPE, Problem } from '../../../src/wire/api.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+import { log, temporaryDirectory } from '../../store/support.ts'
+
+const unasked = (): never => assert.fail('nobody is to be asked')
+
+/** A node that answers by itself alone, and a client of its socket. */
+async function openNode(parts: Partial<ApiDoor> = {}) {
+  await using stack = new AsyncDisposableStack()
+  const directory = stack.use(temporaryDirectory())
+  const clock = systemClock()
+  const store = stack.use(
+    await openFsBlobStore({ clock, log }, { directory: join(directory.path, 'store') }),
+  )
+  const door: ApiDoor = {
+    store,
+    log,
+    async admit() {},
+    askerOf: () => ({}),
+    invite: unasked,
+    pass: unasked,
+    answer: unasked,
+    status: unasked,
+    submit: unasked,
+    accept: unasked,
+    events: unasked,
+    live: unasked,
+    shell: unasked,
+    readLog: unasked,
+    obtain: unasked,
+    obtainAll: unasked,
+    announceBlobs: unasked,
+    storage: { clock, store, node: 'n', directory: directory.path, obtain: unasked },
+    takers: unasked,
+    nix: unasked,
+    announce: unasked,
+    mirrors: unasked,
+    testMirrors: unasked,
+    cas: unasked,
+    ...parts,
+  }
+  const api = stack.use(lateApi(door))
+  const path = join(directory.path, 'socket')
+  stack.use(await listenOnSocket(api.own, { path }))
+  const dispatcher = new Agent({ connect: { socketPath: path } })
+  stack.defer(() => dispatcher.close())
+  const opened = stack.move()
+  return { dispatcher, [Symbol.asyncDispose]: () => opened.disposeAsync() }
+}
+
+test('http-server: what is no JSON is refused where JSON is taken', async () => {
+  await using node = await openNode()
+  const { dispatcher } = node
+  for (const type of ['application/octet-stream', BATCH_CONTENT_TYPE]) {
+    const answer = await request('http://mesh/api/jobs/a/boost', {
+      dispatcher,
+      method: 'POST',
+      headers: { 'content-type': type },
+      body: 'x',
+    })
+    assert.equal(answer.statusCode, 400)
+    assert.equal(Problem.parse(await answer.body.json()).code, 'MESH0210')
+  }
+})
+
+test('http-server: a client that leaves is no error in the log of the node', async () => {
+  const lines: string[] = []
+  const asked = Promise.withResolvers<void>()
+  const left = Promise.withResolvers<void>()
+  await using node = await openNode({
+    log: pino({ level: 'info' }, { write: (line) => void lines.push(line) }),
+    async obtain(_digest, _options, signal) {
+      asked.resolve()
+      await once(signal, 'abort')
+      // What waits for this promise goes on after the answer to the request.
+      setImmediate(left.resolve)
+      signal.throwIfAborted()
+    },
+  })
+  const leaving = new AbortController()
+  const answer = request(`http://mesh/cas/${sha256('')}?fetch=1`, {
+    dispatcher: node.dispatcher,
+    signal: leaving.signal,
+  })
+  await asked.promise
+  leaving.abort()
+  await assert.rejects(answer)
+  await left.promise
+  assert.deepEqual(lines, [])
+})
+
+test('http-server: a route hears of a client that left while it was admitted', async () => {
+  const admitting = Promise.withResolvers<void>()
+  const hasLeft = Promise.withResolvers<boolean>()
+  await using node = await openNode({
+    async admit({ request: { socket } }) {
+      admitting.resolve()
+      await once(socket, 'close')
+    },
+    obtain: async (_digest, _options, signal) => hasLeft.resolve(signal.aborted),
+    cas: async () => true,
+  })
+  const leaving = new AbortController()
+  const answer = request(`http://mesh/cas/${sha256('')}?fetch=1`, {
+    dispatcher: node.dispatcher,
+    signal: leaving.signal,
+  })
+  await admitting.promise
+  leaving.abort()
+  await assert.rejects(answer)
+  assert.equal(await hasLeft.promise, true)
+})

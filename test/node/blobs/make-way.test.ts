@@ -1,0 +1,117 @@
+/** A full node that brings to store nodes what requests need, as far as these take it. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { MakeWay } from '../../../src/node/blobs/make-way.ts'
+import { untilRoom } from '../../../src/node/blobs/until-room.ts'
+import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import type { PeerRecord } from '../../../src/wire/peer-record.ts'
+import { bytesOf } from '../../contract/blob-store.ts'
+import { peerOf } from '../../scheduler/samples.ts'
+import { log, never, StepClock, temporaryDirectory, turnOver } from '../../store/support.ts'
+
+const HOUR_MS = 60 * 60_000
+const QUOTA_BYTES = 1_000_000
+
+const storeOf = (name: string): PeerRecord => ({
+  peerId: peerOf(name),
+  name,
+  roles: ['store'],
+  addresses: [],
+  http: null,
+})
+
+interface Scene extends AsyncDisposable {
+  readonly clock: StepClock
+  readonly store: FsBlobStore
+  readonly problems: string[]
+  /** Names of stores, with the bytes of each entry that they took. */
+  readonly taken: (readonly [string, number])[]
+  stores: readonly PeerRecord[]
+  isStuck: boolean
+  /** Steps the clock until it is so. */
+  until(isSo: () => boolean): Promise<void>
+}
+
+/** A node that is full of what an owner wants kept. `refusing` names stores that take nothing. */
+async function setUp(refusing: readonly string[]): Promise<Scene> {
+  const stack = new AsyncDisposableStack()
+  const directory = stack.use(temporaryDirectory())
+  const clock = new StepClock()
+  const store = stack.use(
+    await openFsBlobStore(
+      { clock, log },
+      { directory: directory.path, floorBytes: 0, quotaBytes: QUOTA_BYTES },
+    ),
+  )
+  for (let seed = 0; seed < 19; seed++) {
+    const ref = await store.put(bytesOf(50_000, seed))
+    store.leases.change('owner', { add: [{ ...ref, kind: 'file' }], remove: [] }, HOUR_MS)
+  }
+  const scene: Scene = {
+    clock,
+    store,
+    problems: [],
+    taken: [],
+    stores: [],
+    isStuck: false,
+    async until(isSo) {
+      while (!isSo()) {
+        for (let turn = 0; turn < 20 && !isSo(); turn++) await turnOver()
+        if (!isSo()) clock.step(1_000)
+      }
+    },
+    [Symbol.asyncDispose]: () => stack.disposeAsync(),
+  }
+  stack.use(
+    new MakeWay({
+      clock,
+      log,
+      store,
+      stores: async () => scene.stores,
+      async push(entry, { name }) {
+        if (refusing.includes(name)) throw new Error('no room')
+        if (entry.kind === 'file') scene.taken.push([name, entry.size])
+      },
+      onProblem(problem, isStuck) {
+        scene.problems.push(problem)
+        scene.isStuck = isStuck
+      },
+    }),
+  )
+  await scene.until(() => store.space().state === 'full')
+  return scene
+}
+
+test('make-way: goes on until there is room, at the first store that takes something', async () => {
+  await using scene = await setUp(['s1'])
+  await scene.until(() => scene.problems.length > 0)
+  assert.match(scene.problems[0] ?? '', /no store node is there/)
+  assert.equal(scene.isStuck, false)
+  await scene.until(() => scene.isStuck)
+  scene.stores = [storeOf('s1'), storeOf('s2')]
+  await scene.until(() => scene.store.space().state === 'ok')
+  await scene.until(() => scene.problems.at(-1) === '')
+  assert.equal(scene.isStuck, false)
+  assert.equal(scene.taken.length, 19)
+  assert(scene.taken.every(([name]) => name === 's2'))
+  assert.equal(scene.store.stats().count, 0)
+})
+
+test('make-way: nothing is dropped that no store node has taken', async () => {
+  await using scene = await setUp(['s1'])
+  scene.stores = [storeOf('s1')]
+  await scene.until(() => scene.problems.some((problem) => problem.includes('s1: no room')))
+  assert.equal(scene.store.stats().count, 19)
+})
+
+test('until-room: outputs wait for what is brought away, but not for what never fits', async () => {
+  await using scene = await setUp([])
+  await untilRoom(scene, 2 * QUOTA_BYTES, never)
+  let hasRoom = false
+  void untilRoom(scene, 200_000, never).then(() => (hasRoom = true))
+  await scene.until(() => scene.clock.nowMs() >= 10_000)
+  assert.equal(hasRoom, false)
+  scene.stores = [storeOf('s1')]
+  await scene.until(() => hasRoom)
+  assert.equal(scene.store.space().state, 'ok')
+})

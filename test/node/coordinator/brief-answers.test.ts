@@ -1,0 +1,45 @@
+/** What an owner leaves out for a client that shows nothing of the jobs. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { eventsOf } from '../../../src/node/coordinator/driver/event-feed.ts'
+import { DryRun } from '../../../src/wire/api.ts'
+import { derivation } from '../../scheduler/samples.ts'
+import { Bench } from '../owner-bench.ts'
+
+const idOf = (bench: Bench): string => [...bench.owner.scheduler.state.requests.keys()].at(-1) ?? ''
+
+test('brief events have the request and its end, and no job', async () => {
+  await using bench = await Bench.open()
+  await bench.submit('two', [derivation('a'), derivation('b', { args: ['b'] })])
+  const id = idOf(bench)
+  await bench.answer('POST', `/api/requests/${id}/cancel`)
+  const typesOf = async (isBrief: boolean): Promise<string[]> => {
+    const deps = { owner: bench.owner, clock: bench.clock, ownerName: 'root', async turn() {} }
+    const { signal } = new AbortController()
+    const types: string[] = []
+    for await (const events of eventsOf(deps, bench.api.findRequest(id), { signal, isBrief }))
+      types.push(...events.map(({ type }) => type))
+    return types.filter((type) => type !== 'notice')
+  }
+  assert.deepEqual(await typesOf(false), ['request', 'job', 'job', 'end'])
+  assert.deepEqual(await typesOf(true), ['request', 'end'])
+})
+
+test('the outlook is worked out for a submit only where a derivation matches no node', async () => {
+  await using bench = await Bench.open()
+  bench.node('w1')
+  const outlook = async (query: string): Promise<unknown> => {
+    const told = await bench.call(DryRun, 'GET', `/api/requests/${idOf(bench)}/outlook${query}`)
+    return [told.derivations.length, told.unsatisfiable]
+  }
+  await bench.submit('well', [derivation('a')])
+  assert.deepEqual(
+    [await outlook(''), await outlook('?if=hopeless')],
+    [
+      [1, []],
+      [0, []],
+    ],
+  )
+  await bench.submit('foreign', [derivation('a'), derivation('b', { system: 'riscv64-linux' })])
+  assert.deepEqual(await outlook('?if=hopeless'), [2, ['b']])
+})

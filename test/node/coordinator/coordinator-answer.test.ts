@@ -1,0 +1,23 @@
+/** The answer to a submission, whatever has become of the request since it was sent first. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { requestView } from '../../../src/scheduler/explain/views.ts'
+import { ownerAnswer } from '../../../src/node/coordinator/calls/coordinator-answer.ts'
+import { encodeObject } from '../../../src/wire/codec/cbor.ts'
+import { Owner, REQUEST_TEXT_MAX } from '../../../src/wire/work-messages.ts'
+import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
+import { World } from '../../scheduler/world.ts'
+
+test('owner answer: a request that is too long for the message is left out', () => {
+  const world = new World()
+  world.submit('r', [derivation('a')])
+  const { scheduler } = world
+  const request = scheduler.state.requests.get(requestId('r'))
+  assert(request !== undefined)
+  const view = requestView(scheduler, request, 'root', { nowMs: 0, wallMs: 0, ownBlobBytes: 0 })
+  const self = { name: 'root', peerId: peerOf('root') }
+  assert.deepEqual(JSON.parse(ownerAnswer(self, view).request ?? ''), view)
+  const long = ownerAnswer(self, { ...view, notices: ['x'.repeat(REQUEST_TEXT_MAX)] })
+  assert.deepEqual(long, self)
+  assert.notEqual(encodeObject(Owner, long).byteLength, 0)
+})

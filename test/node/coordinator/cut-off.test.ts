@@ -1,0 +1,58 @@
+/** What a node answers that does not reach its root, and what its user is told about that. */
+import assert from 'node:assert/strict'
+import { test, type TestContext } from 'node:test'
+import { MeshError } from '../../../src/base/errors.ts'
+import { Status } from '../../../src/wire/api.ts'
+import { mesh, ownClient, startNode, type NodeHere } from '../nodes-here.ts'
+import { signerOf } from '../../wire/samples.ts'
+
+const NOWHERE = '/ip4/127.0.0.1/tcp/1'
+
+/** Its first parent, once that was tried. */
+async function triedParent(t: TestContext, node: NodeHere): Promise<Status['parents'][number]> {
+  const client = await ownClient(t, node)
+  for (;;) {
+    const [parent] = (await client.json(Status, '/api/status')).parents
+    assert(parent !== undefined)
+    if (parent.error !== null) return parent
+  }
+}
+
+test('cut-off: a list of what is known here says that the root is not reached', async (t) => {
+  const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE] })
+  const env = { MESH_DATA: node.directory }
+  const note = 'note: the root is not reached: this is about alone and the nodes below it alone\n'
+  assert((await mesh(env, 'requests')).startsWith(note))
+  assert.equal(await mesh(env, 'requests', '--json'), `${note}[]\n`)
+  const root = await startNode(t, 'root')
+  assert.doesNotMatch(await mesh({ MESH_DATA: root.directory }, 'requests'), /note/)
+})
+
+test('cut-off: the address of the root is told once, with the reason', async (t) => {
+  const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE] })
+  await triedParent(t, node)
+  const env = { MESH_DATA: node.directory }
+  await assert.rejects(mesh(env, 'jobs'), {
+    code: 'MESH0120',
+    message: `the root cannot be reached: ${NOWHERE}: connect ECONNREFUSED`,
+    hints: ['what was accepted is kept and sent when the root is back', 'see more: mesh status'],
+  })
+  assert.match(
+    await mesh(env, 'status'),
+    new RegExp(`^  parent   ${NOWHERE}  not connected: connect ECONNREFUSED$`, 'm'),
+  )
+})
+
+test('cut-off: a root that does not admit the node is told apart by the code of its refusal', async (t) => {
+  const root = await startNode(t, 'root', { flags: ['--allow', signerOf('somebody').peerId] })
+  const [address = ''] = root.ready.listen
+  const node = await startNode(t, 'stranger', { roles: 'store', flags: ['--parent', address] })
+  const hints = ['join its mesh: mesh token create there, mesh-node join TOKEN here']
+  const { code, hints: told } = await triedParent(t, node)
+  assert.deepEqual([code, told], ['MESH0123', hints])
+  await assert.rejects(mesh({ MESH_DATA: node.directory }, 'jobs'), (error) => {
+    assert(error instanceof MeshError)
+    assert.deepEqual(error.hints, [...hints, 'see more: mesh status'])
+    return true
+  })
+})

@@ -1,0 +1,32 @@
+/** Two machines with copies of one data directory: one stays, the other one is refused, and both are named. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { Twins } from '../../../src/node/coordinator/children/duplicate-identities.ts'
+
+const NODE = { peerId: 'p', name: 'w1' }
+const [A, B] = [
+  { id: 'a', where: 'one:/data (10.0.0.1)' },
+  { id: 'b', where: 'two:/data (10.0.0.2)' },
+]
+
+test('twins: a node that connects again or was restarted is let in', () => {
+  const twins = new Twins()
+  twins.arrive(NODE, A, undefined, 0)
+  twins.arrive(NODE, A, 'a', 0)
+  twins.arrive(NODE, B, undefined, 0)
+  twins.arrive(NODE, A, undefined, 0)
+  assert.deepEqual(twins.problems(60_000), [])
+})
+
+test('twins: a second machine is refused as long as the first one is there, and people are told where both are', () => {
+  const twins = new Twins()
+  twins.arrive(NODE, A, undefined, 0)
+  const text =
+    'two machines use the identity of w1: one:/data (10.0.0.1) is connected, two:/data (10.0.0.2) is refused'
+  const isRefused = { code: 'MESH0115', message: text }
+  assert.throws(() => twins.arrive(NODE, B, 'a', 0), isRefused)
+  assert.deepEqual(twins.problems(5_000), [], 'it may be the end of an old connection')
+  assert.throws(() => twins.arrive(NODE, B, 'a', 20_000), isRefused)
+  assert.deepEqual(twins.problems(20_000), [`${text}. What to do: mesh explain MESH0115`])
+  assert.deepEqual(twins.problems(20 * 60_000), [])
+})

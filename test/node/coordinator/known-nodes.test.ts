@@ -1,0 +1,37 @@
+/** What an owner remembers of its nodes over a restart. */
+import assert from 'node:assert/strict'
+import { mkdtempSync, rmSync, statSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { pino } from 'pino'
+import { KnownNodes } from '../../../src/node/coordinator/journal/known-nodes.ts'
+import { World } from '../../scheduler/world.ts'
+
+test('known nodes: a connected node was seen minutes ago, and is not written down anew each time', async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), 'mesh-known-'))
+  t.after(() => rmSync(directory, { recursive: true }))
+  const path = join(directory, 'nodes.json')
+  const known = new KnownNodes(path, pino({ level: 'silent' }))
+  const world = new World()
+  const first = world.node('n1')
+  const nodes = [first, world.node('n2')]
+  world.pass(15 * 60_000)
+  for (const node of nodes) node.tell()
+  await known.keep(world.scheduler)
+  const written = statSync(path).ino
+  world.pass(1_000)
+  // A log has grown on the disk of one.
+  first.capacity.diskBytes -= 100_000
+  for (const node of nodes.toReversed()) node.tell()
+  await known.keep(world.scheduler)
+  assert.equal(statSync(path).ino, written)
+  const { wallMs } = world.moment
+  const seen = await known.read(wallMs)
+  assert.deepEqual(
+    seen.map(({ record }) => record.name),
+    ['n1', 'n2'],
+  )
+  for (const { capacity } of seen) assert(capacity.diskBytes >= first.capacity.diskBytes)
+  for (const { seenWallMs } of seen) assert(wallMs - seenWallMs < 11 * 60_000, `${seenWallMs}`)
+})

@@ -1,0 +1,38 @@
+/** Those who follow a request hear of a lost root once for each absence, also of one that falls silent. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { RootAbsence, whileHeard } from '../../../src/node/coordinator/uplink/root-absence.ts'
+import { ManualClock } from '../manual-clock.ts'
+
+test('root absence: a short one is not told, and each longer one once', () => {
+  const clock = new ManualClock()
+  const absence = new RootAbsence(clock)
+  const lasting = (ms: number): unknown[] => {
+    const told = []
+    for (let at = 0; at <= ms; at += 500, clock.step(500)) told.push(...absence.lasts('gone'))
+    return [...told, ...absence.ends()].map((event) => event.type === 'notice' && event.root)
+  }
+  assert.deepEqual([2_500, 60_000, 2_500, 3_000].map(lasting), [
+    [],
+    ['lost', 'back'],
+    [],
+    ['lost', 'back'],
+  ])
+})
+
+test('root absence: a parent that stays silent is given up before its link closes', () => {
+  const clock = new ManualClock()
+  const link = { isHeard: false, remote: { record: { name: 'top' } } }
+  using heard = whileHeard(clock, link, new AbortController().signal)
+  clock.step(4_000)
+  link.isHeard = true
+  clock.step(60_000)
+  link.isHeard = false
+  clock.step(4_000)
+  assert.equal(heard.signal.aborted, false)
+  clock.step(2_000)
+  assert.throws(() => heard.signal.throwIfAborted(), {
+    code: 'MESH0120',
+    message: /top does not answer/,
+  })
+})

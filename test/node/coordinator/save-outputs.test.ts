@@ -1,0 +1,63 @@
+/** What one machine alone has of the outputs of jobs is saved before it sleeps, or it stays on. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { saveOutputs } from '../../../src/node/coordinator/blobs/save-outputs.ts'
+import type { PeerRecord } from '../../../src/wire/peer-record.ts'
+import { blobOf, type Entry } from '../../../src/wire/tree.ts'
+import { fileEntry, peerOf } from '../../scheduler/samples.ts'
+import { never } from '../hosts.ts'
+
+const record = (name: string): PeerRecord => ({
+  ...{ peerId: peerOf(name), name, roles: ['worker'], addresses: [], http: null },
+})
+const sleeper = record('sleeper')
+const other = record('other')
+const store = record('store')
+const lone = fileEntry('lone')
+const shared = fileEntry('shared')
+const gone = fileEntry('gone')
+
+function sleeping(stores: readonly PeerRecord[], isTaken = true) {
+  const held = new Map([
+    [lone, [sleeper]],
+    [shared, [sleeper, other]],
+    // It was removed there since, and nobody has told.
+    [gone, [sleeper]],
+  ])
+  const carried: Entry[] = []
+  const deps: Parameters<typeof saveOutputs>[0] = {
+    wanted: () => [lone, shared, lone, gone],
+    stores: () => stores,
+    recordOf: (peerId) => [sleeper, other, store].find((one) => one.peerId === peerId),
+    providersOf: (digest) =>
+      [...held].flatMap(([entry, peers]) =>
+        blobOf(entry)?.digest === digest ? peers.map(({ peerId }) => peerId) : [],
+      ),
+    check: async (_peerId, entries) => ({
+      held: entries.flatMap((entry) => (entry === gone ? [] : (blobOf(entry)?.digest ?? []))),
+    }),
+    carry: async (_peerId, { entries }) => {
+      if (isTaken) carried.push(...entries)
+      return { ok: isTaken, bytes: 4, message: 'the disk is full' }
+    },
+    onCopied: (entry, peerId) => held.set(entry, [...(held.get(entry) ?? []), record(peerId)]),
+  }
+  return { carried, why: () => saveOutputs(deps, sleeper, never) }
+}
+
+test('save-outputs: what nobody else has goes to a store node, and nothing more', async () => {
+  const { carried, why } = sleeping([sleeper, store])
+  assert.equal(await why(), undefined)
+  assert.deepEqual(carried, [lone])
+})
+
+test('save-outputs: a machine with the last copy stays on where nobody takes it', async () => {
+  assert.equal(
+    await sleeping([sleeper]).why(),
+    'it alone has 1 file of jobs, and no store node is there to take them',
+  )
+  assert.match(
+    (await sleeping([store], false).why()) ?? '',
+    /^it alone has 1 file of jobs, and store did not take them: pull at store: the disk is full/,
+  )
+})

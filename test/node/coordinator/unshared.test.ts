@@ -1,0 +1,61 @@
+/** Results that a subtree made without its root are offered to it when it knows who made them, and not before. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { Unshared } from '../../../src/node/coordinator/uplink/unshared.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+import { countersignResult, signResult, type SignedResult } from '../../../src/wire/result.ts'
+import { OWNER, RESULT, signerOf } from '../../wire/samples.ts'
+
+function resultOf(builder: string): SignedResult {
+  const signer = signerOf(builder)
+  const by = { ...RESULT.builder, peerId: signer.peerId }
+  const result = { ...RESULT, action: sha256(builder), builder: by }
+  return countersignResult(signResult(result, signer), OWNER)
+}
+
+test('unshared: a result waits until its builder and its owner are known above', async () => {
+  const unshared = new Unshared()
+  const [here, away] = [resultOf('here'), resultOf('away')]
+  unshared.add([here, away])
+  const known = new Set<string>()
+  const told: SignedResult[] = []
+  const share = (): Promise<void> =>
+    unshared.share(
+      (peerId) => known.has(peerId),
+      async (results) => {
+        told.push(...results)
+      },
+    )
+  await share()
+  known.add(here.builder.peerId)
+  await share()
+  assert.deepEqual(told, [], 'the owner is not known yet')
+  known.add(OWNER.peerId)
+  await share()
+  assert.deepEqual([told, unshared.size], [[here], 1])
+  known.add(away.builder.peerId)
+  await share()
+  assert.deepEqual([told, unshared.size], [[here, away], 0])
+})
+
+test('unshared: what could not be told is told another time', async () => {
+  const unshared = new Unshared()
+  const result = resultOf('here')
+  unshared.add([result])
+  const failure = new Error('the link broke')
+  await assert.rejects(
+    unshared.share(
+      () => true,
+      () => Promise.reject(failure),
+    ),
+    failure,
+  )
+  const told: SignedResult[] = []
+  await unshared.share(
+    () => true,
+    async (results) => {
+      told.push(...results)
+    },
+  )
+  assert.deepEqual(told, [result])
+})

@@ -1,0 +1,58 @@
+/** Connections of strangers: how many may try, and who pays for it. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { Arrivals, ARRIVALS_MAX } from '../../../src/node/links/arrivals.ts'
+
+const nobody = (): void => assert.fail('somebody had to go')
+
+/** Those of `count` that are let in. */
+function come(
+  arrivals: Arrivals<object>,
+  from: { readonly address: string; readonly count: number; readonly nowMs: number },
+): object[] {
+  const connections = Array.from({ length: from.count }, () => ({}))
+  return connections.filter((connection) => {
+    const isAdmitted = arrivals.admit(connection, from.address, from.nowMs, nobody)
+    if (isAdmitted) arrivals.left(connection)
+    return isAdmitted
+  })
+}
+
+test('arrivals: strangers of one address get a burst and a few a second, others are let in as before', () => {
+  const arrivals = new Arrivals()
+  assert.equal(come(arrivals, { address: '192.0.2.1', count: 2_000, nowMs: 0 }).length, 200)
+  assert.equal(come(arrivals, { address: '192.0.2.1', count: 2_000, nowMs: 5_000 }).length, 50)
+  assert.equal(come(arrivals, { address: '192.0.2.2', count: 1, nowMs: 5_000 }).length, 1)
+})
+
+test('arrivals: 500 nodes behind one address come back again and again, and pay nothing', () => {
+  const arrivals = new Arrivals()
+  for (let round = 0; round < 10; round++)
+    for (let node = 0; node < 500; node++) {
+      const connection = {}
+      assert(arrivals.admit(connection, '192.0.2.1', round, nobody), `node ${node}, ${round}`)
+      arrivals.welcomed(connection, `peer ${node}`, round)
+    }
+})
+
+test('arrivals: a member that does nothing but come back pays like a stranger', () => {
+  const arrivals = new Arrivals()
+  let count = 0
+  for (let connection = {}; arrivals.admit(connection, '192.0.2.1', 0, nobody); connection = {}) {
+    arrivals.welcomed(connection, 'mallory', 0)
+    count += 1
+  }
+  assert.equal(count, 216)
+})
+
+test('arrivals: where all places are taken, one that says nothing makes room, and nobody else', () => {
+  const arrivals = new Arrivals<{ readonly at: number }>()
+  for (let at = 0; at < ARRIVALS_MAX; at++)
+    assert(arrivals.admit({ at }, `192.0.2.${at}`, at === 0 ? 0 : 1_000, nobody))
+  assert(!arrivals.admit({ at: -1 }, '198.51.100.1', 1_999, nobody))
+  const gone: number[] = []
+  const drop = ({ at }: { readonly at: number }): void => void gone.push(at)
+  assert(arrivals.admit({ at: -2 }, '198.51.100.1', 2_000, drop))
+  assert(!arrivals.admit({ at: -3 }, '198.51.100.1', 2_001, drop))
+  assert.deepEqual(gone, [0])
+})

@@ -1,0 +1,89 @@
+/** Whoever has had more than its share of this thread's time waits, and nobody else does. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { TimeShares } from '../../../src/node/links/time-shares.ts'
+import { StepClock, turnOver } from '../../store/support.ts'
+
+const SHARE = { perSecond: 250, burst: 100 }
+
+/** `work` takes time; `shares` sees it. */
+function open(weightOf?: (key: string) => number) {
+  const clock = new StepClock()
+  let workedMs = 0
+  let stoodMs = 0
+  const shares = new TimeShares(
+    { clock, exactMs: () => workedMs + stoodMs, threadMs: () => workedMs },
+    SHARE,
+    weightOf,
+  )
+  const work = (ms: number): void => void (workedMs += ms)
+  const stand = (ms: number): void => void (stoodMs += ms)
+  return { clock, shares, work, stand }
+}
+
+test('time-shares: all that follows without waiting is counted, and what others do is not', async () => {
+  const { shares, work } = open()
+  shares.begin('a')
+  work(40)
+  void Promise.resolve()
+    .then(() => work(40))
+    .then(() => Promise.resolve())
+    .then(() => work(70))
+  // Of the same turn: it is the work of the first one.
+  shares.begin('b')
+  assert.equal(shares.waitMs('a'), 0, 'nobody pays before the work is done')
+  await turnOver()
+  work(1000)
+  await turnOver()
+  assert.equal(shares.waitMs('a'), (51 * 1000) / 250)
+  assert.equal(shares.waitMs('b'), 0)
+})
+
+test('time-shares: a process that stands still in a turn costs its peer 50 ms, however long that takes', async () => {
+  const { shares, work, stand } = open()
+  shares.begin('a')
+  work(99)
+  stand(60_000)
+  await turnOver()
+  assert.equal(shares.waitMs('a'), (50 * 1000) / 250)
+})
+
+test('time-shares: who has time left has the next turn, who is in debt waits until it is paid', async () => {
+  const { clock, shares, work } = open()
+  const turns: string[] = []
+  const take = (key: string, ms: number): Promise<void> =>
+    new Promise((resolve) =>
+      shares.next(key, () => {
+        turns.push(key)
+        work(ms)
+        resolve()
+      }),
+    )
+  await take('a', 200)
+  await turnOver()
+  const second = take('a', 0)
+  await take('b', 1)
+  clock.step(403)
+  await turnOver()
+  assert.deepEqual(turns, ['a', 'b'])
+  clock.step(1)
+  await second
+  assert.deepEqual(turns, ['a', 'b', 'a'])
+})
+
+test('time-shares: a weight of 3 is three times as much, and nobody waits for long at a time', async () => {
+  const { shares, work } = open((key) => (key === 'relay' ? 3 : 1))
+  for (const key of ['relay', 'leaf']) {
+    shares.begin(key)
+    work(297)
+    await turnOver()
+  }
+  assert.equal(shares.waitMs('relay'), 0)
+  assert.equal(shares.waitMs('leaf'), (198 * 1000) / 250)
+  shares.forgive('leaf', 198)
+  assert.equal(shares.waitMs('leaf'), 0)
+  shares.begin('leaf')
+  work(1_000_000)
+  await turnOver()
+  assert.equal(shares.waitMs('leaf'), 5_000)
+})

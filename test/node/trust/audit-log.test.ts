@@ -1,0 +1,156 @@
+/** Who did what: kept over restarts and crashes, and found again. */
+import assert from 'node:assert/strict'
+import { appendFile, readdir, readFile, stat, truncate, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { z } from 'zod'
+import { AuditLog } from '../../../src/node/trust/audit-log.ts'
+import type { Principal } from '../../../src/node/trust/principals.ts'
+import { Deed, DeedQuery } from '../../../src/wire/deeds.ts'
+import { log, StepClock, temporaryDirectory } from '../../store/support.ts'
+import { Bench } from '../owner-bench.ts'
+
+const MIB = 1024 * 1024
+
+/** A directory, whose log is opened anew as often as wanted. */
+class Place implements Disposable {
+  readonly clock = new StepClock()
+  readonly #temporary = temporaryDirectory()
+  readonly directory = join(this.#temporary.path, 'audit')
+
+  /** One run of a node. */
+  async run(...names: readonly string[]): Promise<void> {
+    await using audit = new AuditLog({ clock: this.clock, log }, this)
+    await Promise.all(names.map((by) => audit.add({ by, did: 'drain', to: 'ci-1', note: 'disk' })))
+  }
+  async read(query: Partial<DeedQuery> = {}): Promise<string[]> {
+    await using audit = new AuditLog({ clock: this.clock, log }, this)
+    return (await audit.read(DeedQuery.parse(query))).map(({ by }) => by)
+  }
+  get files(): Promise<string[]> {
+    return readdir(this.directory).then((names) => names.toSorted())
+  }
+  [Symbol.dispose](): void {
+    this.#temporary[Symbol.dispose]()
+  }
+}
+
+test('audit-log: a line of JSON for each deed, for this user alone', async () => {
+  using place = new Place()
+  await place.run('ann')
+  const path = join(place.directory, '00000001.ndjson')
+  assert.deepEqual(JSON.parse(await readFile(path, 'utf8')), {
+    at: '2023-11-14T22:13:20.000Z',
+    by: 'ann',
+    did: 'drain',
+    to: 'ci-1',
+    note: 'disk',
+  })
+  const modes = await Promise.all([path, place.directory].map((each) => stat(each)))
+  assert.deepEqual(
+    modes.map(({ mode }) => mode & 0o777),
+    [0o600, 0o700],
+  )
+})
+
+test('audit-log: what many do at once is all there, in its order', async () => {
+  using place = new Place()
+  const names = Array.from({ length: 100 }, (_, n) => `u${n}`)
+  await place.run(...names)
+  assert.deepEqual(await place.read(), names.toReversed())
+})
+
+test('audit-log: a deed is in the file when that is said of it', async () => {
+  using place = new Place()
+  await using audit = new AuditLog({ clock: place.clock, log }, place)
+  const path = join(place.directory, '00000001.ndjson')
+  const add = async (by: string): Promise<void> => {
+    await audit.add({ by, did: 'drain', to: 'x'.repeat(10_000) })
+    const lines = (await readFile(path, 'utf8')).split('\n')
+    const line = lines.find((each) => each.includes(`"${by}"`))
+    assert(line !== undefined && line.length < 300)
+  }
+  await Promise.all(Array.from({ length: 20 }, (_, n) => add(`u${n}`)))
+})
+
+test('audit-log: no number of restarts removes a line', async () => {
+  using place = new Place()
+  const names = Array.from({ length: 100 }, (_, n) => `u${n}`)
+  for (const name of names) await place.run(name)
+  assert.deepEqual(await place.read(), names.toReversed())
+  assert.deepEqual(await place.files, ['00000001.ndjson'])
+})
+
+test('audit-log: a line that a crash cut off costs no other', async () => {
+  using place = new Place()
+  await place.run('ann')
+  await appendFile(join(place.directory, '00000001.ndjson'), '{"at":"2023-11-14T22:13')
+  await place.run('ben')
+  assert.deepEqual(await place.read(), ['ben', 'ann'])
+})
+
+test('audit-log: a full file is followed by another, and the 65th puts out the first', async () => {
+  using place = new Place()
+  await place.run('ann')
+  const nameOf = (n: number): string =>
+    join(place.directory, `${String(n).padStart(8, '0')}.ndjson`)
+  for (let n = 2; n <= 64; n++) await writeFile(nameOf(n), await readFile(nameOf(1)))
+  await truncate(nameOf(64), 8 * MIB)
+  await place.run('ben')
+  const files = await place.files
+  assert.deepEqual([files.length, files[0], files[63]], [64, '00000002.ndjson', '00000065.ndjson'])
+  assert.deepEqual((await place.read()).slice(0, 2), ['ben', 'ann'])
+})
+
+test('audit-log: deeds are found by who did them, since when, and how many', async () => {
+  using place = new Place()
+  await place.run('ann')
+  place.clock.step(3600_000)
+  const sinceWallMs = place.clock.wallMs()
+  await place.run('ben', 'ann/local', 'anna')
+  assert.deepEqual(await place.read({ user: 'ann' }), ['ann/local', 'ann'])
+  assert.deepEqual(await place.read({ sinceWallMs }), ['anna', 'ann/local', 'ben'])
+  assert.deepEqual(await place.read({ limit: 1 }), ['anna'])
+  assert.deepEqual(await place.read({ user: 'ann', sinceWallMs, limit: 1 }), ['ann/local'])
+})
+
+test('audit-log: before anything was done there is nothing to read', async () => {
+  using place = new Place()
+  assert.deepEqual(await place.read(), [])
+})
+
+test('audit-log: orders are on record with who gave them, secrets without their values', async () => {
+  await using bench = await Bench.open()
+  const ann: Principal = { user: 'ann', roles: ['operator'], tags: [] }
+  const bob: Principal = { user: 'bob/local', roles: ['client'], tags: [] }
+  const value = Buffer.from('hunter2').toString('base64')
+  const order = { selector: 'ci-1', reason: 'disk' }
+  for (const who of [ann, bob]) {
+    await bench.answer('POST', '/api/nodes/drain', order, who)
+    await bench.answer('POST', '/api/secrets/npm', { tag: 'release', value }, who)
+  }
+  await bench.answer('GET', '/api/nodes', '', ann)
+  await bench.answer('POST', '/api/nodes/drain', 'no order', ann)
+  const deeds = await bench.call(z.array(Deed), 'GET', '/api/deeds')
+  const why = (what: string) =>
+    `bob/local may not ${what}: that takes the role operator, and bob/local has client`
+  assert.deepEqual(
+    deeds.map(({ by, did, to, note, denied }) => [by, did, to, note, denied]),
+    [
+      ['bob/local', 'secret set', 'npm', '', why('keep credentials for builds')],
+      ['bob/local', 'drain', '', JSON.stringify(order), why('drain nodes')],
+      ['ann', 'secret set', 'npm', '', undefined],
+      ['ann', 'drain', '', JSON.stringify(order), undefined],
+    ],
+  )
+})
+
+test('audit-log: who gives orders without end is stopped before the deeds of others are pushed out', async () => {
+  await using bench = await Bench.open()
+  const bob: Principal = { user: 'bob/local', roles: ['client'], tags: [] }
+  const drain = async (who: Principal) =>
+    (await bench.answer('POST', '/api/nodes/drain', '{}', who)).status
+  for (let n = 0; n < 10_000; n++) await drain(bob)
+  assert.equal(await drain(bob), 429)
+  assert.equal(await drain({ ...bob, user: 'ben' }), 403)
+})

@@ -1,0 +1,72 @@
+/** What a node takes back when a source of its builds was damaged: here at once, at its owner as soon as that can be asked. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { MeshError } from '../../../src/base/errors.ts'
+import { TakeBack } from '../../../src/node/worker/take-back.ts'
+import type { Doubt } from '../../../src/wire/doubt.ts'
+import { log, StepClock, turnOver } from '../../store/support.ts'
+
+interface Scene {
+  readonly clock: StepClock
+  readonly takeBack: TakeBack
+  /** What this node forgot, and what its owner was told. */
+  readonly here: Doubt[]
+  readonly told: unknown[]
+  /** How the owner fails. */
+  problem: MeshError | undefined
+}
+
+function setUp(): Scene {
+  const clock = new StepClock()
+  const here: Doubt[] = []
+  const told: unknown[] = []
+  const takeBack = new TakeBack({
+    clock,
+    log,
+    actions: { forgetBuilt: async (_name, doubt) => here.push(doubt) },
+    name: 'w1',
+    async askOwner(path, body) {
+      told.push([path, JSON.parse(body)])
+      if (scene.problem !== undefined) throw scene.problem
+      return { forgotten: 1 }
+    },
+  })
+  const scene: Scene = { clock, takeBack, here, told, problem: undefined }
+  return scene
+}
+
+const span = (sinceWallMs: number, untilWallMs: number): Doubt => ({ sinceWallMs, untilWallMs })
+
+test('take-back: an owner that is away is told of all once it is back', async () => {
+  const scene = setUp()
+  using takeBack = scene.takeBack
+  scene.problem = new MeshError('MESH0120', 'the root is not reached')
+  await takeBack.take(span(20, 30))
+  await takeBack.take(span(10, 15))
+  assert.deepEqual(scene.here, [span(20, 30), span(10, 15)])
+  scene.problem = undefined
+  while (scene.told.length < 2) {
+    scene.clock.step(60_000)
+    await turnOver()
+  }
+  for (let turn = 0; turn < 5; turn++) {
+    scene.clock.step(60_000)
+    await turnOver()
+  }
+  assert.deepEqual(scene.told, [
+    ['/api/doubts', span(20, 30)],
+    ['/api/doubts', span(10, 30)],
+  ])
+})
+
+test('take-back: an owner of an older version is asked once', async () => {
+  const scene = setUp()
+  using takeBack = scene.takeBack
+  scene.problem = new MeshError('MESH0601', 'the API has no POST doubts')
+  await takeBack.take(span(1, 2))
+  for (let turn = 0; turn < 5; turn++) {
+    scene.clock.step(60_000)
+    await turnOver()
+  }
+  assert.equal(scene.told.length, 1)
+})
