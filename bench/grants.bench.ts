@@ -12,7 +12,7 @@ import { join } from 'node:path'
 import { pino } from 'pino'
 import { systemClock } from '../src/base/clock.ts'
 import { openJournal, type Journal } from '../src/node/coordinator/journal/journal.ts'
-import { Owner } from '../src/node/coordinator/driver/driver.ts'
+import { Driver } from '../src/node/coordinator/driver/driver.ts'
 import { openActionCache } from '../src/store/action-cache.ts'
 import { CACHE, openLevel } from '../src/store/open-level.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
@@ -127,7 +127,7 @@ async function measure(
     await keep(cached)
     commitMs += performance.now() - startedAt
   }
-  const owner = new Owner({
+  const owner = new Driver({
     clock: systemClock(),
     log,
     journal,

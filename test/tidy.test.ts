@@ -26,7 +26,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   io: { folders: ['wire', 'base'], packages: ['node:*'] },
   formats: { folders: ['io', 'wire', 'base'], packages: ['node:*', 'smol-toml'] },
   files: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
-  install: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*'] },
+  install: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
   proc: { folders: ['base'], packages: ['node:*'] },
   jobserver: { folders: ['wire', 'base'], packages: ['node:*'] },
   scheduler: { folders: ['wire', 'base'], packages: ['node:assert/strict'] },
@@ -66,7 +66,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
   web: { folders: ['views', 'wire', 'base'], packages: ['preact', 'preact/*', 'uplot'] },
   cli: {
-    folders: ['nix', 'files', 'formats', 'io', 'jobserver', 'views', 'wire', 'base'],
+    folders: ['nix', 'install', 'files', 'formats', 'io', 'jobserver', 'views', 'wire', 'base'],
     packages: ['node:*', 'zod', 'undici', 'smol-toml', 'uqr'],
   },
 }

@@ -4,7 +4,7 @@
  */
 import { generateKeyPairSync } from 'node:crypto'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
-import type { Owner } from '../../src/node/coordinator/driver/driver.ts'
+import type { Driver } from '../../src/node/coordinator/driver/driver.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { signResult } from '../../src/wire/result.ts'
@@ -27,7 +27,7 @@ export function newSigner(): Signer {
 }
 
 export interface Pulling {
-  readonly owner: Owner
+  readonly owner: Driver
   /** `failed` needs no signature; `built` is signed, verified, countersigned and stored. */
   readonly outcome: 'failed' | 'built'
   /** `frames`: messages are encoded and decoded as on a connection. */

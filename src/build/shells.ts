@@ -14,7 +14,7 @@ import type { Entry } from '../wire/tree.ts'
 import { makeAttemptDirectory } from './attempt/attempt-directory.ts'
 import { entriesOfAction, layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
 import type { BuildSpec, SandboxChoice } from './executor/executor.ts'
-import type { MaterialisedTrees } from './inputs/materialized.ts'
+import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { Runnable } from './probe/systems.ts'
 import { shellCommand, shellScript } from './sandbox/sandbox-command.ts'
 import { readHostLayout } from './sandbox/sandbox-layout.ts'
@@ -35,7 +35,7 @@ export interface OpenShell extends AsyncDisposable {
 }
 
 export interface ShellDeps {
-  readonly trees: MaterialisedTrees
+  readonly trees: MaterializedTrees
   readonly executor: { readonly sandbox: SandboxChoice }
   /** Whose programs it runs. */
   readonly machine: { readonly systems: readonly Runnable[] }

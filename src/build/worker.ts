@@ -52,7 +52,7 @@ import { withoutSecrets } from './credentials/censor.ts'
 import { CREDENTIALS_DIRECTORY, JOBS_FILE } from './executor/executor-protocol.ts'
 import { diskLimitOf } from './executor/limit-failure.ts'
 import { shareOut, type Share } from './host/local-share.ts'
-import type { MaterialisedTrees } from './inputs/materialized.ts'
+import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { Runnable } from './probe/systems.ts'
 import type { Digest } from '../wire/digest.ts'
 import { OVERLAID_VARIABLE } from '../wire/remote-action.ts'
@@ -68,7 +68,7 @@ const TELL_MS = 100
 const FINISHED_MAX = 2048
 
 export interface WorkerDeps extends KeptLogsDeps {
-  readonly trees: MaterialisedTrees
+  readonly trees: MaterializedTrees
   readonly executor: Executor
   /** Without them attempts are cleared away on the main thread. */
   readonly workers?: FileWorkers

@@ -25,7 +25,7 @@ export type ReadBlob = (ref: BlobRef & { readonly isTree?: boolean }) => AsyncIt
  * Writes the entry at exactly `path`, whose parent exists and which itself must not (MESH0209). After a
  * failure nothing of it is left. Throws MESH0502 for bytes that do not match, MESH0503 for a full disk.
  */
-export async function layOut(
+export async function materialize(
   read: ReadBlob,
   entry: Entry,
   path: string,

@@ -21,7 +21,7 @@ import { PROTOCOLS } from './links/links.ts'
 import { Logs } from './logs/logs.ts'
 import { openParts, type Ground, type NodeParts } from './node-parts.ts'
 import { MembersApi } from './coordinator/fleet/members-api.ts'
-import { openAuthority, type OpenedAuthority } from './coordinator/open-coordinator.ts'
+import { openCoordinator, type OpenedCoordinator } from './coordinator/open-coordinator.ts'
 import { startError, takeSpare } from './process/start-room.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
 import { TakeBack } from './worker/take-back.ts'
@@ -49,7 +49,7 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
   }
 }
 
-function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedAuthority> {
+function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator> {
   const { clock, config, stack } = ground
   const { signer, members, plane, host, doors, record } = parts
   const membersApi = new MembersApi({
@@ -66,7 +66,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedAuthority> {
     tlsPin: plane.tls.pin,
     self: { name: config.name, peerId: signer.peerId },
   })
-  return openAuthority(
+  return openCoordinator(
     {
       ...ground,
       ...parts,
@@ -88,7 +88,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedAuthority> {
 async function openApi(
   { clock, random, log, config }: Ground,
   parts: NodeParts,
-  { authority, local, links, traces }: OpenedAuthority,
+  { authority, local, links, traces }: OpenedCoordinator,
 ): Promise<void> {
   const { version, members, host, store, blobs, mirror, worker, signal, record } = parts
   const logs = new Logs({
@@ -154,7 +154,7 @@ function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
 function keepInStep(
   { clock, log, config, stack }: Ground,
   { port, signer, store, chunks, actions, blobs, worker }: NodeParts,
-  { local }: OpenedAuthority,
+  { local }: OpenedCoordinator,
 ): void {
   const { announcer } = blobs.index
   const takeBack = stack.use(
@@ -185,7 +185,7 @@ function keepInStep(
 async function takePart(
   { clock, log, config, stack }: Ground,
   parts: NodeParts,
-  { authority, links }: OpenedAuthority,
+  { authority, links }: OpenedCoordinator,
 ): Promise<void> {
   const { signer, members, plane, host, store, blobs, worker, ownNode, room, signal } = parts
   authority.start(parts.record())

@@ -24,14 +24,14 @@ import { openBlobs, type NodeBlobs } from './blobs/open-blobs.ts'
 import type { Config } from './config/config.ts'
 import { parseListenAddress } from './config/config-values.ts'
 import { listenable } from './config/listenable.ts'
-import { openDoors, type Doors } from './api/open-listeners.ts'
+import { openListeners, type Listeners } from './api/open-listeners.ts'
 import { openHost, type Host } from './links/libp2p-host.ts'
 import { forOthers, openOwnHosts } from './links/own-hosts.ts'
 import type { StoreNodes } from './blobs/hand-over.ts'
 import { LogCopies } from './logs/log-copies.ts'
 import { askObjects } from './coordinator/calls/query-objects.ts'
 import { askSecrets } from './coordinator/calls/query-secrets.ts'
-import { AuthorityPort } from './coordinator/calls/coordinator-port.ts'
+import { CoordinatorPort } from './coordinator/calls/coordinator-port.ts'
 import { fetchNar } from '../build/inputs/fetch-nar.ts'
 import { binaryCache } from '../gateway/nix/binary-cache.ts'
 import { cacheKeys, readNixKey } from '../gateway/nix/cache-key.ts'
@@ -75,7 +75,7 @@ export interface Ground {
 export interface NodeParts extends Self, Base, NodeBlobs, Work {
   /** Of Nix and Guix stores. */
   readonly storeObjects: StoreObjects
-  readonly doors: Doors
+  readonly doors: Listeners
   /** What this node says of itself to others now, signed. */
   readonly record: () => PeerRecord
 }
@@ -153,7 +153,7 @@ interface Self {
   /** At the root alone. */
   readonly rootCopies: RootCopies | undefined
   /** Leads to the authority, which is opened last. */
-  readonly port: AuthorityPort
+  readonly port: CoordinatorPort
   /** Switches the machines beside this node. */
   readonly power: PowerController
   readonly plane: DataPlane
@@ -181,7 +181,7 @@ async function openSelf(
       { clock, random, log },
       { identity: identityDirectory(config.data), peerId },
     ))
-  const port = new AuthorityPort(peerId, members.principals)
+  const port = new CoordinatorPort(peerId, members.principals)
   const power = stack.use(
     new PowerController({
       ...{ clock, random, log: log.child({ component: 'power' }) },
@@ -376,7 +376,7 @@ async function openPorts(
     storeObjects,
     programs,
   }: { readonly storeObjects: StoreObjects; readonly programs: ProgramFiles },
-): Promise<Doors> {
+): Promise<Listeners> {
   const cas = casRoutes({
     store: mirror ?? blobs.served,
     chunks,
@@ -391,7 +391,7 @@ async function openPorts(
     keys: cacheKeys(config.name, { signer, seed }, nixKey),
     log: log.child({ component: 'nix' }),
   })
-  return openDoors(
+  return openListeners(
     {
       clock,
       random,
@@ -413,7 +413,7 @@ function openRecord(
   config: Config,
   { plane, members }: Self,
   { host, ownHosts }: Base,
-  doors: Doors,
+  doors: Listeners,
 ): () => PeerRecord {
   const recordOf = withLastResult(
     (

@@ -11,7 +11,7 @@ import { encodeAction } from '../../src/wire/action.ts'
 import type { Entry } from '../../src/wire/tree.ts'
 import type { Lease } from '../../src/wire/work-messages.ts'
 import type { Obtain } from '../../src/build/attempt/inputs.ts'
-import type { MaterialisedTrees } from '../../src/build/inputs/materialized.ts'
+import type { MaterializedTrees } from '../../src/build/inputs/materialized.ts'
 import { fileEntry, sha } from '../scheduler/samples.ts'
 
 const leaseOf = (attempt: string, input: string): Lease => ({
@@ -45,7 +45,7 @@ const leaseOf = (attempt: string, input: string): Lease => ({
 
 function expecting(obtain: Obtain) {
   const laid: Entry[] = []
-  const trees: MaterialisedTrees = {
+  const trees: MaterializedTrees = {
     async acquire(entry) {
       laid.push(entry)
       return { path: '/nowhere', release: () => undefined }

@@ -15,7 +15,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'
-import { openMaterialised, type MaterialisedTrees } from '../../src/build/inputs/materialized.ts'
+import { openMaterialized, type MaterializedTrees } from '../../src/build/inputs/materialized.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { openFileWorkers } from '../../src/files/threads/file-workers.ts'
 import { ReadMeter } from '../../src/node/blobs/read-meter.ts'
@@ -30,7 +30,7 @@ const log = pino({ level: 'silent' })
 interface World extends AsyncDisposable {
   readonly path: string
   readonly store: BlobStore
-  readonly trees: MaterialisedTrees
+  readonly trees: MaterializedTrees
 }
 
 async function setUp(limits: { entriesMax?: number; bytesMax?: number } = {}): Promise<World> {
@@ -40,7 +40,7 @@ async function setUp(limits: { entriesMax?: number; bytesMax?: number } = {}): P
     { clock: systemClock(), log, workers },
     { directory: join(directory.path, 'store') },
   )
-  const trees = await openMaterialised(
+  const trees = await openMaterialized(
     { clock: systemClock(), store, log, workers },
     { directory: join(directory.path, 'trees'), ...limits },
   )
@@ -205,7 +205,7 @@ test('materialised: more links than the file system allows', async (t) => {
     syncBuiltinESMExports()
   })
   // Without workers the links are made in this thread.
-  await using trees = await openMaterialised(
+  await using trees = await openMaterialized(
     { clock: systemClock(), store: world.store, log },
     { directory: join(world.path, 'others') },
   )
@@ -236,7 +236,7 @@ test('materialised: a file that is evicted under the links is asked for again', 
     }
   }
   const store = new Moving(world.store)
-  await using trees = await openMaterialised(
+  await using trees = await openMaterialized(
     { clock: systemClock(), store, log },
     { directory: join(world.path, 'others') },
   )
@@ -271,7 +271,7 @@ test('materialised: what an earlier process left is gone', async () => {
   await world.trees[Symbol.asyncDispose]()
   mkdirSync(join(world.path, 'trees/tree', sha256('old')))
   writeFileSync(join(world.path, 'trees/tmp/1'), '')
-  await using trees = await openMaterialised(
+  await using trees = await openMaterialized(
     { clock: systemClock(), store: world.store, log },
     { directory: join(world.path, 'trees') },
   )

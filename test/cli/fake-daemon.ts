@@ -18,7 +18,7 @@ import { join } from 'node:path'
 import { MeshError } from '../../src/base/errors.ts'
 import { matchesGlob } from '../../src/base/glob.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
-import { layOut } from '../../src/files/materialize.ts'
+import { materialize } from '../../src/files/materialize.ts'
 import {
   BoostOrder,
   DrainOrder,
@@ -494,7 +494,7 @@ export class FakeDaemon implements AsyncDisposable {
     const action = makeAction(resolved, resolved, EMPTY_DIGEST)
     const local = (path: string): string => path.replace(/^\/build\//, `${root}/`)
     for (const [path, entry] of action.inputs) {
-      await layOut((ref) => this.#read(ref.digest), entry, local(path))
+      await materialize((ref) => this.#read(ref.digest), entry, local(path))
       setTimes(local(path))
     }
     const attempt: AttemptView = {

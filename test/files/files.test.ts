@@ -26,7 +26,7 @@ import {
   type IngestedBlob,
   type IngestOptions,
 } from '../../src/files/ingest.ts'
-import { layOut, type ReadBlob } from '../../src/files/materialize.ts'
+import { materialize, type ReadBlob } from '../../src/files/materialize.ts'
 import { encodeCbor } from '../../src/wire/codec/cbor.ts'
 import { digestBytes, EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/digest.ts'
 import { sameEntry, type Entry } from '../../src/wire/tree.ts'
@@ -74,7 +74,7 @@ test('files: a tree comes out as it went in', async () => {
   symlinkSync('../nowhere', join(source.path, 'in/deep/link'))
   symlinkSync('/etc', join(source.path, 'in/etc'))
   const first = await take(join(source.path, 'in'))
-  await layOut(first.read, first.entry, join(target.path, 'out'))
+  await materialize(first.read, first.entry, join(target.path, 'out'))
   const second = await take(join(target.path, 'out'))
   assert(sameEntry(first.entry, second.entry))
   assert.equal(readlinkSync(join(target.path, 'out/etc')), '/etc')
@@ -92,7 +92,7 @@ test('files: single files and links are entries too', async () => {
   const link = await take(join(directory.path, 'link'))
   assert.deepEqual(link.entry, { kind: 'symlink', target: 'file' })
   for (const { entry, read } of [file, link])
-    await layOut(read, entry, join(directory.path, `new-${entry.kind}`))
+    await materialize(read, entry, join(directory.path, `new-${entry.kind}`))
   assert.equal(readFileSync(join(directory.path, 'new-file'), 'utf8'), 'hello')
   assert.equal(readlinkSync(join(directory.path, 'new-symlink')), 'file')
 })
@@ -120,7 +120,7 @@ test('files: any tree of names comes out as it went in', async () => {
       using directory = temporaryDirectory()
       write(join(directory.path, 'in'), content)
       const { entry, read } = await take(join(directory.path, 'in'))
-      await layOut(read, entry, join(directory.path, 'out'))
+      await materialize(read, entry, join(directory.path, 'out'))
       assert(sameEntry(entry, (await take(join(directory.path, 'out'))).entry))
     }),
     { numRuns: 50 },
@@ -135,7 +135,7 @@ test('files: excluded names are left out', async () => {
     writeFileSync(join(directory.path, path), path)
   const { entry, read } = await take(directory.path, { exclude: ['*.o', 'build/**'] })
   using target = temporaryDirectory()
-  await layOut(read, entry, join(target.path, 'out'))
+  await materialize(read, entry, join(target.path, 'out'))
   assert.deepEqual(
     readdirSync(join(target.path, 'out'), { recursive: true, encoding: 'utf8' }).toSorted(),
     ['a.c', 'build', 'src', 'src/build', 'src/build/y'],
@@ -176,7 +176,7 @@ test('files: a file that changes while it is read is an error', async () => {
   // Also between its hashing and its sending.
   const { read, entry } = await take(path)
   writeFileSync(path, 'other')
-  await assert.rejects(layOut(read, entry, join(directory.path, 'out')), { code: 'MESH0207' })
+  await assert.rejects(materialize(read, entry, join(directory.path, 'out')), { code: 'MESH0207' })
   assert.equal(existsSync(join(directory.path, 'out')), false)
 })
 
@@ -185,18 +185,22 @@ test('files: lay-out replaces nothing and leaves nothing after a failure', async
   const out = join(directory.path, 'out')
   const entry: Entry = { kind: 'file', digest: sha256('right'), size: 5, executable: false }
   writeFileSync(out, 'mine')
-  await assert.rejects(layOut(readFixed([Buffer.from('right')]), entry, out), { code: 'MESH0209' })
+  await assert.rejects(materialize(readFixed([Buffer.from('right')]), entry, out), {
+    code: 'MESH0209',
+  })
   assert.equal(readFileSync(out, 'utf8'), 'mine')
   rmSync(out)
   symlinkSync(join(directory.path, 'elsewhere'), out)
-  await assert.rejects(layOut(readFixed([Buffer.from('right')]), entry, out), { code: 'MESH0209' })
+  await assert.rejects(materialize(readFixed([Buffer.from('right')]), entry, out), {
+    code: 'MESH0209',
+  })
   assert.equal(existsSync(join(directory.path, 'elsewhere')), false)
   rmSync(out)
   for (const bytes of ['wrong', 'righ', 'right!', '']) {
     const lying: ReadBlob = async function* () {
       yield Buffer.from(bytes)
     }
-    await assert.rejects(layOut(lying, entry, out), { code: 'MESH0502' })
+    await assert.rejects(materialize(lying, entry, out), { code: 'MESH0502' })
     assert.equal(existsSync(out), false)
   }
 })
@@ -229,7 +233,7 @@ test('files: hostile trees touch nothing', async () => {
     const bytes = encodeCbor({ v: 1, entries })
     const entry: Entry = { kind: 'dir', digest: sha256(bytes), size: bytes.byteLength }
     await assert.rejects(
-      layOut(readFixed([bytes, new Uint8Array()]), entry, join(directory.path, 'out')),
+      materialize(readFixed([bytes, new Uint8Array()]), entry, join(directory.path, 'out')),
       {
         code: 'MESH0210',
       },
@@ -250,7 +254,11 @@ test('files: a tree that contains itself by a forged digest ends', async () => {
     yield bytes
   }
   await assert.rejects(
-    layOut(lying, { kind: 'dir', digest, size: bytes.byteLength }, join(directory.path, 'out')),
+    materialize(
+      lying,
+      { kind: 'dir', digest, size: bytes.byteLength },
+      join(directory.path, 'out'),
+    ),
     {
       code: 'MESH0502',
     },
@@ -268,6 +276,6 @@ test('files: abort stops both ways', async () => {
   const signal = AbortSignal.abort(new Error('enough'))
   await assert.rejects(take(directory.path, { signal }), /enough/)
   const { entry, read } = await take(directory.path)
-  await assert.rejects(layOut(read, entry, join(directory.path, 'out'), { signal }), /enough/)
+  await assert.rejects(materialize(read, entry, join(directory.path, 'out'), { signal }), /enough/)
   assert.throws(() => lstatSync(join(directory.path, 'out')), /ENOENT/)
 })

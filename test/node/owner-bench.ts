@@ -7,8 +7,8 @@ import { MachineBook } from '../../src/node/power/machine-book.ts'
 import { AuditLog } from '../../src/node/trust/audit-log.ts'
 import { ImageApi } from '../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
-import { OwnerApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
-import { Owner } from '../../src/node/coordinator/driver/driver.ts'
+import { CoordinatorApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
+import { Driver } from '../../src/node/coordinator/driver/driver.ts'
 import { Survey } from '../../src/node/coordinator/children/survey.ts'
 import { SecretStore } from '../../src/node/trust/secret-store.ts'
 import { LogTickets } from '../../src/node/trust/log-tickets.ts'
@@ -39,8 +39,8 @@ export class Bench implements AsyncDisposable {
   readonly #stack = new AsyncDisposableStack()
   #seq = 0
   readonly #directory: string
-  #owner: Owner | undefined
-  #api: OwnerApi | undefined
+  #owner: Driver | undefined
+  #api: CoordinatorApi | undefined
   #journal: AsyncDisposable | undefined
   #actions: AsyncDisposable | undefined
   #members: MembersApi | undefined
@@ -72,7 +72,7 @@ export class Bench implements AsyncDisposable {
       addresses: [],
       http: null,
     })
-    const owner = new Owner({
+    const owner = new Driver({
       clock,
       log,
       journal,
@@ -106,7 +106,7 @@ export class Bench implements AsyncDisposable {
       keeper: { of: () => ({ stores: [], problem: undefined }) },
       onChange() {},
     })
-    this.#api = new OwnerApi({
+    this.#api = new CoordinatorApi({
       owner,
       actions,
       self,
@@ -153,11 +153,11 @@ export class Bench implements AsyncDisposable {
     return false
   }
 
-  get owner(): Owner {
+  get owner(): Driver {
     assert(this.#owner !== undefined)
     return this.#owner
   }
-  get api(): OwnerApi {
+  get api(): CoordinatorApi {
     assert(this.#api !== undefined)
     return this.#api
   }

@@ -12,7 +12,7 @@ import {
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { openMaterialised } from '../../src/build/inputs/materialized.ts'
+import { openMaterialized } from '../../src/build/inputs/materialized.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
 import { openFetcher } from '../../src/store/fetcher.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'
@@ -241,7 +241,7 @@ test('rot: trees that were laid out before the damage was found are not given to
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(join(directory.path, 'store'), clock)
-  await using trees = await openMaterialised(
+  await using trees = await openMaterialized(
     { clock, store, log },
     { directory: join(directory.path, 'trees') },
   )

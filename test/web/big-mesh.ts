@@ -8,14 +8,14 @@ import { systemClock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { Gate } from '../../src/node/blobs/gate.ts'
 import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
-import { openApi, type ApiDoor } from '../../src/node/api/http-server.ts'
+import { openApi, type ApiBackend } from '../../src/node/api/http-server.ts'
 import { Live } from '../../src/node/api/live/live.ts'
 import { openPublic } from '../../src/node/api/public-server.ts'
 import { openWebAccess } from '../../src/node/api/web/access.ts'
-import { WebDoor } from '../../src/node/api/web/listener.ts'
+import { WebListener } from '../../src/node/api/web/listener.ts'
 import { Sessions } from '../../src/node/api/web/sessions.ts'
 import { eventsOf, linesOf } from '../../src/node/coordinator/driver/event-feed.ts'
-import { Principals, type Asker } from '../../src/node/trust/principals.ts'
+import { Principals, type Caller } from '../../src/node/trust/principals.ts'
 import { standingOf } from '../../src/node/trust/standing.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { openCertificate } from '../../src/wire/trust/certificate.ts'
@@ -38,7 +38,7 @@ export interface BigMesh extends AsyncDisposable {
 }
 
 /** Without `readLog` no page may ask for the log of a job. */
-export async function openBigMesh(readLog: ApiDoor['readLog'] = unasked): Promise<BigMesh> {
+export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Promise<BigMesh> {
   await using stack = new AsyncDisposableStack()
   const place = stack.use(temporaryDirectory())
   const bench = stack.use(await Bench.open())
@@ -63,7 +63,7 @@ export async function openBigMesh(readLog: ApiDoor['readLog'] = unasked): Promis
     { clock, random },
     { directory: place.path, peerId: ROOT.peerId },
   )
-  const web = new WebDoor({
+  const web = new WebListener({
     ...{ clock, log, access, sessions, signer: ROOT, server: tls.digest },
     doorkeeper: { answer: unasked },
     programs: { find: unasked },
@@ -72,7 +72,7 @@ export async function openBigMesh(readLog: ApiDoor['readLog'] = unasked): Promis
     const principal = principals.local
     return await bench.api.answer({ verb, path, body, principal, hops: 0 })
   }
-  async function* events(id: string, _by: Asker, signal: AbortSignal) {
+  async function* events(id: string, _by: Caller, signal: AbortSignal) {
     const deps = {
       owner: bench.owner,
       clock: bench.clock,
@@ -92,7 +92,7 @@ export async function openBigMesh(readLog: ApiDoor['readLog'] = unasked): Promis
   const store = stack.use(
     await openFsBlobStore({ clock, log }, { directory: `${place.path}/store` }),
   )
-  const door: ApiDoor = {
+  const door: ApiBackend = {
     ...{ store, log, events },
     async admit() {},
     askerOf: ({ request }) => access.askerOf(request, sha256(''), 'question'),

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { test } from 'node:test'
 import { z } from 'zod'
 import { until } from '../../scripts/cluster.ts'
-import type { ApiDoor } from '../../src/node/api/http-server.ts'
+import type { ApiBackend } from '../../src/node/api/http-server.ts'
 import { JobView } from '../../src/wire/api.ts'
 import { encodeLogRecord } from '../../src/wire/log-record.ts'
 import { derivation } from '../scheduler/samples.ts'
@@ -19,7 +19,7 @@ const HIDDEN = `Object.defineProperty(document, 'hidden', { value: true, configu
 const CONNECTIONS = 6
 
 /** Of a build that goes on. */
-const readLog: ApiDoor['readLog'] = async function* (_job, { signal }) {
+const readLog: ApiBackend['readLog'] = async function* (_job, { signal }) {
   const text = Array.from({ length: 100 }, (_, at) => `compiling ${at}.c\n`).join('')
   yield encodeLogRecord({ stream: 'stdout', atMs: 0, bytes: Buffer.from(text) })
   if (!signal.aborted) await once(signal, 'abort')

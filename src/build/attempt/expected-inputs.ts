@@ -5,7 +5,7 @@
 import { forgetOldest } from '../../base/oldest.ts'
 import { decodeAction, type Action } from '../../wire/action.ts'
 import type { Lease } from '../../wire/work-messages.ts'
-import type { MaterialisedTrees } from '../inputs/materialized.ts'
+import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { Runnable } from '../probe/systems.ts'
 import type { KnownClosures } from './known-closures.ts'
 import { layInputs, obtainInputs, type Obtain } from './inputs.ts'
@@ -17,7 +17,7 @@ const BROUGHT_MAX = 256
 export interface ExpectedInputsDeps {
   readonly obtain: Obtain
   readonly closures: KnownClosures
-  readonly trees: MaterialisedTrees
+  readonly trees: MaterializedTrees
   readonly systems?: readonly Runnable[]
 }
 

@@ -13,7 +13,7 @@ import type { Lease } from '../../wire/work-messages.ts'
 import type { BuildInput } from '../executor/executor.ts'
 import type { ImageRoot } from '../executor/executor-protocol.ts'
 import { imageRoot } from '../inputs/image-root.ts'
-import type { MaterialisedTrees } from '../inputs/materialized.ts'
+import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { Runnable } from '../probe/systems.ts'
 import { ACTION_INPUTS, isRemoteAction } from '../../wire/remote-action.ts'
 import { BUILTIN_STORE } from '../../wire/derivation.ts'
@@ -115,7 +115,7 @@ export interface LaidInputs extends Disposable {
 
 /** All must be in the store. `host` is the system of the environment. Throws MESH0501 for what is not, MESH0505 where this machine cannot enter the image. */
 export async function layInputs(
-  { trees, systems }: { readonly trees: MaterialisedTrees; readonly systems: readonly Runnable[] },
+  { trees, systems }: { readonly trees: MaterializedTrees; readonly systems: readonly Runnable[] },
   action: Action,
   host: string,
   { mayOverlay = true }: { readonly mayOverlay?: boolean } = {},

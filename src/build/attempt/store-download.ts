@@ -3,7 +3,7 @@ import { createReadStream } from 'node:fs'
 import { chmod, lstat, mkdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
-import { layOut } from '../../files/materialize.ts'
+import { materialize } from '../../files/materialize.ts'
 import { downloadOf } from '../../nix/download.ts'
 import { readNar, sinkInto } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -51,7 +51,7 @@ export async function downloadObject(
       createReadStream(source),
       urls[0]?.endsWith('.xz') === true ? 'xz' : 'none',
     )
-    await layOut(readerOf(store), await readNar(archive, sinkInto(store)), place)
+    await materialize(readerOf(store), await readNar(archive, sinkInto(store)), place)
   }
   if (isExecutable && (await lstat(place)).isFile()) await chmod(place, 0o755)
   const stored = await storeObjects(store, build, directory)

@@ -75,7 +75,7 @@ interface Materialised {
   release(): void
 }
 
-export interface MaterialisedTrees extends AsyncDisposable {
+export interface MaterializedTrees extends AsyncDisposable {
   /** Everything must be in the store. Throws MESH0501 for what is not, MESH0503 for a full disk. */
   acquire(entry: MountableEntry, how?: 'link' | 'object'): Promise<Materialised>
   /** Whether `acquireWritable` may be called. */
@@ -94,10 +94,10 @@ export interface MaterialisedTrees extends AsyncDisposable {
 }
 
 /** Takes `directory` for itself, and empties it. It is on the file system of the store, for hard links. */
-export async function openMaterialised(
+export async function openMaterialized(
   deps: TreesDeps,
   options: TreesOptions,
-): Promise<MaterialisedTrees> {
+): Promise<MaterializedTrees> {
   const trees = new Trees(deps, options)
   await trees.clear()
   return trees
@@ -118,7 +118,7 @@ interface KeptTree {
   useCount: number
 }
 
-class Trees implements MaterialisedTrees {
+class Trees implements MaterializedTrees {
   readonly #clock: Clock
   readonly #store: BlobStore
   readonly #log: Logger

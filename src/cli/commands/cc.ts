@@ -10,7 +10,7 @@ import { basename, dirname, join, resolve } from 'node:path'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { layOut } from '../../files/materialize.ts'
+import { materialize } from '../../files/materialize.ts'
 import { PRIORITY_DEFAULT, RequestView, type WaitClass } from '../../wire/api.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
 import { sha256 } from '../../wire/digest.ts'
@@ -282,7 +282,7 @@ async function bring(
   const object = resolve(context.cwd, compilation.object)
   const beside = join(dirname(object), `.${randomId(context.random, 'mesh')}`)
   try {
-    await layOut(client.blob, out, beside)
+    await materialize(client.blob, out, beside)
     if (!isMadeBy(readFileSync(beside), compiler)) throw otherCompiler(compiler)
     await rename(beside, object)
   } finally {

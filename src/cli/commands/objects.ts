@@ -4,7 +4,7 @@ import { mkdir, rm } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
-import { layOut, type ReadBlob } from '../../files/materialize.ts'
+import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
 import { Hasher, parseCid } from '../../wire/digest.ts'
 import type { RequestView } from '../../wire/api.ts'
@@ -61,7 +61,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
   const object = parseCid(args.operand(0).split('/')[0] ?? '')
   if (object !== undefined) {
     const { entry, reader } = await entryAt(client, args.operand(0))
-    await layOut(reader.blob, entry, path)
+    await materialize(reader.blob, entry, path)
     if (args.flag('json')) await printJson(context.stdout, { path, ...describe(entry) })
     return 0
   }
@@ -80,7 +80,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
     }
   }
   const [only, ...others] = places
-  if (only !== undefined && others.length === 0) await layOut(read, only.entry, path)
+  if (only !== undefined && others.length === 0) await materialize(read, only.entry, path)
   else {
     await mkdir(path).catch((error: unknown) => {
       throw hasCode(error, 'EEXIST')
@@ -88,7 +88,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
         : error
     })
     try {
-      for (const { name, entry } of places) await layOut(read, entry, join(path, name))
+      for (const { name, entry } of places) await materialize(read, entry, join(path, name))
     } catch (error) {
       await rm(path, { recursive: true, force: true })
       throw error

@@ -12,7 +12,7 @@ import { lockDirectory } from '../../io/fs/directory-lock.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { hashingSink, ingest } from '../../files/ingest.ts'
-import { layOut, type ReadBlob } from '../../files/materialize.ts'
+import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { DerivationName, OutputName } from '../../wire/names.ts'
 import { EntryJson, sameEntry, type Entry } from '../../wire/tree.ts'
 
@@ -132,7 +132,7 @@ export async function writePlaces(
       const before = await readPlace(path, written.get(name))
       if (before !== undefined && sameEntry(before, entry)) continue
       const beside = temporary()
-      await layOut(read, entry, beside)
+      await materialize(read, entry, beside)
       swaps.push({ path, beside, name, entry })
       written.set(name, before === undefined ? [entry] : [before, entry])
     }

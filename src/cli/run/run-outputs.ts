@@ -4,7 +4,7 @@ import { cp, rename, rm } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { layOut, type ReadBlob } from '../../files/materialize.ts'
+import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { sameEntry, type Entry } from '../../wire/tree.ts'
 import { readTree } from '../client/read-tree.ts'
 import { isBelow } from './run-inputs.ts'
@@ -39,7 +39,7 @@ export async function bringBack(
   const from = join(cwd, temporaryName(deps))
   const named = outputs.map((path) => join(cwd, path))
   try {
-    await layOut(deps.read, made, from)
+    await materialize(deps.read, made, from)
     await merge(deps, named, { made, from, sent, to: cwd })
   } finally {
     await rm(from, { recursive: true, force: true })

@@ -18,7 +18,7 @@ import type { NewObjects } from '../../wire/store-objects.ts'
 import { PassOrder } from '../../wire/trust/members.ts'
 import { PASS_PREFIX, subjectOfCall } from '../../wire/trust/proof.ts'
 import { may } from '../../wire/trust/roles.ts'
-import type { Authority } from '../coordinator/calls/coordinator.ts'
+import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { Config } from '../config/config.ts'
 import { mirrorViews } from '../blobs/mirrors.ts'
@@ -26,11 +26,11 @@ import { testMirrors } from '../blobs/test-mirror.ts'
 import { diskSpace } from '../../store/disk.ts'
 import { denied } from '../trust/denied.ts'
 import type { LocalAuthority } from '../coordinator/local-coordinator.ts'
-import type { Asker, Principals, Purpose } from '../trust/principals.ts'
+import type { Caller, Principals, Purpose } from '../trust/principals.ts'
 import type { NodeWorker } from '../worker/node-worker.ts'
 import { checkAccess } from './api-access.ts'
-import { askOwner } from '../coordinator/calls/query-coordinator.ts'
-import type { ApiDoor, Incoming } from './http-server.ts'
+import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
+import type { ApiBackend, Incoming } from './http-server.ts'
 import type { Logs } from '../logs/logs.ts'
 import { Live } from './live/live.ts'
 import { pinsOf, storageOf } from './storage.ts'
@@ -52,7 +52,7 @@ export interface ApiParts {
   /** Version of the program. */
   readonly version: string
   readonly self: () => PeerRecord
-  readonly authority: Authority
+  readonly authority: Coordinator
   readonly local: LocalAuthority
   readonly store: FsBlobStore
   /** Where it is, for people. */
@@ -73,12 +73,12 @@ export interface ApiParts {
   readonly signal: AbortSignal
 }
 
-export function apiDoorOf(parts: ApiParts): ApiDoor {
+export function apiBackendOf(parts: ApiParts): ApiBackend {
   const { clock, random, log, config, authority, store, blobs, worker, principals } = parts
   const { web, self, signal: lifetime } = parts
   const bodies = new Bodies()
   const ending = (signal: AbortSignal): AbortSignal => AbortSignal.any([signal, lifetime])
-  const askerOf = ({ request, by }: Incoming, subject: Digest, purpose: Purpose): Asker => {
+  const askerOf = ({ request, by }: Incoming, subject: Digest, purpose: Purpose): Caller => {
     switch (by) {
       case 'own':
         return { principal: principals.local }
@@ -88,7 +88,7 @@ export function apiDoorOf(parts: ApiParts): ApiDoor {
         return web.askerOf(request, subject, purpose)
     }
   }
-  const status = async (by: Asker): Promise<Status> =>
+  const status = async (by: Caller): Promise<Status> =>
     statusOf(parts, {
       record: self(),
       version: parts.version,
@@ -108,7 +108,7 @@ export function apiDoorOf(parts: ApiParts): ApiDoor {
   const mirrors = (): MirrorView[] => mirrorViews(blobs, clock)
   const storage = { clock, store, node: config.name, directory: parts.storeDirectory }
   /** What this node answers itself of what may be watched. */
-  const own = new Map<string, (by: Asker) => unknown>([
+  const own = new Map<string, (by: Caller) => unknown>([
     ['/api/status', status],
     ['/api/mirrors', mirrors],
     ['/api/storage', () => storageOf(storage)],
@@ -119,7 +119,7 @@ export function apiDoorOf(parts: ApiParts): ApiDoor {
     questionsOf: (by) => ({
       async ask(path) {
         const answer = own.get(path)
-        if (answer === undefined) return await askOwner({ authority, by }, path)
+        if (answer === undefined) return await queryCoordinator({ authority, by }, path)
         const principal = principalOf(by)
         if (!may(principal.roles, 'look')) throw denied(principal, 'look')
         return await answer(by)
@@ -132,7 +132,7 @@ export function apiDoorOf(parts: ApiParts): ApiDoor {
     id: string,
     body: unknown,
     from: Incoming,
-  ): Promise<{ readonly by: Asker; readonly shown: string | undefined }> => {
+  ): Promise<{ readonly by: Caller; readonly shown: string | undefined }> => {
     const draft = requestFrom(id, body, { entry: self(), user: '', wallMs: clock.wallMs() })
     const by = askerOf(from, subjectOfRequest(draft), 'submission')
     const principal = principalOf(by)
@@ -200,7 +200,7 @@ export function apiDoorOf(parts: ApiParts): ApiDoor {
           shells: worker?.shells,
           environments: () => worker?.environments ?? [],
           node: config.name,
-          ask: (path) => askOwner({ authority, by }, path),
+          ask: (path) => queryCoordinator({ authority, by }, path),
         },
         job,
         query,
@@ -241,7 +241,7 @@ export function apiDoorOf(parts: ApiParts): ApiDoor {
 }
 
 /** Where a question comes in, it is known who asks. */
-function principalOf({ principal }: Asker): NonNullable<Asker['principal']> {
+function principalOf({ principal }: Caller): NonNullable<Caller['principal']> {
   if (principal === undefined) throw new MeshError('MESH0001', 'it is not known who asks')
   return principal
 }

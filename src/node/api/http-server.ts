@@ -27,19 +27,19 @@ import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/mi
 import type { Entry } from '../../wire/tree.ts'
 import { API_BODY_BYTES_MAX, type ApiAnswer } from '../../wire/work-messages.ts'
 import { parseLogQuery } from '../logs/log-query.ts'
-import type { Asker } from '../trust/principals.ts'
+import type { Caller } from '../trust/principals.ts'
 import type { LogOptions } from '../logs/logs.ts'
 import { problemOf } from '../process/problem.ts'
 import { Uploads } from './uploads.ts'
 import { addStorageRoutes, type StorageDeps } from './storage.ts'
 import { storeBatch } from './blob-batch.ts'
 import { addLocalBuildRoutes } from './local-builds.ts'
-import { addNixRoutes, type NixDoor } from './nix.ts'
+import { addNixRoutes, type NixEndpoint } from './nix.ts'
 import { logText } from './web/log-text.ts'
 import { LOG_PAGES } from './web/pages.ts'
 import type { LocalTakers } from '../worker/local-takers.ts'
 
-export interface ApiDoor {
+export interface ApiBackend {
   readonly store: BlobStore
   readonly log: Logger
   /** Resolves when the body may be read. Throws for who may not come in here at all. */
@@ -48,32 +48,32 @@ export interface ApiDoor {
   askerOf(
     from: Incoming,
     call: Asked & { readonly route: string; readonly needs: RouteRule | undefined },
-  ): Asker
+  ): Caller
   /** Whatever is not answered here: by this node, or by the owner. */
-  answer(call: { verb: 'GET' | 'POST'; path: string; body: string; by: Asker }): Promise<ApiAnswer>
-  status(by: Asker): Promise<Status>
+  answer(call: { verb: 'GET' | 'POST'; path: string; body: string; by: Caller }): Promise<ApiAnswer>
+  status(by: Caller): Promise<Status>
   /** Its user signs the request itself. */
   submit(id: string, body: unknown, from: Incoming): Promise<ApiAnswer>
   /** The same for who does not look at the request then. */
   accept(id: string, body: unknown, from: Incoming): Promise<void>
   /** For a browser: a code that logs it in as this asker. */
   invite(
-    by: Asker,
+    by: Caller,
     body: unknown,
   ): { readonly code: string; readonly http: string; readonly isProxied: boolean }
   /** For scripts of this machine: a bearer token that asks as this asker. */
-  pass(by: Asker, body: unknown): { readonly pass: string }
+  pass(by: Caller, body: unknown): { readonly pass: string }
   /** Lines of JSON, each an Event. `isBrief` leaves out the events of jobs. */
-  events(id: string, by: Asker, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
+  events(id: string, by: Caller, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   /** Server-sent events: see live/live.ts. */
   live(
     paths: readonly string[],
-    by: Asker,
+    by: Caller,
     last: string,
     signal: AbortSignal,
   ): AsyncIterable<Uint8Array>
   /** One line of JSON, ShellReady; the shell's place is kept until the signal aborts. */
-  shell(job: string, query: unknown, by: Asker, signal: AbortSignal): AsyncIterable<string>
+  shell(job: string, query: unknown, by: Caller, signal: AbortSignal): AsyncIterable<string>
   readLog(job: string, options: LogOptions): AsyncIterable<Uint8Array>
   /** Brings a blob, or a tree with all that is in it, into the store; undefined when nobody has it. Throws MESH0501. */
   obtain(
@@ -90,9 +90,9 @@ export interface ApiDoor {
   /** Has other nodes find blobs by their names, a tree with all that is in it. Gives those that are here. */
   announceBlobs(refs: readonly BlobRef[]): Promise<Digest[]>
   /** Tells the owner of what a client has put into this store. */
-  announce(objects: readonly IndexedObject[], by: Asker): Promise<unknown>
+  announce(objects: readonly IndexedObject[], by: Caller): Promise<unknown>
   readonly storage: StorageDeps
-  nix(): NixDoor
+  nix(): NixEndpoint
   /** Where builds beside the mesh take processors; undefined on a node that runs no builds. */
   takers(): LocalTakers | undefined
   mirrors(): MirrorView[]
@@ -101,10 +101,10 @@ export interface ApiDoor {
 }
 
 /** `own`: the socket that this user alone can open; `shared`: the one for a group. */
-export type DoorName = 'own' | 'shared' | 'tcp'
+export type ListenerName = 'own' | 'shared' | 'tcp'
 export interface Incoming {
   readonly request: Pick<IncomingMessage, 'headers'>
-  readonly by: DoorName
+  readonly by: ListenerName
 }
 
 /** With a body that is still to be read. */
@@ -121,7 +121,7 @@ interface Asked {
 }
 
 /** What clients of other protocols need of the mesh, in the name of who asks. */
-export const requestsOf = (door: ApiDoor, from: Incoming, by: Asker): Requests => ({
+export const requestsOf = (door: ApiBackend, from: Incoming, by: Caller): Requests => ({
   submit: (id, submission) => door.accept(id, submission, from),
   cancel: (id) => door.answer({ verb: 'POST', path: `/api/requests/${id}/cancel`, body: '', by }),
   ask: (path, body) =>
@@ -137,9 +137,9 @@ function noCompiler(): never {
 }
 
 /** A listener for each door: whoever opens that one sees to it that nobody else comes in by it. */
-export type Api = AsyncDisposable & Readonly<Record<DoorName, RequestListener>>
+export type Api = AsyncDisposable & Readonly<Record<ListenerName, RequestListener>>
 
-export async function openApi(door: ApiDoor): Promise<Api> {
+export async function openApi(door: ApiBackend): Promise<Api> {
   const app = fastify({
     bodyLimit: API_BODY_BYTES_MAX,
     exposeHeadRoutes: false,
@@ -165,12 +165,12 @@ export async function openApi(door: ApiDoor): Promise<Api> {
     },
   )
   const uploads = new Uploads({ clock: door.storage.clock, store: door.store })
-  const doors = new WeakMap<IncomingMessage, DoorName>()
+  const doors = new WeakMap<IncomingMessage, ListenerName>()
   const incoming = ({ raw }: FastifyRequest): Arrived => ({
     request: raw,
     by: doors.get(raw) ?? 'tcp',
   })
-  const askers = new WeakMap<FastifyRequest, Asker>()
+  const askers = new WeakMap<FastifyRequest, Caller>()
   app.addHook('onRequest', (request) => door.admit(incoming(request)))
   app.addHook('preHandler', async (request) => {
     const { method, url: path = '' } = request.raw
@@ -182,7 +182,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
     const body = texts.get(request.raw) ?? ''
     askers.set(request, door.askerOf(incoming(request), { verb, path, body, ...route }))
   })
-  const askerOf = (request: FastifyRequest): Asker => {
+  const askerOf = (request: FastifyRequest): Caller => {
     const asker = askers.get(request)
     if (asker === undefined) throw new MeshError('MESH0001', 'nobody was asked who this is')
     return asker
@@ -379,7 +379,7 @@ export async function openApi(door: ApiDoor): Promise<Api> {
   })
   await app.ready()
   const listener =
-    (name: DoorName): RequestListener =>
+    (name: ListenerName): RequestListener =>
     (request, response) => {
       doors.set(request, name)
       app.routing(request, response)

@@ -1,12 +1,12 @@
 /** Opens the API of a node at its first request. Its router takes time and memory, and most workers are never asked. */
 import type { RequestListener } from 'node:http'
 import { onDemand } from '../../base/on-demand.ts'
-import type { Api, ApiDoor, DoorName } from './http-server.ts'
+import type { Api, ApiBackend, ListenerName } from './http-server.ts'
 
-export function lateApi(door: ApiDoor): Api {
+export function lateApi(door: ApiBackend): Api {
   const opening = onDemand(async () => (await import('./http-server.ts')).openApi(door))
   const listener =
-    (name: DoorName): RequestListener =>
+    (name: ListenerName): RequestListener =>
     (request, response) => {
       opening.get().then(
         (api) => {

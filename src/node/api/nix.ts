@@ -28,7 +28,7 @@ import { BUILD_LOGS } from './web/pages.ts'
 const FRAME = { output: 1, error: 2 } as const
 const LOG_UNTOLD_MS = 15_000
 
-export interface NixDoor {
+export interface NixEndpoint {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
@@ -37,7 +37,7 @@ export interface NixDoor {
 
 export function addNixRoutes(
   app: FastifyInstance,
-  door: () => NixDoor,
+  door: () => NixEndpoint,
   requestsOf: (request: FastifyRequest) => Requests,
 ): void {
   app.post('/api/nix/objects', needs('submit'), async (request, reply): Promise<FoundObjects> => {
@@ -132,7 +132,7 @@ async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
 
 /** One request for each build. It is cancelled with its client; others that need the same job keep it. */
 function buildBy(
-  { clock, random }: Pick<NixDoor, 'clock' | 'random'>,
+  { clock, random }: Pick<NixEndpoint, 'clock' | 'random'>,
   requests: Requests,
 ): ServeDeps['build'] {
   return async (graph, onLog, signal) => {

@@ -13,16 +13,16 @@ import type { Config } from '../config/config.ts'
 import { isLoopback } from '../config/config-values.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
 import type { Members } from '../trust/open-members.ts'
-import { apiDoorOf, type ApiParts } from './api-listener.ts'
+import { apiBackendOf, type ApiParts } from './api-listener.ts'
 import { lateApi } from './late-api.ts'
-import { openPublic, urlOf, type PublicDoor, type PublicServer } from './public-server.ts'
+import { openPublic, urlOf, type PublicEndpoint, type PublicServer } from './public-server.ts'
 import { listenOnSocket } from './unix-socket.ts'
 import { openWebAccess } from './web/access.ts'
-import { WebDoor } from './web/listener.ts'
+import { WebListener } from './web/listener.ts'
 import type { ProgramFiles } from './web/program-file.ts'
 import { Sessions } from './web/sessions.ts'
 
-export interface DoorsDeps extends Pick<PublicDoor, 'cas'> {
+export interface ListenersDeps extends Pick<PublicEndpoint, 'cas'> {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -39,7 +39,7 @@ interface DoorParts extends Omit<ApiParts, 'web' | 'sessions' | 'http' | 'config
   readonly metrics: () => Promise<string>
 }
 
-export interface Doors extends AsyncDisposable {
+export interface Listeners extends AsyncDisposable {
   /** The URL by which other machines reach the HTTP server now; empty without a TCP port. */
   readonly url: string
   /** All hosts by which other machines reach the HTTP server. */
@@ -48,7 +48,7 @@ export interface Doors extends AsyncDisposable {
 }
 
 /** Throws MESH0103. */
-export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors> {
+export async function openListeners(deps: ListenersDeps, config: Config): Promise<Listeners> {
   const { clock, random, log, plane, members } = deps
   await using stack = new AsyncDisposableStack()
   let opened: DoorParts | undefined
@@ -58,7 +58,7 @@ export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors>
   const sessions = await Sessions.open({ clock, random, log, principals }, config.data)
   stack.defer(() => sessions.written())
   const access = await openWebAccess({ principals, sessions, random }, { directory: config.data })
-  const web = new WebDoor({
+  const web = new WebListener({
     clock,
     log,
     access,
@@ -118,7 +118,7 @@ export async function openDoors(deps: DoorsDeps, config: Config): Promise<Doors>
     },
     async open(parts, socket) {
       opened = parts
-      const door = apiDoorOf({ ...parts, config, web: access, sessions, http: url })
+      const door = apiBackendOf({ ...parts, config, web: access, sessions, http: url })
       const api = closing.use(lateApi(door))
       reapi = onDemand(async () => (await import('./reapi.ts')).openReapi(door)).get
       web.api = api

@@ -11,15 +11,15 @@ import { openOwnHosts } from '../links/own-hosts.ts'
 import type { HostPort } from '../config/config-values.ts'
 import { isPrivate, type Gate } from '../blobs/gate.ts'
 import type { TlsIdentity } from '../blobs/tls-identity.ts'
-import { DOOR_LIMITS, openDoor, type Door } from './tls-or-plain.ts'
-import { pathOf, type WebDoor } from './web/listener.ts'
+import { DOOR_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
+import { pathOf, type WebListener } from './web/listener.ts'
 import { isForwarded } from './local-peer.ts'
 
-export interface PublicDoor {
+export interface PublicEndpoint {
   readonly clock: Clock
   readonly log: Logger
   readonly gate: Gate
-  readonly web: Pick<WebDoor, 'isFor' | 'serve'>
+  readonly web: Pick<WebListener, 'isFor' | 'serve'>
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
   /** Takes connections that speak HTTP/2 without TLS; left out where nobody does. */
   readonly http2?: (socket: Socket) => void
@@ -41,7 +41,7 @@ export interface PublicServer extends AsyncDisposable {
 
 /** Listens on TCP. Throws MESH0103. */
 export async function openPublic(
-  door: PublicDoor,
+  door: PublicEndpoint,
   options: { readonly listen: HostPort; readonly tls: TlsIdentity },
 ): Promise<PublicServer> {
   const { clock, log, http2, ownHosts = openOwnHosts(door) } = door
@@ -52,8 +52,11 @@ export async function openPublic(
       response.destroy()
     })
   }
-  const open = (host: string): Promise<Door> =>
-    openDoor({ clock, log, listener, http2 }, { host, port: listen.port, tls, limits: DOOR_LIMITS })
+  const open = (host: string): Promise<Listener> =>
+    openListener(
+      { clock, log, listener, http2 },
+      { host, port: listen.port, tls, limits: DOOR_LIMITS },
+    )
   const hosts = (): readonly string[] => reachable(listen.host, ownHosts())
   try {
     const opened = await open(listen.host).catch((error: unknown) => {
@@ -88,7 +91,7 @@ export async function openPublic(
 }
 
 async function answer(
-  door: PublicDoor,
+  door: PublicEndpoint,
   request: IncomingMessage,
   response: ServerResponse,
 ): Promise<void> {

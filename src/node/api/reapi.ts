@@ -11,14 +11,14 @@ import { answered } from '../../wire/answered.ts'
 import { CacheStamp, NodeView } from '../../wire/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { isPrivate } from '../blobs/gate.ts'
-import { requestsOf, type ApiDoor, type Incoming } from './http-server.ts'
+import { requestsOf, type ApiBackend, type Incoming } from './http-server.ts'
 import { isForwarded, isOwnPeer } from './local-peer.ts'
 import type { ApiAnswer } from '../../wire/work-messages.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
 /** Changes whenever a result that this node remembers may be stale. */
-async function cacheStampOf(door: ApiDoor): Promise<string> {
+async function cacheStampOf(door: ApiBackend): Promise<string> {
   const by = door.askerOf(
     { request: { headers: {} }, by: 'own' },
     { ...NO_CALL, route: '', needs: 'look' },
@@ -32,7 +32,7 @@ async function cacheStampOf(door: ApiDoor): Promise<string> {
   return [...new Set(bases)].toSorted().join()
 }
 
-export function openReapi(door: ApiDoor): (socket: Socket) => void {
+export function openReapi(door: ApiBackend): (socket: Socket) => void {
   const { clock, random, store } = door.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
   const incoming = async ({

@@ -6,7 +6,7 @@ import { decodeAction } from '../../wire/action.ts'
 import { ShellQuery, ShellTarget, type ShellReady } from '../../wire/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 
-export interface ShellDoorDeps {
+export interface ShellEndpointDeps {
   readonly shells: Shells | undefined
   readonly environments: () => HostEnvironment['environments']
   readonly node: string
@@ -16,7 +16,7 @@ export interface ShellDoorDeps {
 
 /** One line when it can be started; it is cleared away when the client leaves. */
 export async function* openShell(
-  { shells, environments, node, ask }: ShellDoorDeps,
+  { shells, environments, node, ask }: ShellEndpointDeps,
   job: string,
   query: unknown,
   signal: AbortSignal,

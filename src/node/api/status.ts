@@ -7,8 +7,8 @@ import { BLOCKING, Status, Top } from '../../wire/api.ts'
 import { SEE_LOST, SEE_WAITING } from '../../views/problems.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
-import type { Authority } from '../coordinator/calls/coordinator.ts'
-import type { Asker } from '../trust/principals.ts'
+import type { Coordinator } from '../coordinator/calls/coordinator.ts'
+import type { Caller } from '../trust/principals.ts'
 
 /** How long the owner is waited for: whoever asks wants to know what is wrong, which may be the way to the owner. */
 const OWNER_MS = 5_000
@@ -43,12 +43,12 @@ export async function statusOf(
     authority,
   }: {
     readonly clock: Clock
-    readonly authority: Pick<Authority, 'answer' | 'parents' | 'problems' | 'waiting'>
+    readonly authority: Pick<Coordinator, 'answer' | 'parents' | 'problems' | 'waiting'>
   },
   own: {
     readonly record: PeerRecord
     readonly version: string
-    readonly by: Asker
+    readonly by: Caller
     readonly store: Status['store']
     readonly draining: boolean
     /** By an operator, here or above. */

@@ -19,7 +19,7 @@ const TLS_HANDSHAKE = 22
 /** How a connection begins that speaks HTTP/2 without TLS (RFC 9113, 3.4). */
 const HTTP2 = 'PRI * HTTP/2'
 
-export interface DoorLimits {
+export interface ListenerLimits {
   /** One more is refused, and the idle ones are closed. */
   readonly connectionsMax: number
   /** Of one address, which may be that of an office; one more is refused. */
@@ -35,7 +35,7 @@ export interface DoorLimits {
   readonly idleMs: number
 }
 
-export const DOOR_LIMITS: DoorLimits = {
+export const DOOR_LIMITS: ListenerLimits = {
   connectionsMax: 4_096,
   perAddressMax: 1_024,
   halfOpenMax: 256,
@@ -46,12 +46,12 @@ export const DOOR_LIMITS: DoorLimits = {
 }
 const KEEP_ALIVE_MS = 30_000
 
-export interface Door extends AsyncDisposable {
+export interface Listener extends AsyncDisposable {
   readonly port: number
 }
 
 /** Listens. Throws what listen(2) says. Requests over TLS have a `TLSSocket` as their socket. */
-export async function openDoor(
+export async function openListener(
   deps: {
     readonly clock: Clock
     readonly log: Logger
@@ -64,9 +64,9 @@ export async function openDoor(
     readonly port: number
     /** PEM. */
     readonly tls: { readonly key: string; readonly certificate: string }
-    readonly limits: DoorLimits
+    readonly limits: ListenerLimits
   },
-): Promise<Door> {
+): Promise<Listener> {
   const { limits } = options
   const http = openHttp(deps, limits)
   const halfOpen = new HalfOpen(deps.clock, limits)
@@ -144,7 +144,7 @@ export async function openDoor(
 
 function openHttp(
   { clock, listener }: { readonly clock: Clock; readonly listener: RequestListener },
-  limits: DoorLimits,
+  limits: ListenerLimits,
 ): Server {
   const http = createHttpServer(
     {
@@ -168,7 +168,7 @@ function openHttp(
 
 function openTls(
   { key, certificate }: { readonly key: string; readonly certificate: string },
-  limits: DoorLimits,
+  limits: ListenerLimits,
 ): TlsServer {
   return createTlsServer({
     key,
@@ -191,10 +191,10 @@ type Ends = Pick<Socket, 'remoteAddress' | 'remotePort'>
 
 class HalfOpen {
   readonly #clock: Clock
-  readonly #limits: DoorLimits
+  readonly #limits: ListenerLimits
   readonly #waiting = new Map<string, { readonly socket: Socket; readonly timer: Timer }>()
 
-  constructor(clock: Clock, limits: DoorLimits) {
+  constructor(clock: Clock, limits: ListenerLimits) {
     this.#clock = clock
     this.#limits = limits
   }

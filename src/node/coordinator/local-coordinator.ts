@@ -28,7 +28,7 @@ import {
 import {
   answerChild,
   type ApiCall,
-  type Authority,
+  type Coordinator,
   type Certified,
   type Passed,
   type Watching,
@@ -39,7 +39,7 @@ import { EphemeralMembers } from './fleet/ephemeral-members.ts'
 import { eventsOf, linesOf } from './driver/event-feed.ts'
 import { openJournal, type Journal } from './journal/journal.ts'
 import { ImageApi } from './fleet/image-api.ts'
-import { ImageKeeper } from './blobs/image-controller.ts'
+import { ImageController } from './blobs/image-controller.ts'
 import { LocalBlobIndex } from './blobs/local-blob-index.ts'
 import type { CaredStore } from '../blobs/look-after-blobs.ts'
 import { KnownNodes } from './journal/known-nodes.ts'
@@ -49,22 +49,22 @@ import { saveOutputs, wantedEntries } from './blobs/save-outputs.ts'
 import { Survey } from './children/survey.ts'
 import { problemAnswer } from '../process/problem.ts'
 import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
-import { Askers } from './calls/callers.ts'
+import { Callers } from './calls/callers.ts'
 import { BuilderRules } from './routes/builder-rules.ts'
 import { BuiltObjects } from './blobs/built-objects.ts'
 import { NodeCalls } from './children/node-calls.ts'
 import { attachOwnNode, type OwnHello } from './children/own-child.ts'
-import { Owner } from './driver/driver.ts'
+import { Driver } from './driver/driver.ts'
 import { SharedResults } from './blobs/shared-results.ts'
 import { SourceCopies } from './blobs/source-copies.ts'
 import { Submissions } from './routes/submissions.ts'
 import type { TraceExport } from './driver/trace-export.ts'
-import { OwnerApi } from './routes/coordinator-api.ts'
+import { CoordinatorApi } from './routes/coordinator-api.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { checkRecord } from '../trust/link-rules.ts'
 import type { MembersApi } from './fleet/members-api.ts'
 import type { Members } from '../trust/open-members.ts'
-import type { Asker } from '../trust/principals.ts'
+import type { Caller } from '../trust/principals.ts'
 import type { RootCopies } from '../trust/root-copy.ts'
 import type { Standing } from '../trust/standing.ts'
 import { isTrusted } from '../trust/trusted-results.ts'
@@ -113,7 +113,7 @@ interface ParentPort {
 const KEEP_NODES_MS = 30_000
 
 /** Replays the journal; throws MESH0105, MESH0106, MESH0109. */
-export async function openLocalAuthority(
+export async function openLocalCoordinator(
   deps: LocalDeps,
   options: {
     readonly directory: string
@@ -121,21 +121,21 @@ export async function openLocalAuthority(
     readonly knownNodes: string
     readonly hello: OwnHello
   },
-): Promise<LocalAuthority> {
+): Promise<LocalCoordinator> {
   const journal = await openJournal(
     { directory: options.directory },
     { log: deps.log.child({ component: 'journal' }) },
   )
   const knownNodes = new KnownNodes(options.knownNodes, deps.log.child({ component: 'owner' }))
-  const authority = new LocalAuthority(deps, { journal, knownNodes }, options.hello)
+  const authority = new LocalCoordinator(deps, { journal, knownNodes }, options.hello)
   await authority.owner.start()
   const nodes = await knownNodes.read(deps.clock.wallMs())
   authority.owner.apply({ type: 'remembered', nodes })
   return authority
 }
 
-class LocalAuthority implements Authority {
-  readonly owner: Owner
+class LocalCoordinator implements Coordinator {
+  readonly owner: Driver
   readonly calls: NodeCalls
   readonly #deps: LocalDeps
   readonly #journal: Journal
@@ -150,11 +150,11 @@ class LocalAuthority implements Authority {
   readonly #sourceCopies: SourceCopies
   readonly #replicator: Replicator
   readonly #leaseSets: LeaseSets
-  readonly #imageKeeper: ImageKeeper
+  readonly #imageKeeper: ImageController
   readonly #children: Children
-  readonly #api: OwnerApi
+  readonly #api: CoordinatorApi
   readonly #survey: Survey
-  readonly #askers: Askers
+  readonly #askers: Callers
   /** At the root alone. */
   readonly #ephemeral: EphemeralMembers | undefined
   readonly #lifetime = new AbortController()
@@ -171,8 +171,8 @@ class LocalAuthority implements Authority {
     this.#journal = journal
     this.#knownNodes = knownNodes
     this.#hello = hello
-    this.#askers = new Askers({ clock: deps.clock, exactMs, threadMs })
-    this.owner = new Owner({
+    this.#askers = new Callers({ clock: deps.clock, exactMs, threadMs })
+    this.owner = new Driver({
       clock,
       log: log.child({ component: 'owner' }),
       journal,
@@ -275,7 +275,7 @@ class LocalAuthority implements Authority {
           .filter((peerId) => this.calls.recordOf(peerId) !== undefined),
       call: (peerId, keep, limit) => this.calls.keep(peerId, keep, limit),
     })
-    this.#imageKeeper = new ImageKeeper({
+    this.#imageKeeper = new ImageController({
       clock,
       log: log.child({ component: 'images' }),
       images: this.owner.scheduler.state.images,
@@ -310,7 +310,7 @@ class LocalAuthority implements Authority {
       subtrees: () => this.#children.subtrees,
       refusalOf: (peerId) => deps.members.doorkeeper.refusalOf(peerId),
     })
-    this.#api = new OwnerApi({
+    this.#api = new CoordinatorApi({
       owner: this.owner,
       actions,
       self,
@@ -429,7 +429,7 @@ class LocalAuthority implements Authority {
 
   async *events(
     request: string,
-    by: Asker,
+    by: Caller,
     { signal, isBrief = false }: Watching,
   ): AsyncIterable<string> {
     const { clock, self, members } = this.#deps
@@ -602,4 +602,4 @@ class LocalAuthority implements Authority {
   }
 }
 
-export type { LocalAuthority }
+export type { LocalCoordinator as LocalAuthority }

@@ -4,13 +4,13 @@ import { may } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { Links, PROTOCOLS } from '../links/links.ts'
-import type { Authority } from './calls/coordinator.ts'
+import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
-import { openLocalAuthority, type LocalAuthority, type LocalDeps } from './local-coordinator.ts'
+import { openLocalCoordinator, type LocalAuthority, type LocalDeps } from './local-coordinator.ts'
 import { TraceExport } from './driver/trace-export.ts'
-import { openTreeAuthority } from './tree-coordinator.ts'
+import { openTreeCoordinator } from './tree-coordinator.ts'
 
-export interface OpenAuthorityDeps extends Omit<
+export interface OpenCoordinatorDeps extends Omit<
   LocalDeps,
   'onWork' | 'traces' | 'hasParents' | 'takesChildren' | 'auditShare' | 'shares'
 > {
@@ -22,9 +22,9 @@ export interface OpenAuthorityDeps extends Omit<
   readonly boot: string
 }
 
-export interface OpenedAuthority {
+export interface OpenedCoordinator {
   /** Answers for the requests of this node and of the nodes below it. */
-  readonly authority: Authority
+  readonly authority: Coordinator
   /** The same as `authority` where the node has no parents. */
   readonly local: LocalAuthority
   readonly links: Links
@@ -32,19 +32,19 @@ export interface OpenedAuthority {
 }
 
 /** The stack closes what this opens. Throws MESH0105, MESH0106, MESH0109. */
-export async function openAuthority(
-  deps: OpenAuthorityDeps,
+export async function openCoordinator(
+  deps: OpenCoordinatorDeps,
   config: Config,
   paths: { readonly journal: string; readonly knownNodes: string; readonly outbox: string },
   stack: AsyncDisposableStack,
-): Promise<OpenedAuthority> {
+): Promise<OpenedCoordinator> {
   const { clock, log, host, members, self, version, boot } = deps
   const { trust, principals } = members
   const traces =
     config.otlp === undefined
       ? undefined
       : stack.use(new TraceExport({ clock, log, name: config.name, version }, config.otlp))
-  const local = await openLocalAuthority(
+  const local = await openLocalCoordinator(
     {
       ...deps,
       traces,
@@ -66,7 +66,7 @@ export async function openAuthority(
     { mesh: version, boot, record: self, epoch: () => local.epoch },
   )
   if (config.parents.length === 0) return { authority: stack.use(local), local, links, traces }
-  const authority = await openTreeAuthority(
+  const authority = await openTreeCoordinator(
     {
       ...deps,
       local,

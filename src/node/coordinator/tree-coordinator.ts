@@ -37,7 +37,7 @@ import {
 import {
   answerChild,
   type ApiCall,
-  type Authority,
+  type Coordinator,
   type Certified,
   type Passed,
   type Watching,
@@ -49,7 +49,7 @@ import { problemAnswer } from '../process/problem.ts'
 import { fromParent } from '../trust/link-rules.ts'
 import { usesSecrets } from '../trust/secret-store.ts'
 import { readOnTheWay } from './routes/secrets-api.ts'
-import { REQUEST_MS, type Asker, type Principals } from '../trust/principals.ts'
+import { REQUEST_MS, type Caller, type Principals } from '../trust/principals.ts'
 import { handUpOrders } from './uplink/hand-up-orders.ts'
 import { holdImages } from './blobs/hold-images.ts'
 import type { ParentStatus } from '../links/parents.ts'
@@ -95,15 +95,15 @@ export interface TreeDeps {
   readonly may: (operation: OperationName) => boolean
 }
 
-export async function openTreeAuthority(
+export async function openTreeCoordinator(
   deps: TreeDeps,
   options: { readonly directory: string; readonly addresses: readonly string[] },
-): Promise<Authority> {
+): Promise<Coordinator> {
   const outbox = await openOutbox({ directory: options.directory })
-  return new TreeAuthority(deps, outbox, options.addresses)
+  return new TreeCoordinator(deps, outbox, options.addresses)
 }
 
-class TreeAuthority implements Authority {
+class TreeCoordinator implements Coordinator {
   readonly #deps: TreeDeps
   readonly #local: LocalAuthority
   readonly #outgoing: OutgoingRequests
@@ -276,7 +276,7 @@ class TreeAuthority implements Authority {
   }
 
   /** Resolves when the request is journaled here, and the owner has it or could not be asked in time. */
-  async submit(asked: RequestWire, by: Asker): Promise<string | undefined> {
+  async submit(asked: RequestWire, by: Caller): Promise<string | undefined> {
     const subject = subjectOfRequest(asked)
     const proof = this.#deps.principals.prove(by, subject, REQUEST_MS)
     const request = { ...asked, proof }
@@ -374,7 +374,7 @@ class TreeAuthority implements Authority {
   }
 
   /** Signed by this node, and come back to it. */
-  #isOwnWord({ proof }: Asker): boolean {
+  #isOwnWord({ proof }: Caller): boolean {
     return proof !== undefined && openProof(proof).holder === this.#deps.self().peerId
   }
 
@@ -417,7 +417,7 @@ class TreeAuthority implements Authority {
     return viewOfWaiting(request, { nowWallMs: this.#deps.clock.wallMs(), notice })
   }
 
-  async *events(id: string, by: Asker, from: Watching): AsyncIterable<string> {
+  async *events(id: string, by: Caller, from: Watching): AsyncIterable<string> {
     const { clock, principals } = this.#deps
     const { hops, signal, isBrief } = from
     const absence = new RootAbsence(clock)

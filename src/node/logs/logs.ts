@@ -21,13 +21,13 @@ import { LogRequest, LogTarget } from '../../wire/log-messages.ts'
 import { showsAll, type LogView } from '../../wire/log-view.ts'
 import { LOG_PROTOCOL } from '../../wire/work-messages.ts'
 import type { Blobs } from '../blobs/blobs.ts'
-import type { Authority } from '../coordinator/calls/coordinator.ts'
+import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { LogTickets } from '../trust/log-tickets.ts'
-import type { Asker } from '../trust/principals.ts'
+import type { Caller } from '../trust/principals.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { LineSearches } from './line-search.ts'
 import { LocalLogs } from './local-logs.ts'
-import { askOwner } from '../coordinator/calls/query-coordinator.ts'
+import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 
 /** How often a log is asked for again that should be there. */
 const RETRY_MS = 150
@@ -58,7 +58,7 @@ export interface LogsDeps {
   readonly host: Host
   readonly worker: Worker | undefined
   readonly selfId: string
-  readonly authority: Authority
+  readonly authority: Coordinator
   readonly tickets: LogTickets
 }
 
@@ -70,7 +70,7 @@ export interface LogOptions {
   readonly follow: boolean
   readonly view?: LogView
   /** Who reads. */
-  readonly by: Asker
+  readonly by: Caller
   readonly signal: AbortSignal
 }
 
@@ -162,7 +162,7 @@ export class Logs {
   async #locate(job: string, { attempt, by }: Reading): Promise<LogTarget> {
     const path = `/api/jobs/${encodeURIComponent(job)}/log-target?attempt=${attempt}`
     const { authority } = this.#deps
-    return parseWith(LogTarget, await askOwner({ authority, by }, path), 'place of a log')
+    return parseWith(LogTarget, await queryCoordinator({ authority, by }, path), 'place of a log')
   }
 
   /** From this store, from its node, from whoever has the blob: the first that has it. */

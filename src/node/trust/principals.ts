@@ -36,7 +36,7 @@ export interface Principal {
 }
 
 /** What is known of the asker where a question is passed on or answered: at least one of the two. */
-export interface Asker {
+export interface Caller {
   /** At the node where it was asked. */
   readonly principal?: Principal
   /** The asker's own signature, from elsewhere. */
@@ -93,7 +93,7 @@ export class Principals {
 
   /** The asker's signature; where it has none of its own, this node's for it. Null: whatever it may ask. */
   prove(
-    { principal, proof, via }: Asker,
+    { principal, proof, via }: Caller,
     subject: Digest | null,
     lifeMs = CALL_MS,
   ): Uint8Array<ArrayBuffer> {
@@ -133,7 +133,7 @@ export class Principals {
   }
 
   /** Throws MESH0603 for a signature that does not match, and the errors of `TrustBook.admit`. */
-  judge(asker: Asker, subject: Digest, purpose: Purpose): Principal {
+  judge(asker: Caller, subject: Digest, purpose: Purpose): Principal {
     if (asker.principal !== undefined) return asker.principal
     if (asker.proof === undefined)
       throw new MeshError('MESH0603', 'nobody has signed this question')

@@ -16,7 +16,7 @@ import {
 import { acceptanceChecks } from '../../build/host/acceptance-checks.ts'
 import type { Executor } from '../../build/executor/executor.ts'
 import { CONTROLS } from '../../build/cgroups/group-places.ts'
-import { openMaterialised, type MaterialisedTrees } from '../../build/inputs/materialized.ts'
+import { openMaterialized, type MaterializedTrees } from '../../build/inputs/materialized.ts'
 import { measureSpeed } from '../../build/host/measure-speed.ts'
 import { Shells, type ShellDeps } from '../../build/shells.ts'
 import { Worker } from '../../build/worker.ts'
@@ -59,7 +59,7 @@ export interface NodeWorkerDeps {
 /** The parts that are opened before the others. */
 interface Parts {
   readonly machine: Machine
-  readonly trees: MaterialisedTrees
+  readonly trees: MaterializedTrees
   readonly records: AttemptRecords
 }
 
@@ -77,7 +77,7 @@ export async function openNodeWorker(
     ),
   )
   const trees = stack.use(
-    await openMaterialised(
+    await openMaterialized(
       { clock, store, log, workers },
       {
         directory: join(config.data, 'trees'),

@@ -7,7 +7,7 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { AttemptRecords } from '../../../src/build/attempt/attempt-records.ts'
 import type { GiveCredentials } from '../../../src/build/attempt/credentials.ts'
 import type { SandboxForbid } from '../../../src/build/executor/executor-protocol.ts'
-import { openMaterialised } from '../../../src/build/inputs/materialized.ts'
+import { openMaterialized } from '../../../src/build/inputs/materialized.ts'
 import { Shells } from '../../../src/build/shells.ts'
 import { Worker } from '../../../src/build/worker.ts'
 import { openFileWorkers } from '../../../src/files/threads/file-workers.ts'
@@ -70,7 +70,7 @@ async function open(
     await openFsBlobStore({ clock, log, workers }, { directory: join(data, 'store') }),
   )
   const trees = stack.use(
-    await openMaterialised({ clock, store, log, workers }, { directory: join(data, 'trees') }),
+    await openMaterialized({ clock, store, log, workers }, { directory: join(data, 'trees') }),
   )
   const records = await AttemptRecords.open(
     { clock, log, leases: store.leases },

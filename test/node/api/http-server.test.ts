@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import { Agent, request } from 'undici'
 import { systemClock } from '../../../src/base/clock.ts'
-import type { ApiDoor } from '../../../src/node/api/http-server.ts'
+import type { ApiBackend } from '../../../src/node/api/http-server.ts'
 import { lateApi } from '../../../src/node/api/late-api.ts'
 import { listenOnSocket } from '../../../src/node/api/unix-socket.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
@@ -17,14 +17,14 @@ import { log, temporaryDirectory } from '../../store/support.ts'
 const unasked = (): never => assert.fail('nobody is to be asked')
 
 /** A node that answers by itself alone, and a client of its socket. */
-async function openNode(parts: Partial<ApiDoor> = {}) {
+async function openNode(parts: Partial<ApiBackend> = {}) {
   await using stack = new AsyncDisposableStack()
   const directory = stack.use(temporaryDirectory())
   const clock = systemClock()
   const store = stack.use(
     await openFsBlobStore({ clock, log }, { directory: join(directory.path, 'store') }),
   )
-  const door: ApiDoor = {
+  const door: ApiBackend = {
     store,
     log,
     async admit() {},

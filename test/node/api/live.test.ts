@@ -5,12 +5,12 @@ import { Changes } from '../../../src/node/api/live/changes.ts'
 import { Live } from '../../../src/node/api/live/live.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { Problem } from '../../../src/wire/api.ts'
-import type { Asker } from '../../../src/node/trust/principals.ts'
+import type { Caller } from '../../../src/node/trust/principals.ts'
 import { turnOver } from '../../store/support.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-const ANN: Asker = { principal: { user: 'ann', roles: ['client'], tags: [] } }
-const BOB: Asker = { principal: { user: 'bob', roles: ['client'], tags: [] } }
+const ANN: Caller = { principal: { user: 'ann', roles: ['client'], tags: [] } }
+const BOB: Caller = { principal: { user: 'bob', roles: ['client'], tags: [] } }
 
 interface News {
   readonly id: string

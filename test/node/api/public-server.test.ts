@@ -15,7 +15,11 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { Gate } from '../../../src/node/blobs/gate.ts'
 import { openTlsIdentity, type TlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { openPublic } from '../../../src/node/api/public-server.ts'
-import { DOOR_LIMITS, openDoor, type DoorLimits } from '../../../src/node/api/tls-or-plain.ts'
+import {
+  DOOR_LIMITS,
+  openListener,
+  type ListenerLimits,
+} from '../../../src/node/api/tls-or-plain.ts'
 import { openFetcher } from '../../../src/store/fetcher.ts'
 import { casRoutes } from '../../../src/store/http-routes.ts'
 import { openHttpSource, type HttpSource } from '../../../src/store/http-source.ts'
@@ -413,9 +417,9 @@ test('http-source: silence over TLS ends the attempt, in the handshake, the answ
 })
 
 /** A door whose time is the test's. */
-async function door(t: TestContext, limits: Partial<DoorLimits> = {}, tls = SERVER_TLS) {
+async function door(t: TestContext, limits: Partial<ListenerLimits> = {}, tls = SERVER_TLS) {
   const clock = new ManualClock()
-  const opened = await openDoor(
+  const opened = await openListener(
     { clock, log, listener: (_, response) => void response.end('hello') },
     { ...LOOPBACK, tls, limits: { ...DOOR_LIMITS, ...limits } },
   )

@@ -11,9 +11,9 @@ import { openTlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { Gate } from '../../../src/node/blobs/gate.ts'
 import { openPublic } from '../../../src/node/api/public-server.ts'
 import { bearerPath, openWebAccess } from '../../../src/node/api/web/access.ts'
-import { WebDoor } from '../../../src/node/api/web/listener.ts'
+import { WebListener } from '../../../src/node/api/web/listener.ts'
 import { Sessions } from '../../../src/node/api/web/sessions.ts'
-import { Principals, type Asker } from '../../../src/node/trust/principals.ts'
+import { Principals, type Caller } from '../../../src/node/trust/principals.ts'
 import { standingOf } from '../../../src/node/trust/standing.ts'
 import { Problem } from '../../../src/wire/api.ts'
 import { sha256 } from '../../../src/wire/digest.ts'
@@ -54,7 +54,7 @@ async function openPort(t: TestContext, proxied?: string) {
   const sessions = await Sessions.open({ clock, random, log, principals }, directory)
   const access = await openWebAccess({ principals, sessions, random }, { directory })
   const tls = await openTlsIdentity({ clock, random }, { directory, peerId: ROOT.peerId })
-  const web = new WebDoor({
+  const web = new WebListener({
     clock,
     log,
     access,
@@ -129,7 +129,7 @@ test('web-door: the cookie is for this site, this path and no script; over TLS f
 test('web-door: a session ends after twelve hours, at a logout, and with the member', async (t) => {
   const port = await openPort(t)
   const page = async (login: Answer): Promise<number> => (await port.get('/', held(login))).status
-  const enter = (by: Asker): Promise<Answer> => port.login(port.sessions.invite(by))
+  const enter = (by: Caller): Promise<Answer> => port.login(port.sessions.invite(by))
   const local = await enter({ principal: port.principals.local })
   const other = await enter({ principal: port.principals.local })
   assert.equal((await port.get('/logout', { ...held(other), method: 'POST' })).status, 303)

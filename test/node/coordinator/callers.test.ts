@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
-import { Askers } from '../../../src/node/coordinator/calls/callers.ts'
+import { Callers } from '../../../src/node/coordinator/calls/callers.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 import { StepClock, turnOver } from '../../store/support.ts'
 
 function open() {
   const clock = new StepClock()
   let workedMs = 0
-  const askers = new Askers({ clock, exactMs: () => workedMs, threadMs: () => workedMs })
+  const askers = new Callers({ clock, exactMs: () => workedMs, threadMs: () => workedMs })
   /** A question that takes so long. */
   const ask = async (user: string, ms: number): Promise<void> => {
     askers.begin({ user })

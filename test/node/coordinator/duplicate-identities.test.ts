@@ -1,7 +1,7 @@
 /** Two machines with copies of one data directory: one stays, the other one is refused, and both are named. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Twins } from '../../../src/node/coordinator/children/duplicate-identities.ts'
+import { DuplicateIdentities } from '../../../src/node/coordinator/children/duplicate-identities.ts'
 
 const NODE = { peerId: 'p', name: 'w1' }
 const [A, B] = [
@@ -10,7 +10,7 @@ const [A, B] = [
 ]
 
 test('twins: a node that connects again or was restarted is let in', () => {
-  const twins = new Twins()
+  const twins = new DuplicateIdentities()
   twins.arrive(NODE, A, undefined, 0)
   twins.arrive(NODE, A, 'a', 0)
   twins.arrive(NODE, B, undefined, 0)
@@ -19,7 +19,7 @@ test('twins: a node that connects again or was restarted is let in', () => {
 })
 
 test('twins: a second machine is refused as long as the first one is there, and people are told where both are', () => {
-  const twins = new Twins()
+  const twins = new DuplicateIdentities()
   twins.arrive(NODE, A, undefined, 0)
   const text =
     'two machines use the identity of w1: one:/data (10.0.0.1) is connected, two:/data (10.0.0.2) is refused'

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
 import { holdImages } from '../../../src/node/coordinator/blobs/hold-images.ts'
-import { ImageKeeper } from '../../../src/node/coordinator/blobs/image-controller.ts'
+import { ImageController } from '../../../src/node/coordinator/blobs/image-controller.ts'
 import { Images } from '../../../src/scheduler/state/images.ts'
 import { Pins } from '../../../src/store/retention/pins.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
@@ -42,8 +42,8 @@ class Mesh {
   #version = 0
   keeper = this.open()
 
-  open(): ImageKeeper {
-    return new ImageKeeper({
+  open(): ImageController {
+    return new ImageController({
       clock: this.clock,
       log,
       images: this.images,

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
 import { LogTickets } from '../../../src/node/trust/log-tickets.ts'
-import { Principals, type Asker, type Purpose } from '../../../src/node/trust/principals.ts'
+import { Principals, type Caller, type Purpose } from '../../../src/node/trust/principals.ts'
 import { standingOf, TRUSTED, type Standing } from '../../../src/node/trust/standing.ts'
 import { sha256 } from '../../../src/wire/digest.ts'
 import type { Signer } from '../../../src/wire/signature.ts'
@@ -47,7 +47,7 @@ class Node {
     this.tickets = new LogTickets(deps)
   }
 
-  judge(asker: Asker, subject = SUBJECT, purpose: Purpose = 'order') {
+  judge(asker: Caller, subject = SUBJECT, purpose: Purpose = 'order') {
     return this.principals.judge(asker, subject, purpose)
   }
 }

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import type { Grant } from '../../../src/scheduler/state/events.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
-import { Owner } from '../../../src/node/coordinator/driver/driver.ts'
+import { Driver } from '../../../src/node/coordinator/driver/driver.ts'
 import type { UserCall } from '../../../src/node/coordinator/calls/user-call.ts'
 import { followRevocations } from '../../../src/node/coordinator/driver/follow-revocations.ts'
 import { isTrusted, TrustedResults } from '../../../src/node/trust/trusted-results.ts'
@@ -37,14 +37,14 @@ const graph = [derivation('a'), derivation('b', { after: ['a'] })]
 /** An owner with its journal and stored results, at the root of a mesh. */
 class Root implements AsyncDisposable {
   readonly clock: ManualClock
-  readonly owner: Owner
+  readonly owner: Driver
   readonly trust: Trust
   readonly #api: ReturnType<typeof membersApiOf>
   readonly #stack: AsyncDisposableStack
   readonly #seqs = new Map<string, number>()
 
   private constructor(
-    parts: { clock: ManualClock; owner: Owner; trust: Trust; signer: Signer },
+    parts: { clock: ManualClock; owner: Driver; trust: Trust; signer: Signer },
     stack: AsyncDisposableStack,
   ) {
     this.clock = parts.clock
@@ -63,7 +63,7 @@ class Root implements AsyncDisposable {
     stack.use(trust)
     const journal = stack.use(await openJournal({ directory: join(path, 'journal') }))
     const stored = stack.use(await openActionCache({ log }, { directory: join(path, 'actions') }))
-    const owner = new Owner({
+    const owner = new Driver({
       clock,
       log,
       journal,

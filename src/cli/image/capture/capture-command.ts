@@ -3,7 +3,7 @@ import { dirname, resolve } from 'node:path'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { formatSize, plural } from '../../../base/units.ts'
 import { ingest } from '../../../files/ingest.ts'
-import { layOut, type ReadBlob } from '../../../files/materialize.ts'
+import { materialize, type ReadBlob } from '../../../files/materialize.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import { refOfBytes } from '../../../wire/digest.ts'
 import { encodeTree, type Entry } from '../../../wire/tree.ts'
@@ -68,7 +68,7 @@ export async function capture(context: Context, args: Arguments): Promise<number
   }
   const image = await describeImage(read, entry, system)
   const cid = entryCid(entry)
-  if (out !== undefined) await layOut(read, entry, resolve(context.cwd, out))
+  if (out !== undefined) await materialize(read, entry, resolve(context.cwd, out))
   else {
     using client = await openClient(context, args)
     await upload.send(client, (text) => void context.stderr.write(`${text}\n`))

@@ -9,7 +9,7 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { sha256 } from '../../../wire/digest.ts'
-import type { Asker } from '../../trust/principals.ts'
+import type { Caller } from '../../trust/principals.ts'
 import { Feed, type Questions } from './feed.ts'
 
 const ROUND_MS = 1_000
@@ -30,7 +30,7 @@ const EVENT_ROWS_MAX = 500
 
 export interface LiveDeps {
   readonly clock: Clock
-  readonly questionsOf: (by: Asker) => Omit<Questions, 'clock'>
+  readonly questionsOf: (by: Caller) => Omit<Questions, 'clock'>
 }
 
 interface Watched {
@@ -61,7 +61,7 @@ export class Live {
   /** `last` is the id of the last event that came. Throws MESH0210, MESH0605. */
   open(
     paths: readonly string[],
-    by: Asker,
+    by: Caller,
     last: string,
     signal: AbortSignal,
   ): AsyncIterable<Uint8Array> {
@@ -90,7 +90,7 @@ export class Live {
   }
 
   /** Watchers who may see the same share a feed. */
-  #find(path: string, by: Asker): Watched {
+  #find(path: string, by: Caller): Watched {
     const who = by.proof === undefined ? JSON.stringify(by.principal) : sha256(by.proof)
     const key = `${who} ${path}`
     const known = this.#watched.get(key)

@@ -18,7 +18,7 @@ import {
   QUESTION_HEADER,
 } from '../../../wire/trust/proof.ts'
 import { writePrivate } from '../../../io/fs/private-file.ts'
-import type { Asker, Principals, Purpose } from '../../trust/principals.ts'
+import type { Caller, Principals, Purpose } from '../../trust/principals.ts'
 import type { Sessions } from './sessions.ts'
 
 /** Beside node.json, made anew at each start. */
@@ -74,7 +74,7 @@ export class WebAccess {
   }
 
   /** Throws MESH0603 for who shows nothing that counts for `subject`, and what `Principals.judge` does. */
-  askerOf({ headers }: Shown, subject: Digest, purpose: Purpose): Asker {
+  askerOf({ headers }: Shown, subject: Digest, purpose: Purpose): Caller {
     const shown = this.#shownIn(headers)
     // Who was revoked since a login is logged out by that.
     return shown.proof === undefined
@@ -82,7 +82,7 @@ export class WebAccess {
       : { ...shown, principal: this.#deps.principals.judge(shown, subject, purpose) }
   }
 
-  #find({ authorization: header = '', cookie }: IncomingHttpHeaders): Asker | undefined {
+  #find({ authorization: header = '', cookie }: IncomingHttpHeaders): Caller | undefined {
     const { principals, sessions } = this.#deps
     const authorization = withoutName(header)
     const proof = PROOF.exec(authorization)?.[1]
@@ -93,7 +93,7 @@ export class WebAccess {
     return sessions.find(cookie)
   }
 
-  #shownIn(headers: IncomingHttpHeaders): Asker {
+  #shownIn(headers: IncomingHttpHeaders): Caller {
     if ((headers.authorization ?? '').length > HEADER_CHARS_MAX)
       throw new MeshError('MESH0603', 'the header authorization is too long')
     const shown = this.#find(headers)
@@ -114,14 +114,14 @@ export class WebAccess {
    * The same asker for further questions about the answer: a proof of one order is good for no question, so a
    * client sends one for questions along.
    */
-  reading({ headers }: Shown, by: Asker): Asker {
+  reading({ headers }: Shown, by: Caller): Caller {
     const text = headers[QUESTION_HEADER]
     if (by.proof === undefined || typeof text !== 'string') return by
     return { ...by, proof: decodeProof(text) }
   }
 
   /** For a browser, which signs nothing: somebody from elsewhere gives it a pass. Throws MESH0210. */
-  lasting(by: Asker, body: unknown): Asker {
+  lasting(by: Caller, body: unknown): Caller {
     if (by.proof === undefined) return by
     const { pass } = parseWith(Invitation, body, 'login of a browser')
     const proof = decodeProof(pass.replace(PASS_PREFIX, ''))

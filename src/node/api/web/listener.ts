@@ -53,7 +53,7 @@ const HEADERS = {
   'cross-origin-opener-policy': 'same-origin',
 } as const
 
-export interface WebDoorDeps {
+export interface WebListenerDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly access: WebAccess
@@ -65,17 +65,17 @@ export interface WebDoorDeps {
   readonly programs: Pick<ProgramFiles, 'find'>
 }
 
-export class WebDoor {
+export class WebListener {
   /** Answers what is asked of the API; opened after the port, whose number it tells others. */
   api: Readonly<Record<'own' | 'tcp', RequestListener>> | undefined
-  readonly #deps: WebDoorDeps
+  readonly #deps: WebListenerDeps
   readonly #questions = new TokenBuckets(QUESTIONS)
   readonly #greetings = new TokenBuckets(GREETINGS)
   /** Made when somebody opens a page. */
   readonly #loadAssets = onDemand(loadAssets).get
   #downloadCount = 0
 
-  constructor(deps: WebDoorDeps) {
+  constructor(deps: WebListenerDeps) {
     this.#deps = deps
   }
 

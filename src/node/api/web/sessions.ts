@@ -11,7 +11,7 @@ import { forgetOldest } from '../../../base/oldest.ts'
 import type { Random } from '../../../base/random.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/digest.ts'
-import type { Asker, Principals } from '../../trust/principals.ts'
+import type { Caller, Principals } from '../../trust/principals.ts'
 
 const CODE_MS = 5 * 60_000
 const SESSION_MS = 12 * 3600_000
@@ -21,7 +21,7 @@ const SESSIONS_MAX = 10_000
 const FILE = 'browsers.json'
 
 interface Held {
-  readonly asker: Asker
+  readonly asker: Caller
   readonly untilWallMs: number
 }
 
@@ -76,7 +76,7 @@ export class Sessions {
   }
 
   /** For a link: whoever opens it first is `asker` here. */
-  invite(asker: Asker): string {
+  invite(asker: Caller): string {
     return this.#keep(this.#codes, asker, CODE_MS, CODES_MAX)
   }
 
@@ -95,7 +95,7 @@ export class Sessions {
     return `${this.#cookie}=${secret}; Path=/; HttpOnly; SameSite=Strict; Max-Age=${SESSION_MS / 1000}${secure}`
   }
 
-  find(cookies: string | undefined): Asker | undefined {
+  find(cookies: string | undefined): Caller | undefined {
     const secret = this.#secretIn(cookies)
     const held = secret === undefined ? undefined : this.#sessions.get(sha256(secret))
     return held !== undefined && held.untilWallMs >= this.#deps.clock.wallMs()
@@ -113,7 +113,7 @@ export class Sessions {
     return this.#writing
   }
 
-  #keep(held: Map<Digest, Held>, asker: Asker, forMs: number, countMax: number): string {
+  #keep(held: Map<Digest, Held>, asker: Caller, forMs: number, countMax: number): string {
     const secret = Buffer.from(this.#deps.random.bytes(32)).toString('base64url')
     held.set(sha256(secret), { asker, untilWallMs: this.#deps.clock.wallMs() + forMs })
     forgetOldest(held, countMax)

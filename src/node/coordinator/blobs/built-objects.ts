@@ -7,7 +7,7 @@ import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { ActionResult } from '../../../wire/result.ts'
 import type { NewObjects, ObjectPlaces } from '../../../wire/store-objects.ts'
 import type { Blobs } from '../../blobs/blobs.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import { isDerivation } from '../../../nix/store-path.ts'
 
 /** Users that are stored with a log; further ones may read it while their requests are listed. */
@@ -15,7 +15,7 @@ const USERS_MAX = 16
 
 interface BuiltObjectsDeps {
   readonly log: Logger
-  readonly owner: Owner
+  readonly owner: Driver
   readonly objects: ObjectIndex
   readonly blobs: Blobs
   readonly self: () => PeerRecord

@@ -33,7 +33,7 @@ const COPIES_AT_ONCE = 2
 
 type Hold = Extract<Call, { method: 'images' }>
 
-export interface ImageKeeperDeps {
+export interface ImageControllerDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly images: Pick<Images, 'list'>
@@ -49,8 +49,8 @@ export interface ImageKeeperDeps {
   readonly hold: (peerId: string, hold: Hold, signal: AbortSignal) => Promise<Done>
 }
 
-export class ImageKeeper {
-  readonly #deps: ImageKeeperDeps
+export class ImageController {
+  readonly #deps: ImageControllerDeps
   /** By digest: peer ids of those that have it whole and pinned. */
   readonly #kept = new Map<Digest, Set<string>>()
   readonly #problems = new Map<Digest, string>()
@@ -64,7 +64,7 @@ export class ImageKeeper {
   /** Something changed since the round began. */
   #isStale = false
 
-  constructor(deps: ImageKeeperDeps) {
+  constructor(deps: ImageControllerDeps) {
     this.#deps = deps
   }
 

@@ -3,13 +3,13 @@ import type { ActionCache } from '../../../store/action-cache.ts'
 import type { Digest } from '../../../wire/digest.ts'
 import type { SignedResult } from '../../../wire/result.ts'
 import { RESULT_KEYS_MAX } from '../../../wire/work-messages.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 /** Results of one job that are told: one for each environment that it was built in. */
 const RESULTS_PER_KEY_MAX = 4
 
 interface SharedResultsDeps {
-  readonly owner: Owner
+  readonly owner: Driver
   readonly actions: ActionCache
   readonly mayBuild: (peerId: string) => boolean
 }

@@ -2,11 +2,11 @@
 import type { Logger } from 'pino'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { LocalBlobIndex } from './local-blob-index.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 interface SourceCopiesDeps {
   readonly log: Logger
-  readonly owner: Owner
+  readonly owner: Driver
   readonly locator: LocalBlobIndex
   readonly signal: AbortSignal
 }

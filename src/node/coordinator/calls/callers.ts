@@ -17,7 +17,7 @@ const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 256 * 1024 * 1024 }
 
 type Asking = Pick<Principal, 'user'>
 
-export class Askers {
+export class Callers {
   readonly #clock: Clock
   readonly #time: TimeShares
   readonly #submitted = new TokenBuckets(SUBMITTED_BYTES)

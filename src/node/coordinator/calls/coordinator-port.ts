@@ -9,25 +9,25 @@ import type { ApiAnswer, BlobLocations, Question } from '../../../wire/work-mess
 import type { BlobIndex } from '../../blobs/blob-index-client.ts'
 import { problemAnswer } from '../../process/problem.ts'
 import type { Principals } from '../../trust/principals.ts'
-import type { Authority } from './coordinator.ts'
-import { askOwner } from './query-coordinator.ts'
+import type { Coordinator } from './coordinator.ts'
+import { queryCoordinator } from './query-coordinator.ts'
 
 /** Everything is asked in the name of this node. */
-export class AuthorityPort implements BlobIndex {
+export class CoordinatorPort implements BlobIndex {
   readonly #peerId: string
   readonly #principals: Principals
-  #connected: Authority | undefined
+  #connected: Coordinator | undefined
 
   constructor(peerId: string, principals: Principals) {
     this.#peerId = peerId
     this.#principals = principals
   }
 
-  connect(authority: Authority): void {
+  connect(authority: Coordinator): void {
     this.#connected = authority
   }
 
-  get #authority(): Authority {
+  get #authority(): Coordinator {
     if (this.#connected === undefined) throw new MeshError('MESH0108', 'this node is starting')
     return this.#connected
   }
@@ -54,7 +54,7 @@ export class AuthorityPort implements BlobIndex {
 
   /** The JSON that the owner answers an order with. Throws what the owner refuses with. */
   async ask(path: string, body: string): Promise<unknown> {
-    return askOwner(
+    return queryCoordinator(
       { authority: this.#authority, by: { principal: this.#principals.node } },
       path,
       body,

@@ -27,7 +27,7 @@ import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import type { ParentStatus } from '../../links/parents.ts'
 import type { ChildCall } from '../../trust/link-rules.ts'
-import type { Asker } from '../../trust/principals.ts'
+import type { Caller } from '../../trust/principals.ts'
 import { holdsEnd } from '../driver/event-feed.ts'
 
 /** Hops that a question may take up the tree: beyond it two nodes name each other as parents. */
@@ -39,7 +39,7 @@ export interface ApiCall {
   /** Path and query, such as `/api/jobs?request=r-…`. */
   readonly path: string
   readonly body: string
-  readonly by: Asker
+  readonly by: Caller
   /** Nodes that it went through. */
   readonly hops: number
 }
@@ -65,18 +65,18 @@ export interface Certified {
   readonly certificate: Uint8Array<ArrayBuffer>
 }
 
-export interface Authority extends AsyncDisposable {
+export interface Coordinator extends AsyncDisposable {
   /**
    * For users of this node: resolves when the request is durable here or at its owner. Gives the request as the API shows
    * it, where its owner has said so.
    */
-  submit(request: RequestWire, by: Asker): Promise<string | undefined>
+  submit(request: RequestWire, by: Caller): Promise<string | undefined>
   /** For children: resolves when the owner has it. */
   handOver(request: RequestWire, from: Passed): Promise<Owner>
   /** Never throws: errors are answers. */
   answer(call: ApiCall): Promise<ApiAnswer>
   /** Lines of JSON, each an Event; the last one is its `end`. */
-  events(request: string, by: Asker, from: Watching): AsyncIterable<string>
+  events(request: string, by: Caller, from: Watching): AsyncIterable<string>
   /** For children that follow a request which has ended: who has its outputs. Undefined where that is to be asked for. */
   outputPlaces(request: string, asker: string): BlobLocations | undefined
   /** For children: who has what. */
@@ -112,7 +112,7 @@ export type AnswerChild = (
   from: Parameters<LinkHandlers['onCall']>[1],
 ) => ReturnType<LinkHandlers['onCall']>
 
-export function answerChild(authority: Authority): AnswerChild {
+export function answerChild(authority: Coordinator): AnswerChild {
   return (call, { signal, peerId }) => {
     switch (call.method) {
       case 'submit':

@@ -1,11 +1,11 @@
 /** A question to the owner of requests, asked by this node for its users. */
 import { answered } from '../../../wire/answered.ts'
-import type { Authority } from './coordinator.ts'
-import type { Asker } from '../../trust/principals.ts'
+import type { Coordinator } from './coordinator.ts'
+import type { Caller } from '../../trust/principals.ts'
 
 /** The JSON that a GET of `path` gives, or a POST where there is a body. Throws what the owner answers. */
-export async function askOwner(
-  { authority, by }: { readonly authority: Authority; readonly by: Asker },
+export async function queryCoordinator(
+  { authority, by }: { readonly authority: Coordinator; readonly by: Caller },
   path: string,
   body = '',
 ): Promise<unknown> {

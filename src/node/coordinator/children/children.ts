@@ -9,12 +9,12 @@ import { Call, Done, FEATURE_TREE, type DesiredMessage } from '../../../wire/wor
 import type { AnswerChild } from '../calls/coordinator.ts'
 import { desiredMessage } from './desired-message.ts'
 import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
-import type { NodePort, Owner } from '../driver/driver.ts'
+import type { NodePort, Driver } from '../driver/driver.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import { allowedSync, fromChild } from '../../trust/link-rules.ts'
 import type { Arrival } from '../../trust/doorkeeper.ts'
 import type { Standing } from '../../trust/standing.ts'
-import { Twins } from './duplicate-identities.ts'
+import { DuplicateIdentities } from './duplicate-identities.ts'
 
 /** Links of children; more are refused. */
 const CHILDREN_MAX = 4_000
@@ -25,7 +25,7 @@ interface Child {
 }
 
 interface ChildrenDeps {
-  readonly owner: Owner
+  readonly owner: Driver
   readonly locator: LocalBlobIndex
   readonly log: Logger
   readonly self: () => PeerRecord
@@ -51,7 +51,7 @@ function ignoredBy(names: readonly string[], self: string): string {
 export class Children {
   readonly #deps: ChildrenDeps
   readonly #children = new Map<string, Child>()
-  readonly #twins = new Twins()
+  readonly #twins = new DuplicateIdentities()
 
   constructor(deps: ChildrenDeps) {
     this.#deps = deps

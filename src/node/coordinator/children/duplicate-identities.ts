@@ -24,7 +24,7 @@ interface Refusal {
   readonly atMs: number
 }
 
-export class Twins {
+export class DuplicateIdentities {
   /** By peer id: the start that was let in last. */
   readonly #starts = new Map<string, Start>()
   readonly #refusals = new Map<string, Refusal>()

@@ -17,7 +17,7 @@ import type { Carry } from '../blobs/carry.ts'
 import type { Children } from './children.ts'
 import { holdImages } from '../blobs/hold-images.ts'
 import { RELAY_MS } from '../blobs/local-blob-index.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 /** How long a node may take to hear that something appeared. */
 const TELL_MS = 15_000
@@ -28,7 +28,7 @@ const AnyAnswer = z.unknown()
 interface NodeCallsDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly owner: Owner
+  readonly owner: Driver
   readonly children: () => Children
   readonly self: () => PeerRecord
   readonly blobs: Blobs

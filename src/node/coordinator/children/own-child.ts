@@ -4,7 +4,7 @@ import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { DesiredMessage } from '../../../wire/work-messages.ts'
 import { withTags } from '../../trust/link-rules.ts'
 import type { OwnNode } from '../../worker/own-node.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 export interface OwnHello {
   readonly mesh: string
@@ -13,7 +13,7 @@ export interface OwnHello {
 }
 
 interface OwnChildDeps {
-  readonly owner: Owner
+  readonly owner: Driver
   readonly ownNode: OwnNode
   readonly desired: (peerId: string, seq: number) => DesiredMessage | undefined
   readonly tags: () => readonly string[]

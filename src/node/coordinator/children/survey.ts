@@ -19,7 +19,7 @@ import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { ApiAnswer, type Call, type RequirementWire } from '../../../wire/work-messages.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 /** Each level waits less than the one above it, so that what is known below arrives. */
 const SURVEY_MS = 4_000
@@ -33,7 +33,7 @@ const WHY_PATH = '/api/why'
 
 interface SurveyDeps {
   readonly clock: Clock
-  readonly owner: Owner
+  readonly owner: Driver
   readonly self: () => PeerRecord
   /** Links of children that may speak for a subtree. */
   readonly subtrees: () => readonly PeerLink[]

@@ -58,7 +58,7 @@ export interface Watcher {
 const PROGRAMS_MS = 2_000
 const PROGRAMS_LOOK_MS = 20
 
-export interface OwnerDeps {
+export interface DriverDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly journal: Journal
@@ -117,11 +117,11 @@ function newBatch(signer: Signer): Batch {
   return { effects: [], facts: [], commits: [], countersigning, waiting: [] }
 }
 
-export class Owner {
+export class Driver {
   readonly scheduler: Scheduler
   /** Whether this node has a root above it, which answers for requests while it is reached. */
   readonly hasParents: boolean
-  readonly #deps: OwnerDeps
+  readonly #deps: DriverDeps
   readonly #ports = new Map<string, NodePort>()
   readonly #watchers = new Map<string, Set<Watcher>>()
   #batch: Batch
@@ -141,7 +141,7 @@ export class Owner {
   /** Why the journal cannot be written, while it cannot. */
   problem: string | undefined
 
-  constructor(deps: OwnerDeps) {
+  constructor(deps: DriverDeps) {
     this.#deps = deps
     const { signer, providersOf, hasParents, takesChildren, auditShare = 0, shares } = deps
     this.hasParents = hasParents

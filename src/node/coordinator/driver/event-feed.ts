@@ -4,7 +4,7 @@ import type { Clock } from '../../../base/clock.ts'
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import { jobView, requestView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api.ts'
-import type { Owner } from './driver.ts'
+import type { Driver } from './driver.ts'
 
 /** Changes within this time after a message are told together, each job once. */
 const GATHER_MS = 100
@@ -40,7 +40,7 @@ const TOGETHER_MAX = 256
 
 /** What one watcher has been told of a request. */
 class Told {
-  readonly #owner: Owner
+  readonly #owner: Driver
   readonly #request: Request
   readonly #ownerName: string
   /** The watcher is told of no job. */
@@ -57,7 +57,7 @@ class Told {
   #requestFingerprint: number | undefined
 
   constructor(
-    owner: Owner,
+    owner: Driver,
     request: Request,
     { ownerName, isBrief }: { readonly ownerName: string; readonly isBrief: boolean },
   ) {
@@ -122,7 +122,7 @@ class Told {
 /** What changed, gathered; ends after `end`, or when the signal aborts. `isBrief` leaves out the jobs. */
 export async function* eventsOf(
   deps: {
-    readonly owner: Owner
+    readonly owner: Driver
     readonly clock: Clock
     readonly ownerName: string
     /** Resolves when there is time for this watcher; what changes meanwhile is told together. */

@@ -1,7 +1,7 @@
 /** Tells the owner of every revocation that this node hears of, also of those that came while it did not run. */
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { Revocation } from '../../../wire/trust/trust-fact.ts'
-import type { Owner } from './driver.ts'
+import type { Driver } from './driver.ts'
 import type { Trust } from '../../trust/trust.ts'
 
 export function revokedEvent({
@@ -17,7 +17,7 @@ export function revokedEvent({
 /** The owner has replayed its journal. */
 export function followRevocations(
   trust: Trust,
-  owner: Pick<Owner, 'apply' | 'scheduler'>,
+  owner: Pick<Driver, 'apply' | 'scheduler'>,
 ): Disposable {
   const { revoked } = owner.scheduler.state.nodeFacts
   const tell = (revocation: Revocation): void => {

@@ -15,7 +15,7 @@ import type { Request } from '../../../scheduler/state/model.ts'
 import { openOutward } from '../../../store/outward.ts'
 import { needsOf } from '../../../views/needs.ts'
 import { otlpSpans, type Finished, type OtlpSpan } from '../../../views/otlp.ts'
-import type { Owner } from './driver.ts'
+import type { Driver } from './driver.ts'
 
 /** Requests that wait to be sent. */
 const PENDING_MAX = 100
@@ -69,7 +69,7 @@ export class TraceExport implements AsyncDisposable {
   }
 
   /** Of a request that is told again, only a new end counts. */
-  take(owner: Pick<Owner, 'scheduler' | 'moment'>, ended: Request, ownerName: string): void {
+  take(owner: Pick<Driver, 'scheduler' | 'moment'>, ended: Request, ownerName: string): void {
     const { id, user, traceparent, graph } = ended.wire
     const { endedAtWall = 0 } = ended
     if (user === AUDIT_USER || this.#told.get(id) === endedAtWall) return

@@ -10,7 +10,7 @@ import type { MachineBook } from '../../power/machine-book.ts'
 import { isStarting, stateOfMachine } from '../../power/machine-state.ts'
 import { scaleRuleAt } from '../../power/scale-policy.ts'
 import { Scaler, type Decision, type Scaled } from '../../power/scaler.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 /** Until it is known how long a machine takes to start. */
 const WAKE_GUESS_MS = 120_000
@@ -22,7 +22,7 @@ const CHECKED_MS = 60_000
 const WATTS = { all: 50, each: 10 } as const
 
 export interface AutoscaleDeps {
-  readonly owner: Owner
+  readonly owner: Driver
   readonly selfName: () => string
   /**
    * Why a node must stay although it has no work; undefined once all that it alone had is elsewhere. Nodes that are

@@ -5,14 +5,14 @@
 import type { Clock } from '../../../base/clock.ts'
 import type { Registrar } from '../../trust/registrar.ts'
 import { endDrains } from './forget-nodes.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 /** The name under which the root ends drains of machines that are gone. */
 const BY = 'mesh'
 
 interface EphemeralMembersDeps {
   readonly clock: Clock
-  readonly owner: Owner
+  readonly owner: Driver
   readonly registrar: Pick<Registrar, 'ephemeral' | 'forget'>
 }
 

@@ -4,12 +4,12 @@ import { nearest } from '../../../base/nearest.ts'
 import { ForgetOrder, type Forgotten } from '../../../wire/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { MembersApi } from './members-api.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
 /** Throws MESH0601 for an unknown name, and MESH0604 for a node that is there. */
 export async function forgetNodes(
-  owner: Owner,
+  owner: Driver,
   members: Pick<MembersApi, 'forget' | 'has'>,
   call: UserCall,
 ): Promise<Forgotten> {
@@ -57,7 +57,11 @@ export async function forgetNodes(
 }
 
 /** What was said of a machine that is gone for good does not hold for the next one of its name. */
-export async function endDrains(owner: Owner, names: readonly string[], by: string): Promise<void> {
+export async function endDrains(
+  owner: Driver,
+  names: readonly string[],
+  by: string,
+): Promise<void> {
   const { nodes, drains } = owner.scheduler
   const present = new Set([...nodes.values()].map(({ record }) => record.name))
   for (const { selector } of drains.active())

@@ -10,14 +10,14 @@ import { ImageOrder, IMAGES_MAX, type ImageView, type NamedImage } from '../../.
 import { may } from '../../../wire/trust/roles.ts'
 import { denied, isOf } from '../../trust/denied.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
-import type { ImageKeeper } from '../blobs/image-controller.ts'
+import type { ImageController } from '../blobs/image-controller.ts'
 
 export interface ImageApiDeps {
   readonly images: Images
   readonly wallMs: () => number
   /** Resolves when the fact is on disk. */
   readonly record: (fact: ImageFact) => Promise<void>
-  readonly keeper: Pick<ImageKeeper, 'of'>
+  readonly keeper: Pick<ImageController, 'of'>
   /** Called after each change. */
   readonly onChange: () => void
 }

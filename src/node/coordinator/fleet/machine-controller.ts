@@ -18,7 +18,7 @@ import type { MachineBook } from '../../power/machine-book.ts'
 import { isStarting, nodesOnMachines, stateOfAwayNode } from '../../power/machine-state.ts'
 import { Autoscale, type AutoscaleDeps } from './autoscale.ts'
 import type { ImageApi } from './image-api.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import type { Survey } from '../children/survey.ts'
 
 /** A machine that was switched on is a node again by then, or broken. */
@@ -38,8 +38,8 @@ const isEnding = (command: StoredCommand | undefined): command is StoredCommand 
 
 type FindNode = (machine: StoredMachine) => NodeEntry | undefined
 
-export interface KeeperDeps extends Pick<AutoscaleDeps, 'saveOutputs'> {
-  readonly owner: Owner
+export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'> {
+  readonly owner: Driver
   /** At the root alone, as its secrets. */
   readonly machines: MachineBook | undefined
   readonly survey: Pick<Survey, 'nodes'>
@@ -53,14 +53,14 @@ export interface KeeperDeps extends Pick<AutoscaleDeps, 'saveOutputs'> {
   readonly signal: AbortSignal
 }
 
-export class MachineKeeper {
-  readonly #deps: KeeperDeps
+export class MachineController {
+  readonly #deps: MachineControllerDeps
   readonly #autoscale: Autoscale
   /** Drains are given and taken back by one at a time. */
   #last: Promise<unknown> = Promise.resolve()
   #isGathering = false
 
-  constructor(deps: KeeperDeps) {
+  constructor(deps: MachineControllerDeps) {
     this.#deps = deps
     this.#autoscale = new Autoscale(deps)
   }

@@ -27,7 +27,7 @@ import {
   parseListenAddress,
 } from '../../config/config-values.ts'
 import { urlOfPath } from '../calls/api-path.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 import { revokedEvent } from '../driver/follow-revocations.ts'
 import type { Principal } from '../../trust/principals.ts'
@@ -124,7 +124,7 @@ export class MembersApi {
   async revoke(
     name: string,
     call: UserCall,
-    owner: Pick<Owner, 'applyDurably' | 'scheduler'>,
+    owner: Pick<Driver, 'applyDurably' | 'scheduler'>,
   ): Promise<Revoked> {
     const order = parseWith(RevokeOrder, bodyOf(call), 'revocation')
     const desk = this.#desk

@@ -24,14 +24,19 @@ import type { Due, MachineBook } from '../../power/machine-book.ts'
 import { SHUTDOWN_MS } from '../../power/obey.ts'
 import { parsePower } from '../../power/power-address.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
-import { ENDING, MachineKeeper, SCALER, type KeeperDeps } from './machine-controller.ts'
+import {
+  ENDING,
+  MachineController,
+  SCALER,
+  type MachineControllerDeps,
+} from './machine-controller.ts'
 import type { MembersApi } from './members-api.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
 /** What switches these machines can ask their system to shut down. */
 const ASKS_SYSTEM = /^(?:ipmi|redfish|virsh):/
 
-export interface PowerApiDeps extends KeeperDeps {
+export interface PowerApiDeps extends MachineControllerDeps {
   readonly secrets: SecretStore | undefined
   readonly members: Pick<MembersApi, 'machineToken'>
   /** Throws MESH0601 where a node does not have these programs for machines. */
@@ -40,11 +45,11 @@ export interface PowerApiDeps extends KeeperDeps {
 
 export class PowerApi {
   readonly #deps: PowerApiDeps
-  readonly #keeper: MachineKeeper
+  readonly #keeper: MachineController
 
   constructor(deps: PowerApiDeps) {
     this.#deps = deps
-    this.#keeper = new MachineKeeper(deps)
+    this.#keeper = new MachineController(deps)
   }
 
   /** At each heartbeat. */
@@ -106,7 +111,7 @@ export class PowerApi {
     return this.#keeper.alone(() => this.#given(order, byOf(call)))
   }
 
-  async #given(...order: Parameters<MachineKeeper['order']>): Promise<PowerView[]> {
+  async #given(...order: Parameters<MachineController['order']>): Promise<PowerView[]> {
     return (await this.#keeper.order(...order)).map((command) => this.#commandView(command))
   }
 

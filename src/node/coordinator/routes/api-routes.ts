@@ -27,12 +27,12 @@ import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../que
 import { forgetNodes } from '../fleet/forget-nodes.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
-import { LEVER_VERBS, type LeverApi, type LeverVerb } from './operator-api.ts'
+import { OPERATOR_VERBS, type OperatorApi, type OperatorVerb } from './operator-api.ts'
 import { listJobs, listRequests, type Lists } from '../queries/lists.ts'
 import { logTarget } from '../queries/log-target.ts'
 import type { MembersApi } from '../fleet/members-api.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import type { SecretsApi } from './secrets-api.ts'
 import { shellTarget } from '../queries/shell-target.ts'
 import type { SlotsApi } from './slots-api.ts'
@@ -40,11 +40,11 @@ import type { Survey } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
 import { bodyOf, type UserCall } from '../calls/user-call.ts'
 
-export interface OwnerApiDeps extends Pick<
+export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
   'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
 > {
-  readonly owner: Owner
+  readonly owner: Driver
   readonly actions: ActionCache
   readonly self: () => PeerRecord
   /** For what only nodes further below can say. */
@@ -69,10 +69,10 @@ export interface OwnerApiDeps extends Pick<
 }
 
 /** What answers are made of. */
-export interface RouteParts extends OwnerApiDeps {
+export interface RouteParts extends CoordinatorApiDeps {
   readonly names: NameResolver
   readonly rules: ApiRules
-  readonly levers: LeverApi
+  readonly levers: OperatorApi
   readonly slots: SlotsApi
   readonly top: TopApi
   readonly secretsApi: SecretsApi
@@ -109,7 +109,7 @@ const viewOf = ({ owner, self }: RouteParts, request: Request): RequestView =>
   requestView(owner.scheduler, request, self().name, owner.moment())
 
 /** What users say of requests and jobs. */
-const leverRoutes = LEVER_VERBS.flatMap((verb: LeverVerb): Route[] => [
+const leverRoutes = OPERATOR_VERBS.flatMap((verb: OperatorVerb): Route[] => [
   {
     name: `POST requests/ID/${verb}`,
     needs: 'steer',

@@ -6,10 +6,10 @@ import type { ApiAnswer } from '../../../wire/work-messages.ts'
 import { problemAnswer } from '../../process/problem.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { decodeWord, urlOfPath } from '../calls/api-path.ts'
-import { API_ROUTES, type OwnerApiDeps, type RouteParts } from './api-routes.ts'
+import { API_ROUTES, type CoordinatorApiDeps, type RouteParts } from './api-routes.ts'
 import { ApiRules } from './api-rules.ts'
 import { AuditedOrders } from '../calls/audited.ts'
-import { LeverApi } from './operator-api.ts'
+import { OperatorApi } from './operator-api.ts'
 import { PowerApi } from '../fleet/power-api.ts'
 import { NameResolver } from '../queries/name-resolver.ts'
 import { SecretsApi } from './secrets-api.ts'
@@ -17,11 +17,11 @@ import { SlotsApi } from './slots-api.ts'
 import { TopApi } from './top-api.ts'
 import type { UserCall } from '../calls/user-call.ts'
 
-export class OwnerApi {
+export class CoordinatorApi {
   readonly #parts: RouteParts
   readonly #orders: AuditedOrders
 
-  constructor(deps: OwnerApiDeps) {
+  constructor(deps: CoordinatorApiDeps) {
     const { owner } = deps
     const { state } = owner.scheduler
     const names = new NameResolver(state, { isCutOff: owner.hasParents })
@@ -31,7 +31,7 @@ export class OwnerApi {
       ...deps,
       names,
       rules: new ApiRules({ names, openLogs: deps.openLogs }),
-      levers: new LeverApi({ owner, names, selfName }),
+      levers: new OperatorApi({ owner, names, selfName }),
       slots: new SlotsApi({ owner, names }),
       top: new TopApi({ owner, selfName }),
       power: new PowerApi({ ...deps, selfName }),

@@ -20,23 +20,23 @@ import {
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { DRAINS_MAX } from '../../../wire/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
 /** What a user may say of a request or a job. */
-export const LEVER_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as const
-export type LeverVerb = (typeof LEVER_VERBS)[number]
+export const OPERATOR_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as const
+export type OperatorVerb = (typeof OPERATOR_VERBS)[number]
 
-export interface LeverApiDeps {
-  readonly owner: Owner
+export interface OperatorApiDeps {
+  readonly owner: Driver
   readonly names: NameResolver
   readonly selfName: () => string
 }
 
-export class LeverApi {
-  readonly #deps: LeverApiDeps
+export class OperatorApi {
+  readonly #deps: OperatorApiDeps
 
-  constructor(deps: LeverApiDeps) {
+  constructor(deps: OperatorApiDeps) {
     this.#deps = deps
   }
 
@@ -89,7 +89,7 @@ export class LeverApi {
     return { drains: ended, nodes: freed.map(({ record }) => record.name) }
   }
 
-  async ofRequest(id: string, verb: LeverVerb, call: UserCall): Promise<RequestView> {
+  async ofRequest(id: string, verb: OperatorVerb, call: UserCall): Promise<RequestView> {
     const request = this.#found(() => this.#deps.names.request(id), id, verb)
     const target = { request: request.wire.id, derivation: undefined }
     if (verb === 'cancel')
@@ -105,7 +105,7 @@ export class LeverApi {
     return requestView(owner.scheduler, request, selfName(), owner.moment())
   }
 
-  async ofJob(id: string, verb: LeverVerb, call: UserCall): Promise<JobView> {
+  async ofJob(id: string, verb: OperatorVerb, call: UserCall): Promise<JobView> {
     const step = this.#found(() => this.#deps.names.step(id), id, verb)
     const { request, derivation } = step
     checkStep(step, verb)
@@ -129,7 +129,7 @@ export class LeverApi {
   }
 
   /** Something that is to be tried again may have been forgotten, which is to be told. */
-  #found<T>(find: () => T, id: string, verb: LeverVerb): T {
+  #found<T>(find: () => T, id: string, verb: OperatorVerb): T {
     try {
       return find()
     } catch (error) {
@@ -157,7 +157,7 @@ function isKeptBack(state: string): boolean {
   return state === 'draining' || state === 'drained' || state === 'quarantined'
 }
 
-function leverOf(verb: LeverVerb, target: Target, call: UserCall): Lever {
+function leverOf(verb: OperatorVerb, target: Target, call: UserCall): Lever {
   switch (verb) {
     case 'boost':
       return { kind: 'boost', target, ...parseWith(BoostOrder, bodyOf(call), 'boost') }
@@ -179,7 +179,7 @@ function checkActive({ wire, state }: Request): void {
 }
 
 /** Throws MESH0604 where the lever would do nothing, or not what it says. */
-function checkStep(step: Step, verb: LeverVerb): void {
+function checkStep(step: Step, verb: OperatorVerb): void {
   const { derivation, request, phase } = step
   const name = `${derivation.name} (${step.id})`
   if (verb === 'boost' || verb === 'hold') {

@@ -10,14 +10,14 @@ import { JobSlotsOrder, SlotsOrder, type SlotsView } from '../../../wire/slots.t
 import { SLOT_ORDERS_MAX } from '../../../wire/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { normalSelector } from './operator-api.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
 export class SlotsApi {
-  readonly #owner: Owner
+  readonly #owner: Driver
   readonly #names: NameResolver
 
-  constructor({ owner, names }: { readonly owner: Owner; readonly names: NameResolver }) {
+  constructor({ owner, names }: { readonly owner: Driver; readonly names: NameResolver }) {
     this.#owner = owner
     this.#names = names
   }

@@ -10,17 +10,17 @@ import type { Owner as OwnerAnswer } from '../../../wire/work-messages.ts'
 import { denied } from '../../trust/denied.ts'
 import type { Members } from '../../trust/open-members.ts'
 import { underPolicy } from '../../trust/policy.ts'
-import type { Asker } from '../../trust/principals.ts'
-import type { Askers } from '../calls/callers.ts'
+import type { Caller } from '../../trust/principals.ts'
+import type { Callers } from '../calls/callers.ts'
 import { withRefusals } from '../calls/audited.ts'
 import type { Passed } from '../calls/coordinator.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 import { ownerAnswer } from '../calls/coordinator-answer.ts'
 
 interface SubmissionsDeps {
-  readonly owner: Owner
+  readonly owner: Driver
   readonly members: Members
-  readonly askers: Askers
+  readonly askers: Callers
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
   readonly onAccepted: (request: Request) => void
@@ -72,7 +72,7 @@ export class Submissions {
   async #judged(request: RequestWire, via: string): Promise<RequestWire> {
     const { members, askers } = this.#deps
     const { proof } = request
-    const by: Asker = { via, ...(proof === undefined ? {} : { proof }) }
+    const by: Caller = { via, ...(proof === undefined ? {} : { proof }) }
     const principal = members.principals.judge(by, subjectOfRequest(request), 'submission')
     const { user, roles } = principal
     const isAllowed = may(roles, 'submit')

@@ -1,13 +1,13 @@
 /** `GET /api/top`. Those who watch ask each second, and all of them get one answer. */
 import { topView } from '../../../scheduler/explain/top.ts'
 import type { Top } from '../../../wire/api.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 /** How old an answer may be. */
 const FRESH_MS = 500
 
 export interface TopApiDeps {
-  readonly owner: Owner
+  readonly owner: Driver
   readonly selfName: () => string
 }
 

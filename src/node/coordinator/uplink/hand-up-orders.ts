@@ -7,7 +7,7 @@ import { leftMsOf } from '../../../scheduler/nodes/standing-orders.ts'
 import type { DrainOrder, UndrainOrder } from '../../../wire/api.ts'
 import type { SlotsOrder } from '../../../wire/slots.ts'
 import type { ApiAnswer } from '../../../wire/work-messages.ts'
-import type { Owner } from '../driver/driver.ts'
+import type { Driver } from '../driver/driver.ts'
 
 interface Word {
   readonly of: 'drains' | 'slots'
@@ -21,7 +21,7 @@ export async function handUpOrders({
   log,
   ask,
 }: {
-  readonly owner: Pick<Owner, 'scheduler' | 'moment' | 'applyDurably'>
+  readonly owner: Pick<Driver, 'scheduler' | 'moment' | 'applyDurably'>
   readonly log: Logger
   readonly ask: (path: string, body: string) => Promise<ApiAnswer>
 }): Promise<void> {
