@@ -116,7 +116,7 @@ async function demo(
   const say = (line: string): void =>
     void (options.json ? process.stderr : process.stdout).write(`${line}\n`)
   say(
-    'Starting four nodes: root (schedules), dev (your machine), w1 and w2 (build, one processor each) ...',
+    'Starting four nodes: root (schedules), dev (your machine), w1 and w2 (build, one CPU each) ...',
   )
   const { root, dev, workers, canSeal } = await startSmallMesh(cluster)
   if (!canSeal)

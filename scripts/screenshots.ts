@@ -55,8 +55,8 @@ try {
   const page = await browser.newPage({ viewport: SIZE })
   await page.goto(url)
   await page.waitForURL((to) => to.pathname !== '/login')
-  await picture(page, '/', 'What the machines do', 'overview')
-  await picture(page, `/requests/${failed?.id}`, 'What ran when', 'request')
+  await picture(page, '/', 'Machine activity', 'overview')
+  await picture(page, `/requests/${failed?.id}`, 'Timeline', 'request')
   await page.emulateMedia({ colorScheme: 'dark' })
   await picture(page, `/jobs/${failed?.failures[0]?.job}`, 'First error', 'job')
 } finally {

@@ -37,7 +37,7 @@ const TABLE = {
     'a bug in mesh',
     EXIT.internal,
     false,
-    'Something happened that the program rules out. The message and the log of the node say where. Please report both.',
+    'An internal invariant was violated. The message and the log of the node say where. Please report both.',
   ),
   MESH0002: entry(
     'bad usage of a command',
@@ -61,7 +61,7 @@ const TABLE = {
     'an address to listen on is taken',
     EXIT.unavailable,
     true,
-    'Another process listens on the address already. See which with `ss -ltnp`, or choose another: --http HOST:PORT, --listen MULTIADDR; port 0 takes a free one.',
+    'Another process is already listening on the address. Find it with `ss -ltnp`, or choose another: --http HOST:PORT, --listen MULTIADDR; port 0 takes a free one.',
   ),
   MESH0104: entry(
     'a configuration value is wrong',
@@ -85,13 +85,13 @@ const TABLE = {
     'a node without a certificate can admit no other node',
     EXIT.usage,
     false,
-    'On an address that other machines reach, a node admits members of its mesh. This one has a parent, and no certificate of the mesh that the parent is of: join first, with `mesh-node join TOKEN`. Peers that are named with --allow PEERID are admitted without certificates; `--allow any` admits everybody and is warned about at every start.',
+    "On an address that other machines can reach, a node admits only members of its mesh. This node has a parent, but no certificate of the parent's mesh: join first, with `mesh-node join TOKEN`. Peers that are named with --allow PEERID are admitted without certificates; `--allow any` admits every peer and logs a warning at every start.",
   ),
   MESH0108: entry(
     'the node is stopping',
     EXIT.temporary,
     true,
-    'The daemon was told to stop and takes nothing new. Try again when it runs again.',
+    'The daemon is shutting down and accepts no new work. Try again after it has restarted.',
   ),
   MESH0109: entry(
     'a database of the node is damaged',
@@ -103,43 +103,43 @@ const TABLE = {
     'the join token is damaged',
     EXIT.usage,
     false,
-    'A join token begins with meshjoin1_ and ends with a checksum. Part of this one is missing, or was changed on the way. Copy it again; safest is a pipe: `mesh token create --quiet | ssh HOST mesh-node join -`.',
+    'A join token begins with meshjoin1_ and ends with a checksum. Part of this one is missing, or was changed in transit. Copy it again; safest is a pipe: `mesh token create --quiet | ssh HOST mesh-node join -`.',
   ),
   MESH0111: entry(
     'the join token cannot be used any more',
     EXIT.denied,
     false,
-    'Each token is good for a number of uses and for a time, and an operator may revoke it. The message says which of these it was. Ask for a new one: `mesh token create`.',
+    'Each token has a limited number of uses and an expiry time, and an operator may revoke it. The message says which of these it was. Ask for a new one: `mesh token create`.',
   ),
   MESH0112: entry(
     'the other side is another mesh',
     EXIT.denied,
     false,
-    'The node at that address cannot prove that it is the expected one, or it belongs to another mesh. The address may be wrong, the root may have been installed anew, or an attacker intercepts the connection. Nothing secret was sent.',
+    'The node at that address cannot prove that it is the expected one, or it belongs to another mesh. The address may be wrong, the root may have been reinstalled, or an attacker intercepts the connection. Nothing secret was sent.',
   ),
   MESH0113: entry(
     'this member was revoked',
     EXIT.denied,
     false,
-    'An operator has cut the key of this node or person off from the mesh; the message says who, when and why. A new token lets it in again: a machine by `mesh-node join --new-key TOKEN`, a person by `mesh login TOKEN`.',
+    'An operator has revoked the key of this node or person; the message says who, when and why. A new token lets it in again: a machine by `mesh-node join --new-key TOKEN`, a person by `mesh login TOKEN`.',
   ),
   MESH0114: entry(
-    'the certificate is out of date',
+    'the certificate has expired',
     EXIT.denied,
     false,
-    'Certificates are renewed while a member is connected. This one was away for longer than its certificate lasts, or the authority was replaced meanwhile. Join again with a new token: `mesh token create`.',
+    'Certificates are renewed while a member is connected. This member was offline for longer than its certificate is valid, or the CA key (`mesh-node authority`) was replaced in the meantime. Join again with a new token: `mesh token create`.',
   ),
   MESH0115: entry(
     'two machines use one identity',
     EXIT.denied,
     false,
-    'The identity of a node is the key in its data directory. When a disk, an image of a machine or a data directory is copied, both machines are the same node to the mesh. The one that is connected stays, and the other one is refused; the message says where both are. Give the copy an identity of its own: make a token with `mesh token create`, and run `mesh-node join --new-key TOKEN` on the machine of the copy. Where the copy is meant to replace the other machine, stop that one.',
+    'The identity of a node is the key in its data directory. When a disk, a machine image or a data directory is cloned, both machines are the same node to the mesh. The one that is connected stays, and the other one is refused; the message says where both are. Give the copy an identity of its own: make a token with `mesh token create`, and run `mesh-node join --new-key TOKEN` on the machine of the copy. Where the copy is meant to replace the other machine, stop that one.',
   ),
   MESH0120: entry(
     'the root of the mesh cannot be reached',
     EXIT.unavailable,
     true,
-    'None of the parents answers. The message has each address tried with its own result. Accepted requests are kept and sent when the root is back.',
+    'None of the parents answers. The message lists each address tried, with its error. Accepted requests are kept and sent when the root is back.',
   ),
   MESH0121: entry(
     'two nodes speak different versions of the protocol',
@@ -151,13 +151,13 @@ const TABLE = {
     'the clocks of two machines differ too much',
     EXIT.unavailable,
     true,
-    'Certificates are good for a time, so the clocks of members may differ by 5 minutes at most. The message says by how much they do. `timedatectl set-ntp true` sets a clock by the network.',
+    'Certificates have a validity period, so the clocks of members may differ by 5 minutes at most. The message says by how much they do. `timedatectl set-ntp true` turns on NTP.',
   ),
   MESH0123: entry(
     'a peer was refused',
     EXIT.denied,
     false,
-    'One of the two nodes does not admit the other: it has no certificate of the mesh, or not the role for what it wants. Members join with a token: `mesh token create` at the root, `mesh-node join TOKEN` on the other machine.',
+    'One of the two nodes does not admit the other: it has no certificate of the mesh, or lacks the required role. Members join with a token: `mesh token create` at the root, `mesh-node join TOKEN` on the other machine.',
   ),
   MESH0201: entry(
     'a file has a syntax error',
@@ -178,10 +178,10 @@ const TABLE = {
     'A value has the wrong type or form. The message says what is expected and shows the line.',
   ),
   MESH0204: entry(
-    'the derivations depend on each other in a circle',
+    'the derivations have a dependency cycle',
     EXIT.usage,
     false,
-    'An output cannot be an input of what it is made from. The message shows the circle.',
+    'A derivation cannot depend on its own output. The message shows the cycle.',
   ),
   MESH0205: entry(
     'a local file named as an input does not exist',
@@ -208,7 +208,7 @@ const TABLE = {
     'The output `out` of a derivation is put at DIR/DERIVATION, others at DIR/DERIVATION.OUTPUT. Rename one of the two derivations.',
   ),
   MESH0209: entry(
-    'the place for the outputs holds something else',
+    'the output directory contains other files',
     EXIT.usage,
     false,
     'mesh replaces only what an earlier submit put there. Choose another directory with -o, or remove it yourself. A place that cannot be written is refused before the build begins.',
@@ -229,19 +229,19 @@ const TABLE = {
     'no node can build it',
     EXIT.unsatisfiable,
     false,
-    'No node of the mesh, busy or away, meets all requirements. `mesh why JOB` shows each node with each requirement. Without --no-wait the job waits five minutes for such a node, or as long as --wait-limit says. It continues to wait while a node that could build it is known and away.',
+    'No node of the mesh, including busy and offline ones, meets all requirements. `mesh why JOB` shows each node with each requirement. Without --no-wait the job waits five minutes for such a node, or as long as --wait-limit says. It continues to wait while a node that could build it is known but offline.',
   ),
   MESH0302: entry(
     'waited too long for a node',
     EXIT.unsatisfiable,
     false,
-    'No matching node came within the wait limit. While the job waits, `mesh why JOB` shows the reason.',
+    'No matching node became available within the wait limit. While the job waits, `mesh why JOB` shows the reason.',
   ),
   MESH0303: entry(
-    'too many requests wait',
+    'too many requests are waiting',
     EXIT.temporary,
     true,
-    'The owner keeps a bounded number of unfinished requests. Nothing was accepted; try again later.',
+    'The coordinator (normally the root) keeps a limited number of unfinished requests. Nothing was accepted; try again later.',
   ),
   MESH0304: entry(
     'the request was cancelled',
@@ -256,13 +256,13 @@ const TABLE = {
     'The command ended with an exit code other than 0 or by a signal. `mesh logs JOB` shows all it printed. Failures are never cached and not retried: the same action would fail again.',
   ),
   MESH0402: entry(
-    'a build ran into a limit',
+    'a build exceeded a limit',
     EXIT.buildFailed,
     false,
-    'It ran longer than run.timeout, printed nothing for run.max-silent, printed more than run.max-log, made larger outputs than run.max-output, printed a line that run.fatal names, took more of the disk than needs.disk, or tried to have more processes than its node lets one build have; the message says which, and how much. It and all its processes were killed. It is not retried, since it would end the same way.',
+    "It ran longer than run.timeout, printed nothing for run.max-silent, printed more than run.max-log, made larger outputs than run.max-output, printed a line that run.fatal names, used more disk space than needs.disk, or exceeded its node's process limit; the message says which, and how much. It and all its processes were killed. It is not retried, since it would end the same way.",
   ),
   MESH0403: entry(
-    'a builder did not make an output',
+    'a builder did not create an output',
     EXIT.buildFailed,
     false,
     'The command ended with 0 but did not create every declared output. The message names those that it made.',
@@ -271,25 +271,25 @@ const TABLE = {
     'a build ran out of memory',
     EXIT.buildFailed,
     false,
-    'A process of the build was ended because memory ran out, or because the build had more than it may. The build was tried again with twice the memory, at most four times and up to the largest matching node; the message says with how much. The mesh remembers the amount that was enough. Raise needs.memory, or add a bigger machine.',
+    'A process of the build was killed because the machine ran out of memory or the build exceeded its memory limit. The build was retried with twice the memory, at most four times and up to the largest matching node; the message says with how much. The mesh remembers the amount that was enough. Raise needs.memory, or add a bigger machine.',
   ),
   MESH0405: entry(
     'the outputs are not reproducible',
     EXIT.notReproducible,
     false,
-    'Several nodes built it for comparison (run.verify, --verify), and their outputs differ, or it failed on one of them only. Both outputs are kept: `mesh jobs diff JOB` names the files and the first bytes that differ. Usual causes are times, random names, the order of directory listings, and the number of processors.',
+    'Several nodes built it for comparison (run.verify, --verify), and their outputs differ, or it failed on one of them only. Both outputs are kept: `mesh jobs diff JOB` names the files and the first bytes that differ. Usual causes are timestamps, random names, the order of directory listings, and the number of CPUs.',
   ),
   MESH0406: entry(
     'the builder was not found',
     EXIT.buildFailed,
     false,
-    'The program to run does not exist or cannot be executed in the environment of the build. A sealed build sees the tool directories of the host and its declared inputs, nothing else.',
+    'The program to run does not exist or cannot be executed in the environment of the build. A hermetic build (sealed = true) sees the tool directories of the host and its declared inputs, nothing else.',
   ),
   MESH0407: entry(
-    'a source has another sha256 than declared',
+    'a source does not match its declared sha256',
     EXIT.buildFailed,
     false,
-    'The URL serves other bytes than the derivation declares. None of them were kept. Correct sha256 if you want the new content.',
+    'The content at the URL does not have the declared hash, and was discarded. Correct sha256 if you want the new content.',
   ),
   MESH0408: entry(
     'an output cannot be stored',
@@ -313,7 +313,7 @@ const TABLE = {
     'the disk is full',
     EXIT.noSpace,
     true,
-    'The disk of the data directory, or the quota of the store, has no room left. The node takes no new jobs until there is room; `mesh du` there says which of the two it is and what helps. If a daemon ends with this error at its start, its message says how much room it needs.',
+    'The disk of the data directory, or the quota of the store, is full. The node takes no new jobs until space is freed; `mesh du` there says which of the two it is and what helps. If a daemon ends with this error at its start, its message says how much space it needs.',
   ),
   MESH0504: entry(
     'a source cannot be fetched',
@@ -337,10 +337,10 @@ const TABLE = {
     'several nodes died while they ran the job',
     EXIT.temporary,
     true,
-    'Several nodes were lost or restarted while they ran the job, so no other node gets it for a day. The message names the nodes. Look at them: often they ran out of memory. `mesh retry JOB` tries the job again at once.',
+    'Several nodes were lost or restarted while they ran the job, so no other node gets it for a day. The message names the nodes. Check them: often they ran out of memory. `mesh retry JOB` tries the job again at once.',
   ),
   MESH0601: entry(
-    'no such thing',
+    'not found',
     EXIT.notFound,
     false,
     'No request, job, node or blob has this name or prefix. `mesh jobs`, `mesh jobs --requests` and `mesh nodes` list them.',
@@ -355,25 +355,25 @@ const TABLE = {
     'the operation is not allowed here',
     EXIT.denied,
     false,
-    'The caller does not have the required role, the address does not answer this question, or the caller did not prove who it is. The message says which of these it was. `mesh whoami` lists what you may do.',
+    'The caller does not have the required role, this listener does not serve the endpoint, or the caller is not authenticated. The message says which of these it was. `mesh whoami` lists what you may do.',
   ),
   MESH0604: entry(
-    'the thing is not in a state for that',
+    'the operation is not possible in the current state',
     EXIT.usage,
     false,
     'The job, request or node is in a state in which this cannot be done. The message names the state, and what can be done instead.',
   ),
   MESH0605: entry(
-    'too many questions in a short time',
+    'the rate limit was exceeded',
     EXIT.temporary,
     true,
-    'Each member, and each address without a member, may ask a bounded number of questions a second, so that it does not slow others down. Ask again after the time that the answer names.',
+    'Each member, and each unauthenticated address, may make a limited number of API calls per second, so that it does not slow others down. Retry after the time given in the response.',
   ),
   MESH0606: entry(
-    'a machine could not be switched',
+    'a machine could not be powered on or off',
     EXIT.temporary,
     true,
-    'Its controller did not answer, refused, or the machine did not change its state in time. After five tries the machine counts as broken: see `mesh power ls`, look after it, and then `mesh machine clear NAME`.',
+    'Its controller did not answer, refused, or the machine did not change its state in time. After five tries the machine counts as broken: see `mesh power ls`, repair it, and then run `mesh machine clear NAME`.',
   ),
 } as const satisfies Record<string, ErrorEntry>
 
@@ -434,7 +434,7 @@ export const isDiskFull = (error: unknown): boolean => hasCode(error, 'ENOSPC', 
 const ADVICE_OF_NODE =
   /; if the root CA is installed locally, try running Node\.js with --use-system-ca/
 const ADVICE =
-  ': its authority has to be in /etc/ssl/certs, or in the file that SSL_CERT_FILE names for this process'
+  ': its CA certificate has to be in /etc/ssl/certs, or in the file that SSL_CERT_FILE names for this process'
 
 /** The text of anything thrown, for a message that names a cause. */
 export function messageOf(error: unknown): string {

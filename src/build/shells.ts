@@ -100,7 +100,7 @@ export class Shells {
   #refuse(action: Action): void {
     const { sandbox } = this.#deps.executor
     const problem = !action.sealed
-      ? 'it is not sealed, and so has no environment of its own'
+      ? 'it is not hermetic (sealed = false), and so has no environment of its own'
       : sandbox.method !== 'helper'
         ? `this machine's sandbox is ${sandbox.method}, which has no shells`
         : action.image !== undefined

@@ -332,7 +332,10 @@ export class Worker {
   async #make(attempt: Attempt, action: Action): Promise<Made> {
     const { directory, lease, signal } = attempt
     if (this.#finished.size >= FINISHED_MAX)
-      throw new MeshError('MESH0505', `${FINISHED_MAX} outcomes wait for their owner already`)
+      throw new MeshError(
+        'MESH0505',
+        `${FINISHED_MAX} outcomes are already waiting for their coordinator`,
+      )
     this.#directories.make(directory, { isSealed: lease.isolation !== 'host' })
     const refused = await this.#deps.checks?.ask(lease, action, { directory, signal })
     if (refused !== undefined) return ended(refused)
@@ -392,7 +395,7 @@ export class Worker {
     })
     if (outcome !== undefined) return ended(outcome, usage)
     const sizeBytes = done.diskBytes ?? 0
-    attempt.waitFor(`room in the store for its outputs, up to ${formatSize(sizeBytes)}`)
+    attempt.waitFor(`space in the store for its outputs, up to ${formatSize(sizeBytes)}`)
     await this.#deps.untilRoom?.(sizeBytes, signal)
     attempt.waitFor(undefined)
     const outputs =

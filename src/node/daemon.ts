@@ -270,7 +270,7 @@ function daemonOf(
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
     takeSpare(config.data).catch((error: unknown) =>
-      log.warn({ err: error }, 'no spare room was taken'),
+      log.warn({ err: error }, 'no spare disk space was reserved'),
     )
   })
   stack.defer(() => spare.cancel())
@@ -288,7 +288,7 @@ function daemonOf(
       if (worker === undefined || config.roles.includes('store')) return
       // Outputs that only this machine has go with it. The root may be away for a moment, and outputs may be large.
       const made = worker.builds.recentOutputs
-      const late = (): Error => new Error('the root was away for too long')
+      const late = (): Error => new Error('the root was offline for too long')
       using away = deadline(clock, ROOT_AWAY_MS_MAX, late, signal)
       await ownNode.untilTaken(away.signal)
       await handOver(

@@ -126,7 +126,7 @@ class StoredResults implements ActionCache {
       if (!(error instanceof MeshError)) throw error
       this.#log.warn(
         { action, reason: messageOf(error) },
-        'stored result does not verify and was removed',
+        'action cache entry does not verify and was removed',
       )
       await this.#queue(() => this.#remove([action]))
       return undefined
@@ -158,7 +158,7 @@ class StoredResults implements ActionCache {
     if (!isDamage(error)) throw error
     if (this.#isCondemned) return
     this.#isCondemned = true
-    this.#log.error({ err: error, directory: this.#db.location }, 'stored results are damaged')
+    this.#log.error({ err: error, directory: this.#db.location }, 'the action cache is damaged')
     condemnCache(this.#db)
   }
 

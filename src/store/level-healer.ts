@@ -47,10 +47,14 @@ export class LevelHealer {
 
   #full(cause: unknown): MeshError {
     const { location } = this.#db
-    return new MeshError('MESH0503', `no room for the index in ${location}: ${messageOf(cause)}`, {
-      where: location,
-      cause,
-      hints: ['free disk space, or move the data directory with --data'],
-    })
+    return new MeshError(
+      'MESH0503',
+      `no space left for the index in ${location}: ${messageOf(cause)}`,
+      {
+        where: location,
+        cause,
+        hints: ['free disk space, or move the data directory with --data'],
+      },
+    )
   }
 }

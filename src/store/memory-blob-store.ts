@@ -26,7 +26,7 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
       if (totalBytes + guard.sizeBytes > bytesMax)
         throw new MeshError(
           'MESH0503',
-          `no room: the store holds ${totalBytes} of at most ${bytesMax} bytes`,
+          `no space left: the store holds ${totalBytes} of at most ${bytesMax} bytes`,
         )
       pieces.push(piece)
     }

@@ -8,7 +8,7 @@ export function jobNote(job: JobView): string {
   if (job.why !== undefined) return job.why.text
   if (job.paused !== undefined) return `paused: ${job.paused}`
   if (job.slots !== undefined && job.state === 'running')
-    return `${decisiveAttempt(job.attempts)?.cpus ?? '?'} of ${plural(job.slots.cpus, 'processor')} (${job.slots.by})`
+    return `${decisiveAttempt(job.attempts)?.cpus ?? '?'} of ${plural(job.slots.cpus, 'CPU')} (${job.slots.by})`
   return job.state === 'failed'
     ? (decisiveAttempt(job.attempts)?.error ?? failureText(job))
     : retries(job)

@@ -46,9 +46,9 @@ export function whyBuilt({ jobs, graph, earlier }: Compared): Map<string, string
 
 /** What is built each time. */
 function ownReason({ run }: Derivation): string | undefined {
-  if (run.cache === false) return 'it takes no stored result (cache = false)'
+  if (run.cache === false) return 'it does not use the action cache (cache = false)'
   return (run.credentials ?? []).length > 0 && run.cache !== true
-    ? 'it uses secrets, and takes no stored result'
+    ? 'it uses secrets, and does not use the action cache'
     : undefined
 }
 
@@ -68,7 +68,7 @@ function changeOf(before: Derivation | undefined, now: Derivation): string | und
 
 function needReason(name: string, needs: Needs, built: ReadonlySet<string>): string | undefined {
   const changed = (needs.get(name) ?? []).filter((need) => built.has(need))
-  return changed.length === 0 ? undefined : `built anew before it: ${listed('', changed)}`
+  return changed.length === 0 ? undefined : `dependencies that were rebuilt: ${listed('', changed)}`
 }
 
 const LISTED_MAX = 3

@@ -82,11 +82,11 @@ test('groups: what may not be written is done without, and each control says why
   const { of, reasons } = findPlaces(files, OWNER)
   assert.deepEqual(of, {})
   assert.equal(reasons.length, ALL.length)
-  for (const reason of reasons) assert.match(reason, /no control group of version 2 .*EACCES/)
+  for (const reason of reasons) assert.match(reason, /no cgroup of version 2 .*EACCES/)
   assert.deepEqual(files.pidsIn(SERVICE), [11, 12])
   const none: ControlFiles = { ...kernelControlFiles, read: () => undefined }
   const { reasons: told } = findPlaces(none, OWNER)
-  assert.deepEqual([...new Set(told)], [`${CONTROLS.join(', ')}: no control groups are mounted`])
+  assert.deepEqual([...new Set(told)], [`${CONTROLS.join(', ')}: no cgroups are mounted`])
 })
 
 test('groups: limits, shares and quotas of version 2', async () => {

@@ -20,7 +20,7 @@ import {
 } from './builds.ts'
 
 for (const method of SEALED_METHODS) {
-  describe(`sealed by ${method}`, () => {
+  describe(`hermetic builds with ${method}`, () => {
     let builds: Builds
     before(async () => {
       builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))

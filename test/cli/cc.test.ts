@@ -27,7 +27,7 @@ test(
     const { code, stderr } = await ended
     assert.match(
       stderr,
-      /^mesh cc: compiled here: the daemon went away and did not come back within 3 s: .*\n$/,
+      /^mesh cc: compiled here: the connection to the daemon was lost and not restored within 3 s: .*\n$/,
     )
     assert.equal(code, 0)
     assert(existsSync(join(place.directory, 'a.o')))

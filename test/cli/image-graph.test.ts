@@ -210,7 +210,12 @@ const BAD: readonly (readonly [what: string, lines: string, where: string, messa
     '4:7',
     /takes its place/,
   ],
-  ['walls on the host', 'sealed = true\nneeds.isolation = "host"', '5:7', /asks for some/],
+  [
+    'walls on the host',
+    'sealed = true\nneeds.isolation = "host"',
+    '5:7',
+    /\(hermetic\) requires one/,
+  ],
   ['an image that is missing', 'needs.isolation = "image"', '4:7', /needs an image/],
   ['an unsealed image', 'sealed = false\nneeds.image = "debian-12"', '5:7', /is sealed/],
   ['an unsealed namespace', 'sealed = false\nneeds.isolation = "namespace"', '5:7', /is sealed/],

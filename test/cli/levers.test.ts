@@ -87,7 +87,7 @@ test('drain: says which nodes match, what runs there, and that later ones match 
       'ci-a  draining  job0 (j-0, 1m02s), job1 (j-1, 1m02s), job2 (j-2, 1m02s), 2 more',
       'ci-b  drained   nothing',
       'Nodes that match further down the tree, or come later, take no jobs either.',
-      'What still runs in 30m is stopped and started elsewhere.',
+      'Jobs still running in 30m are preempted and restarted elsewhere.',
       "End it: mesh undrain 'ci-*'",
       '',
     ],
@@ -140,7 +140,7 @@ test('drain: lines for no node, no deadline and no reason; the hint can be paste
   assert.deepEqual(drainLines(drain, { nowWallMs, style }), [
     "draining it's; no node matches now",
     'Nodes that match further down the tree, or come later, take no jobs either.',
-    'What runs may end in its own time; --deadline TIME sets an end to it.',
+    'Running jobs may finish; --deadline TIME sets a limit.',
     `End it: mesh undrain 'it'\\''s'`,
   ])
   assert.equal(quoted('system=x86_64-linux,role=worker'), 'system=x86_64-linux,role=worker')
@@ -325,7 +325,7 @@ test('machine: a broken one is listed with what ends that', async () => {
   const { stdout } = await place.mesh('machine', 'ls', ...here(daemon))
   assert.match(
     stdout,
-    / no answer; when it is in order: mesh machine clear ci-a\n.* off: waiting\n$/,
+    / no answer; once it is repaired: mesh machine clear ci-a\n.* off: waiting\n$/,
   )
 })
 

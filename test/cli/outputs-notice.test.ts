@@ -24,7 +24,7 @@ test('outputs: how much is written is said every ten seconds, and no more after 
     for await (const part of read({ digest: sha('any'), size: 2 ** 21 })) bytes += part.byteLength
     assert.equal(bytes, 2 ** 21)
     pass(1)
-    assert.deepEqual(said, ['the outputs are on their way here: 2 MiB written'])
+    assert.deepEqual(said, ['downloading the outputs: 2 MiB written'])
   }
   pass(10 * NOTICE_MS)
   assert.equal(said.length, 1)

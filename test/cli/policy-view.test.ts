@@ -36,7 +36,7 @@ const OPTIONS = { style: STYLE, width: undefined, nowWallMs: Date.parse('2026-11
 
 test('policy view: the list says why less than all is for builds, and nothing where all is', () => {
   assert.match(nodeLines([NODE], OPTIONS).join('\n'), new RegExp(`1/2 .*${escaped(SHOWN)}`))
-  const whole = { ...NODE, policy: { ...POLICY, cpus: 16, reason: 'nobody is there' } }
+  const whole = { ...NODE, policy: { ...POLICY, cpus: 16, reason: 'no interactive user' } }
   assert.doesNotMatch(nodeLines([whole], OPTIONS).join('\n'), /nobody/)
   const lost: NodeView = { ...NODE, state: 'lost' }
   assert.doesNotMatch(nodeLines([lost], OPTIONS).join('\n'), /ann/, 'nobody knows who is there now')
@@ -51,10 +51,10 @@ test('nodes: an ephemeral one is said to be, and when it is forgotten once it is
 
 test('policy view: one node is shown with the name of its policy, all that it gives or not', () => {
   assert.ok(nodeShowLines(NODE, [], OPTIONS).includes(`  policy     when-idle, ${SHOWN}`))
-  const whole = { ...NODE, policy: { ...POLICY, cpus: 16, reason: 'nobody is there' } }
+  const whole = { ...NODE, policy: { ...POLICY, cpus: 16, reason: 'no interactive user' } }
   assert.ok(
     nodeShowLines(whole, [], OPTIONS).includes(
-      '  policy     when-idle, 16 of 16 cpus: nobody is there',
+      '  policy     when-idle, 16 of 16 cpus: no interactive user',
     ),
   )
   const { policy: _policy, ...older } = NODE

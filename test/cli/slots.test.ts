@@ -52,19 +52,19 @@ test('slots: the list says what is set, by whom, until when, and what it comes t
     'JOB  SLOTS  HAS  STATE    BY     AGE  NAME',
     'j-1     12    8  running  bob  1m00s  gcc',
   ])
-  assert.match(slotsLines({ nodes: [], jobs: [] }, options).join(), /no processors are set by hand/)
+  assert.match(slotsLines({ nodes: [], jobs: [] }, options).join(), /no CPUs are set by hand/)
 })
 
 test('slots: one node that runs more than it is to give is named, and how to end it', () => {
   assert.deepEqual(nodeSlotsLines('desk-*', view, options), [
-    "'desk-*': 2 processors for builds for 30m00s (10:31 UTC)",
-    '  desk-7 runs 5 now: that goes on, and nothing new begins before it is less',
+    "'desk-*': 2 CPUs for builds for 30m00s (10:31 UTC)",
+    '  desk-7 runs 5 now: that continues, and no new job starts until it is less',
     "End it: mesh slots 'desk-*' auto",
   ])
   const none = { ...view, nodes: view.nodes.map((order) => ({ ...order, cpus: 0 })) }
   assert.match(nodeSlotsLines('desk-*', none, options)[1] ?? '', /runs 5 now: that is paused/)
   assert.deepEqual(nodeSlotsLines('desk-7', { nodes: [], jobs: [] }, options), [
-    'desk-7: what its nodes give by themselves again',
+    'desk-7: its nodes offer their default number of CPUs again',
   ])
 })
 
@@ -80,9 +80,9 @@ test('slots: a job is said to have what it has now', () => {
     rewinds: 0,
     slots: { cpus: 12, by: 'ann', at: AT },
   }
-  assert.equal(jobSlotsLine(job), 'gcc (j-1) is to have 12 processors; it is waiting')
+  assert.equal(jobSlotsLine(job), 'gcc (j-1) is to have 12 CPUs; it is waiting')
   const { slots: _slots, ...auto } = job
-  assert.match(jobSlotsLine(auto), /gets what it asks for by itself again; it is waiting/)
+  assert.match(jobSlotsLine(auto), /gets the CPUs that it requests again; it is waiting/)
 })
 
 test('slots: words that mean nothing are refused before anybody is asked', async () => {
@@ -92,8 +92,8 @@ test('slots: words that mean nothing are refused before anybody is asked', async
     assert.equal(code, 2, stderr)
     return stderr
   }
-  assert.match(await wrong('desk-7', 'many'), /"many": expected a number of processors from 0 to/)
-  assert.match(await wrong('desk-7', '5000'), /expected a number of processors/)
+  assert.match(await wrong('desk-7', 'many'), /"many": expected a number of CPUs from 0 to/)
+  assert.match(await wrong('desk-7', '5000'), /expected a number of CPUs/)
   assert.match(await wrong('desk-7', '2', '--until', 'soon'), /--until/)
   assert.match(await wrong('desk-7', 'auto', '--until', '1h'), /go with a number/)
   assert.match(await wrong('desk-7', '--reason', 'why'), /go with a number/)

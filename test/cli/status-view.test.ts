@@ -29,7 +29,10 @@ test('status: a node that answers for itself while it is cut off is not called i
     )
   assert.equal(rootOf({}), 'root build (connected)')
   const alone = { name: 'arm-1', peerId: 'own', connected: true }
-  assert.equal(rootOf({ root: alone }), 'root not connected: this node answers for those below it')
+  assert.equal(
+    rootOf({ root: alone }),
+    'root not connected: this node coordinates the nodes below it',
+  )
   assert.equal(rootOf({ root: alone, roles: ['root'] }), 'this node is the root')
   assert.equal(
     rootOf({ root: { name: null, peerId: null, connected: false } }),

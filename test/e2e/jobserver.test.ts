@@ -70,7 +70,7 @@ test(
 )
 
 test(
-  'jobserver: a build of the mesh keeps one processor beside a local build, and has all of them again after it',
+  'jobserver: a build of the mesh keeps one CPU beside a local build, and has all of them again after it',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -155,7 +155,7 @@ test(
         const login = await person.mesh('login', await tokenFor('--role', 'client'))
         assert.equal(login.code, 0, login.stderr)
         const [, url] =
-          /node of this machine first.*\n {2}export MESH_NODE=(\S+)\n/.exec(login.stderr) ?? []
+          /the local node first.*\n {2}export MESH_NODE=(\S+)\n/.exec(login.stderr) ?? []
         delete person.env['MESH_DATA']
         const asked = await person.mesh('whoami', '--json', '--node', url ?? '')
         assert.deepEqual(WhoAmI.parse(lastJson(asked)).roles, ['client'], asked.stderr)

@@ -204,7 +204,7 @@ test(
 )
 
 test(
-  'log-views: all that failed of a request, and nothing of another with the same names',
+  'log-views: all failed jobs of a request, and nothing of another with the same names',
   { timeout: 90_000 },
   async () => {
     const odd = '+A.b-c_9'

@@ -60,6 +60,6 @@ test(
     )
     assert.deepEqual([silent.code, silent.stdout], [0, ''])
     assert.equal(got.code, 75, got.stderr)
-    assert.match(got.stderr, new RegExp(`built again if nobody has it: mesh wait ${id} -o DIR`))
+    assert.match(got.stderr, new RegExp(`rebuild it if no node has it: mesh wait ${id} -o DIR`))
   },
 )

@@ -56,7 +56,7 @@ async function check(
     return job?.why?.class === 'unreachable' ? job : undefined
   })
   const why = await desk.mesh('why', waiting.id)
-  assert.match(why.stdout, /input (?:tree|big) is at dev, and no way leads from there to w1/)
+  assert.match(why.stdout, /input (?:tree|big) is at dev, and there is no route from there to w1/)
   assert.match(why.stdout, /inputs within reach +(?:\S.*)?no cut off/)
   assert.match(why.stdout, /start a node with role store that both can dial/)
   assert.deepEqual(waiting.attempts, [], 'what the records rule out is not tried')

@@ -74,7 +74,7 @@ needs = { features = ["vcs-2", "big"] }`,
     tell('echo vcs=2')
     configure('cpus = 1\nfeatures = ["big", "-native"]')
     const reload = await promisify(execFile)(MESH_NODE, ['reload', '--data', w1.directory])
-    assert.match(reload.stdout, /^w1 \(pid \d+\) has read its configuration/)
+    assert.match(reload.stdout, /^w1 \(pid \d+\) has reloaded its configuration/)
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
     assert.deepEqual(submitted(ended).jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })

@@ -64,7 +64,7 @@ test(
     await desk.mesh('submit', 'graph.mesh.toml', '-A', 'bare')
     const bare = await desk.mesh('shell', 'bare', '--', 'true')
     assert.equal(bare.code, 2)
-    assert.match(bare.stderr, /it is not sealed/)
+    assert.match(bare.stderr, /it is not hermetic \(sealed = false\)/)
   },
 )
 

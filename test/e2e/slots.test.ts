@@ -61,9 +61,9 @@ test(
       [['wide', 1, 1]],
     )
     const shown = await desk.mesh('jobs', 'show', job.id)
-    assert.match(shown.stdout, /slots +1 processor, set by \S+/)
+    assert.match(shown.stdout, /slots +1 CPU, set by \S+/)
     const why = await desk.mesh('why', job.id)
-    assert.match(why.stdout, /1 of the 1 processor that \S+ wants it to have/)
+    assert.match(why.stdout, /1 of the 1 CPU that \S+ wants it to have/)
     const other = { one: { script: waitFor(desk, 'one'), cpus: '1' } }
     desk.write('one.go', '')
     const second = await desk.mesh(
@@ -105,7 +105,7 @@ test(
     await until('two to begin', async () => (began().length === 2 ? true : undefined))
     const set = await desk.mesh('slots', 'w1', '1', '--until', '1h', '--reason', 'at my desk')
     assert.equal(set.code, 0, set.stderr)
-    assert.match(set.stdout, /w1: 1 processor for builds for/)
+    assert.match(set.stdout, /w1: 1 CPU for builds for/)
     const node = await until('w1 to say that it has one', async () => {
       const [row] = (await desk.untilReady('w1')).filter(({ name }) => name === 'w1')
       return row?.capacity.cpus === 1 ? row : undefined
@@ -118,7 +118,7 @@ test(
     await desk.untilJob(first, 'done')
     assert.equal(began().length, 2)
     const unset = await desk.mesh('slots', 'w1', 'auto')
-    assert.match(unset.stdout, /by themselves again/)
+    assert.match(unset.stdout, /their default number of CPUs again/)
     await until('the third to begin', async () => (began().length === 3 ? true : undefined))
     for (const name of ['a', 'b', 'c']) desk.write(`${name}.go`, '')
     const ended = await following.ended

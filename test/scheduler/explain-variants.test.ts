@@ -202,7 +202,7 @@ test('why: a job that declines a slow node says for which one', () => {
   submit(world, 'first')
   const answer = why(world, 'first')
   assert.equal(answer.class, 'faster')
-  assert.match(answer.summary, /held for fast, which is busy, has room in about 10 s/)
+  assert.match(answer.summary, /held for fast, which is busy, has free capacity in about 10 s/)
   assert.equal(answer.etaMs, 10_000)
 })
 
@@ -266,7 +266,7 @@ test('why: an absent node is told with how long it has been away', () => {
   assert.equal(answer.class, 'away')
   assert.equal(answer.nodes[0]?.verdicts.at(-1)?.brief, 'lost 4m')
   assert.deepEqual(answer.fixes, ['start n1'])
-  assert.equal(answer.brief, '0/0 building, 1/1 away could build this')
+  assert.equal(answer.brief, '0/0 building, 1/1 offline could build this')
 })
 
 test('why: the short form counts who builds, and who of those away could', () => {
@@ -278,7 +278,7 @@ test('why: the short form counts who builds, and who of those away could', () =>
   submit(world, 'a')
   assert.equal(
     reasonOf(world.scheduler, world.step('a', 'a'), world.nowMs)?.brief,
-    '5/5 building, 1/2 away could build this',
+    '5/5 building, 1/2 offline could build this',
   )
 })
 
@@ -439,7 +439,7 @@ test('why: a job for which a node is kept says so, and so do those that stand ba
   assert.equal(answer.class, 'reserved')
   assert.match(
     answer.summary,
-    /^big waits: n1 is kept free for it, and expected to have room in about /,
+    /^big waits: n1 is reserved for it, and expected to have free capacity in about /,
   )
   const behind = [...world.request('small').steps.values()].find(
     (step) => step.job?.phase === 'waiting',

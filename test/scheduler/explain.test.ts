@@ -191,7 +191,7 @@ test('explain: a build that its machine has paused is said to be paused, with th
   const [first, last] = node.names
   assert.deepEqual(summaries(), [
     `${first} does not wait: it is building on desk`,
-    `${last} is paused on desk until that has a processor for it again: ann is here`,
+    `${last} is paused on desk until that node has a free CPU: ann is here`,
   ])
   const paused = () =>
     node.names.map((name) => jobView(world.scheduler, world.step('r', name), world.moment).paused)
@@ -207,13 +207,13 @@ test('explain: a build whose outputs find no room is said to wait for that', () 
   world.submit('r', [derivation('a')])
   node.take()
   const paused = () => jobView(world.scheduler, world.step('r', 'a'), world.moment).paused
-  node.waitsFor = 'room in the store'
+  node.waitsFor = 'space in the store'
   node.sync()
   assert.equal(
     explain(world, 'r', 'a').summary,
-    'a was built on n1, and waits there for room in the store',
+    'a was built on n1, and waits there for space in the store',
   )
-  assert.equal(paused(), 'it waits for room in the store')
+  assert.equal(paused(), 'it waits for space in the store')
   node.waitsFor = undefined
   node.sync()
   assert.equal(paused(), undefined)

@@ -47,7 +47,7 @@ test('policies: a job waits for a machine that is its owner’s now, and starts 
   }
   assert.match(
     why(world, 'a')?.text ?? '',
-    /^no matching node gives .*\(desk: ann is at the machine\)/,
+    /^no matching node offers .*\(desk: ann is at the machine\)/,
   )
   give(node, 4)
   assert.deepEqual(node.names.length, 1)

@@ -60,7 +60,7 @@ test('scheduler: a grant whose input has no way to the node is not made, and why
   assert.equal(reason, 'unreachable')
   assert.equal(
     summary,
-    `b waits: input in0 is at n1, and no way leads from there to n2; it is the output of a (${world.step('r', 'a').id})`,
+    `b waits: input in0 is at n1, and there is no route from there to n2; it is the output of a (${world.step('r', 'a').id})`,
   )
   assert.match(fixes.join(), /start a node with role store that both can dial/)
   const verdict = nodes
@@ -189,7 +189,7 @@ test('scheduler: a source whose node is away is waited for, and the reason says 
   world.pass(2 * 60_000)
   const { class: reason, summary, fixes } = why(world, 'a')
   assert.equal(reason, 'missing')
-  assert.match(summary, /nobody who is there has input in0: last seen on entry, offline 2m/)
+  assert.match(summary, /no online node has input in0: last seen on entry, offline 2m/)
   assert.match(fixes.join(), /start the node that was seen with it/)
   assert.equal(world.grantCount, 1)
   dev.up()

@@ -87,7 +87,7 @@ test(
     await assert.rejects(request(`https://localhost:${port}/`), (error) => {
       assert.match(
         messageOf(error),
-        /^self-signed certificate: its authority has to be .* SSL_CERT_FILE/,
+        /^self-signed certificate: its CA certificate has to be .* SSL_CERT_FILE/,
       )
       assert.doesNotMatch(messageOf(error), /Node\.js/)
       return true

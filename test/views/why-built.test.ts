@@ -30,7 +30,7 @@ test('why-built: what has changed is named, and what was built before it', () =>
     [...reasons],
     [
       ['lib', 'changed: input in0'],
-      ['app', 'built anew before it: lib'],
+      ['app', 'dependencies that were rebuilt: lib'],
       ['new', 'it is new'],
     ],
   )
@@ -50,11 +50,11 @@ test('why-built: fields, variables, what is never cached, and what nobody can te
   )
   assert.equal(
     reason(a(), a({ run: { cache: false } })),
-    'it takes no stored result (cache = false)',
+    'it does not use the action cache (cache = false)',
   )
   assert.equal(
     reason(a(), a({ run: { credentials: ['key'] } })),
-    'it uses secrets, and takes no stored result',
+    'it uses secrets, and does not use the action cache',
   )
   assert.equal(reason(undefined, a()), 'there is no earlier request of this name to compare with')
   assert.match(reason(a(), a({ memoryBytes: 7 })) ?? '', /^nothing of it has changed/)

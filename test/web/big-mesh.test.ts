@@ -55,7 +55,7 @@ test(
     await page.getByRole('link', { name: 'chromium' }).click()
     const built = page.getByText(/^6000 jobs: \d+ built/)
     await built.waitFor()
-    await page.getByText('What took its time').waitFor()
+    await page.getByText('Critical path').waitFor()
     assert((await elements()) < ELEMENTS_MAX)
     // The last row of the table is there when it is scrolled to.
     await page.getByRole('button', { name: /^all 6000/ }).waitFor()
@@ -67,7 +67,7 @@ test(
 
     // What happens now is on the screen without another look.
     await page.getByRole('link', { name: 'Overview' }).click()
-    await page.getByText('What the machines do').waitFor()
+    await page.getByText('Machine activity').waitFor()
     await mesh.bench.submit('firefox', [derivation('first')])
     await page.getByRole('link', { name: 'firefox' }).waitFor()
   },

@@ -102,14 +102,14 @@ test(
     await t.test('every page says what it is about, and keeps nobody out', async () => {
       const [request, job] = [await desk.request(), await desk.job('app')]
       const places: readonly (readonly [path: string, text: string])[] = [
-        ['/', 'What the machines do'],
+        ['/', 'Machine activity'],
         ['/requests', 'site.mesh.toml'],
-        [`/requests/${request?.id}`, 'What ran when'],
+        [`/requests/${request?.id}`, 'Timeline'],
         [`/jobs/${job.id}`, 'no member named'],
         ['/queue', 'The queue is empty.'],
-        ['/nodes', 'Who is below whom'],
-        ['/nodes/w1', 'Processors for builds'],
-        ['/store', 'Machines that keep outputs for others'],
+        ['/nodes', 'Topology'],
+        ['/nodes/w1', 'CPUs for builds'],
+        ['/store', 'Machines that store outputs for others'],
         ['/members', 'Join tokens'],
         ['/audit', 'submit'],
         ['/nodes/nobody', 'The mesh knows no node of this name'],
@@ -137,7 +137,7 @@ test(
         const size = page.viewportSize() ?? assert.fail('the page has a size')
         const phone = { width: 390, height: 844 }
         await page.goto(new URL(`/requests/${(await desk.request())?.id}`, home).href)
-        await page.getByText('What took its time').waitFor()
+        await page.getByText('Critical path').waitFor()
         for (const viewport of [size, phone]) {
           await page.setViewportSize(viewport)
           assert.deepEqual(await page.evaluate(BARS), { places: 1, bars: 2, cut: 0 })
@@ -148,7 +148,7 @@ test(
         await page.getByText('site.mesh.toml').waitFor()
         assert((await boxOf('td.main a')).height < 25, 'the name has one line')
         await page.goto(new URL('/nodes/w1', home).href)
-        await page.getByText('Processors for builds').waitFor()
+        await page.getByText('CPUs for builds').waitFor()
         const [field, card] = [await boxOf('.head input'), await boxOf('.card')]
         assert(card.y - field.y - field.height >= 8, 'the field is apart from the card')
         await page.setViewportSize(size)
@@ -241,14 +241,14 @@ test(
             const nodes = await desk.ask(z.array(NodeView), '/api/nodes')
             return nodes?.find((node) => node.name === 'w1' && is(node))
           })
-        await page.getByLabel('Processors for builds').press('ArrowLeft')
+        await page.getByLabel('CPUs for builds').press('ArrowLeft')
         await untilNode('one processor', ({ slots }) => slots?.cpus === 1)
         await press('Automatic')
         await untilNode('all processors', ({ slots }) => slots === undefined)
         await page.getByLabel('Reason').fill('new kernel')
         await press('Drain')
         await untilNode('a drain', ({ drain }) => drain?.reason === 'new kernel')
-        await press('Let it take jobs')
+        await press('Undrain')
         await untilNode('no drain', ({ drain }) => drain === undefined)
 
         // An order is written down after it was obeyed, so that what it does may be seen before.

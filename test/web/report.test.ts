@@ -47,7 +47,7 @@ test(
     await page.getByText(new RegExp(`</script><b> 00-${trace}-(?!00f067aa)\\w{16}-01`)).waitFor()
     await page.getByText('1 of 3 jobs came from the cache').waitFor()
     await page.getByText('changed: args').waitFor()
-    await page.getByText('built anew before it: lib').waitFor()
+    await page.getByText('dependencies that were rebuilt: lib').waitFor()
     assert.deepEqual(await barriers(page), [])
   },
 )

@@ -141,7 +141,7 @@ test(
     await t.test('a window with no room for pictures does not stop the page', async () => {
       await page.setViewportSize({ width: 140, height: 700 })
       await page.goto(to(`/requests/${lib.request}`))
-      await page.getByText('What ran when').waitFor()
+      await page.getByText('Timeline').waitFor()
       // A click waits for two frames, after which the picture is drawn.
       await page.getByRole('button', { name: /^all/ }).click()
       await page.setViewportSize({ width: 1280, height: 900 })

@@ -96,7 +96,7 @@ export function findPlaces(files: ControlFiles, owner: GroupOwner): GroupPlaces 
       files.remove(trial)
     } catch (error) {
       reasons.push(
-        `${wanted.join(', ')}: no control group of version ${hierarchy.version} can be made: ${messageOf(error)}`,
+        `${wanted.join(', ')}: no cgroup of version ${hierarchy.version} can be created: ${messageOf(error)}`,
       )
     }
   }
@@ -111,7 +111,7 @@ export function findPlaces(files: ControlFiles, owner: GroupOwner): GroupPlaces 
     of,
     // One text for all controls that it is the reason for, so that it is told once.
     reasons: missing.map(
-      (control) => reasonOf(control) ?? `${unmounted.join(', ')}: no control groups are mounted`,
+      (control) => reasonOf(control) ?? `${unmounted.join(', ')}: no cgroups are mounted`,
     ),
   }
 }

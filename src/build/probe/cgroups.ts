@@ -120,7 +120,7 @@ async function tryLimit(group: string, file: string, value: string): Promise<str
     await writeFile(join(group, file), value, { flag: 'r+' })
     return ''
   } catch (error) {
-    return hasCode(error, 'ENOENT') ? `groups here have no ${file}` : messageOf(error)
+    return hasCode(error, 'ENOENT') ? `cgroups here have no ${file}` : messageOf(error)
   } finally {
     await rmdir(group)
   }

@@ -7,7 +7,7 @@ import { probed, type Known } from './known.ts'
 
 /** The affinity mask, and the quotas of the control group and of those above it, rounded up. `root` is another root directory, for tests. */
 export function cpusOf(root = '/'): Known<number> {
-  let cpus = probed(availableParallelism(), 'processors that this process may run on')
+  let cpus = probed(availableParallelism(), 'CPUs that this process may run on')
   for (const directory of groupDirectories(root, 'cpu')) {
     const both = readLimit(directory, 'cpu.max')
     const [quota, period] = both ?? [

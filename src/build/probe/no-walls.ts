@@ -21,7 +21,7 @@ export function noWallsNotice(
     setting === undefined
       ? `${tried}; mesh-node guess-env shows what works`
       : `${setting[0]} is ${setting[1]}, so that only root can make them: run the node as root, or sudo sysctl -w ${setting[0]}=${setting[2]} and start it again`
-  return `builds have no walls here, and most of them ask for some: ${why}`
+  return `builds have no sandbox here, and most builds require one: ${why}`
 }
 
 function readSetting(name: string): string | undefined {

@@ -53,7 +53,7 @@ export function offeredOf(options: {
   const [node, ...more] = facts.otherNodes
   if (node !== undefined && declared.cpus === undefined)
     notices.push(
-      `another node on this machine (${node}${more.length === 0 ? '' : ` and ${more.length} more`}) offers the same processors to builds: give each node its part with --cpus (worker.cpus)`,
+      `another node on this machine (${node}${more.length === 0 ? '' : ` and ${more.length} more`}) offers the same CPUs to builds: give each node its part with --cpus (worker.cpus)`,
     )
   const isWanted = (system: string): boolean => declared.systems?.includes(system) ?? true
   const systems = facts.systems.filter(({ system }) => isWanted(system))
@@ -152,7 +152,7 @@ function whyNot(
     case 'kvm':
       return facts.kvm.host.ok ? undefined : facts.kvm.host.why
     case 'secure':
-      return isSecure ? undefined : 'the sandbox here lacks some of the walls'
+      return isSecure ? undefined : 'the sandbox here provides only partial isolation'
     case 'native':
     case undefined:
       return undefined

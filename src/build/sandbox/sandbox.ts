@@ -140,7 +140,7 @@ async function tryOut(deps: TrialDeps, directory: string): Promise<boolean> {
     if (end.kind !== 'exited')
       throw new Error('message' in end ? end.message : `the trial ended as ${JSON.stringify(end)}`)
     if (end.code !== 0 && end.code !== UNFILTERED_EXIT)
-      throw new Error(`the trial's walls do not hold: exit ${end.code}`)
+      throw new Error(`the sandbox did not isolate the trial build: exit ${end.code}`)
     return end.code === 0
   } finally {
     await removeTree(attempt)

@@ -316,7 +316,7 @@ function unavailable(error: unknown, patienceMs: number): unknown {
   return hasCode(error, ...LOST)
     ? new MeshError(
         'MESH0101',
-        `the daemon went away and did not come back within ${patienceMs / 1000} s: ${messageOf(error)}`,
+        `the connection to the daemon was lost and not restored within ${patienceMs / 1000} s: ${messageOf(error)}`,
         { cause: error },
       )
     : error

@@ -43,7 +43,7 @@ export async function login(context: Context, args: Arguments): Promise<number> 
       ...(says.name === name ? [] : takenLines(name, says.name)),
       ...((await isNodeHere(context, args))
         ? [
-            'note: commands ask the node of this machine first; they ask the one of the login with',
+            'note: commands use the local node first; to use the node of the login:',
             `  export MESH_NODE=${made.url}`,
           ]
         : []),

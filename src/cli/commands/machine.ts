@@ -55,7 +55,7 @@ function started(
 }
 
 function saidOf(verb: string, { name, via, power }: MachineView): string {
-  if (verb === 'rm') return `${name} is switched by nobody any more`
+  if (verb === 'rm') return `${name} is no longer power-managed`
   // Scripts and packets that wake a machine cannot tell whether it is on.
   const next = `mesh power ${/^(?:script|wol):/.test(power) ? 'on' : 'status'} ${name}`
   return verb === 'clear'
@@ -142,4 +142,4 @@ async function list(context: Context, args: Arguments): Promise<number> {
 
 /** The note on a machine; on a broken one with the command that ends that state. */
 const noteOf = ({ name, state, note }: MachineView): string =>
-  state === 'broken' ? `${note}; when it is in order: mesh machine clear ${name}` : note
+  state === 'broken' ? `${note}; once it is repaired: mesh machine clear ${name}` : note

@@ -110,7 +110,7 @@ function withRebuild(error: unknown, { id, state }: RequestView): unknown {
   const { code, message, where, hints } = error
   return new MeshError(code, message, {
     ...(where === undefined ? {} : { where }),
-    hints: [...hints, `have it built again if nobody has it: mesh wait ${id} -o DIR`],
+    hints: [...hints, `rebuild it if no node has it: mesh wait ${id} -o DIR`],
   })
 }
 

@@ -21,7 +21,7 @@ export async function shell(context: Context, args: Arguments): Promise<number> 
   if (!client.isHere)
     throw new MeshError(
       'MESH0603',
-      'mesh shell opens a job on the machine that you are at, and takes a daemon there; the node that was asked is elsewhere',
+      'mesh shell opens a job on the local machine and needs a local daemon; the selected node is remote',
       {
         hints: [
           'where a daemon runs: mesh shell JOB, without --node and MESH_NODE',
@@ -61,7 +61,7 @@ async function enter(
     ...(ready.warning === null ? [] : [`warning: ${ready.warning}`]),
     ...(argv.length === 0
       ? [
-          `in the environment of ${ready.name}: inputs in /build/in, work in /build/work, and all goes when you leave`,
+          `in the environment of ${ready.name}: inputs in /build/in, work in /build/work, and everything is deleted when you exit`,
           'what was built: sh /build/home/builder.sh',
         ]
       : []),

@@ -40,7 +40,7 @@ export async function slots(context: Context, args: Arguments): Promise<number> 
         `mesh slots: ${target} is a job: --until and --reason are for nodes`,
       )
     if (cpus === 0)
-      throw new MeshError('MESH0002', 'mesh slots: a job has at least one processor', {
+      throw new MeshError('MESH0002', 'mesh slots: a job has at least one CPU', {
         hints: [`to have it wait: mesh hold ${target}`, `to end it: mesh cancel ${target}`],
       })
     const job = await client.send(
@@ -96,7 +96,7 @@ function cpusOf(text: string): number | null {
   if (cpus <= SLOTS_MAX) return cpus
   throw new MeshError(
     'MESH0002',
-    `mesh slots: "${text}": expected a number of processors from 0 to ${SLOTS_MAX}, or auto`,
+    `mesh slots: "${text}": expected a number of CPUs from 0 to ${SLOTS_MAX}, or auto`,
     { hints: ['mesh slots --help'] },
   )
 }

@@ -79,7 +79,7 @@ export async function unpin(context: Context, args: Arguments): Promise<number> 
   if (args.flag('json')) await printJson(context.stdout, withCid(removed))
   else
     await context.stdout.write(
-      `unpinned ${cidOf(digest, kind)}; its room is freed when it is needed\n`,
+      `unpinned ${cidOf(digest, kind)}; its space is freed when it is needed\n`,
     )
   return 0
 }

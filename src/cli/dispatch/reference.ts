@@ -24,7 +24,7 @@ export function cliMarkdown(): string {
 
 Made from \`src/cli/dispatch/command-table.ts\`; \`mesh COMMAND --help\` prints the same.
 
-What a command gives (ids, paths, tables, JSON) goes to stdout; progress, hints and errors go to stderr.
+The result of a command (ids, paths, tables, JSON) goes to stdout; progress, hints and errors go to stderr.
 Under \`--json\` the result is one line, the last on stdout; an error is
 \`{"error": {"code", "message", "where"?, "hints"}}\` there. Any unique prefix of an id is accepted, and
 the name of a request or a job, which means the newest of that name.
@@ -33,8 +33,8 @@ the name of a request or a job, which means the newest of that name.
 
 \`--node URL\`, \`--socket PATH\` or \`--data DIR\`, else the variables \`MESH_NODE\`, \`MESH_SOCKET\`, \`MESH_TOKEN\` and
 \`MESH_DATA\`, the first that is set; without any of them \`$XDG_DATA_HOME/mesh\` (\`~/.local/share/mesh\`),
-\`/var/lib/mesh\`, \`/run/mesh/node.sock\`, then the node that \`mesh login\` names. What is named explicitly is never
-passed over for another daemon, and none is ever started. \`version\`, \`explain\`, \`graph\` and \`--help\` need none.
+\`/var/lib/mesh\`, \`/run/mesh/node.sock\`, then the node that \`mesh login\` names. An explicit choice is never
+replaced by another daemon, and no daemon is ever started. \`version\`, \`explain\`, \`graph\` and \`--help\` need none.
 
 \`\`\`text
 ${GLOBAL_OPTIONS.map(optionLine).join('\n')}
@@ -51,7 +51,7 @@ ${EXIT_MEANINGS.map(([code, meaning]) => `- **${code}**: ${meaning}`).join('\n')
 \`mesh run\` ends with the exit status of its command, or with one of its own:
 
 - **2**: the command line cannot be read: no command, or an unknown option
-- **69**: no daemon; **77**: the daemon elsewhere does not know who asks
+- **69**: no daemon; **77**: the remote node could not authenticate you
 - **125**: mesh failed later than that, or refused the value of an option, such as \`--cpus 0\`
 - **126**: the command cannot be executed; **127**: it was not found
 - **128+N**: signal N ended it; **130** also after ^C

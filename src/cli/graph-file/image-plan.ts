@@ -71,7 +71,7 @@ export function wallsOf({
     }
   if (isolation === 'host' && sealed === true)
     return {
-      problem: 'isolation = "host" has no walls, and sealed = true asks for some',
+      problem: 'isolation = "host" has no sandbox, and sealed = true (hermetic) requires one',
       key: 'isolation',
     }
   if (isolation === 'image' && (image ?? []).length === 0 && !everyVariantHasOne(variantImages))
@@ -83,12 +83,12 @@ export function wallsOf({
     }
   if ((isolation === 'namespace' || isolation === 'image') && sealed === false)
     return {
-      problem: `isolation = "${isolation}" is sealed, and sealed = false says that it need not be`,
+      problem: `isolation = "${isolation}" is always hermetic, which contradicts sealed = false`,
       key: 'isolation',
     }
   if (hasImage && sealed === false)
     return {
-      problem: 'a build in an image is sealed, and sealed = false says that it need not be',
+      problem: 'a build in an image is always hermetic, which contradicts sealed = false',
       key: 'image',
     }
   return { sealed: isolation === 'host' ? false : (sealed ?? true) }

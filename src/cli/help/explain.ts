@@ -60,7 +60,7 @@ export function errorsMarkdown(): string {
   )
   return `# Error codes
 
-Made from \`src/base/errors.ts\` (\`mesh explain CODE\` prints the same). A code never changes its meaning.
+Generated from \`src/base/errors.ts\` (\`mesh explain CODE\` prints the same). A code never changes its meaning.
 Each message has the observed values; this page has what they mean and what to do.
 
 ${sections.join('\n')}`
@@ -70,5 +70,5 @@ const codes = (): ErrorCode[] => Object.keys(ERRORS).filter(isErrorCode).toSorte
 
 const facts = (code: ErrorCode): string =>
   `Exit status ${ERRORS[code].exit}. ${
-    ERRORS[code].retryable ? 'The same command may work later.' : 'Trying again changes nothing.'
+    ERRORS[code].retryable ? 'The same command may work later.' : 'Retrying does not help.'
   }`

@@ -10,7 +10,7 @@ export const TOPICS = {
   cross: {
     title: 'building on machines of another system',
     paragraphs: [
-      'A derivation runs on machines of its own "system" unless it says how to build on others. A block "when" says that: what it takes in addition on machines of another system, usually a cross compiler, and the environment that makes the builder use it.',
+      'A derivation runs on machines of its own "system" unless it says how to build on others. A "when" block does that: it lists the additional inputs for machines of another system, usually a cross compiler, and the environment that makes the builder use it.',
       `  mesh = 1
 
   [derivation.hello]
@@ -25,7 +25,7 @@ export const TOPICS = {
   inputs.toolchain = { path = "./cross-gcc" }
   env = { CC = "/build/in/toolchain/bin/aarch64-linux-gnu-gcc" }`,
       'An input is at /build/in/NAME. Only a shell knows it as $NAME: nothing expands variables in "env".',
-      'With the block all machines of that system match. The outputs of each way of building are results of their own: which one was taken is seen in "mesh jobs --json". With "needs.host" only the machines named there are taken, whatever blocks there are.',
+      'With the block all machines of that system match. Each variant has its own action cache entry; "mesh jobs --json" shows which one was used. With "needs.host" only the machines named there are used, regardless of the blocks.',
     ],
   },
 } as const satisfies Record<string, Topic>

@@ -13,7 +13,10 @@ export function inImages(
   const [first] = images.filter(({ system }) => system !== 'any')
   if (images.length === 0) return derivation
   if (!derivation.sealed)
-    throw new MeshError('MESH0002', 'a command in an image is sealed: leave out --unsealed')
+    throw new MeshError(
+      'MESH0002',
+      'a command in an image is always hermetic: leave out --unsealed',
+    )
   const system = takesSystem ? (first?.system ?? derivation.system) : derivation.system
   const other = images.find((image) => image.system !== 'any' && image.system !== system)
   if (other !== undefined)

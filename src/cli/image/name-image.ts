@@ -55,7 +55,7 @@ export async function nameImage(way: Way, name: string, image: Named): Promise<I
     )
   if (view.stores.length === 0)
     await way.context.stderr.write(
-      `no store node has it yet: ${view.problem ?? 'it is on its way'}; until then it is on ${view.from.name} alone\n`,
+      `no store node has it yet: ${view.problem ?? 'it is being copied'}; until then it is on ${view.from.name} alone\n`,
     )
   return view
 }

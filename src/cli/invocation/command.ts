@@ -50,7 +50,7 @@ export type CommandRun = (context: Context, args: Arguments) => Promise<number>
 export const GLOBAL_OPTIONS: readonly OptionSpec[] = [
   { name: 'data', value: 'DIR', text: 'use the daemon whose data directory is DIR' },
   { name: 'socket', value: 'PATH', text: 'use the daemon that listens at PATH' },
-  { name: 'node', value: 'URL', text: 'use a node elsewhere, https://HOST:PORT; see mesh login' },
+  { name: 'node', value: 'URL', text: 'use a remote node, https://HOST:PORT; see mesh login' },
   {
     name: 'color',
     value: 'WHEN',

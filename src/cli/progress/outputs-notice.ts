@@ -23,7 +23,7 @@ export class OutputsNotice implements Disposable {
 
   #arm(): Timer {
     return this.#clock.setTimer(NOTICE_MS, () => {
-      this.#progress.notice(`the outputs are on their way here: ${formatSize(this.#bytes)} written`)
+      this.#progress.notice(`downloading the outputs: ${formatSize(this.#bytes)} written`)
       this.#timer = this.#arm()
     })
   }

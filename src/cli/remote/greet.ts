@@ -125,7 +125,7 @@ async function greet(
     )
   const heard = hearAnswer(bytes, question, server)
   return {
-    answer: decodeObject(GreetingAnswer, heard.words, 'answer to the greeting'),
+    answer: decodeObject(GreetingAnswer, heard.words, 'handshake response'),
     speaker: heard.speaker,
   }
 }

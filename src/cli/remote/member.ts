@@ -29,7 +29,7 @@ export async function findMember(context: Context): Promise<Login> {
   if (login !== undefined) return login
   throw new MeshError(
     'MESH0603',
-    'a node elsewhere wants to know who asks, and there is no login',
+    'a remote node requires authentication, and you are not logged in',
     { hints: TOKEN_HINTS },
   )
 }

@@ -100,7 +100,7 @@ export class Upload {
         0,
       )
       if (bytes > NOTICED_BYTES)
-        onNotice(`sending ${formatSize(bytes)} in ${plural(missing.length, 'blob')} to the store`)
+        onNotice(`uploading ${formatSize(bytes)} in ${plural(missing.length, 'blob')} to the store`)
       const small: IngestedBlob[] = []
       for (const digest of missing) {
         const blob = this.#blobs.get(digest)

@@ -10,7 +10,7 @@ export interface ComparedNodes {
 }
 
 const FOUND: Readonly<Record<NonNullable<JobDiff['found']>, string>> = {
-  verify: 'it was to be built alike by several nodes',
+  verify: 'several nodes built it for verification',
   late: 'a second result came late',
   rebuilt: 'it was built again when its output was lost',
   audit: 'an audit built it again',
@@ -25,7 +25,7 @@ export function agreeLines({ name, job, votes }: JobDiff): string[] {
 /** One of the two has no outputs to compare. */
 export function failedLines({ name, job, votes }: JobDiff): string[] {
   return [
-    `${printableLine(name)} (${job}): it does not end alike everywhere`,
+    `${printableLine(name)} (${job}): it succeeds on some nodes and fails on others`,
     ...votes.map(({ node, error, n }) => {
       const log = n === null ? '' : `  mesh logs ${job} --attempt ${n}`
       return `  ${printableLine(node)}  ${error === null ? 'built it' : `failed: ${printableLine(error)}`}${log}`

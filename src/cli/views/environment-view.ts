@@ -28,7 +28,7 @@ export function environmentTexts(environments: readonly Environment[]): string[]
   const ready = new Set(
     environments.flatMap(({ images: kept = [] }) => kept.map(({ name }) => name)),
   )
-  if (ready.size > 0) texts.push(`has at hand ${[...ready].join(', ')}`)
+  if (ready.size > 0) texts.push(`has locally ${[...ready].join(', ')}`)
   return texts
 }
 

@@ -38,7 +38,7 @@ export function tokenMadeLines(
         ]),
     '',
     `  mesh ${mesh}  (the other side shows the same; compare it)`,
-    `  take it back: mesh token revoke ${id}`,
+    `  revoke it: mesh token revoke ${id}`,
     ...(code.length === 0 ? [] : ['', ...code]),
   ]
 }
@@ -139,13 +139,13 @@ export function revokedLines(
   const from = member.revoked?.since ?? ''
   const moment = Date.parse(from) === 0 ? 'ever' : from
   return [
-    `${name} is cut off: its connections end within seconds, wherever they are`,
+    `${name} is revoked: every node closes its connections within seconds`,
     ...(sinceWallMs === undefined
       ? []
       : [
           sinceWallMs === 0
-            ? '  none of its results count any more'
-            : `  its results since ${dateTime(sinceWallMs)} no longer count`,
+            ? '  all its results are invalidated'
+            : `  its results since ${dateTime(sinceWallMs)} are invalidated`,
         ]),
     ...(tokens.length === 0
       ? []
@@ -162,7 +162,7 @@ export function revokedLines(
     ...(sinceWallMs !== undefined
       ? []
       : [
-          `what it made counts as before; if it may have lied: mesh nodes revoke ${name} --since DATE`,
+          `its results stay valid; if it may have been compromised: mesh nodes revoke ${name} --since DATE`,
         ]),
   ]
 }

@@ -22,8 +22,8 @@ export function drainLines(drain: DrainView, options: ViewOptions): string[] {
     ...(drain.nodes.length === 0 ? [] : drainedNodeLines(drain, options)),
     'Nodes that match further down the tree, or come later, take no jobs either.',
     drain.deadline === null
-      ? 'What runs may end in its own time; --deadline TIME sets an end to it.'
-      : `What still runs ${atTime(drain.deadline, options)} is stopped and started elsewhere.`,
+      ? 'Running jobs may finish; --deadline TIME sets a limit.'
+      : `Jobs still running ${atTime(drain.deadline, options)} are preempted and restarted elsewhere.`,
     `End it: mesh undrain ${quoted(selector)}`,
   ]
 }
@@ -111,7 +111,7 @@ export function leverLine(
       if (view.held === undefined) return `${state}: there is nothing to hold`
       const { by, reason } = view.held
       const runs = isJob ? view.state === 'running' : view.counts.running > 0
-      return `${title} is held by ${printableLine(by)}${reason === '' ? '' : `: ${printableLine(reason)}`}${runs ? ' (what runs goes on)' : ''}; to let it go on: mesh release ${view.id}`
+      return `${title} is held by ${printableLine(by)}${reason === '' ? '' : `: ${printableLine(reason)}`}${runs ? ' (running jobs continue)' : ''}; to let it go on: mesh release ${view.id}`
     }
     case 'release':
       if (view.held !== undefined) return `${title} is still held by ${printableLine(view.held.by)}`

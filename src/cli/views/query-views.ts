@@ -52,7 +52,7 @@ export const jobStateWord = (job: JobView): string =>
   job.cached ? 'cached' : job.held !== undefined && job.state === 'waiting' ? 'held' : job.state
 
 const slotsText = ({ cpus, by, at }: SlotsMark, options: ViewOptions): string =>
-  `${plural(cpus, 'processor')}, set by ${by} ${since(at, options)} ago`
+  `${plural(cpus, 'CPU')}, set by ${by} ${since(at, options)} ago`
 
 /** How long it ran, or has run. */
 export function attemptTime(attempt: AttemptView | undefined, { nowWallMs }: ViewOptions): string {
@@ -72,7 +72,7 @@ export function jobShowLines(job: JobView, options: ViewOptions): string[] {
   if (job.priority !== undefined) facts.push(['priority', String(job.priority)])
   const cpus = last(job)?.cpus
   if (job.slots !== undefined) facts.push(['slots', slotsText(job.slots, options)])
-  if (cpus !== undefined && job.state === 'running') facts.push(['has', plural(cpus, 'processor')])
+  if (cpus !== undefined && job.state === 'running') facts.push(['has', plural(cpus, 'CPU')])
   if (job.verify !== undefined) {
     const { wanted, builders, isEqual } = job.verify
     const who = builders.length === 0 ? '' : `: ${builders.join(', ')}`
@@ -172,7 +172,7 @@ export function statusLines(status: Status, style: Style): string[] {
   const rootText = status.roles.includes('root')
     ? 'this node is the root'
     : isAlone
-      ? 'root not connected: this node answers for those below it'
+      ? 'root not connected: this node coordinates the nodes below it'
       : `root ${root.name ?? 'unknown'} (${root.connected ? 'connected' : isLinked ? 'no answer' : 'not connected'})`
   const kept = status.requests.local
   const lines = [

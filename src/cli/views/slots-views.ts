@@ -15,7 +15,7 @@ export function slotsLines({ nodes, jobs }: SlotsView, options: ViewOptions): st
     ...(jobs.length === 0 ? [] : [jobTable(jobs, options)]),
   ]
   if (blocks.length === 0)
-    return ['no processors are set by hand: nodes give all they have, jobs get what they ask for']
+    return ['no CPUs are set by hand: nodes give all they have, jobs get what they ask for']
   return blocks.flatMap((block, at) => (at === 0 ? block : ['', ...block]))
 }
 
@@ -56,20 +56,20 @@ export function nodeSlotsLines(
   options: ViewOptions,
 ): string[] {
   const name = quoted(printableLine(selector))
-  if (order === undefined) return [`${name}: what its nodes give by themselves again`]
+  if (order === undefined) return [`${name}: its nodes offer their default number of CPUs again`]
   const until = order.until === null ? '' : ` ${untilText(order.until, options)}`
   const { nodes } = order
   const fate =
     order.cpus === 0
-      ? 'that is paused until the node has processors again'
-      : 'that goes on, and nothing new begins before it is less'
+      ? 'that is paused until the node has CPUs again'
+      : 'that continues, and no new job starts until it is less'
   return [
-    `${name}: ${plural(order.cpus, 'processor')} for builds${until}`,
+    `${name}: ${plural(order.cpus, 'CPU')} for builds${until}`,
     ...nodes
       .filter(({ busy }) => busy > order.cpus)
       .map((node) => `  ${printableLine(node.name)} runs ${node.busy} now: ${fate}`),
     ...(nodes.length === 0
-      ? ['No node that is seen from here matches; it holds for those that come.']
+      ? ['No known node matches; the setting applies to nodes that join later.']
       : []),
     `End it: mesh slots ${name} auto`,
   ]
@@ -82,8 +82,8 @@ export function jobSlotsLine(job: JobView): string {
   const now =
     job.state === 'running' && has !== undefined ? `; it has ${has} now` : `; it is ${job.state}`
   return job.slots === undefined
-    ? `${title} gets what it asks for by itself again${now}`
-    : `${title} is to have ${plural(job.slots.cpus, 'processor')}${now}`
+    ? `${title} gets the CPUs that it requests again${now}`
+    : `${title} is to have ${plural(job.slots.cpus, 'CPU')}${now}`
 }
 
 const nowText = ({ name, busy, cpus }: NodeSlotsView['nodes'][number]): string =>

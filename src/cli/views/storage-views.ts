@@ -10,8 +10,8 @@ const MEANINGS: Readonly<Record<StorageClass, string>> = {
   pinned: 'kept until it is unpinned',
   leased: 'needed by jobs and requests',
   recent: 'used within the last hour (mirrors: 2 minutes)',
-  idle: 'goes first when room is needed',
-  partial: 'on its way in; resumed later',
+  idle: 'evicted first when space is needed',
+  partial: 'partial downloads; resumed later',
   executables: 'executable copies for builds',
   trash: 'being removed',
 }
@@ -47,7 +47,7 @@ function whyFull({ quotaBytes, usedBytes, freeBytes, floorBytes }: Space): strin
 function howToFree({ space, classes }: Storage): string {
   if (classes.idle.bytes > 0) return `mesh gc frees ${formatSize(classes.idle.bytes)}`
   const more = space.freeBytes < space.floorBytes ? 'free disk space' : 'raise the quota'
-  return `mesh gc frees nothing: ${more}, or add a store node, to which a worker brings what requests need`
+  return `mesh gc frees nothing: ${more}, or add a store node, to which a worker can move the blobs that requests need`
 }
 
 const meaningOf = (name: string): string => MEANINGS[isClass(name) ? name : 'idle']
@@ -58,7 +58,7 @@ function isClass(name: string): name is StorageClass {
 
 function spaceText({ usedBytes, reservedBytes, quotaBytes, freeBytes, floorBytes }: Space): string {
   const of = quotaBytes === null ? '' : ` of ${formatSize(quotaBytes)}`
-  const coming = reservedBytes === 0 ? '' : `, ${formatSize(reservedBytes)} on its way in`
+  const coming = reservedBytes === 0 ? '' : `, ${formatSize(reservedBytes)} incoming`
   return `${formatSize(usedBytes)}${of} used${coming}; ${formatSize(freeBytes)} free on the disk, ${formatSize(floorBytes)} of it kept free`
 }
 

@@ -106,7 +106,7 @@ function nodeLines(node: Why['nodes'][number], { style, width }: WhyViewOptions)
 function verdictLine({ node, verdicts }: Why['nodes'][number]): string {
   const failing = verdicts.filter(({ ok }) => !ok)
   const name = printableLine(node)
-  if (failing.length === 0) return `${name} matches, and has room for it now.`
+  if (failing.length === 0) return `${name} matches, and has free capacity for it now.`
   const isPermanent = failing.some(({ permanent }) => permanent)
   const isShown = ({ permanent }: (typeof failing)[number]): boolean => permanent || !isPermanent
   const labels = failing

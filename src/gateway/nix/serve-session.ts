@@ -269,7 +269,7 @@ class Session {
     )
     const available = await plan.available(derivation.inputSources)
     const missing = derivation.inputSources.find((source) => !available.has(source))
-    if (missing !== undefined) throw new MeshError('MESH0501', `nobody has the input ${missing}`)
+    if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)
     const main = meshDerivation(derivation, {
       name,
       recipe: { kind: 'file', ...ref, executable: false },

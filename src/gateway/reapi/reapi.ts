@@ -65,7 +65,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         const result = await executions.known.find(digest, { text, user })
         if (result !== undefined) return result
         // The mesh may have it all the same, which is found out when the action is to run.
-        throw new GrpcError(STATUS.notFound, `this node knows no result of ${digest}`)
+        throw new GrpcError(STATUS.notFound, `the action cache has no result for ${digest}`)
       }),
     ],
     [

@@ -242,6 +242,6 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
 
 /** Where a question comes in, it is known who asks. */
 function principalOf({ principal }: Caller): NonNullable<Caller['principal']> {
-  if (principal === undefined) throw new MeshError('MESH0001', 'it is not known who asks')
+  if (principal === undefined) throw new MeshError('MESH0001', 'the caller is not authenticated')
   return principal
 }

@@ -97,16 +97,16 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     for (const [state, count] of Object.entries(source.totals()?.nodes ?? {}))
       g.set({ state }, count)
   })
-  gauge('mesh_jobs', 'Jobs of this owner that are not done, by state.', ['state'], (g) => {
+  gauge('mesh_jobs', 'Jobs of this coordinator that are not done, by state.', ['state'], (g) => {
     for (const [state, count] of Object.entries(source.totals()?.jobs ?? {}))
       g.set({ state }, count)
   })
-  gauge('mesh_cpus', 'Processors of connected nodes for builds, by state.', ['state'], (g) => {
+  gauge('mesh_cpus', 'CPUs of connected nodes for builds, by state.', ['state'], (g) => {
     const { total, busy } = source.totals()?.cpus ?? { total: 0, busy: 0 }
     g.set({ state: 'busy' }, busy)
     g.set({ state: 'free' }, Math.max(0, total - busy))
   })
-  gauge('mesh_requests', 'Requests of this owner that go on.', [], (g) =>
+  gauge('mesh_requests', 'Active requests of this coordinator.', [], (g) =>
     g.set(source.totals()?.activeRequests ?? 0),
   )
   counter(
@@ -123,7 +123,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     for (const state of ['done', 'failed', 'lost', 'cancelled', 'superseded'])
       c.inc({ state }, attempts.get(state) ?? 0)
   })
-  counter(['mesh_attempts_lost_total'], 'Attempts that were lost, by why.', ['cause'], (c) => {
+  counter(['mesh_attempts_lost_total'], 'Attempts that were lost, by reason.', ['cause'], (c) => {
     for (const [cause, count] of source.tally().lost) c.inc({ cause }, count)
   })
   counter(
@@ -135,14 +135,14 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
         c.inc({ result }, source.tally().compared.get(result) ?? 0)
     },
   )
-  gauge('mesh_jobs_waiting', 'Jobs that wait, by why.', ['reason'], (g) => {
+  gauge('mesh_jobs_waiting', 'Waiting jobs, by reason.', ['reason'], (g) => {
     g.reset()
     for (const { class: reason, count } of source.waiting()) g.inc({ reason }, count)
   })
-  gauge('mesh_queue_oldest_seconds', 'How long the job waits that has waited longest.', [], (g) =>
+  gauge('mesh_queue_oldest_seconds', 'Wait time of the oldest waiting job.', [], (g) =>
     g.set(source.waiting().reduce((ms, { oldestMs }) => Math.max(ms, oldestMs), 0) / 1000),
   )
-  gauge('mesh_store_disk_free_bytes', 'What is left of the disk that the store is on.', [], (g) =>
+  gauge('mesh_store_disk_free_bytes', 'Free space on the disk of the store.', [], (g) =>
     g.set(source.store().diskFreeBytes),
   )
   counter(['mesh_wrong_blobs_total'], 'Blobs that others sent with wrong bytes.', [], (c) =>
@@ -150,7 +150,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
   )
   counter(
     ['mesh_trace_spans_total'],
-    'Spans for the collector of traces, by whether it took them.',
+    'Spans sent to the trace collector, by whether it accepted them.',
     ['result'],
     (c) => {
       const { sent = 0, dropped = 0 } = source.traces() ?? {}
@@ -192,7 +192,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
   )
   counter(
     ['mesh_relayed_bytes_total'],
-    'Blob bytes that went between nodes by way of a store node, at the word of this owner.',
+    'Blob bytes that this coordinator had relayed between nodes through a store node.',
     [],
     (c) => c.inc(source.relayedBytes()),
   )
@@ -236,10 +236,10 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
         await registry.metrics(),
         histogram(
           'mesh_job_phase_seconds',
-          'What attempts spent in a phase: queue, fetch, build or upload.',
+          'Time that attempts spent in a phase: queue, fetch, build or upload.',
           inPhases,
         ),
-        histogram('mesh_scheduler_event_seconds', 'What the scheduler took for an event.', [
+        histogram('mesh_scheduler_event_seconds', 'Time that the scheduler took per event.', [
           ['', events],
         ]),
       ].join('\n')

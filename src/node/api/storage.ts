@@ -103,7 +103,7 @@ async function pin(
   if (ref === undefined)
     throw new MeshError(
       'MESH0601',
-      `nobody has ${cidOf(digest, kind === 'dir' ? 'object' : 'raw')}`,
+      `no node has ${cidOf(digest, kind === 'dir' ? 'object' : 'raw')}`,
     )
   const made: Pin = { ...ref, kind, label, atWall: new Date(clock.wallMs()).toISOString() }
   store.pins.add(made)

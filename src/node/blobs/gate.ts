@@ -100,7 +100,7 @@ export class Gate {
 
   /** Throws MESH0603 when no owner has answered in time. */
   async #first(): Promise<void> {
-    const reason = 'this node does not know yet whose tokens count: no owner has answered it'
+    const reason = 'this node does not know the token issuer yet: no coordinator has answered'
     using limit = deadline(this.#clock, FIRST_MS, () => new MeshError('MESH0603', reason))
     try {
       await orAborted(this.#tokens.first, limit.signal)
@@ -122,7 +122,7 @@ export class Gate {
     if (this.#clock.wallMs() > notAfterWallMs + SKEW_MS)
       throw new MeshError(
         'MESH0603',
-        `the token ended at ${new Date(notAfterWallMs).toISOString()}, by the clock of its issuer`,
+        `the token expired at ${new Date(notAfterWallMs).toISOString()}, by the clock of its issuer`,
       )
     const connection = this.#connectionOf(socket)
     if (connection?.certificate !== certificate)

@@ -7,17 +7,17 @@ import { KnownSystem } from '../../wire/systems.ts'
 const DECLARED_MAX = 16
 
 const DeclaredImage = z.strictObject({
-  name: ImageReference.describe('what derivations call it'),
+  name: ImageReference.describe('its name in derivations'),
   path: z
     .string()
     .max(4096)
     .refine((path) => isAbsolute(path) && !path.includes('\0'), 'expected an absolute path')
-    .describe('directory that is its root'),
-  system: KnownSystem.optional().describe('what its programs run on (default: found by looking)'),
+    .describe('its root directory'),
+  system: KnownSystem.optional().describe('system of its programs (default: detected)'),
   publish: z
     .boolean('expected true or false')
     .default(true)
-    .describe('give it its name in the whole mesh, unless another image has that'),
+    .describe('register its name in the whole mesh, unless the name is taken'),
 })
 export type DeclaredImage = z.infer<typeof DeclaredImage>
 
@@ -29,7 +29,7 @@ export const DeclaredImages = z
     'two images have one name',
   )
   .default([])
-  .describe('images that this node has at hand')
+  .describe('images that this node has locally')
 
 /** Keys of one, for hints. */
 export const IMAGE_KEYS: readonly string[] = Object.keys(DeclaredImage.shape)

@@ -41,16 +41,16 @@ export const PolicyName = z
   .describe(`how much of the machine is for builds: ${POLICIES.join(', ')}`)
 
 export const OwnerSettings = z.strictObject({
-  cpus: cpus.default(1).describe('left to builds while somebody is there, or it is busy'),
+  cpus: cpus.default(1).describe('CPUs for builds while the workstation is in use or busy'),
   memory: written(
     (text) => text === 'auto' || (parseSize(text) ?? 0) > 0,
     'a size such as "2 GiB", or "auto"',
   )
     .default('auto')
-    .describe('the same of memory (default: auto, what is free)'),
+    .describe('memory for builds then (default: auto, what is free)'),
   'idle-after': written(isIdleTime, 'a duration from 1s to 24h such as "10m"')
     .default('10m')
-    .describe('untouched for so long, nobody is there'),
+    .describe('time without input after which the workstation is idle'),
   battery: z
     .boolean('expected true or false')
     .default(false)
@@ -64,12 +64,12 @@ const WindowSettings = z
       'days such as "mon-fri", "sat,sun" or "daily"',
     ).describe('days on which it begins'),
     from: time((text) => (parseClock(text) ?? MINUTES_PER_DAY) < MINUTES_PER_DAY).describe(
-      'local time of its begin',
+      'local start time',
     ),
     to: time((text) => parseClock(text) !== undefined).describe(
-      'local time of its end; on the next day where it is not after from',
+      'local end time; on the next day if it is not after from',
     ),
-    cpus: cpus.optional().describe('the most that builds get then'),
+    cpus: cpus.optional().describe('maximum CPUs for builds in these hours'),
     policy: z.enum(POLICIES).optional().describe('the policy of these hours'),
   })
   .refine(({ from, to }) => parseClock(from) !== parseClock(to), {
@@ -84,7 +84,7 @@ export const Windows = z
   .array(WindowSettings)
   .max(WINDOWS_MAX)
   .default([])
-  .describe('hours with a share of their own; the first that holds counts')
+  .describe('time windows with their own limits; the first match applies')
 
 /** For hints, by the path of the table in `[worker]`. */
 export const POLICY_KEYS: Readonly<Record<string, readonly string[]>> = {

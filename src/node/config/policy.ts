@@ -242,8 +242,8 @@ function whenIdle({ foreignCpus, busyUntilMs }: PolicyState, input: PolicyInput)
       cause: 'unknown',
       reason:
         reading.missing.length === 0
-          ? 'whether somebody is there is being looked at'
-          : `nothing tells whether somebody is there: ${reading.missing.join('; ')}`,
+          ? 'checking for an interactive user'
+          : `cannot detect interactive users: ${reading.missing.join('; ')}`,
     }
   if (presence.kind === 'somebody') {
     const { who, where, idleMs } = presence
@@ -257,14 +257,14 @@ function whenIdle({ foreignCpus, busyUntilMs }: PolicyState, input: PolicyInput)
       }
   }
   if (reading.foreignCpus === 'soon' && foreignCpus === undefined)
-    return { cpus, cause: 'unknown', reason: 'what others use of it is being measured' }
+    return { cpus, cause: 'unknown', reason: 'measuring the load of other processes' }
   if (nowMs < busyUntilMs)
     return {
       cpus,
       cause: 'busy',
       reason: `the machine is busy with other things (${used(foreignCpus)})`,
     }
-  return { cpus: machine.cpus, cause: 'all', reason: 'nobody is there' }
+  return { cpus: machine.cpus, cause: 'all', reason: 'no interactive user' }
 }
 
 function proportional({ level, foreignCpus }: PolicyState, input: PolicyInput): Given {
@@ -276,12 +276,12 @@ function proportional({ level, foreignCpus }: PolicyState, input: PolicyInput): 
       cause: 'unknown',
       reason:
         reading.foreignCpus === 'soon'
-          ? 'what others use of it is being measured'
-          : `what others use of it cannot be seen: ${reading.missing.join('; ')}`,
+          ? 'measuring the load of other processes'
+          : `cannot measure the load of other processes: ${reading.missing.join('; ')}`,
     }
   const cpus = Math.max(least, level)
-  if (cpus === machine.cpus) return { cpus, cause: 'all', reason: 'others leave all of it' }
-  return { cpus, cause: 'share', reason: `what others leave (${used(foreignCpus)})` }
+  if (cpus === machine.cpus) return { cpus, cause: 'all', reason: 'no load from other processes' }
+  return { cpus, cause: 'share', reason: `CPUs not used by other processes (${used(foreignCpus)})` }
 }
 
 /** Of the machine's memory that is free, or the owner's limit; it is told anew only when it is another one by much. */

@@ -48,7 +48,7 @@ const address = (isRight: (value: string) => boolean, form: string) =>
 
 /** Only shells replace `~USER` and `$VARIABLE`; here they would become file names. */
 const isPath = (path: string): boolean => /^[^~$\0][^\0]*$/.test(path)
-const PATH_FORM = 'a path, with neither ~USER nor $VARIABLE at its begin'
+const PATH_FORM = 'a path, with neither ~USER nor $VARIABLE at its start'
 
 const isBootAddress = (text: string): boolean => {
   const { host = text } = parseHostPort(text) ?? {}
@@ -63,7 +63,7 @@ const isCheckPath = (path: string): boolean =>
 export const Settings = z.strictObject({
   node: z
     .strictObject({
-      data: written(isPath, PATH_FORM).optional().describe('directory of all that this node keeps'),
+      data: written(isPath, PATH_FORM).optional().describe('data directory of this node'),
       name: NodeName.optional().describe('name of this node in the mesh (default: host name)'),
       roles: z
         .array(Role)
@@ -83,7 +83,7 @@ export const Settings = z.strictObject({
         .max(ADDRESSES_MAX)
         .refine((list) => list.length <= 1 || !list.includes('none'), '"none" stands alone')
         .default(['/ip4/127.0.0.1/tcp/7421'])
-        .describe('address for other nodes, or none'),
+        .describe('listen address for other nodes, or none'),
       parents: z
         .array(
           address(
@@ -106,13 +106,13 @@ export const Settings = z.strictObject({
         .describe('peer to admit without a certificate, or any'),
       'join-token-file': written(isPath, PATH_FORM)
         .optional()
-        .describe('file with a token to join by at the first start'),
+        .describe('file with a join token for the first start'),
       'shared-socket': written(
         (path) => isAbsolute(path) && !path.includes('\0'),
         'an absolute path',
       )
         .optional()
-        .describe('socket for clients of the group of its directory'),
+        .describe('socket for users in the group of its directory'),
     })
     .prefault({}),
   worker: z
@@ -122,7 +122,7 @@ export const Settings = z.strictObject({
           error: `expected a whole number from 1 to ${CPUS_MAX}, or "auto"`,
         })
         .default('auto')
-        .describe('processors for builds (default: auto, all)'),
+        .describe('CPUs for builds (default: auto, all)'),
       memory: written(
         (text) => text === 'auto' || (parseSize(text) ?? 0) > 0,
         'a size such as "8 GiB", or "auto"',
@@ -132,7 +132,7 @@ export const Settings = z.strictObject({
       isolation: z
         .enum(['auto', 'host'])
         .default('auto')
-        .describe('auto: the strongest there is; host: no walls, unsealed'),
+        .describe('auto: strongest sandbox; host: none, not hermetic'),
       checks: z
         .array(written(isCheckPath, 'an absolute path, not below /build'))
         .max(CHECKS_MAX)
@@ -176,7 +176,7 @@ export const Settings = z.strictObject({
         'an absolute path',
       )
         .default('/')
-        .describe('where a container has /proc, /sys, /run and /dev of its host'),
+        .describe("where a container mounts the host's /proc, /sys, /run and /dev"),
       owner: OwnerSettings.prefault({}),
       window: Windows,
       image: DeclaredImages,
@@ -194,25 +194,25 @@ export const Settings = z.strictObject({
         'a size such as "200 GiB", or "none"',
       )
         .default('none')
-        .describe('the most that the store may use (default: none)'),
+        .describe('maximum size of the store (default: none)'),
       free: written(
         (text) => text === 'auto' || parseSize(text) !== undefined || (parsePercent(text) ?? 1) < 1,
         'a size such as "20 GiB", a part of the disk such as "20%", or "auto"',
       )
         .default('auto')
-        .describe('left free on its disk (default: auto, 5 % or 10 GiB)'),
+        .describe('disk space to keep free (default: auto, 5 % or 10 GiB)'),
       'keep-logs': written(
         (text) => (parseDuration(text) ?? 0) > 0 && (parseDuration(text) ?? 0) <= KEEP_MS_MAX,
         'a duration up to 365d such as "14d"',
       )
         .default('14d')
-        .describe('how long logs and kept directories of builds stay'),
+        .describe('retention time of logs and kept build directories'),
       'keep-logs-size': written(
         (text) => text === 'auto' || (parseSize(text) ?? 0) > 0,
         'a size such as "10 GiB", or "auto"',
       )
         .default('auto')
-        .describe('the most of them (default: auto, up to 10 GiB)'),
+        .describe('their maximum total size (default: auto, up to 10 GiB)'),
     })
     .prefault({}),
   nix: z
@@ -221,7 +221,7 @@ export const Settings = z.strictObject({
         .array(written(isHttpUrl, 'an http or https URL'))
         .max(ADDRESSES_MAX)
         .default([])
-        .describe('binary cache of Nix or Guix with what the mesh lacks'),
+        .describe('upstream binary cache of Nix or Guix'),
       keys: z
         .array(
           written(
@@ -231,7 +231,7 @@ export const Settings = z.strictObject({
         )
         .max(ADDRESSES_MAX)
         .default([])
-        .describe('public key of such a cache; those of the public ones are known'),
+        .describe("public key of such a cache; the public caches' keys are built in"),
       'secret-key-file': written(isPath, PATH_FORM)
         .optional()
         .describe('secret key of Nix to sign objects with, for all nodes that have it'),
@@ -244,7 +244,7 @@ export const Settings = z.strictObject({
         'a percentage from 0% to 100% such as "5%"',
       )
         .default('0%')
-        .describe('share of the finished jobs that idle nodes build again, to compare the results'),
+        .describe('share of finished jobs that idle nodes rebuild to compare the results'),
     })
     .prefault({}),
   shares: ShareSettings.prefault({}),
@@ -256,24 +256,24 @@ export const Settings = z.strictObject({
         '"none" or HOST:PORT such as ":7420" (all addresses), "127.0.0.1:7420" or "[::1]:0"',
       )
         .default('127.0.0.1:7420')
-        .describe('address of metrics and blobs, or none'),
+        .describe('listen address for HTTP and HTTPS, or none'),
       open: z
         .boolean('expected true or false')
         .default(false)
-        .describe('let everybody who reaches that address read blobs'),
+        .describe('allow unauthenticated blob reads at that address'),
       url: written(
         isOrigin,
         'an http or https URL without a path such as "https://mesh.example": the dashboard needs a host name of its own',
       )
         .optional()
-        .describe('where a reverse proxy shows the dashboard'),
+        .describe('URL of the dashboard behind a reverse proxy'),
     })
     .prefault({}),
   boot: z
     .strictObject({
       listen: written(isBootAddress, 'an IPv4 address of this machine, such as "10.0.0.1"')
         .optional()
-        .describe('answer machines that start from the network of this address'),
+        .describe('serve network boot (PXE) on this address'),
       loaders: written(isPath, PATH_FORM)
         .default('/usr/lib/ipxe')
         .describe('directory with iPXE, for network cards without it'),
@@ -292,7 +292,7 @@ export const Settings = z.strictObject({
     .strictObject({
       otlp: written(isHttpUrl, 'an http or https URL')
         .optional()
-        .describe('collector of OpenTelemetry that is sent what became of each request'),
+        .describe('OpenTelemetry collector that receives a trace of each request'),
     })
     .prefault({}),
   shutdown: z

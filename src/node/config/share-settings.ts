@@ -33,7 +33,7 @@ export const ShareSettings = z.strictObject({
     .max(64)
     .refine(isHalfLife, 'expected a duration from 1m to 30d such as "4h"')
     .default('4h')
-    .describe('past use of a user counts half after this time'),
+    .describe("half-life of a user's past CPU usage"),
   group: z
     .array(ShareGroup)
     .max(GROUPS_MAX)
@@ -42,7 +42,7 @@ export const ShareSettings = z.strictObject({
       'two groups have one name',
     )
     .default([])
-    .describe('groups of users; the first that fits a user has it'),
+    .describe('groups of users; a user is in the first that matches'),
 })
 export type ShareSettings = z.infer<typeof ShareSettings>
 

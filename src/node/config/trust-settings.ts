@@ -18,23 +18,23 @@ export const TrustSettings = z.strictObject({
     .array(Tag)
     .max(TAGS_MAX)
     .default([])
-    .describe('take results only of workers with one of these tags'),
+    .describe('accept results only from workers with one of these tags'),
   agree: z
     .int({ error: `expected a whole number from 1 to ${VERIFY_MAX}` })
     .min(1)
     .max(VERIFY_MAX)
     .default(1)
-    .describe('accept a result only when N workers made the same'),
+    .describe('accept a result only when N workers agree on it'),
   'open-logs': z
     .boolean('expected true or false')
     .default(false)
-    .describe('let clients read logs and outputs of each other'),
+    .describe("let clients read each other's logs and outputs"),
   'certificate-life': z
     .string()
     .max(64)
     .refine(isLife, 'expected a duration from 1m to 3650d such as "30d"')
     .default('30d')
-    .describe('how long a member may be away and still belong'),
+    .describe('certificate validity: how long a member may be offline'),
 })
 export type TrustSettings = z.infer<typeof TrustSettings>
 

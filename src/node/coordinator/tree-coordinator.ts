@@ -543,14 +543,14 @@ class TreeCoordinator implements Coordinator {
     using limit = deadline(
       this.#deps.clock,
       RESULTS_MS,
-      () => new MeshError('MESH0120', 'stored results were not told in time'),
+      () => new MeshError('MESH0120', 'the action cache lookup timed out'),
       signal,
     )
     try {
       const call: Call = { method: 'results', keys: [...keys] }
       return (await link.call(call, Results, { signal: limit.signal })).results
     } catch (error) {
-      this.#deps.log.debug({ reason: messageOf(error) }, 'no stored results from above')
+      this.#deps.log.debug({ reason: messageOf(error) }, 'no action cache entries from the parent')
       return []
     }
   }

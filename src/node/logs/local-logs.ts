@@ -72,7 +72,7 @@ export class LocalLogs {
         why ??
         (record === undefined
           ? 'its node knows nothing of it'
-          : 'its node had to make room, or found it damaged'),
+          : 'its node had to free space, or found it damaged'),
     }
   }
 

@@ -209,7 +209,7 @@ export class MachineBook {
     )
     if (broken !== undefined)
       throw new MeshError('MESH0604', `${broken.name} is broken: ${broken.broken}`, {
-        hints: [`when it is in order again: mesh machine clear ${broken.name}`],
+        hints: [`once it is repaired: mesh machine clear ${broken.name}`],
       })
     const known = new Set(this.#commands.keys())
     const openCount = [...this.#commands.values()].filter(isOpen).length

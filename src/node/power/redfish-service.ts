@@ -66,7 +66,7 @@ export function redfishService(
     } catch (error) {
       if (!isUnknownAuthority(error)) throw error
       const shown = await shownBy(hostname, Number(port || 443))
-      throw new MeshError('MESH0604', `no authority vouches for the certificate of ${origin}`, {
+      throw new MeshError('MESH0604', `no trusted CA has signed the certificate of ${origin}`, {
         hints: [`if it is the right one, trust it alone: --power redfish:${origin}#${shown}`],
         cause: error,
       })

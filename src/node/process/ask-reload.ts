@@ -43,9 +43,9 @@ export async function askReload(clock: Clock, data: string): Promise<string> {
         hints: ['correct it, then: mesh-node reload'],
       })
     const waiting = later.length === 0 ? '' : `; these wait for its next start: ${later.join(', ')}`
-    return `${who} has read its configuration and looked at its machine again${waiting}\n`
+    return `${who} has reloaded its configuration and probed its machine again${waiting}\n`
   }
-  return `${who} reads its configuration and looks at its machine again; its log says what changed\n`
+  return `${who} is reloading its configuration and probing its machine again; its log says what changed\n`
 }
 
 async function readNodeFile(data: string): Promise<NodeFile | undefined> {

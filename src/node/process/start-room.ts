@@ -35,7 +35,10 @@ export async function giveUpSpare(data: string, log: Logger): Promise<void> {
   // Files that were being written or removed when the last daemon ended are useless.
   for (const name of ['tmp', 'trash'])
     await rm(join(data, 'store', name), { recursive: true, force: true })
-  log.warn({ data, freeBytes, spareBytes }, 'disk was full at the start: spare room was given up')
+  log.warn(
+    { data, freeBytes, spareBytes },
+    'disk was full at the start: the reserved space was released',
+  )
 }
 
 /** Writes the spare file again if there is plenty of free space. */
@@ -101,7 +104,7 @@ export async function startError(error: unknown, data: string): Promise<unknown>
         where: data,
         cause: error,
         hints: [
-          `free ${formatSize(spareOf(totalBytes))} on that disk and start again: the node then removes what nobody needs`,
+          `free ${formatSize(spareOf(totalBytes))} on that disk and start again: the node then removes unused blobs`,
           'or move the data directory to a larger disk: --data DIR',
         ],
       },

@@ -62,7 +62,7 @@ export async function rotateAuthority(
   const file = await readFile(directory)
   if (file === undefined) throw noAuthority(directory)
   if (file.successions.length >= SUCCESSIONS_MAX)
-    throw new MeshError('MESH0211', `this mesh has had ${SUCCESSIONS_MAX} authorities already`)
+    throw new MeshError('MESH0211', `this mesh has had ${SUCCESSIONS_MAX} CA keys already`)
   const { signer } = keyOf(file)
   const seed = new Uint8Array(deps.random.bytes(SEED_BYTES))
   const succession = signTrustFact(
@@ -100,7 +100,7 @@ export async function importAuthority(
 ): Promise<AuthorityKey> {
   const text = armoured.replaceAll(/\s/g, '')
   if (!text.startsWith(ARMOUR))
-    throw new MeshError('MESH0210', `an exported authority begins with ${ARMOUR}`)
+    throw new MeshError('MESH0210', `an exported CA key begins with ${ARMOUR}`)
   const bytes = Buffer.from(text.slice(ARMOUR.length), 'base64')
   const file = decodeObject(AuthorityFile, bytes, 'the exported authority')
   await openPrivateDirectory(directory)
@@ -136,7 +136,7 @@ async function makeWay(
   const isBefore = (succession: Uint8Array, at: number): boolean =>
     Buffer.compare(succession, next.successions[at] ?? new Uint8Array()) === 0
   if (there.successions.every(isBefore)) return
-  throw new MeshError('MESH0604', 'the authority was replaced after this was exported', {
+  throw new MeshError('MESH0604', 'the CA key was replaced after this was exported', {
     where: path,
     hints: ['the key that signs now is there: mesh-node authority export'],
   })
@@ -153,7 +153,7 @@ async function readFile(directory: string): Promise<AuthorityFile | undefined> {
   try {
     return decodeObject(AuthorityFile, bytes, 'the authority of this mesh')
   } catch (error) {
-    throw new MeshError('MESH0104', 'the key of the authority of this mesh is damaged', {
+    throw new MeshError('MESH0104', 'the CA key of this mesh is damaged', {
       where: path,
       cause: error,
       hints: ['restore it: mesh-node authority import < FILE'],
@@ -173,7 +173,7 @@ export const outdatedKey = (): MeshError =>
   )
 
 function noAuthority(directory: string): MeshError {
-  return new MeshError('MESH0601', 'this node has no authority: it is not the root of a mesh', {
+  return new MeshError('MESH0601', 'this node has no CA key: it is not the root of a mesh', {
     where: join(directory, FILE),
   })
 }

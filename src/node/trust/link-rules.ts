@@ -50,7 +50,7 @@ export type ChildCall = CallFrom<'child'>
 /** Throws MESH0603 for a call that only a parent may send. */
 export function fromChild(call: Call): ChildCall {
   if (isFrom(call, 'child')) return call
-  throw new MeshError('MESH0603', `${call.method} is the word of a parent only`)
+  throw new MeshError('MESH0603', `only a parent may send ${call.method}`)
 }
 
 /** Throws MESH0603 for a call that only a child may send. */

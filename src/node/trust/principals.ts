@@ -135,15 +135,14 @@ export class Principals {
   /** Throws MESH0603 for a signature that does not match, and the errors of `TrustBook.admit`. */
   judge(asker: Caller, subject: Digest, purpose: Purpose): Principal {
     if (asker.principal !== undefined) return asker.principal
-    if (asker.proof === undefined)
-      throw new MeshError('MESH0603', 'nobody has signed this question')
+    if (asker.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
     const { said, principal } = this.identify(asker.proof, asker.via)
     const isForThis =
       said.subject === null ||
       said.subject === subject ||
       (said.subject === ANY_QUESTION && purpose === 'question')
     if (!isForThis)
-      throw new MeshError('MESH0603', `${said.user} has signed another question than this one`)
+      throw new MeshError('MESH0603', `the signature of ${said.user} is for a different call`)
     if (purpose === 'order' && said.subject !== null) this.#takeOnce(asker.proof, said)
     return principal
   }
@@ -157,7 +156,7 @@ export class Principals {
     const said = openProof(proof)
     const nowWallMs = clock.wallMs()
     if (nowWallMs > said.notAfterWallMs + SKEW_MS)
-      throw new MeshError('MESH0603', `what ${said.user} signed is out of date`)
+      throw new MeshError('MESH0603', `the signature of ${said.user} has expired`)
     const principal =
       said.certificate === null || book === undefined
         ? this.#vouchedFor(said, via)
@@ -187,7 +186,7 @@ export class Principals {
     }
     const digest = sha256(proof)
     if (this.#seen.has(digest))
-      throw new MeshError('MESH0603', `this order of ${user} was obeyed before`)
+      throw new MeshError('MESH0603', `this command of ${user} was already executed`)
     this.#seen.set(digest, notAfterWallMs + SKEW_MS)
   }
 }

@@ -24,7 +24,7 @@ import { Registrar } from './registrar.ts'
 const FACTS_FILE = 'trust-facts'
 /** How many addresses of one parent are kept; those that it reported last come first. */
 const PARENT_ADDRESSES_MAX = 4
-const REPAIR = 'make room on the disk or repair it, and the node stores them within seconds'
+const REPAIR = 'free space on the disk or repair it, and the node stores them within seconds'
 const StoredFacts = z.array(TrustFactBytes).max(TRUST_FACTS_MAX)
 type Bytes = Uint8Array<ArrayBuffer>
 /** What the authority said. */
@@ -245,7 +245,7 @@ export class Trust implements AsyncDisposable {
       {
         where: join(this.#options.identity, FACTS_FILE),
         cause: error,
-        hints: ['make room on that disk or repair it, then give the same command again'],
+        hints: ['free space on that disk or repair it, then give the same command again'],
       },
     )
   }

@@ -75,7 +75,7 @@ export class TakerPool implements LocalTakers {
 
   take(options: TakerOptions): Taking {
     if (this.#takers.size >= TAKERS_MAX)
-      throw new MeshError('MESH0211', `${TAKERS_MAX} local builds have taken processors already`, {
+      throw new MeshError('MESH0211', `${TAKERS_MAX} local builds have taken CPUs already`, {
         hints: ['run it with a fixed number of jobs: mesh jobserver --no-daemon -j N'],
       })
     const taker = new Taker(options)

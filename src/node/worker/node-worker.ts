@@ -346,10 +346,10 @@ export class NodeWorker implements AsyncDisposable {
   async measure(): Promise<void> {
     try {
       this.#speed = await measureSpeed()
-      this.#log.info({ speed: this.#speed }, 'speed of a processor was measured')
+      this.#log.info({ speed: this.#speed }, 'speed of a CPU was measured')
       this.#onChange()
     } catch (error) {
-      this.#log.warn({ err: error }, 'speed of a processor could not be measured')
+      this.#log.warn({ err: error }, 'speed of a CPU could not be measured')
     }
   }
 
@@ -373,11 +373,11 @@ export class NodeWorker implements AsyncDisposable {
     if (images.length > 0) kinds.push(`images of ${images.join(', ')}`)
     const walls =
       sandbox.method === 'none'
-        ? 'no walls: only unsealed builds'
-        : `sealed builds by ${sandbox.method}`
+        ? 'no sandbox: only non-hermetic builds'
+        : `hermetic builds with ${sandbox.method}`
     const missing = CONTROLS.filter((control) => controls.of[control] === undefined)
     const uncontrolled =
-      missing.length === 0 ? '' : `; no control of ${missing.join(', ')} by control groups`
+      missing.length === 0 ? '' : `; no control of ${missing.join(', ')} by cgroups`
     return `${plural(cpus, 'cpu')}, ${formatSize(memoryBytes)} memory, ${formatSize(diskBytes)} disk; ${kinds.join(', ')}; ${walls}${uncontrolled}`
   }
 
@@ -417,10 +417,12 @@ function tellLimits({ sandbox, controls }: Executor, log: Logger): void {
         reason,
         help: 'run the node as a service (mesh-node install-service), or its container with --privileged',
       },
-      'the kernel does not hold all limits of builds here',
+      'the kernel does not enforce all build limits here',
     )
   if (sandbox.imageProblem !== undefined)
     log.info({ reason: sandbox.imageProblem }, 'builds cannot have images as their roots')
   if (sandbox.method === 'none')
-    log.warn('builds run without walls: this node serves only derivations that say sealed = false')
+    log.warn(
+      'builds run without a sandbox: this node serves only derivations that say sealed = false',
+    )
 }

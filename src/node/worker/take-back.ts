@@ -53,11 +53,11 @@ export class TakeBack implements Disposable {
       const doubt = this.#untold
       try {
         const answer = await askOwner('/api/doubts', JSON.stringify(doubt))
-        const { forgotten } = parseWith(Doubted, answer, 'answer to a doubt')
-        log.warn({ ...doubt, forgotten }, 'the owner forgot results that may be wrong')
+        const { forgotten } = parseWith(Doubted, answer, 'response to an invalidation')
+        log.warn({ ...doubt, forgotten }, 'the coordinator invalidated results that may be wrong')
         if (this.#untold === doubt) this.#untold = undefined
       } catch (error) {
-        log.warn({ err: error, ...doubt }, 'the owner was not told that results may be wrong')
+        log.warn({ err: error, ...doubt }, 'the coordinator was not told that results may be wrong')
         // The owner has an older version, which does not know this request.
         if (error instanceof MeshError && error.code === 'MESH0601') break
         await sleep(clock, AGAIN_MS, signal).catch(() => undefined)

@@ -130,7 +130,7 @@ function briefOf({
   const building = present.filter(({ allocated }) => allocated.cpus > 0).length
   const there = `${building}/${present.length} building`
   if (awayCount === 0) return there
-  return `${there}, ${possible.length - present.length}/${awayCount} away could build this`
+  return `${there}, ${possible.length - present.length}/${awayCount} offline could build this`
 }
 
 /** Of a subtree only the node that speaks for it is known here. */
@@ -139,13 +139,13 @@ function busyTextOf(present: readonly NodeEntry[]): string {
     policy?.cpus === 0 && bundle === undefined ? [`${record.name}: ${policy.reason}`] : [],
   )
   if (closed.length > 0 && closed.length === present.length)
-    return `no matching node gives processors to builds now (${listSome(closed)})`
+    return `no matching node offers CPUs to builds now (${listSome(closed)})`
   const subtrees = present.filter(({ bundle }) => bundle !== undefined)
   const nodeCount = present.length - subtrees.length
   const nodes =
     nodeCount === 1 ? 'the 1 matching node is busy' : `all ${nodeCount} matching nodes are busy`
   if (subtrees.length === 0) return nodes
-  const below = `there is no room below ${listSome(subtrees.map(({ record }) => record.name))}`
+  const below = `there is no free capacity below ${listSome(subtrees.map(({ record }) => record.name))}`
   return nodeCount === 0 ? below : `${nodes}, and ${below}`
 }
 
@@ -169,5 +169,5 @@ function absenceReason(possible: readonly NodeEntry[]): WaitReason {
   const isSwitched = possible.some(({ state }) => state === 'sleeping' || state === 'waking')
   return isSwitched
     ? by('power', `waiting for power: no matching node is on: ${list}`)
-    : by('away', `waiting, not failed: no matching node is there: ${list}`)
+    : by('away', `waiting, not failed: no matching node is online: ${list}`)
 }

@@ -235,9 +235,9 @@ export class Explainer {
       case 'done': {
         const places = this.#parts.copies.describe(step)
         const parts = [
-          `${name} does not wait: it is done${step.cached ? ', from a stored result' : ''}`,
+          `${name} does not wait: it is done${step.cached ? ', from the action cache' : ''}`,
           ...(places === undefined ? [] : [places]),
-          ...(step.agreed > 1 ? [`${step.agreed} nodes made the same of it`] : []),
+          ...(step.agreed > 1 ? [`${step.agreed} nodes produced identical outputs`] : []),
           ...(step.hasDiverged
             ? [
                 'its outputs were lost, and building it again gave others: what was built from the first ones keeps them',
@@ -265,7 +265,7 @@ export class Explainer {
           return `${name} was built on ${attempt.node.name}, and waits there for ${attempt.waitsFor}`
         return pause === undefined
           ? `${name} does not wait: it is ${where}${slotsText(step, attempt)}`
-          : `${name} is paused on ${attempt.node.name} until that has a processor for it again: ${pause}`
+          : `${name} is paused on ${attempt.node.name} until that node has a free CPU: ${pause}`
       }
     }
   }
@@ -285,7 +285,7 @@ function failedBelow(skipped: Step): string {
 function slotsText({ job }: Step, { allotted }: Attempt): string {
   const slots = job === undefined ? undefined : slotsOfSteps(job.waiters)
   if (slots === undefined) return ''
-  return `, with ${allotted} of the ${plural(slots.cpus, 'processor')} that ${slots.by} wants it to have`
+  return `, with ${allotted} of the ${plural(slots.cpus, 'CPU')} that ${slots.by} wants it to have`
 }
 
 /** How long the step has waited: for a node, or since it was submitted where it waits for something else. */

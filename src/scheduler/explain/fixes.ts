@@ -151,7 +151,7 @@ function relaxed(step: Step, verdict: Verdict, most: number): Fix | undefined {
           how: 'mesh image ls',
         }
       return {
-        text: 'set sealed = false, if a build without walls will do',
+        text: 'set sealed = false, if the build need not be hermetic',
         how: placeOf(step, 'sealed'),
       }
     default:
@@ -202,7 +202,7 @@ function awayFixes(names: (...states: readonly string[]) => string[], isFreeable
     ...(full.length > 0
       ? [
           isFreeable
-            ? { text: `make room on ${listSome(full)}`, how: 'mesh gc' }
+            ? { text: `free disk space on ${listSome(full)}`, how: 'mesh gc' }
             : { text: `see what fills ${listSome(full)}, and what helps`, how: 'mesh du' },
         ]
       : []),

@@ -73,7 +73,7 @@ function judgedAnew(
   if (matching.length > 0)
     return {
       class: 'away',
-      summary: `${why.name} waits: waiting, not failed: the nodes that match are below ${names}, and not there`,
+      summary: `${why.name} waits: waiting, not failed: the nodes that match are below ${names}, and offline`,
     }
   if (unknown.length === 0) return {}
   return {

@@ -96,7 +96,7 @@ export class Order {
       const inMs = reservation.atMs - nowMs
       return {
         class: 'reserved',
-        text: `${reservation.node.record.name} is kept free for it${inMs > 0 ? `, and expected to have room in about ${about(inMs)}` : ''}`,
+        text: `${reservation.node.record.name} is reserved for it${inMs > 0 ? `, and expected to have free capacity in about ${about(inMs)}` : ''}`,
       }
     }
     if (place?.outranking !== undefined) return this.#shareReason(item, place)
@@ -115,7 +115,7 @@ export class Order {
           : 'its request would end later otherwise'
       return {
         class: 'reserved',
-        text: `the next ${plural(cpus, 'processor')} of ${node.record.name} ${cpus === 1 ? 'goes' : 'go'} to ${name} (${id}), which runs there: ${why}`,
+        text: `the next ${plural(cpus, 'CPU')} of ${node.record.name} ${cpus === 1 ? 'goes' : 'go'} to ${name} (${id}), which runs there: ${why}`,
       }
     }
     return undefined
@@ -224,7 +224,7 @@ export class Order {
     const why =
       own > others
         ? `your share is ${own} of ${total} cpus; ${outranking} uses ${others}`
-        : `you have had more of the cpus lately than ${outranking}, who goes first`
+        : `you have recently used more CPU time than ${outranking}, who goes first`
     return { class: 'share', text: `held: ${why}: position ${n} of ${of} in the queue` }
   }
 }
@@ -241,7 +241,7 @@ function asideReason({ kind, node, untilMs, atMs }: Aside, nowMs: number): WaitR
     case 'held-for':
       return {
         class: 'faster',
-        text: `held for ${name}, which is busy, has room in about ${about(Math.max(0, atMs - nowMs))}, and is expected to finish it sooner than a node that is free`,
+        text: `held for ${name}, which is busy, has free capacity in about ${about(Math.max(0, atMs - nowMs))}, and is expected to finish it sooner than a node that is free`,
       }
     case 'near-inputs':
       return {
@@ -251,7 +251,7 @@ function asideReason({ kind, node, untilMs, atMs }: Aside, nowMs: number): WaitR
     case 'reserved':
       return {
         class: 'reserved',
-        text: `the room on ${name} is kept for a big job that has waited longer${Number.isFinite(atMs) && atMs > nowMs ? `, for about ${about(atMs - nowMs)}` : ''}`,
+        text: `the free capacity of ${name} is reserved for a big job that has waited longer${Number.isFinite(atMs) && atMs > nowMs ? `, for about ${about(atMs - nowMs)}` : ''}`,
       }
   }
 }

@@ -67,7 +67,7 @@ export class Reasons {
       case 'leased':
         return undefined
       case 'lookup':
-        return { class: 'lookup', text: 'looking for a stored result' }
+        return { class: 'lookup', text: 'checking the action cache' }
       case 'waiting':
         return this.#waiting(job, nowMs)
     }
@@ -167,8 +167,8 @@ export class Reasons {
         ? ''
         : `; it is the output of ${producer.derivation.name} (${producer.id})`
     return kind === 'missing'
-      ? `nobody who is there has input ${input}: last seen on ${where}${origin}`
-      : `input ${input} is at ${where}, and no way leads from there to ${listSome(nodes.map((node) => node.record.name))}${origin}`
+      ? `no online node has input ${input}: last seen on ${where}${origin}`
+      : `input ${input} is at ${where}, and there is no route from there to ${listSome(nodes.map((node) => node.record.name))}${origin}`
   }
 
   #blocked(step: Step, nowMs: number): WaitReason {

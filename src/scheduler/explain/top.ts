@@ -148,7 +148,7 @@ class Waitings {
         class: 'held',
         text: `held by ${hold.by}${hold.reason === '' ? '' : `: ${hold.reason}`}`,
       }
-    if (job.phase === 'lookup') return { class: 'lookup', text: 'looking for stored results' }
+    if (job.phase === 'lookup') return { class: 'lookup', text: 'checking the action cache' }
     if (job.notBeforeMs > this.#moment.nowMs)
       return { class: 'retry', text: 'tried again soon after a failure of the infrastructure' }
     const known = job.queue === undefined ? undefined : this.#reasons.get(job.queue)
@@ -165,7 +165,10 @@ class Waitings {
     if (reason === undefined) return { class: 'busy', text: 'about to start' }
     // The position of one job says nothing of the others.
     if (reason.class !== 'busy') return { class: reason.class, text: reason.text }
-    return { class: 'busy', text: `waiting for room: ${needsText(requirementOf(job.waiters))}` }
+    return {
+      class: 'busy',
+      text: `waiting for free capacity: ${needsText(requirementOf(job.waiters))}`,
+    }
   }
 
   #count(reason: WaitReason, count: number, waitedMs: number): void {

@@ -61,6 +61,6 @@ export function checkGraph(graph: Graph): void {
   const circle = [...missing].filter(([, count]) => count > 0).map(([name]) => name)
   throw new MeshError(
     'MESH0204',
-    `these derivations depend on each other in a circle: ${circle.slice(0, 10).join(', ')}`,
+    `these derivations form a dependency cycle: ${circle.slice(0, 10).join(', ')}`,
   )
 }

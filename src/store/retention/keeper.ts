@@ -152,7 +152,7 @@ export class Keeper implements AsyncDisposable {
     if (this.#lifetime.signal.aborted) return
     this.#checkedAtMs = this.#deps.clock.nowMs()
     this.#relieve(0).catch((error: unknown) => {
-      if (!this.#lifetime.signal.aborted) this.#deps.log.error({ err: error }, 'no room was made')
+      if (!this.#lifetime.signal.aborted) this.#deps.log.error({ err: error }, 'no space was freed')
     })
   }
 

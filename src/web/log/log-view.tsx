@@ -121,7 +121,7 @@ export function Log({ job, attempt, run, isLive, isFromEnd }: LogProps) {
             ))}
           </div>
         </div>
-        {lines.count === 0 && !state.isLoading && <p class="empty">It has printed nothing.</p>}
+        {lines.count === 0 && !state.isLoading && <p class="empty">The log is empty.</p>}
       </div>
     </div>
   )
@@ -374,7 +374,7 @@ function Search({
         </>
       )}
       <Button onClick={toError}>First error</Button>
-      {hasNone && <span role="status">no line tells of one</span>}
+      {hasNone && <span role="status">no error line found</span>}
       {children}
     </div>
   )

@@ -26,12 +26,12 @@ function Deeds() {
   })
   const { deeds } = answers
   return (
-    <Card title="Who did what">
+    <Card title="Audit log">
       {problem !== undefined && <ProblemNote problem={problem} />}
       {deeds === undefined ? (
         problem === undefined && <Loading />
       ) : deeds.length === 0 ? (
-        <Empty>Nobody has given an order yet.</Empty>
+        <Empty>The audit log is empty.</Empty>
       ) : (
         <Table
           label="Orders"

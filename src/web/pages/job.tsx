@@ -166,8 +166,8 @@ function Attempt({
   ]
   const facts = [
     environment,
-    cpus === undefined ? '' : `${cpus} ${cpus === 1 ? 'processor' : 'processors'}`,
-    usage === null ? '' : `${formatDuration(usage.cpuMs)} of processor time`,
+    cpus === undefined ? '' : `${cpus} ${cpus === 1 ? 'CPU' : 'CPUs'}`,
+    usage === null ? '' : `${formatDuration(usage.cpuMs)} of CPU time`,
     usage === null ? '' : `${formatSize(usage.maxRssBytes)} memory`,
   ]
   return (

@@ -78,13 +78,13 @@ export function Node({ name }: { readonly name: string }) {
       )}
       <div class="columns">
         <div>
-          <Card title="Processors for builds">
+          <Card title="CPUs for builds">
             {cpus === 0 && node.policy === undefined ? (
               <Empty>This node runs no builds.</Empty>
             ) : (
               <>
                 <p class="amount">
-                  <Meter value={busy} max={cpus} label="Busy processors" /> {busy} of {cpus} busy
+                  <Meter value={busy} max={cpus} label="Busy CPUs" /> {busy} of {cpus} busy
                 </p>
                 <Slots node={node} cpus={cpus} />
                 {node.policy !== undefined && <p class="dim">{node.policy.reason}</p>}
@@ -121,7 +121,7 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
           isBusy={isBusy}
           onClick={() => void give('/api/nodes/undrain', { selector: name }, 'takes jobs again')}
         >
-          Let it take jobs
+          Undrain
         </Button>
       ) : (
         <>
@@ -156,7 +156,7 @@ function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number 
     give(
       '/api/nodes/slots',
       { selector: node.name, cpus: count },
-      count === null ? 'as the node says' : `${plural(count, 'processor')} for builds`,
+      count === null ? "the node's default" : `${plural(count, 'CPU')} for builds`,
     )
   return (
     <div class="slots">
@@ -166,7 +166,7 @@ function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number 
         max={most}
         value={wanted}
         disabled={isBusy}
-        aria-label="Processors for builds"
+        aria-label="CPUs for builds"
         onInput={(event) => setWanted(event.currentTarget.valueAsNumber)}
         onChange={(event) => void set(event.currentTarget.valueAsNumber)}
       />

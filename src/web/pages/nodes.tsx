@@ -34,12 +34,12 @@ const COLUMNS: readonly Column<Row>[] = [
     ),
   },
   {
-    title: 'Processors',
+    title: 'CPUs',
     cell: ({ node, cpus, busy }) =>
       !isGone(node.state) &&
       cpus > 0 && (
         <span class="amount">
-          <Meter value={busy} max={cpus} label="Busy processors" /> {busy}/{cpus}
+          <Meter value={busy} max={cpus} label="Busy CPUs" /> {busy}/{cpus}
         </span>
       ),
   },
@@ -117,7 +117,7 @@ export function Nodes({ query }: { readonly query: URLSearchParams }) {
       >
         <Table label="Nodes" rows={rows} columns={COLUMNS} keyOf={({ node }) => node.peerId} />
       </Card>
-      <Card title="Who is below whom">
+      <Card title="Topology">
         <TreeMap nodes={nodes} busy={top?.nodes ?? []} />
       </Card>
     </>

@@ -91,12 +91,12 @@ function Tiles({
   return (
     <ul class="tiles">
       <li>
-        <span>Processors busy</span>
+        <span>CPUs busy</span>
         <b>
           {cpus.busy}
           <small> of {cpus.total}</small>
         </b>
-        <Meter value={cpus.busy} max={cpus.total} label="Processors busy" />
+        <Meter value={cpus.busy} max={cpus.total} label="CPUs busy" />
       </li>
       <li>
         <span>Jobs running</span>
@@ -222,7 +222,7 @@ function Activity({
   const first = bars.reduce((ms, { fromMs }) => Math.min(ms, fromMs), Infinity)
   const minutes = chosen ?? (now() - first < 60_000 ? 1 : 5)
   const spans = (
-    <span class="choice" role="group" aria-label="Time that is shown">
+    <span class="choice" role="group" aria-label="Time range">
       {SPANS_MIN.map((span) => (
         <button
           key={span}
@@ -236,7 +236,7 @@ function Activity({
     </span>
   )
   return (
-    <Card title="What the machines do" aside={spans}>
+    <Card title="Machine activity" aside={spans}>
       <Stream
         label="Task stream"
         bars={bars}
@@ -328,7 +328,7 @@ export function Waiting({ waiting }: Pick<Top, 'waiting'>) {
 export function Users({ users }: Pick<Top, 'users'>) {
   const most = Math.max(1, ...users.map(({ runningCpus }) => runningCpus))
   return (
-    <Card title="Who uses it">
+    <Card title="Users">
       {users.length === 0 ? (
         <Empty>Nobody has built anything yet.</Empty>
       ) : (
@@ -338,9 +338,9 @@ export function Users({ users }: Pick<Top, 'users'>) {
             .map(({ user, runningCpus, usedCpuMs }) => (
               <li key={user}>
                 <Link to={`/requests?user=${encodeURIComponent(user)}`}>{user}</Link>
-                <Meter value={runningCpus} max={most} label={`Processors of ${user}`} />
+                <Meter value={runningCpus} max={most} label={`CPUs of ${user}`} />
                 <span>
-                  {runningCpus > 0 ? plural(runningCpus, 'processor') : 'nothing now'}
+                  {runningCpus > 0 ? plural(runningCpus, 'CPU') : 'nothing now'}
                   <small class="dim">, {formatDuration(usedCpuMs)} lately</small>
                 </span>
               </li>

@@ -126,7 +126,7 @@ function Compare({
   if (built === 0 || request.endedAt === null) return null
   if (earlier === undefined)
     return (
-      <Card title="Cached, and why not" aside={<span class="dim">{cachedText(request)}</span>}>
+      <Card title="Cache hits and misses" aside={<span class="dim">{cachedText(request)}</span>}>
         <Button onClick={() => void compare().catch(() => setEarlier({ graph: undefined }))}>
           Compare with the last request of this name
         </Button>
@@ -270,7 +270,7 @@ export function RequestBody({ request, jobs, notices, needs, children }: Request
       ))}
       {isActive && <Reasons jobs={jobs} />}
       {bars.length > 0 && (
-        <Card title="What ran when">
+        <Card title="Timeline">
           <Stream
             label={`Runs of ${request.name}`}
             bars={bars}
@@ -280,7 +280,7 @@ export function RequestBody({ request, jobs, notices, needs, children }: Request
       )}
       {path.length > 1 && <Path path={path} fromMs={fromMs} />}
       {jobs.length > 1 && needs.size > 0 && (
-        <Card title="Graph" aside={<span class="dim">what a job needs is left of it</span>}>
+        <Card title="Graph" aside={<span class="dim">a job's dependencies are to its left</span>}>
           <JobGraph jobs={jobs} needs={needs} critical={critical} />
         </Card>
       )}
@@ -374,7 +374,7 @@ function Path({ path, fromMs }: { readonly path: readonly Span[]; readonly fromM
   const shown = new Set(slowest.slice(0, PATH_SHOWN))
   return (
     <Card
-      title="What took its time"
+      title="Critical path"
       aside={
         <span class="dim">
           {plural(path.length, 'job')} one after the other: {formatDuration(spentMs)} of{' '}

@@ -25,12 +25,12 @@ interface Answers {
 
 /** Why bytes are where they are; what may go comes last. */
 const CLASSES = [
-  ['pinned', 'pinned by somebody'],
+  ['pinned', 'pinned'],
   ['leased', 'in use, or wanted by a request'],
   ['recent', 'used lately'],
-  ['idle', 'may go when room is needed'],
-  ['partial', 'on its way in'],
-  ['executables', 'copies that can be run'],
+  ['idle', 'evicted when space is needed'],
+  ['partial', 'incoming'],
+  ['executables', 'executable copies'],
   ['trash', 'about to be removed'],
 ] as const
 
@@ -54,7 +54,7 @@ export function Store() {
         <Meter
           value={space.usedBytes}
           max={space.quotaBytes ?? space.usedBytes + space.freeBytes}
-          label="Used of what the store may have"
+          label="Store usage"
         />
         <p>
           The disk has {formatSize(space.freeBytes)} left
@@ -79,7 +79,7 @@ export function Store() {
           })}
         </ol>
       </Card>
-      <Card title="Machines that keep outputs for others">
+      <Card title="Machines that store outputs for others">
         {stores.length === 0 ? (
           <Empty>None is known.</Empty>
         ) : (
@@ -95,12 +95,12 @@ export function Store() {
                 cell: ({ name }) => <Link to={`/nodes/${encodeURIComponent(name)}`}>{name}</Link>,
               },
               {
-                title: 'Room for builds',
+                title: 'Disk space for builds',
                 class: 'number',
                 cell: ({ capacity }) => capacity.diskBytes > 0 && formatSize(capacity.diskBytes),
               },
               {
-                title: 'Gives blobs at',
+                title: 'Serves blobs at',
                 class: 'wide',
                 cell: ({ http }) => http ?? 'dials out only',
               },
@@ -151,7 +151,7 @@ export function Store() {
       <Card title="Pins">
         {pins.length === 0 ? (
           <Empty>
-            Nobody has pinned anything here: <code>mesh pin CID</code>
+            Nothing is pinned here: <code>mesh pin CID</code>
           </Empty>
         ) : (
           <Table

@@ -70,7 +70,7 @@ export const Empty = ({ children }: With) => <p class="empty">{children}</p>
 
 export const Loading = () => (
   <p class="empty" role="status">
-    Asking the mesh…
+    Loading…
   </p>
 )
 

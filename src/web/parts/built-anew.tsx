@@ -20,7 +20,7 @@ export function BuiltAnew({ request, reasons }: BuiltAnewProps) {
     .toSorted(([, a], [, b]) => b.length - a.length)
     .slice(0, REASONS_SHOWN)
   return (
-    <Card title="Cached, and why not" aside={<span class="dim">{cachedText(request)}</span>}>
+    <Card title="Cache hits and misses" aside={<span class="dim">{cachedText(request)}</span>}>
       <ul class="reasons">
         {groups.map(([reason, built]) => (
           <li key={reason}>

@@ -32,7 +32,7 @@ export function JobGraph({ jobs, needs, critical }: GraphProps) {
         {...size}
         viewBox={`${-MARGIN} ${-MARGIN} ${size.width} ${size.height}`}
         role="group"
-        aria-label={`${plural(jobs.length, 'job')}; what a job needs is left of it`}
+        aria-label={`${plural(jobs.length, 'job')}; a job's dependencies are to its left`}
       >
         {edges.map(({ from, to, isCritical }) => {
           const [x1, y1] = [from.x + BOX.width, from.y + BOX.height / 2]

@@ -24,7 +24,7 @@ const LABELS_PX = 116
 const TICK_MS = 200
 const TABLE_ROWS = 50
 const KIND_TEXTS: Readonly<Record<Kind, string>> = {
-  fetch: 'fetches inputs',
+  fetch: 'downloads inputs',
   build: 'builds',
   upload: 'stores outputs',
   failed: 'failed',

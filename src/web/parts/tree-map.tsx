@@ -84,7 +84,7 @@ function Tile({
   const cpus = now?.cpus ?? node.capacity.cpus
   const busy = now?.busy ?? node.allocated.cpus
   const state = now?.state ?? node.state
-  const text = `${node.name}: ${state}, ${busy} of ${plural(cpus, 'processor')} busy`
+  const text = `${node.name}: ${state}, ${busy} of ${plural(cpus, 'CPU')} busy`
   return (
     <Link to={`/nodes/${encodeURIComponent(node.name)}`} class={`tile node-${state}`}>
       <i title={text}>

@@ -11,13 +11,13 @@ export const Role = z.enum(ROLES)
 export type Role = z.infer<typeof Role>
 
 export const ROLE_TEXTS: Readonly<Record<Role, string>> = {
-  root: 'answers for requests, and is a parent to others',
+  root: 'coordinates requests, and is a parent to others',
   relay: 'passes work on between its parent and the nodes below it',
   worker: 'builds',
   store: 'keeps blobs for others',
   mirror: 'gives blobs to readers elsewhere',
-  client: 'submits, and looks after its own requests',
-  operator: 'looks after the mesh: nodes, members, and requests of everybody',
+  client: 'submits, and manages its own requests',
+  operator: 'manages the mesh: nodes, members and all requests',
 }
 
 interface Operation {
@@ -42,25 +42,20 @@ const TABLE = {
     'client',
     'operator',
   ]),
-  readResults: row('read stored results, which name outputs and logs', [
+  readResults: row('read action cache entries, which name outputs and logs', [
     'root',
     'relay',
     'store',
     'mirror',
     'operator',
   ]),
-  answer: row('answer people over HTTPS, and pass on what they ask', [
+  answer: row('serve users over HTTPS, and forward their calls', [
     'root',
     'relay',
     'worker',
     'store',
   ]),
-  power: row('switch machines beside it, as the root wants it', [
-    'root',
-    'relay',
-    'worker',
-    'store',
-  ]),
+  power: row('power nearby machines on and off for the root', ['root', 'relay', 'worker', 'store']),
   // What people do, and nodes for them.
   look: row('see nodes, the queue, and why something waits', [
     'root',
@@ -80,12 +75,12 @@ const TABLE = {
   nameImages: row('give an image a new name', ['worker', 'client', 'operator']),
   replaceImages: row('replace or remove an image that somebody else named', ['operator']),
   drain: row('drain nodes', ['operator']),
-  slots: row('say how many processors nodes have for builds, and jobs of others', ['operator']),
+  slots: row("set the CPUs of nodes, and of other users' jobs", ['operator']),
   machines: row('add machines, and switch them on and off', ['operator']),
-  tend: row('free room on a node, pin blobs there, and try its mirrors', ['operator']),
+  tend: row('free space on a node, pin blobs there, and test its mirrors', ['operator']),
   members: row('make join tokens, see members, and revoke them', ['operator']),
   secrets: row('keep credentials for builds', ['operator']),
-  audit: row('read who did what', ['operator']),
+  audit: row('read the audit log', ['operator']),
 } as const
 
 export type OperationName = keyof typeof TABLE

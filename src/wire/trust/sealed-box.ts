@@ -55,7 +55,7 @@ export function unseal(box: Uint8Array, { publicKey, privateKey }: BoxKeys): Uin
       decipher.final(),
     ])
   } catch (error) {
-    throw new MeshError('MESH0210', 'sealed bytes cannot be opened', { cause: error })
+    throw new MeshError('MESH0210', 'the encrypted bytes cannot be decrypted', { cause: error })
   }
 }
 

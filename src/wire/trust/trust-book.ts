@@ -232,7 +232,7 @@ export class TrustBook {
     if (until === undefined || nowWallMs > until + SKEW_MS)
       throw new MeshError(
         'MESH0114',
-        `the certificate of ${name} is from an authority that does not sign for this mesh ${until === undefined ? '' : 'any more'}`.trimEnd(),
+        `the certificate of ${name} is from a CA key that does not sign for this mesh ${until === undefined ? '' : 'any more'}`.trimEnd(),
       )
     if (nowWallMs > notAfterWallMs + SKEW_MS)
       throw new MeshError(

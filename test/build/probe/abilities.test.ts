@@ -76,7 +76,7 @@ test('cgroups: none, and controllers that groups are not given', async () => {
   assert.equal(found.version, 'v2')
   assert.deepEqual(found.controllers.memory, {
     ok: false,
-    why: 'v2: groups here have no memory.max',
+    why: 'v2: cgroups here have no memory.max',
   })
   assert.deepEqual(await readdir(join(v2.path, 'sys/fs/cgroup/user.slice')), ['mesh'])
 })
@@ -98,9 +98,9 @@ test('cgroups: a container that sees less than its own path; both versions side 
   })
   const { version, controllers } = await probeCgroups(root.path)
   assert.equal(version, 'both')
-  assert.equal(controllers.memory.why, 'v1: groups here have no memory.limit_in_bytes')
-  assert.equal(controllers.cpu.why, 'v1: groups here have no cpu.cfs_quota_us')
-  assert.equal(controllers.pids.why, 'v2: groups here have no pids.max')
+  assert.equal(controllers.memory.why, 'v1: cgroups here have no memory.limit_in_bytes')
+  assert.equal(controllers.cpu.why, 'v1: cgroups here have no cpu.cfs_quota_us')
+  assert.equal(controllers.pids.why, 'v2: cgroups here have no pids.max')
 })
 
 test('cgroups: of this machine, and no group is left', async () => {

@@ -12,11 +12,11 @@ interface Case {
   readonly memory: readonly [number, string]
 }
 
-const ALL_CPUS = [availableParallelism(), 'processors that this process may run on'] as const
+const ALL_CPUS = [availableParallelism(), 'CPUs that this process may run on'] as const
 const ALL_MEMORY = [totalmem(), 'memory of the machine'] as const
 
 const CASES: readonly Case[] = [
-  { what: 'no control groups', files: {}, cpus: ALL_CPUS, memory: ALL_MEMORY },
+  { what: 'no cgroups', files: {}, cpus: ALL_CPUS, memory: ALL_MEMORY },
   {
     what: 'version 2: the tightest of the groups above counts',
     files: {

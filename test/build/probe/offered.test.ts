@@ -132,7 +132,7 @@ test('offered: names of its own everywhere; names of the probes only where they 
   assert.equal(features(without)['x86_64-linux namespace'], 'native')
   assert.deepEqual(without.notices, [
     `worker.features has kvm, which does not work here: ${why}`,
-    'worker.features has secure, which does not work here: the sandbox here lacks some of the walls',
+    'worker.features has secure, which does not work here: the sandbox here provides only partial isolation',
   ])
 })
 

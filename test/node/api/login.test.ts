@@ -302,7 +302,7 @@ test('login: mesh shell says that it takes a daemon on this machine', async (t) 
   await mesh(env, 'login', await tokenFrom(t, root, ['client']), '--name', 'ann')
   await assert.rejects(mesh(env, 'shell', 'r-k3m9/hello', '--', 'true'), {
     code: 'MESH0603',
-    message: /takes a daemon there; the node that was asked is elsewhere$/,
+    message: /needs a local daemon; the selected node is remote$/,
   })
 })
 

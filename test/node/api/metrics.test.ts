@@ -12,8 +12,8 @@ const SOURCE: MetricsSource = {
   totals: () => undefined,
   tally: () => new JobTally(),
   waiting: () => [
-    { class: 'busy', text: 'waiting for room: 1 cpu', count: 3, oldestMs: 2_500 },
-    { class: 'busy', text: 'waiting for room: 2 cpus', count: 4, oldestMs: 1_000 },
+    { class: 'busy', text: 'waiting for free capacity: 1 cpu', count: 3, oldestMs: 2_500 },
+    { class: 'busy', text: 'waiting for free capacity: 2 cpus', count: 4, oldestMs: 1_000 },
   ],
   traces: () => undefined,
   store: () => ({ count: 1, bytes: 2, diskFreeBytes: 9 }),

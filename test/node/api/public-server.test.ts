@@ -228,8 +228,8 @@ test('public-server: a token that does not count is refused with the reason', as
   const cases: [string, How, RegExp][] = [
     ['none', { token: () => '' }, /show a token/],
     ['nonsense', { token: () => 'abc' }, /token/],
-    ['ended', { token: () => mint({ ms: -6 * 60_000 }) }, /the token ended at 20\d\d-/],
-    ['of another owner', { token: () => mint({ by: CLIENT }) }, /the token is from 12D3KooW/],
+    ['ended', { token: () => mint({ ms: -6 * 60_000 }) }, /the token expired at 20\d\d-/],
+    ['of another coordinator', { token: () => mint({ by: CLIENT }) }, /the token is from 12D3KooW/],
     ['of another node', { own: OTHER_TLS }, /is for 12D3KooW\w+, who has another certificate/],
     [
       'changed',
@@ -262,7 +262,7 @@ test('public-server: a node that has just started lets others wait until it know
 
   Object.assign(state, { issuer: undefined, first: new Promise(() => undefined) })
   const refused = assert.rejects(fetchAll(peer(t, port), ref), {
-    message: /does not know yet whose tokens count/,
+    message: /does not know the token issuer yet/,
   })
   // A source tries once more, with another token.
   for (let asked = 0; asked < 2; asked++) {
@@ -292,7 +292,7 @@ test('public-server: each role reads what it may of blobs and stored results', a
       if (status === 403)
         assert.equal(
           text,
-          `${CLIENT.peerId} may not read stored results, which name outputs and logs: its roles are ${role}\n`,
+          `${CLIENT.peerId} may not read action cache entries, which name outputs and logs: its roles are ${role}\n`,
         )
     }
 })
@@ -339,7 +339,7 @@ test('http-source: a refused token is replaced once, also for a batch', async (t
   })
   await assert.rejects(fetchAll(failing, ref), {
     reason: 'failed',
-    message: /^answered 401: the token ended at .*; no token for it: the root is away$/,
+    message: /^answered 401: the token expired at .*; no token for it: the root is away$/,
   })
 })
 

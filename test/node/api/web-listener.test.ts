@@ -320,7 +320,7 @@ test('web-door: a pass asks in the name of who made it, until it ends', async (t
     tags: ['arm-lab', 'release'],
   })
   port.clock.step(HOUR_MS + 5 * MINUTE_MS + 1)
-  assert.throws(asker, { code: 'MESH0603', message: 'what ann signed is out of date' })
+  assert.throws(asker, { code: 'MESH0603', message: 'the signature of ann has expired' })
   assert.throws(
     () => port.access.askerOf({ headers: { authorization: 'x'.repeat(9_000) } }, SUBJECT, 'order'),
     { code: 'MESH0603', message: 'the header authorization is too long' },

@@ -33,7 +33,7 @@ test('askers: who has asked for too much is told when to ask again, by whatever 
   await ask('mallory/local', 750)
   await assert.rejects(
     ask('mallory/shared', 1),
-    refusal('ask again in 5 s', /^the questions of mallory take too much time$/),
+    refusal('ask again in 5 s', /^the queries of mallory take too much time$/),
   )
   await ask('mallory-2', 1)
   clock.step(5_000)

@@ -282,7 +282,7 @@ test('lever-api: top tells what runs, why the rest waits, and how often things s
   assert.deepEqual(
     top.waiting.map(({ class: wait, text, count }) => [wait, text, count]),
     [
-      ['busy', 'waiting for room: x86_64-linux, 4 cpus', 2],
+      ['busy', 'waiting for free capacity: x86_64-linux, 4 cpus', 2],
       ['held', 'held by ann: later', 1],
       ['inputs', 'waiting for other jobs', 1],
     ],

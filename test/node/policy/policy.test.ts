@@ -118,7 +118,7 @@ test('policy: where nothing tells whether somebody is there, that is said and no
   assert.deepEqual([cpus, cause], [2, 'unknown'])
   assert.match(reason, /no logind; no console/)
   const first = new Looked(settings()).see({ presence: { kind: 'unknown' } })
-  assert.equal(first.reason, 'whether somebody is there is being looked at')
+  assert.equal(first.reason, 'checking for an interactive user')
 })
 
 test('policy: a machine that is busy with other things is the owner’s until it was quiet for a minute', () => {
@@ -154,7 +154,7 @@ test('policy: proportional gives what others leave, less at once and more after 
   assert.ok(later.cpus <= 10, `down to ${later.cpus} after 4 s`)
   const settled = looked.see({ foreignCpus: 10 }, 30_000)
   assert.deepEqual([settled.cpus, settled.cause], [6, 'share'])
-  assert.equal(settled.reason, 'what others leave (they use 10.0 cpus)')
+  assert.equal(settled.reason, 'CPUs not used by other processes (they use 10.0 cpus)')
   assert.ok(looked.see({}, 2000).cpus < 16, 'not at once')
   assert.equal(looked.see({}, 60_000).cpus, 16)
   assert.equal(looked.see({ foreignCpus: 16 }, 60_000).cpus, 2, 'the least')

@@ -12,7 +12,7 @@ class Machine {
     cpus: 8,
     memoryBytes: 1024,
     cause: 'all',
-    reason: 'nobody is there',
+    reason: 'no interactive user',
   }
   readonly takers = new TakerPool(8)
   /** As the worker was told last. */
@@ -72,7 +72,7 @@ test('slots: a build beside the mesh takes its processors from both the offer an
   assert.deepEqual(machine.takers.pids, [77])
   assert.deepEqual(
     [machine.slots.note.cpus, machine.slots.note.reason],
-    [2, 'nobody is there; builds beside the mesh have 6'],
+    [2, 'no interactive user; builds beside the mesh have 6'],
   )
 })
 

@@ -109,7 +109,7 @@ test(
     // Its certificate is its own: the fingerprint is told, and nothing else is sent.
     const unknown = await run(`redfish:${bmc.origin}`, 'status')
     assert.equal(unknown.isDone, false)
-    assert.match(unknown.note, /no authority vouches for the certificate/)
+    assert.match(unknown.note, /no trusted CA has signed the certificate/)
     const other = await run(`redfish:${bmc.origin}#${'0'.repeat(64)}`, 'status')
     assert.match(other.note, /showed another certificate/)
     const stranger = { machine: { name: 'ci-a', power: bmc.power, user: 'eve' } }
@@ -176,7 +176,7 @@ test(
 )
 
 test(
-  'power: ipmitool switches a machine, with the password in no list of processes',
+  'power: ipmitool switches a machine, with the password in no process list',
   { skip: lacks('ipmi_sim', 'ipmitool') },
   async (t) => {
     const { directory, run } = beside(t)

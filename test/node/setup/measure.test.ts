@@ -52,7 +52,7 @@ test('measure: all of this machine, with nothing left behind', { timeout: 60_000
 })
 
 test('measure: ended at any step, nothing is left behind', { timeout: 60_000 }, async () => {
-  for (const at of ['what others use', 'the disk']) {
+  for (const at of ['the load', 'the disk']) {
     using place = emptyDirectory()
     const ending = new AbortController()
     const reason = new Error('enough')

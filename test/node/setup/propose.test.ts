@@ -74,7 +74,7 @@ const ROWS: readonly Row[] = [
       'needs.cpus': 8,
       'needs.memory': '16 GiB',
     },
-    reasons: { 'worker.cpus': /of 64 processors: with 2 GiB each, 30\.1 GiB feed no more/ },
+    reasons: { 'worker.cpus': /of 64 CPUs: with 2 GiB each, 30\.1 GiB is not enough for more/ },
   },
   {
     name: 'the same for C',
@@ -150,20 +150,20 @@ const ROWS: readonly Row[] = [
     }),
     answers: JOIN,
     values: { 'node.roles': ['worker'], 'store.quota': '1216 MiB', 'store.free': '1.5 GiB' },
-    reasons: { 'store.free': /with the usual 2 GiB/, 'node.roles': /too little room/ },
+    reasons: { 'store.free': /with the usual 2 GiB/, 'node.roles': /too little space/ },
   },
   {
     name: 'no namespaces',
     machine: machine({ walls: { method: 'none', reasons: ['helper: EPERM', 'unshare: EPERM'] } }),
     values: { 'worker.isolation': 'auto' },
-    reasons: { 'worker.isolation': /only unsealed builds.*unshare: EPERM/ },
+    reasons: { 'worker.isolation': /only non-hermetic builds.*unshare: EPERM/ },
   },
   {
     name: 'a server that does other things',
     machine: machine(),
     measured: measured(8, { busyCpus: 3 }),
     values: { 'worker.policy': 'proportional' },
-    reasons: { 'worker.policy': /others used 3 of 8 processors/ },
+    reasons: { 'worker.policy': /others used 3 of 8 CPUs/ },
   },
   {
     name: 'no worker',

@@ -87,10 +87,13 @@ test('principals: a signature is good for one question, and an order is obeyed o
   const proof = sign()
   assert.throws(
     () => root.judge({ proof }, OTHER),
-    denied('ann/local has signed another question than this one'),
+    denied('the signature of ann/local is for a different call'),
   )
   root.judge({ proof })
-  assert.throws(() => root.judge({ proof }), denied('this order of ann/local was obeyed before'))
+  assert.throws(
+    () => root.judge({ proof }),
+    denied('this command of ann/local was already executed'),
+  )
   // Said twice it is two orders; questions and submissions may be repeated.
   root.judge({ proof: sign() })
   root.judge({ proof }, SUBJECT, 'submission')
@@ -102,9 +105,12 @@ test('principals: a signature ends, and what was obeyed is remembered until then
   const proof = ann.principals.prove({ principal: ann.principals.local }, SUBJECT)
   root.judge({ proof })
   root.clock.step(CALL_MS + SKEW_MS)
-  assert.throws(() => root.judge({ proof }), denied('this order of ann/local was obeyed before'))
+  assert.throws(
+    () => root.judge({ proof }),
+    denied('this command of ann/local was already executed'),
+  )
   root.clock.step(1)
-  assert.throws(() => root.judge({ proof }), denied('what ann/local signed is out of date'))
+  assert.throws(() => root.judge({ proof }), denied('the signature of ann/local has expired'))
 })
 
 test('principals: nobody asks in the name of another member', () => {
@@ -156,10 +162,10 @@ test('principals: a pass is good for everything, one for questions for those alo
   for (const purpose of ['order', 'submission'] as const)
     assert.throws(
       () => root.judge({ proof: questions }, SUBJECT, purpose),
-      denied('ann/local has signed another question than this one'),
+      denied('the signature of ann/local is for a different call'),
     )
   root.clock.step(30 * 60_000 + SKEW_MS + 1)
-  assert.throws(() => root.judge({ proof: pass }), denied('what ann/local signed is out of date'))
+  assert.throws(() => root.judge({ proof: pass }), denied('the signature of ann/local has expired'))
 })
 
 test('principals: a node without a certificate may do what the child may that lets it in', () => {
@@ -197,14 +203,14 @@ test('principals: who hides its certificate below a relay gets no more than it h
   const asked = { proof: passOn(), via: RELAY.peerId }
   assert.deepEqual(root.judge(asked), { user: 'ci/w1/w1/local', roles: ['worker'], tags: [] })
   // It is the same order still.
-  assert.throws(() => root.judge({ proof: passOn(), via: RELAY.peerId }), /was obeyed before$/)
+  assert.throws(() => root.judge({ proof: passOn(), via: RELAY.peerId }), /was already executed$/)
   // Who shows one speaks for itself.
   const shown = memberOf().principals.prove({ principal: memberOf().principals.local }, SUBJECT)
   assert.equal(relay.principals.prove({ proof: shown, via: MEMBER.peerId }, SUBJECT), shown)
 })
 
 test('principals: a question that nobody signed is refused', () => {
-  assert.throws(() => rootOf().judge({}), denied('nobody has signed this question'))
+  assert.throws(() => rootOf().judge({}), denied('the call is not signed'))
 })
 
 test('log-tickets: who answers for a job lets others read one log, for a quarter of an hour', () => {

@@ -291,7 +291,7 @@ test('authority: what was exported is the same mesh on another machine', async (
   assert.deepEqual(await readFile(join(there, kept)), before)
   assert.deepEqual(await readAuthority(there), await readAuthority(identity))
   for (const [text, message] of [
-    ['x', /^an exported authority begins with mesh-authority-1:$/],
+    ['x', /^an exported CA key begins with mesh-authority-1:$/],
     [exported.slice(0, 60), /^the exported authority/],
   ] as const)
     await assert.rejects(importAuthority(there, text, stay), { code: 'MESH0210', message })
@@ -308,7 +308,7 @@ test('authority: a damaged key, and one that others may read, stop the root', as
   await writeFile(path, (await readFile(path)).subarray(1))
   await assert.rejects(rootOf({ directory: root.directory }), {
     code: 'MESH0104',
-    message: 'the key of the authority of this mesh is damaged',
+    message: 'the CA key of this mesh is damaged',
     where: path,
     hints: ['restore it: mesh-node authority import < FILE'],
   })
@@ -330,7 +330,7 @@ test('authority: what was exported takes the place of no key that came after it'
   await importAuthority(identity, second, stay)
   const refused = {
     code: 'MESH0604',
-    message: 'the authority was replaced after this was exported',
+    message: 'the CA key was replaced after this was exported',
     hints: ['the key that signs now is there: mesh-node authority export'],
   }
   await assert.rejects(importAuthority(identity, first, stay), refused)

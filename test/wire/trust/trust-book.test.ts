@@ -164,12 +164,11 @@ test('trust-book: certificates of a replaced authority count until its time is o
   assert.deepEqual(judge(book, old, endMs).name, 'arm-1')
   assert.throws(() => judge(book, old, endMs + 1), {
     code: 'MESH0114',
-    message:
-      'the certificate of arm-1 is from an authority that does not sign for this mesh any more',
+    message: 'the certificate of arm-1 is from a CA key that does not sign for this mesh any more',
   })
   assert.throws(() => judge(book, certify({}, THIRD)), {
     code: 'MESH0114',
-    message: 'the certificate of arm-1 is from an authority that does not sign for this mesh',
+    message: 'the certificate of arm-1 is from a CA key that does not sign for this mesh',
   })
 })
 

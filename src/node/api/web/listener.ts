@@ -127,9 +127,9 @@ export class WebListener {
   }
 
   async #greet(request: IncomingMessage, response: ServerResponse): Promise<void> {
-    if (request.method !== 'POST') throw new MeshError('MESH0601', 'a greeting is a POST')
+    if (request.method !== 'POST') throw new MeshError('MESH0601', 'the handshake must be a POST')
     if (!(request.socket instanceof TLSSocket))
-      throw new MeshError('MESH0603', 'greetings are answered over https alone')
+      throw new MeshError('MESH0603', 'the handshake requires https')
     const { doorkeeper, server, signer } = this.#deps
     const question = await this.#body(request, WEB_GREETING_BYTES_MAX)
     const { words, speaker } = hearGreeting(question, server)

@@ -33,7 +33,7 @@ export class AuditedOrders {
     if (did === undefined) return work()
     const deed = { by: byOf(call), did, to, note: isSecret === true ? '' : call.body }
     const member = memberOf(deed.by)
-    checkWait(this.#orders.take(member, nowMs), `${member} gives too many orders`)
+    checkWait(this.#orders.take(member, nowMs), `${member} sends too many commands`)
     return withRefusals(this.#log, deed, async () => {
       const result = await work()
       await this.#log.add(deed)

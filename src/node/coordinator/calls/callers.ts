@@ -30,7 +30,7 @@ export class Callers {
   /** The rest of this turn of the event loop is for this question. Throws MESH0605 where there were too many. */
   begin({ user }: Asking): void {
     const member = memberOf(user)
-    checkWait(this.#time.waitMs(member), `the questions of ${member} take too much time`)
+    checkWait(this.#time.waitMs(member), `the queries of ${member} take too much time`)
     this.#time.begin(member)
   }
 

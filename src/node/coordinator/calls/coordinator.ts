@@ -177,6 +177,6 @@ function nextHop(hops: number): number {
   if (hops < HOPS_MAX) return hops + 1
   throw new MeshError(
     'MESH0505',
-    `a question went through ${HOPS_MAX} nodes without reaching a root: do two of them name each other as parents?`,
+    `a query went through ${HOPS_MAX} nodes without reaching a root: do two of them name each other as parents?`,
   )
 }

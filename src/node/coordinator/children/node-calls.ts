@@ -82,7 +82,7 @@ export class NodeCalls {
   async check(peerId: string, entries: readonly Entry[], signal: AbortSignal): Promise<Checked> {
     if (this.#isSelf(peerId)) return checkBlobs(this.#deps.store, entries, signal)
     if (!this.#mayKnow(peerId, FEATURE_KEEP))
-      throw new MeshError('MESH0604', 'the node does not know that question')
+      throw new MeshError('MESH0604', 'the node does not support that call')
     const call: Call = { method: 'check', entries: [...entries] }
     return (await this.#deps.children().call(peerId, call, Checked, signal)) ?? { held: [] }
   }

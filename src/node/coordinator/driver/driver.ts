@@ -428,7 +428,7 @@ export class Driver {
         results.push(result)
         taken.push(signed)
       } catch (error) {
-        this.#deps.log.warn({ err: error }, 'a result of another owner was refused')
+        this.#deps.log.warn({ err: error }, 'a result of another coordinator was refused')
       }
     }
     if (results.length > 0) this.apply({ type: 'found', results })
@@ -492,7 +492,7 @@ export class Driver {
       }
     } catch (error) {
       // A cache that cannot be read is an empty one: the job is built.
-      this.#deps.log.warn({ err: error, job }, 'stored results could not be read')
+      this.#deps.log.warn({ err: error, job }, 'the action cache could not be read')
     }
     if (results.length === 0) results.push(...(await this.#lookUpAbove(key)))
     // The lookups of a request end together. The first one hands all of them to the scheduler.

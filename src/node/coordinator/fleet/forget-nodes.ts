@@ -36,7 +36,7 @@ export async function forgetNodes(
     throw new MeshError('MESH0604', `${name} is connected, and would be listed again at once`, {
       hints: [
         `let it finish and take nothing new: mesh drain ${name}`,
-        `cut it off: mesh nodes revoke ${name}`,
+        `revoke it: mesh nodes revoke ${name}`,
       ],
     })
   await owner.applyDurably({ type: 'forget', peerIds: away.map(({ peerId }) => peerId) })

@@ -59,7 +59,7 @@ export class ImageApi {
       )
     if (before === undefined && images.size >= IMAGES_MAX)
       throw new MeshError('MESH0211', `${IMAGES_MAX} images have names, and that is the limit`, {
-        hints: ['see them: mesh image ls', 'take a name away: mesh image rm NAME'],
+        hints: ['see them: mesh image ls', 'remove a name: mesh image rm NAME'],
       })
     const isSame =
       before?.digest === order.digest &&

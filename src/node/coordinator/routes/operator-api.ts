@@ -214,7 +214,7 @@ function checkRetry(step: Step, rebind: boolean): void {
   throw new MeshError('MESH0604', `${derivation.name} (${step.id}) is ${phase}: nothing to retry`, {
     hints: [
       'build it with other userlands: mesh retry --rebind',
-      'build it anew: mesh submit FILE',
+      'submit it again: mesh submit FILE',
     ],
   })
 }

@@ -35,7 +35,7 @@ export class SlotsApi {
     else if (!slots.has(selector) && slots.size >= SLOT_ORDERS_MAX)
       throw new MeshError(
         'MESH0211',
-        `the processors of nodes are set ${SLOT_ORDERS_MAX} times, and that is the limit`,
+        `the CPUs of nodes are set ${SLOT_ORDERS_MAX} times, and that is the limit`,
         { hints: ['see them: mesh slots', 'end one: mesh slots SELECTOR auto'] },
       )
     await this.#owner.applyDurably({
@@ -76,7 +76,7 @@ export class SlotsApi {
       const { name } = node.record
       throw new MeshError(
         'MESH0604',
-        `no processors are set for "${selector}" itself; those of ${name === selector ? 'that node' : name} are by "${other.selector}"`,
+        `no CPUs are set for "${selector}" itself; those of ${name === selector ? 'that node' : name} are by "${other.selector}"`,
         { hints: [`mesh slots '${other.selector}' auto`] },
       )
     }

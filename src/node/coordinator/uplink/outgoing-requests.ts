@@ -214,7 +214,7 @@ export class OutgoingRequests implements AsyncDisposable {
       } catch (error) {
         // The owner has looked at it and does not want it; asked again it would say the same.
         if (!isRefusal(error)) throw error
-        log.warn({ err: error, request: request.id }, 'request was refused by its owner')
+        log.warn({ err: error, request: request.id }, 'request was refused by its coordinator')
         this.#refused.set(request.id, error)
         forgetOldest(this.#refused, ENDED_MAX)
       }
@@ -230,7 +230,7 @@ export class OutgoingRequests implements AsyncDisposable {
       if (!answersFor(request)) continue
       await local.submit(request)
       await outbox.remove(request.id)
-      log.info({ request: request.id }, 'no parent is reached: this node answers for it')
+      log.info({ request: request.id }, 'no parent is reachable: this node coordinates it')
     }
   }
 }

@@ -20,7 +20,7 @@ const REPLACED_OVERLAP_MS = 3600_000
 export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
   {
     name: 'authority export',
-    help: 'the key that signs for the mesh, for a safe place',
+    help: 'print the CA key of the mesh, for a backup',
     reads: 'the configuration',
     async run({ config }, { out, err }) {
       out(`${await exportAuthority(identityDirectory(config.data))}\n`)
@@ -30,19 +30,19 @@ export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
   },
   {
     name: 'authority import',
-    help: 'take that key back, from stdin, at a new root, best before its first start',
+    help: 'restore it from stdin on a new root, best before its first start',
     reads: 'the configuration',
     run: takeKey,
   },
   {
     name: 'authority rotate',
-    help: 'another key takes over; certificates of the old one count until they end',
+    help: 'switch to a new CA key; old certificates stay valid until they expire',
     reads: 'the configuration',
     run: (configured, system) => rotate(configured, system, configured.config.trust.certificateMs),
   },
   {
     name: 'authority replace',
-    help: 'the same within an hour, where somebody may have the old key',
+    help: 'the same within an hour, if the old key may be compromised',
     reads: 'the configuration',
     run: (configured, system) => rotate(configured, system, REPLACED_OVERLAP_MS),
   },
@@ -87,8 +87,8 @@ async function rotate(
   const { mesh } = await rotateAuthority({ random }, directory, { wallMs, overlapMs })
   err(
     [
-      `another key signs for the mesh ${shortId(mesh)}: export it, what was exported before is of no use`,
-      `members get new certificates by themselves; who is away for ${formatDuration(overlapMs)} joins again`,
+      `another key signs for the mesh ${shortId(mesh)}: export it, since earlier exports are obsolete`,
+      `members renew their certificates automatically; one that is offline for ${formatDuration(overlapMs)} must join again`,
       '',
     ].join('\n'),
   )

@@ -14,7 +14,7 @@ import { shownConfig } from './shown-config.ts'
 export const COMMANDS: readonly NodeCommand[] = [
   {
     name: 'run',
-    help: 'run the node (what is done without a command)',
+    help: 'run the node (the default command)',
     reads: 'the configuration',
     run: runDaemon,
   },
@@ -39,7 +39,7 @@ export const COMMANDS: readonly NodeCommand[] = [
   },
   {
     name: 'reload',
-    help: 'let the running node read the configuration again (SIGHUP)',
+    help: 'make the running node reload its configuration (SIGHUP)',
     reads: 'the configuration',
     async run({ config }, { clock, out }) {
       out(await askReload(clock, config.data))

@@ -22,7 +22,9 @@ export function machineToml({ facts, declared, custom, offered }: Guess): string
     ),
     line(
       `isolation = "${sandbox.method === 'none' ? 'host' : 'auto'}"`,
-      sandbox.method === 'none' ? 'no sandbox works here' : `sealed by ${sandbox.method}`,
+      sandbox.method === 'none'
+        ? 'no sandbox works here'
+        : `hermetic builds with ${sandbox.method}`,
     ),
     ...(offered.systems.length === 0
       ? []

@@ -31,7 +31,7 @@ export function machineText({ facts, custom, offered }: Guess): string {
           `probed: ${disk.how}`,
         ],
         [
-          'processor',
+          'CPU',
           facts.cpuModel.value || 'unknown',
           `probed: ${facts.cpuModel.how}, ${plural(facts.cpuFlags.value.length, 'flag')}`,
         ],
@@ -60,7 +60,7 @@ export function machineText({ facts, custom, offered }: Guess): string {
         [
           'sandbox',
           sandbox.method === 'none' ? 'no' : sandbox.method,
-          sandbox.reasons.join('; ') || 'the strongest that there is',
+          sandbox.reasons.join('; ') || 'the strongest available',
         ],
         ...facts.engines.map((engine) => able(engine.name, engine, engine.version)),
       ],

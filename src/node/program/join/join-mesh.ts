@@ -74,7 +74,7 @@ function withAdvice(error: unknown, { places }: JoinToken): unknown {
   const { code, message, where, hints } = error
   const advice = places.every(([host]) => isLoopback(host))
     ? 'only the machine of the root can use this token: for others start the root with --listen :7421 --http :7420, and make another token there'
-    : 'look whether the root runs (mesh status there), and whether a firewall lets its port through'
+    : 'check that the root is running (mesh status there), and whether a firewall lets its port through'
   return new MeshError(code, message, {
     ...(where === undefined ? {} : { where }),
     hints: [...hints, advice],
@@ -110,7 +110,7 @@ class Joiner implements Greeter {
         {
           where: address,
           hints: [
-            'wrong address, a root that was installed anew, or somebody in between; nothing secret was sent',
+            'wrong address, a reinstalled root, or an intercepted connection; nothing secret was sent',
             'make a new token there: mesh token create',
           ],
         },

@@ -28,12 +28,12 @@ export function calibrationText(
 
 export function machineLines({ machine, measured }: Findings): string[] {
   return [
-    ...line('processors', processorText(machine, measured)),
+    ...line('CPUs', processorText(machine, measured)),
     ...line('memory', `${formatSize(machine.memoryBytes)}${bracket(machine.memoryLimit)}`),
     ...line('disk', diskText(machine, measured)),
     ...line('builds', startText(machine, measured)),
     ...line('systems', machine.systems.join(', ')),
-    ...(machine.ownerSigns.length === 0 ? [] : line('its owner', machine.ownerSigns.join('; '))),
+    ...(machine.ownerSigns.length === 0 ? [] : line('workstation', machine.ownerSigns.join('; '))),
   ]
 }
 

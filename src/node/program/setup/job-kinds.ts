@@ -33,7 +33,7 @@ export const JOB_KINDS: Readonly<Record<JobKindName, JobKind>> = {
     text: 'Java, Kotlin, Scala, JavaScript',
     cpusPerJob: 4,
     memoryPerCpuBytes: 1024 * MIB,
-    why: 'a virtual machine takes 2 to 4 GiB and uses about four processors',
+    why: 'a virtual machine takes 2 to 4 GiB and uses about four CPUs',
   },
   mixed: {
     text: 'some of everything',

@@ -22,7 +22,7 @@ export class ForeignCpu {
     const text = this.#files.read('proc/stat')
     const busy = busyTicksOf(text)
     if (text === undefined || busy === undefined) {
-      missing.push('use of processors: /proc/stat cannot be read')
+      missing.push('CPU usage: /proc/stat cannot be read')
       return { cpus: undefined, foreignCpus: undefined }
     }
     const before = this.#before

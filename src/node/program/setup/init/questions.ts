@@ -66,9 +66,9 @@ const askRoles: MakeQuestion = (draft) => {
   return {
     title: 'What should it do?',
     choices: [
-      'root     answer for requests and plan them',
+      'root     coordinate requests and schedule their jobs',
       'worker   build',
-      'store    keep blobs, and give them to others',
+      'store    store blobs and serve them to other nodes',
       `any of ${ROLES.join(', ')}`,
     ],
     ...proposed(draft, 'node.roles'),
@@ -90,7 +90,7 @@ const askJobs =
       title: 'What will it build mostly?',
       choices: JOB_KIND_NAMES.map((name) => `${name.padEnd(9)}${JOB_KINDS[name].text}`),
       proposed: draft.jobs,
-      reason: 'a safe choice; it decides how many processors the memory can feed',
+      reason: 'a safe choice; it sets how much memory each CPU needs',
       take(answer) {
         return isJobKind(answer)
           ? { ...draft, jobs: answer }
@@ -104,13 +104,13 @@ const askBuilds: MakeQuestion = (draft) => {
   const policy = proposed(draft, 'worker.policy')
   const cpus = proposed(draft, 'worker.cpus')
   return {
-    title: 'When may builds run, and on how many processors?',
+    title: 'When may builds run, and on how many CPUs?',
     choices: [
       'dedicated     always',
-      'proportional  on what others leave',
+      'proportional  on the CPUs that other processes leave idle',
       'when-idle     on all when nobody is at the machine, else on a few',
       'disabled      not now',
-      `a number of processors, up to ${draft.findings.machine.cpus}, or both: when-idle 1`,
+      `a number of CPUs, up to ${draft.findings.machine.cpus}, or both: when-idle 1`,
     ],
     proposed: `${policy.proposed} ${cpus.proposed}`,
     reason: `${policy.reason}; ${cpus.reason}`,
@@ -142,7 +142,7 @@ const askStore: MakeQuestion = (draft, places) => {
     title: 'How big may its store become, and where is it?',
     choices: [
       'SIZE     such as "50 GiB", or none for no limit but the free disk',
-      'PATH     a directory for all that the node keeps',
+      'PATH     the data directory of the node',
       'or both: 50 GiB at /srv/mesh',
     ],
     proposed: `${quota.proposed} at ${places.data}`,

@@ -52,13 +52,13 @@ export async function takeMeasurements(
       home,
       machineRoot,
     })
-    onStep('what others use of it')
+    onStep('the load of other processes')
     const busyCpus = await measureBusyCpus({ clock }, { cpus: machine.cpus, signal })
-    onStep('one processor')
+    onStep('one CPU')
     const speed = await measureSpeed()
     const scaling = await measureScaling(machine.cpus, {
       signal,
-      onRound: (threads) => onStep(`${plural(threads, 'processor')} at once`),
+      onRound: (threads) => onStep(`${plural(threads, 'CPU')} at once`),
     })
     onStep('the disk')
     const files = join(scratch, 'files')

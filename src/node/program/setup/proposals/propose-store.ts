@@ -45,7 +45,7 @@ export function proposeStore({ disk, ownerSigns }: Machine): Proposal[] {
       : {
           setting: 'store.quota',
           value: roundSize(above * (hasOwner ? OWNER_PART : SHARED_PART)),
-          reason: `${free}; ${hasOwner ? 'most of it stays for the owner' : 'the rest stays for what shares the disk'}`,
+          reason: `${free}; ${hasOwner ? 'most of it is left for the workstation user' : 'the rest stays for what shares the disk'}`,
         },
     floor === usual
       ? {
@@ -59,7 +59,7 @@ export function proposeStore({ disk, ownerSigns }: Machine): Proposal[] {
           reason:
             floor < wanted
               ? `${free}: with the usual ${formatSize(wanted)} the node would take no jobs`
-              : "the owner's own files grow, too",
+              : "the workstation user's files also grow",
         },
   ]
 }

@@ -64,7 +64,7 @@ function proposeMemory(
     proposal: {
       setting: 'worker.memory',
       value: roundSize(bytes),
-      reason: `${formatSize(memoryBytes)}${limit}, of which ${formatSize(left)} stay for ${hasOwner ? 'the owner' : 'the system'}`,
+      reason: `${formatSize(memoryBytes)}${limit}, of which ${formatSize(left)} stay for ${hasOwner ? 'the workstation user' : 'the system'}`,
     },
   }
 }
@@ -88,12 +88,12 @@ function proposeCpus(
   if (fed < real)
     return propose(
       fed,
-      `of ${plural(cpus, 'processor')}: with ${formatSize(kind.memoryPerCpuBytes)} each, ${formatSize(answers.memoryBytes)} feed no more (${kind.why})`,
+      `of ${plural(cpus, 'CPU')}: with ${formatSize(kind.memoryPerCpuBytes)} each, ${formatSize(answers.memoryBytes)} is not enough for more (${kind.why})`,
     )
   if (real < cpus)
     return propose(
       real,
-      `of ${plural(cpus, 'processor')}, for together they did the work of only ${times(all?.times ?? real)}: a quota or neighbours take the rest`,
+      `of ${plural(cpus, 'CPU')}, for together they did the work of only ${times(all?.times ?? real)}: a quota or neighbours take the rest`,
     )
   const limit = cpuLimit === undefined ? '' : `, ${cpuLimit}`
   const together = !isFull || cpus === 1 ? '' : `; together they do the work of ${times(all.times)}`
@@ -111,8 +111,8 @@ function proposeIsolation({ walls: { method, reasons } }: Machine): Proposal {
     value: 'auto',
     reason:
       method === 'none'
-        ? `only unsealed builds until the machine can do more: ${reasons.at(-1) ?? 'no sandbox works'}`
-        : `sealed builds work here, by ${method}`,
+        ? `only non-hermetic builds (sealed = false) without a sandbox: ${reasons.at(-1) ?? 'no sandbox works'}`
+        : `hermetic builds work here, with ${method}`,
   }
 }
 
@@ -131,12 +131,12 @@ function proposePolicy(
   if (isBusy(cpus, measured))
     return propose(
       'proportional',
-      `others used ${times(busy)} of ${plural(cpus, 'processor')} before builds began`,
+      `others used ${times(busy)} of ${plural(cpus, 'CPU')} before builds began`,
     )
   const others =
     busy < BUSY_CPUS_SHOWN
       ? 'nothing else runs here'
-      : `others use little, ${times(busy)} of ${plural(cpus, 'processor')}`
+      : `others use little, ${times(busy)} of ${plural(cpus, 'CPU')}`
   return propose(
     'dedicated',
     cpuLimit === undefined
@@ -152,8 +152,8 @@ function proposeOwnerCpus({ cpus }: Machine): Proposal {
     value,
     reason:
       value === 0
-        ? 'nothing is built while the owner is there: there is no processor to spare'
-        : 'for builds while the owner is there, so that none stands still',
+        ? 'nothing is built while the workstation is in use: there is no CPU to spare'
+        : 'for builds while the workstation is in use, so that none is paused',
   }
 }
 

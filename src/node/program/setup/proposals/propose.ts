@@ -42,7 +42,10 @@ function proposeRoles({ disk, hasBattery }: Machine, { place }: Answers): Propos
   })
   switch (place.kind) {
     case 'alone':
-      return roles(['root', 'worker', 'store'], 'one machine does all: plans, builds and keeps')
+      return roles(
+        ['root', 'worker', 'store'],
+        'one machine has all roles: it schedules, builds and stores',
+      )
     case 'new':
       return roles(
         ['root', 'worker', 'store'],
@@ -52,10 +55,10 @@ function proposeRoles({ disk, hasBattery }: Machine, { place }: Answers): Propos
       if (hasBattery)
         return roles(
           ['worker'],
-          'a machine with a battery comes and goes: what only its store had would be missed',
+          'a laptop is often offline, and blobs that only it stores would be unavailable',
         )
       if (disk.freeBytes - floorOf(disk) < STORE_BYTES_MIN)
-        return roles(['worker'], 'its disk has too little room to keep blobs for others')
+        return roles(['worker'], 'its disk has too little space to store blobs for others')
       return roles(['worker', 'store'], 'it builds, and gives others what it built')
     case 'member':
       return roles(place.roles, 'this machine is a member of a mesh already, with these roles')
