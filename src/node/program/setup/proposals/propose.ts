@@ -55,7 +55,7 @@ function proposeRoles({ disk, hasBattery }: Machine, { place }: Answers): Propos
       if (hasBattery)
         return roles(
           ['worker'],
-          'a laptop is often offline, and blobs that only it stores would be unavailable',
+          'a machine with a battery is often offline, and blobs that only it stores would be unavailable',
         )
       if (disk.freeBytes - floorOf(disk) < STORE_BYTES_MIN)
         return roles(['worker'], 'its disk has too little space to store blobs for others')
