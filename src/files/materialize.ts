@@ -1,9 +1,8 @@
 /**
- * Entries on their way out: from a tree to files, directories and links of the user.
+ * Materializes a tree as files, directories and links in the user's file system.
  *
- * Writes only below directories that it made itself, opens files exclusively and follows no link; tree
- * names cannot escape (wire/tree.ts). Targets of symbolic links are written as they are: nothing here
- * goes through them. Bytes are checked against their digests on the way.
+ * Writes only below directories that it created, opens files exclusively and follows no link; tree names cannot escape
+ * (wire/tree.ts). Symbolic link targets are written unchanged. Bytes are verified against their digests.
  */
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { mkdir, rm, symlink } from 'node:fs/promises'

@@ -1,9 +1,8 @@
 /**
- * What an ELF file says of itself: the system that it is for, its interpreter, the libraries that it needs.
+ * Parses ELF headers: the target system, the interpreter and the needed libraries.
  *
- * Read, never run, so that a foreign or hostile file may be looked at. Every offset and length comes from
- * the file and is bounded before it is used; what makes no sense is undefined, not an error.
- * Source: elf(5); System V ABI, chapters 4 and 5.
+ * The file is never executed, so it may be foreign or hostile. Every offset and length is bounds-checked before use; a
+ * malformed file gives undefined, not an error. Source: elf(5); System V ABI, chapters 4 and 5.
  */
 import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { hasCode } from '../base/errors.ts'

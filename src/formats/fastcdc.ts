@@ -1,6 +1,6 @@
 /**
- * Cuts bytes where their content says so (FastCDC, Xia et al. 2016, normalised chunking with skipping of the
- * shortest): an insertion moves the cuts near it and no others, so two versions of a file share most chunks.
+ * Content-defined chunking (FastCDC, Xia et al. 2016, with normalised chunking and cut-point skipping): an insertion
+ * moves only the cuts near it, so two versions of a file share most chunks.
  *
  * The gear table, the masks and the bounds are part of version 1 of the chunk list; another choice would
  * make another list. Runs in worker threads as well: imports nothing but wire.

@@ -1,4 +1,4 @@
-/** Writes tar archives (POSIX ustar) whose bytes follow from their files alone: no owner, no time. */
+/** Writes reproducible tar archives (POSIX ustar), without owners or timestamps. */
 import { createReadStream } from 'node:fs'
 import { stat } from 'node:fs/promises'
 

@@ -15,7 +15,7 @@ const STORES_ASKED_MAX = 8
 const HAVE_MS = 1_000
 /** How long a store node that did not answer is left alone. */
 const SILENT_MS = 30_000
-/** Silent ones that are remembered; beyond it the first is asked again. */
+/** Most unresponsive store nodes in back-off; the oldest entry is evicted. */
 const SILENT_MAX = 256
 
 interface StoreAskerDeps {

@@ -1,6 +1,5 @@
 /**
- * The script and the style sheet that browsers are given, made from `src/web`. The package has them; a checkout makes
- * them when they are wanted.
+ * The dashboard's script and style sheet, bundled from `src/web`. Packages ship them; a checkout builds them on demand.
  */
 import { execFile } from 'node:child_process'
 import { mkdtempDisposable, readFile } from 'node:fs/promises'

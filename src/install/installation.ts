@@ -1,4 +1,4 @@
-/** Lists the files that mesh needs on a machine, and no others: for packages of all kinds. */
+/** Lists exactly the files of a mesh installation, for all package formats. */
 import { glob, readFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'

@@ -1,6 +1,6 @@
 #!/bin/sh
-# mesh @VERSION@ for @PLATFORM@: mesh, mesh-node and mesh-serve with all that they need, in one file. It is whichever of
-# them it is named after, or its first argument names. The first run unpacks what follows this text.
+# mesh @VERSION@ for @PLATFORM@: mesh, mesh-node and mesh-serve in one self-extracting file. Its own name or its first
+# argument selects the program. The first run unpacks the archive that follows this script.
 set -eu
 id=@ID@
 file=$0

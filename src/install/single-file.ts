@@ -1,4 +1,4 @@
-/** mesh as one file that a machine needs nothing else for: a short script, and behind it the packed installation. */
+/** Packs mesh into one self-extracting file: a short shell script followed by the installation's archive. */
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pipeline, Readable } from 'node:stream'

@@ -1,10 +1,10 @@
 /**
- * The socket at which the tools of one build hear how many jobs they should run: the protocol of
- * build-control (BUILDSOCKET, BUILDTOKEN), spoken so that the faults of its clients harm nobody.
+ * The socket that tells a build's tools how many jobs to run. It implements the protocol of build-control (BUILDSOCKET,
+ * BUILDTOKEN), and tolerates faulty clients.
  *
- * A client says `TOKEN` and a line end, and is told `N\r\n`, the absolute number, now and whenever it changes.
- * The token is good for as long as the build lives, for any number of clients and as often as they come. The
- * number is never below 1: to GNU make 0 means no limit, and ninja starts nothing with it.
+ * A client sends `TOKEN` and a line end, and receives `N\r\n`, the absolute number, at once and on every change. The
+ * token is valid for the life of the build, for any number of connections. The number is never below 1: to GNU make 0
+ * means no limit, and ninja starts nothing with it.
  */
 import { timingSafeEqual } from 'node:crypto'
 import { closeSync, constants, openSync } from 'node:fs'

@@ -1,6 +1,6 @@
 /**
- * The jobserver of one build: a FIFO of tokens and a socket that tells a number, in one directory, both fed
- * from the one number of jobs that the build has. When that build is over, the same files may serve another one.
+ * The jobserver of one build: a token FIFO and a job count socket in one directory, both driven by the build's job
+ * count. The files may be reused for a later build.
  */
 import { chmodSync, chownSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,6 +1,6 @@
 /**
- * How the make of an environment is told of a jobserver. A wrong guess is fatal: make 4.3 stops with an
- * internal error when it is told of a FIFO.
+ * Chooses how a jobserver is announced to an environment's make. A wrong guess is fatal: make 4.3 stops with an
+ * internal error when it is given a FIFO.
  */
 
 /** `fifo`: by path (make 4.4, ninja 1.13, cargo); `descriptors`: two inherited ones; `none`: not at all. */

@@ -1,4 +1,4 @@
-/** The memory that the taker and its threads share: integers, each changed with Atomics alone. */
+/** The layout of the memory that token-taker.ts shares with its threads: integers, changed only with Atomics. */
 
 /** Builds that may owe tokens at once. */
 export const SLOTS_MAX = 1024

@@ -1,7 +1,6 @@
 /**
- * A thread that waits for tokens which builds owe: whoever polls loses every race against their jobs, which
- * wait in the kernel's queue for the same byte. It stays with a build until nothing is owed, or it is needed
- * elsewhere.
+ * A thread that blocks on a build's FIFO to reclaim owed tokens; polling would lose every race against the build's
+ * jobs, which block on the same byte. It stays until nothing is owed, or until another build needs it.
  */
 import { readSync } from 'node:fs'
 import { setPriority } from 'node:os'

@@ -1,12 +1,12 @@
 /**
- * Which build should have how many of the tokens that run jobs beside its first one: a pure core.
+ * Decides how many jobserver tokens each build should have. Pure.
  *
- * A token is the right to run one job more. The node grants each build a number of them; what a build does
- * not use is lent to those that would use more, and comes back as soon as its owner takes its last free one.
- * So that this can be seen, an owner that lends keeps one free token. Tokens in use are never taken away:
- * what is too many is owed, and no other build gets it before it was given back.
+ * A token is the right to run one job beyond the first. The node grants each build a number of them. Unused tokens are
+ * lent to builds that want more, and return as soon as the lender takes its last free one; to make that visible, a
+ * lender keeps one free token. Tokens in use are never revoked: the excess is owed, and no other build gets it before
+ * it is returned.
  *
- * Invariant: giving never makes the tokens that are out more than those granted to all together.
+ * Invariant: giving never raises the tokens in circulation above the total granted.
  */
 
 /** What a look at a build's tokens shows. */

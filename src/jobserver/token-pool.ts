@@ -1,8 +1,8 @@
 /**
- * The tokens of all builds that one process runs: the ledger's decisions carried out on their FIFOs.
+ * Applies the token ledger's decisions to the jobserver FIFOs of all builds of one process.
  *
- * Giving is a write and takes effect at once. Taking reads what lies free at once, and leaves the rest to the
- * taker, which gets each further token when a job of the build ends.
+ * Giving a token is a write and takes effect at once. Taking reads the free tokens at once, and leaves the rest to
+ * token-taker.ts, which reclaims each further token when a job of the build ends.
  */
 import type { Clock, Timer } from '../base/clock.ts'
 import { TokenLedger, type TokenAccount, type TokenSample } from './token-ledger.ts'

@@ -1,8 +1,8 @@
 /**
- * Collects the tokens that builds owe, as their jobs give them back, by a few threads that may wait.
+ * Reclaims the jobserver tokens that builds owe, as their jobs return them, with a few blocking threads.
  *
- * They are started as builds owe: most nodes never need one. Where more builds owe than there are threads,
- * one is called away from its build after a while, by a token put there, which counts as placed.
+ * Threads start on demand: most nodes never need one. When more builds owe tokens than there are threads, a thread is
+ * woken after a while by a token written to its FIFO, which counts as placed, and moves to another build.
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'

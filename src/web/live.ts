@@ -167,7 +167,7 @@ class Stream {
     })
   }
 
-  /** Also makes it the last that is forgotten. */
+  /** Marks the entry as most recently used. */
   #find(path: string): Known {
     const known = this.#known.get(path) ?? new Known()
     this.#known.delete(path)

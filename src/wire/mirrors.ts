@@ -16,7 +16,7 @@ export const MirrorView = z.object({
   url: z.string(),
   /** `suspended`: asked last until then. */
   state: z.enum(['ok', 'suspended', 'untried']),
-  /** What it did last, if that was to fail. */
+  /** The error of the last request, if it failed. */
   reason: z.string().nullable(),
   until: z.string().nullable(),
   /** To the first byte of an answer, averaged. */

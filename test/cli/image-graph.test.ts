@@ -218,7 +218,12 @@ const BAD: readonly (readonly [what: string, lines: string, where: string, messa
   ],
   ['an image that is missing', 'needs.isolation = "image"', '4:7', /needs an image/],
   ['an unsealed image', 'sealed = false\nneeds.image = "debian-12"', '5:7', /is always hermetic/],
-  ['an unsealed namespace', 'sealed = false\nneeds.isolation = "namespace"', '5:7', /is always hermetic/],
+  [
+    'an unsealed namespace',
+    'sealed = false\nneeds.isolation = "namespace"',
+    '5:7',
+    /is always hermetic/,
+  ],
   [
     'two variants of one kind',
     '[[derivation.a.when]]\nhost = "x86_64-linux"\nmachine = "aarch64-linux"\n[[derivation.a.when]]\nhost = "x86_64-linux"\nmachine = "aarch64-linux"',

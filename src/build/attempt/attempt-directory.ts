@@ -1,6 +1,6 @@
 /**
- * The directory of one attempt on the host: made before the build, taken over after it, when no process of
- * the build is alive, so that paths stay what they are.
+ * Creates an attempt's build directory on the host, and takes ownership of it afterwards. That happens only when no
+ * process of the build is alive, so that no path can change in the meantime.
  */
 import {
   chmodSync,

@@ -1,11 +1,9 @@
 /**
- * What this node keeps of attempts that it ran: the log of each and, where somebody asked for it, the build
- * directory of one that failed. A record is one line of a file; the bytes are blobs of the store, which are
- * held there for as long as the record lives.
+ * Retention of this node's finished attempts: their logs and, with `--keep-failed`, the build directories of failed
+ * ones. Each record is one line of a file, and keeps its blobs in the store until it is removed.
  *
- * Records go when their time is over, and the oldest first when all of them together have too many bytes or
- * are too many; of the last ones that went it is still known why. The file is not synced: a power cut may
- * cost the newest records, never a blob.
+ * Records expire by age, or oldest first when their total size or count is over the limit; the reasons for the latest
+ * removals are remembered. The file is not synced: a power cut may lose the newest records, never a blob.
  */
 import { appendFileSync, closeSync, openSync } from 'node:fs'
 import { readFile, rename, writeFile } from 'node:fs/promises'

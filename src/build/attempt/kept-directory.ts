@@ -1,9 +1,8 @@
 /**
- * What a failed attempt left, made ready to be kept as a tree (`--keep-failed`): its working directory, what
- * it made of its outputs, home and tmp, and a script that runs the command again there.
+ * Prepares the directory of a failed attempt to be stored as a tree (`--keep-failed`): working directory, partial
+ * outputs, home, tmp, and a script that reruns the command.
  *
- * A tree holds files, directories and links with names that are text: what else is there is left out, and
- * named in LEFT_OUT.
+ * A tree holds only files, directories and links with UTF-8 names; other entries are skipped and listed in LEFT_OUT.
  */
 import { lstatSync, readdirSync, rmSync, type Stats } from 'node:fs'
 import { mkdir, rename, writeFile } from 'node:fs/promises'

@@ -1,4 +1,4 @@
-/** Paths below `/build` in a word of a build, for running it again by hand in another directory. */
+/** Finds `/build` paths in a build's arguments and variables, so that it can be rerun in another directory. */
 
 /** Where one begins: at the start, or in a list, in a script, or behind an option such as `-I`. */
 const BUILD_ROOT =

@@ -1,9 +1,9 @@
 /**
- * The control groups of one build: one in each tree that controls something, all with the same processes. They are named
- * after the build that they were made for, and may serve later ones.
+ * The cgroups of one build: one per hierarchy with a controller, all with the same processes. They are named after the
+ * build that they were created for, and may be reused.
  *
- * What a build may have of memory and processes is a limit; of processors it is a share, and a limit only
- * where that is asked for: a build must not stand still on a machine that has nothing else to do.
+ * Memory and process count are hard limits. CPU is a weight, and a quota only on request, so that a build is not
+ * throttled on an otherwise idle machine.
  */
 import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'

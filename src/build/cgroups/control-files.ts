@@ -1,8 +1,7 @@
 /**
- * The files through which the kernel is told of control groups. An interface, so that the rules of version 2
- * are tested on machines that have only version 1, and the other way round.
+ * Access to the cgroup file system, as an interface, so that cgroup v2 can be tested on a v1 machine and vice versa.
  *
- * Synchronous: each call is a few microseconds, and a build must be in its group before it goes on.
+ * Synchronous: each call takes a few microseconds, and a build must be in its cgroup before it continues.
  */
 import {
   closeSync,

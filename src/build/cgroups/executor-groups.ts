@@ -1,6 +1,6 @@
 /**
- * The control groups of one executor: found once, with limits for all of its builds together, so that they
- * never take what the daemon and the rest of the machine need, whatever was or was not declared.
+ * The cgroups of one executor. They limit all its builds together, so that builds never take the resources that the
+ * daemon and the rest of the machine need, whatever they declared.
  */
 import { readFileSync, statSync } from 'node:fs'
 import { availableParallelism, totalmem } from 'node:os'

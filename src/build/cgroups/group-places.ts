@@ -1,11 +1,10 @@
 /**
- * Where the groups of builds are made, and what can be controlled there: found out once, by trying.
+ * Finds, once and by trial, where cgroups for builds can be created and which controllers work there.
  *
- * All builds of one data directory are below one group in each tree, named after that directory: so all of
- * them together can be kept from taking the whole machine, and whoever comes after a killed executor finds
- * what it left. In version 2 a group with processes has no children with controllers, so a daemon whose
- * group has no other processes (`Delegate=yes`) moves itself into a leaf of it; a daemon among others tries
- * to have a group beside theirs.
+ * In each hierarchy, all builds of a data directory are below one cgroup named after it. That allows a common limit,
+ * and lets a new executor find what a killed one left. In cgroup v2 a cgroup with processes cannot have children with
+ * controllers, so a daemon that is alone in its cgroup (`Delegate=yes`) moves itself into a leaf; a daemon that shares
+ * its cgroup tries to create a sibling.
  */
 import { basename, dirname, join } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'

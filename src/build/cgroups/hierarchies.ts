@@ -1,4 +1,4 @@
-/** Where this process is in the trees of control groups of its machine, of both versions of the interface. */
+/** Finds the mounted cgroup hierarchies (v1 and v2) and the cgroup of this process in each. */
 import { join } from 'node:path'
 import type { ControlFiles } from './control-files.ts'
 

@@ -1,11 +1,10 @@
 /**
- * Measures the memory of all processes of a build together, and finds out whether the kernel killed one for lack of it.
+ * Measures the total memory of a build's processes, and detects whether the kernel's OOM killer hit one.
  *
- * The control group of the build tells both. The file cache, which the kernel can drop, is not counted, so the peak that
- * the kernel keeps is no use. Without a control group the memory of the processes is added up, and a failed build counts
- * as out of memory if the machine's number of such kills rose while it ran, or if it had more than it may: see
- * `memory-watch.ts`. The memory is read now and then, so a short peak may be missed, and so may the first moments of a
- * plain build.
+ * The build's cgroup reports both. Reclaimable page cache is not counted, so the kernel's own peak value is of no use.
+ * Without a cgroup the processes' memory is summed, and a failed build counts as out of memory if the machine's OOM
+ * kill count rose while it ran, or if it exceeded its limit (see `memory-watch.ts`). Memory is polled, so a short peak
+ * may be missed, as may the first moments of an unsandboxed build.
  */
 import { readFileSync } from 'node:fs'
 import type { Clock, Timer } from '../../base/clock.ts'

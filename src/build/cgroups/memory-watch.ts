@@ -1,7 +1,7 @@
 /**
- * Holds the limits of memory where the kernel does not, as in a container that may make no control groups: a build that
- * has more than it may is ended, and the largest one when all together have more than the machine has for them. Memory is
- * read now and then, so a build that takes it very fast may meet the kernel first.
+ * Enforces memory limits by polling where there are no cgroups, as in some containers. It kills a build that exceeds
+ * its limit, and the largest build when all together exceed the node's. A build that allocates very fast may meet the
+ * kernel's OOM killer first.
  */
 interface Watched {
   /** Infinite where nothing is declared. */

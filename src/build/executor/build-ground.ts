@@ -1,4 +1,4 @@
-/** Prepares a data directory for builds: ends what is left of earlier ones, and finds the walls and control groups. */
+/** Prepares a data directory for builds: kills leftover processes, and probes the sandbox and cgroups. */
 import type { Clock } from '../../base/clock.ts'
 import { systemRandom } from '../../base/random.ts'
 import type { Controls, SandboxForbid } from './executor-protocol.ts'

@@ -1,6 +1,6 @@
 /**
- * What an executor writes down of the builds that it runs, for whoever comes after it is killed: their
- * first process with its start time, and their control groups. Removed at the end of each build.
+ * An on-disk record of each running build (first process, its start time, cgroups), so that the next executor can clean
+ * up after one that was killed. The record is removed when the build ends.
  */
 import { mkdirSync, readdirSync, readFileSync, unlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,6 +1,6 @@
 /**
- * The executor process: spawns, limits and kills builds for its daemon, and ends them all when the pipe
- * to the daemon closes.
+ * The executor process: spawns, limits and kills builds for its daemon, and kills them all when the pipe to the daemon
+ * closes.
  *
  * A process of its own because spawning from one of 150 MiB takes twice as long, and because it outlives
  * a daemon that is killed just long enough to leave nothing running. It imports as little as it can.

@@ -1,8 +1,8 @@
 /**
- * What the daemon and its executor process say to each other: one JSON object a line, checked on arrival.
+ * The protocol between the daemon and its executor process: one JSON object per line, validated on arrival.
  *
- * The daemon states builds to start, cancel and limit; the executor process tells how logs grow and how
- * builds ended. When the daemon's end of the pipe closes, the executor process kills all builds.
+ * The daemon sends builds to start, cancel and limit; the executor process reports log growth and how builds ended.
+ * When the daemon's end of the pipe closes, the executor process kills all builds.
  */
 import * as z from 'zod'
 import { parseWith } from '../../wire/codec/cbor.ts'

@@ -1,4 +1,4 @@
-/** What runs the builds of one data directory: starts, limits and follows them, and leaves none of their processes. */
+/** The executor interface: starts, limits and monitors the builds of one data directory, and reaps their processes. */
 import type { Clock } from '../../base/clock.ts'
 import type {
   BuildLimits,

@@ -1,4 +1,4 @@
-/** Finds and kills the processes of a build that neither a process group nor a pid namespace holds together. */
+/** Finds and kills the processes of a build that no process group or pid namespace contains. */
 import { readFileSync, readlinkSync } from 'node:fs'
 import { basename } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'

@@ -1,4 +1,4 @@
-/** What is said of a build that had too much of something, and how much disk one may have that did not say. */
+/** The failure message of a build that exceeded a limit, and the default disk limit of a build. */
 import { formatSize } from '../../base/units.ts'
 import type { AttemptOutcome, Limits } from '../../wire/work-messages.ts'
 import type { BuildEnd } from './executor-protocol.ts'

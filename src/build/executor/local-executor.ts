@@ -1,6 +1,6 @@
 /**
- * The executor that runs builds in this process, by the spawner. When the spawner dies its builds fail, and the next
- * build starts another one.
+ * The in-process executor, which starts builds through the native spawner. When the spawner dies its builds fail, and
+ * the next build starts a new one.
  */
 import { messageOf } from '../../base/errors.ts'
 import { openGround, type BuildGround } from './build-ground.ts'

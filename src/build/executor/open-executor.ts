@@ -1,6 +1,6 @@
 /**
- * Chooses who starts builds. The spawner starts them for this process where its program and its walls work; elsewhere a
- * second process of Node does, which costs 70 MiB of memory and several milliseconds for each build.
+ * Chooses the executor: in-process with the native spawner where that and its sandbox work; otherwise a second Node
+ * process, which costs 70 MiB of memory, and several milliseconds per build.
  */
 import type { SandboxForbid } from './executor-protocol.ts'
 import type { Executor, ExecutorDeps } from './executor.ts'

@@ -1,10 +1,9 @@
 /**
- * Ends what builds left running when the executor that ran them was killed.
+ * Kills the build processes that were left running when their executor was killed.
  *
- * A process belongs to a build if it is in the build's control group; if it descends from the build's first process, or
- * is in its session or process group, and the record of that process still holds (same number, start time and boot of
- * the machine); and, for plain builds, if a variable of its environment says so. All other processes stay: the kernel
- * may have reused a number.
+ * A process belongs to a build if it is in the build's cgroup; if it descends from the build's first process, or is in
+ * its session or process group, and the record of that process still matches (pid, start time and boot); or, for
+ * unsandboxed builds, if an environment variable says so. Other processes are spared: a pid may have been reused.
  */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { readBuildRecords, removeBuildRecord, type BuildRecord } from './build-records.ts'

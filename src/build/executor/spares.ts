@@ -1,4 +1,4 @@
-/** Keeps parts of builds that have ended for the next builds, where a part costs more to make and remove than to use. */
+/** A pool that reuses resources of finished builds where that is cheaper than creating and removing them. */
 import type { Clock, Timer } from '../../base/clock.ts'
 
 /** The number of parts that are kept; a further part is discarded at once. */

@@ -1,9 +1,9 @@
 /**
- * A node's own checks: programs of its operator that are asked before an attempt begins, and may refuse it.
+ * Acceptance checks: programs of the node's operator that run before an attempt starts, and may refuse it.
  *
- * Exit 0 accepts; 1 refuses this job, 2 all of its derivation's name, 3 whatever comes. The first line on
- * stdout is the reason; `retry-after=SECONDS` says for how long. They run as the daemon's user and without
- * walls. A check that hangs, is missing or ends otherwise refuses all, since nobody knows what it would say.
+ * Exit 0 accepts; 1 refuses this job, 2 all jobs of its derivation's name, 3 all jobs. The first line on stdout is the
+ * reason; `retry-after=SECONDS` says for how long. Checks run unsandboxed as the daemon's user. One that hangs, is
+ * missing or exits otherwise refuses all jobs, since its verdict is unknown.
  */
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'

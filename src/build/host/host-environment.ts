@@ -1,6 +1,6 @@
 /**
- * The host's own userland as environments of builds: its fingerprint, which is made of the contents of its C
- * library and tools. What else the machine has is found out in probe/.
+ * The host's own userland as a build environment, with a fingerprint of the contents of its C library and tools. The
+ * machine's other capabilities are detected in probe/.
  */
 import { statSync } from 'node:fs'
 import { join } from 'node:path'

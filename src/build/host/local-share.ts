@@ -1,9 +1,8 @@
 /**
- * Divides the processors that a node has for builds now among those that run. Pure.
+ * Divides the CPUs that a node currently offers among its running builds. Pure.
  *
- * The scheduler divides them better, and hears of it; but it is somewhere else, and the owner of the machine
- * has just come home. No build is ever killed for that, and none is told of 0 processors, which tools take
- * for "no limit" or wait with for ever: one for which there is none is paused.
+ * The scheduler divides them better, but it is remote, and a returning workstation user needs CPUs at once. No build is
+ * killed for that, and none is given 0 CPUs, which tools read as "no limit" or wait on for ever: it is paused.
  */
 
 export interface ShareTaker {

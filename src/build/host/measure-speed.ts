@@ -1,8 +1,6 @@
 /**
- * How fast one processor of this machine computes, relative to the reference machine: a fixed mix of
- * integer, floating point and memory work, counted for a tenth of a second in a thread of its own.
- *
- * It is a first guess: whoever grants refines it by how long real jobs take here.
+ * Benchmarks one CPU of this machine relative to the reference machine: a fixed mix of integer, floating point and
+ * memory work for 0.1 s in its own thread. It is a first estimate, which the scheduler refines from real job durations.
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'

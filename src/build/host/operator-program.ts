@@ -1,7 +1,6 @@
 /**
- * Runs a program of the node's operator: an acceptance check, or one that tells facts of the machine.
- *
- * As the daemon's user and without walls, but bounded in time and output, and ended with all that it began.
+ * Runs a program of the node's operator: an acceptance check or a facts script. It runs unsandboxed as the daemon's
+ * user, with limits on time and output, and is killed together with its children.
  */
 import { open } from 'node:fs/promises'
 import { join } from 'node:path'

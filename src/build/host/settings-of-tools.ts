@@ -1,6 +1,6 @@
 /**
- * Settings that tools of a distribution keep outside of /usr. Without them the tools fail or, as those that make packages,
- * quietly do something else. Files that may hold passwords, or tell one machine from another, are left out.
+ * Configuration files that a distribution's tools keep outside /usr. Without them the tools fail or, like packaging
+ * tools, silently behave differently. Files that may hold passwords or identify the machine are excluded.
  */
 import { accessSync, constants } from 'node:fs'
 import { namesIn } from '../../io/fs/names-in.ts'

@@ -1,6 +1,6 @@
 /**
- * The thread of measure-speed.ts: counts how many pieces of a fixed work fit into a short window, and posts
- * the best of several windows, since what else goes on can only make one worse.
+ * The benchmark thread of measure-speed.ts: counts units of fixed work in a short window, and posts the best of several
+ * windows, since other load can only lower a count.
  */
 import { parentPort } from 'node:worker_threads'
 import { systemClock } from '../../base/clock.ts'

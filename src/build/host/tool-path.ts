@@ -1,4 +1,4 @@
-/** Where programs of the host are looked up: fixed places, so that no daemon's PATH decides about builds. */
+/** Fixed search paths for programs of the host, so that the daemon's own PATH never affects builds. */
 import { existsSync } from 'node:fs'
 import { findOnPath } from '../../io/fs/find-program.ts'
 import { BUILD_PATH } from '../../wire/action.ts'

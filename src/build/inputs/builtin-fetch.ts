@@ -1,4 +1,4 @@
-/** `builtin:fetch`: the worker itself gets a declared source from one of its URLs and checks its sha256. */
+/** `builtin:fetch`: the worker downloads a declared source from one of its URLs and checks its sha256. */
 import { createReadStream, createWriteStream } from 'node:fs'
 import { rename } from 'node:fs/promises'
 import { pipeline } from 'node:stream/promises'

@@ -1,6 +1,6 @@
 /**
- * The directory with the writable copies that trees for overlays link to (files/threads/lay-job.ts). A pool that is full or
- * old is removed as a whole and begun anew; existing trees keep their links.
+ * The pool of writable file copies that overlay trees hard-link to (files/threads/lay-job.ts). A full or old pool is
+ * removed as a whole and recreated; existing trees keep their links.
  */
 import { mkdirSync } from 'node:fs'
 import type { Clock } from '../../base/clock.ts'

@@ -1,6 +1,6 @@
 /**
- * Files of one tree with equal bytes. As hard links to the store they would be one file to a build: after `cp -a` a change
- * of one changes the others, and `tar` writes links. So all but the first are copies, as far as that is cheap.
+ * Detects identical files within a tree. As hard links to the store they would share an inode: after `cp -a` changing
+ * one changes all, and `tar` writes links. So all but the first are copied, as long as that is cheap.
  */
 import type { FileEntry } from '../../files/threads/lay-job.ts'
 

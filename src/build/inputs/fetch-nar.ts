@@ -1,4 +1,4 @@
-/** Fetches an object from a binary cache of Nix into a store, whatever the archive is compressed with. */
+/** Downloads an object (NAR) from a Nix binary cache into a store, with any supported compression. */
 import { Readable } from 'node:stream'
 import { request, type Dispatcher } from 'undici'
 import { MeshError, messageOf } from '../../base/errors.ts'

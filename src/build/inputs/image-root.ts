@@ -1,7 +1,6 @@
 /**
- * Images as root file systems of builds: for which systems a machine can enter them, and how.
- *
- * An image has nothing of its machine, so whoever can run programs of its system can run any image of it.
+ * Images as root file systems of builds: for which systems this machine can run them, and how. An image uses nothing of
+ * the host, so a machine that can execute a system's programs can run any image of that system.
  */
 import { STORE_FEATURE } from '../../wire/derivation.ts'
 import { EMPTY_DIGEST } from '../../wire/digest.ts'

@@ -1,10 +1,10 @@
 /**
- * Entries of the store as paths of this host, for the bind mounts of builds.
+ * Materializes store entries as host paths, for the bind mounts of builds.
  *
- * A file is the store's own file; a directory is made once, out of hard links to the store's files, and kept for the
- * next build until room is needed. A build must see them read-only: whoever could write here would write into the
- * store. Trees are not reused by the next process, since a crash may have left them incomplete. A tree is also made
- * anew after a day, when its blobs have to be hashed again, and after the store has found damage.
+ * A file is the store's own file; a directory is built once from hard links to the store's files, and cached until
+ * space is needed. Builds must see them read-only, since a write would go into the store. The next process does not
+ * reuse trees, since a crash may have left them incomplete. A tree is also rebuilt after a day, when its blobs must be
+ * re-hashed, and after the store has found corruption.
  */
 import { chmodSync, constants, mkdirSync, renameSync } from 'node:fs'
 import { chmod, copyFile, mkdir, rename, rmdir, symlink, utimes } from 'node:fs/promises'

@@ -1,8 +1,8 @@
 /**
- * Job control of the builds of one executor: each gets a jobserver in the directory where it is told things,
- * one pool moves tokens between them, and one that takes more than it has is told of in its log.
+ * Job control for the builds of one executor: each gets a jobserver in its control directory, one pool moves tokens
+ * between them, and a build that uses more CPUs than it was given gets a note in its log.
  *
- * A sealed build cannot write to that directory, so the directory and its jobserver serve the next sealed build as well.
+ * A sandboxed build cannot write to that directory, so the directory and its jobserver are reused for the next one.
  */
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'

@@ -1,9 +1,6 @@
 /**
- * How many processors the processes of one build keep busy: measured by its control group if that counts processor
- * time, else by the times of its processes in /proc.
- *
- * Where the machine has less to give than a build would use, time alone tells too little: so processes that run or wait
- * for a processor are counted as well.
+ * Measures how many CPUs a build keeps busy: from its cgroup if that accounts CPU time, else from /proc. On a saturated
+ * machine CPU time understates demand, so runnable processes are counted as well.
  */
 import type { Clock } from '../../base/clock.ts'
 import { TICKS_PER_SECOND } from '../../proc/process-stat.ts'

@@ -1,7 +1,4 @@
-/**
- * Finds out which make a build would find, by running it where the build will run: in the same walls, root
- * and PATH. Once for each such environment.
- */
+/** Detects which make a build would find, by running it with the build's sandbox, root and PATH, once per environment. */
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
 import { makeStyleOf, type MakeStyle } from '../../jobserver/make-style.ts'

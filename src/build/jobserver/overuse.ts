@@ -1,8 +1,6 @@
 /**
- * Notices a build that runs more jobs than it was given: a recipe with `make -j8` of its own leaves the
- * jobserver, and nothing else would tell.
- *
- * Pure. A peak is no overuse (a pipe of two programs counts as two), so it has to last.
+ * Detects a build that runs more jobs than it was given: a recipe with its own `make -j8` silently bypasses the
+ * jobserver. Pure. The overuse has to last, since peaks are normal (a pipe of two programs counts as two).
  */
 
 /** Looks in a row that must all be over. */

@@ -1,4 +1,4 @@
-/** Runs a small program where builds run, to find out what they would find there. */
+/** Runs a small probe program in the environment of builds, to detect what they would find there. */
 import { mkdtemp, readFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'

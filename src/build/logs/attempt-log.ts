@@ -1,6 +1,6 @@
 /**
- * The end of a spool file, when no build writes to it any more: cut back to whole records where its writer
- * was killed, and closed by the line that says why the attempt ended.
+ * Finalizes a log's spool file after its build has ended: truncates it to whole records if the writer was killed, and
+ * appends the line that says why the attempt ended.
  */
 import { open, type FileHandle } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'

@@ -1,7 +1,4 @@
-/**
- * The last line of a log: why the attempt ended as it did, made from its outcome by this one function,
- * whatever noticed the end. A build that succeeded has none.
- */
+/** Formats the last line of a log, which says why the attempt ended, from its outcome. A successful build has none. */
 import { cidOf } from '../../wire/digest.ts'
 import type { AttemptOutcome } from '../../wire/work-messages.ts'
 

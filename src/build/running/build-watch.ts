@@ -1,6 +1,6 @@
 /**
- * Looks at a running build now and then for what nothing tells of by itself: how much disk it takes, how
- * large its outputs have become, and whether it was refused a process.
+ * Polls a running build for what raises no event: its disk usage, the size of its outputs, and whether it hit the
+ * process limit.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'

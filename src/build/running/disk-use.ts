@@ -1,4 +1,4 @@
-/** What a build takes of the disk and how large its outputs are, by looking through its directories. */
+/** Measures a build's disk usage and output size by walking its directories. */
 import { lstatSync, readdirSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'

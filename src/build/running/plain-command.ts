@@ -1,6 +1,6 @@
 /**
- * The command that starts a plain build: a shell waits until it is in the control groups of the build, if there are
- * any, and then becomes the build. A build that started at once could leave processes outside of them.
+ * The command that starts an unsandboxed ("plain") build: a shell waits until it has been moved into the build's
+ * cgroups, if any, and then execs the build. Starting at once could leave processes outside the cgroups.
  */
 import { existsSync } from 'node:fs'
 import { findProgram } from '../../io/fs/find-program.ts'

@@ -1,6 +1,6 @@
 /**
- * One build in the executor process: its directory, its walls, its log, its limits, and its end, each of them
- * a part in `running/`. What is here is their order, and why the build ended: the first reason counts.
+ * The life cycle of one build in the executor: directory, sandbox, log, limits and end, each a module in `running/`.
+ * This file puts them in order and records why the build ended: the first reason wins.
  */
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'

@@ -1,6 +1,6 @@
 /**
- * The sandbox helper as a program: a package has it compiled for some machines; elsewhere it is compiled when a node
- * starts for the first time.
+ * Locates the sandbox helper binary: packages ship it for some architectures; otherwise it is compiled when a node
+ * first starts.
  */
 import { execFile } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'

@@ -1,5 +1,5 @@
 /**
- * How each sandbox method is started for one build, and what it reports on descriptor 3.
+ * The command line of each sandbox method for one build, and the report that it writes to descriptor 3.
  *
  * The helper is our own program (sandbox/mesh-sandbox.c). bubblewrap and unshare make do with what a
  * distribution has: shell scripts on descriptor 4 run the build and report in the same lines. They are

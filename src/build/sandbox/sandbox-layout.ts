@@ -1,6 +1,6 @@
 /**
- * What a sealed build sees of the file system, as a list of mounts and links that each sandbox method
- * turns into its own language.
+ * The file system that a hermetic build sees, as a list of mounts and links that each sandbox method translates into
+ * its own arguments.
  */
 import {
   accessSync,

@@ -1,8 +1,8 @@
 /**
- * Finds the strongest sandbox that this machine can give, and proves it with a trial build.
+ * Finds the strongest sandbox that works on this machine, by running a trial build in each.
  *
- * Nothing is concluded from versions or settings: kernels, containers and security modules forbid
- * namespaces in too many ways. What ran the trial works; what did not is told with its exact error.
+ * Nothing is inferred from versions or settings: kernels, containers and security modules forbid namespaces in too many
+ * ways. A method that fails the trial is reported with its exact error.
  */
 import { chmod, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'

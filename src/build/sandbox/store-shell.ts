@@ -1,6 +1,6 @@
 /**
- * `/bin/sh` of builds of Nix. Their sandbox elsewhere has a shell that is no input: `system`, `popen`, and scripts
- * that name it fail without one. Guix gives its builders none.
+ * Provides `/bin/sh` to Nix builds. Nix's own sandbox has a shell that is not an input, and `system`, `popen` and
+ * scripts fail without it. Guix gives its builders none.
  */
 import { realpathSync } from 'node:fs'
 import { readElf } from '../../formats/elf.ts'

@@ -1,9 +1,8 @@
 /**
- * The daemon's API (wire/api.ts) as functions: HTTP by whatever route there is to it, answers parsed once, problem
- * documents turned into errors.
+ * The client of the daemon's HTTP API (wire/api.ts): parses responses and turns problem documents into errors.
  *
- * Every request of this API may be repeated. A connection that is lost after the daemon was found (it was
- * killed, or restarts) is bridged for a while, for what it accepted outlives it.
+ * Every call of this API is safe to repeat. When the connection is lost because the daemon was killed or restarts, the
+ * client retries for a while, since accepted requests survive a restart.
  */
 import { request as httpRequest, type IncomingMessage } from 'node:http'
 import { Readable } from 'node:stream'

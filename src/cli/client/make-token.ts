@@ -1,4 +1,4 @@
-/** Has the root make a join token, which no node on the way to it can read. */
+/** Asks the root to create a join token, encrypted so that no node in between can read it. */
 import { TokenMade, type TokenOrder } from '../../wire/trust/members.ts'
 import { makeBoxKeys, unseal } from '../../wire/trust/sealed-box.ts'
 import type { Client } from './client.ts'

@@ -1,4 +1,4 @@
-/** What a lever is pulled on: a whole request, or one job. */
+/** Resolves the target of an operator action (cancel, hold, boost, …): a whole request, or one job. */
 import { MeshError } from '../../base/errors.ts'
 import { JobView, RequestView } from '../../wire/api.ts'
 import type { Client } from './client.ts'

@@ -1,4 +1,4 @@
-/** What a daemon does not know is an answer for those that only try a name. */
+/** Turns the daemon's "not found" into undefined, for callers that only test whether a name exists. */
 import { hasCode, MeshError, type ErrorCode } from '../../base/errors.ts'
 
 /** Throws MESH0601 where nothing has the name that is asked for. Several things may have it. */

@@ -1,4 +1,4 @@
-/** Reads the log of a job as records, and goes on where it was when a connection is lost. */
+/** Reads the log of a job as records, and resumes at the same offset after a lost connection. */
 import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { LOG_RECORD_HEAD_BYTES, LogDecoder, type LogRecord } from '../../wire/log-record.ts'

@@ -1,4 +1,4 @@
-/** A request of which the outputs are wanted. */
+/** Gets a request in order to download its outputs; fails if it has none or the user may not see them. */
 import { MeshError } from '../../base/errors.ts'
 import { RequestView } from '../../wire/api.ts'
 import type { Client } from './client.ts'

@@ -1,4 +1,4 @@
-/** Which job a person means: an id or a prefix of one, an attempt, a request, REQUEST/NAME, or the name of either. */
+/** Resolves a user's reference to jobs: an id or id prefix, an attempt, a request, REQUEST/NAME, or a name. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobView } from '../../wire/api.ts'

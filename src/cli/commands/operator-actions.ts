@@ -1,4 +1,4 @@
-/** What changes the course of things: `drain`, `undrain`, `boost`, `hold`, `release`, `retry`, `cancel`. */
+/** The operator actions: `drain`, `undrain`, `boost`, `hold`, `release`, `retry`, `cancel`. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import {

@@ -1,4 +1,4 @@
-/** docs/cli.md: the help of every command, out of the table of commands. */
+/** Generates docs/cli.md, the help of every command, from the command table. */
 import { EXIT } from '../../base/errors.ts'
 import { COMMANDS } from './command-table.ts'
 import { GLOBAL_OPTIONS, helpOf, optionLine } from '../invocation/command.ts'

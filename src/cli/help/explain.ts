@@ -1,4 +1,4 @@
-/** `mesh explain`, and docs/errors.md: both are the table of base/errors.ts in words. */
+/** `mesh explain` and the generator of docs/errors.md, both based on the error table in base/errors.ts. */
 import { ERRORS, isErrorCode, MeshError, type ErrorCode } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import type { Arguments } from '../invocation/command.ts'

@@ -1,4 +1,4 @@
-/** What `mesh explain` tells besides the error codes. */
+/** The help topics of `mesh explain`, other than error codes. */
 
 interface Topic {
   readonly title: string

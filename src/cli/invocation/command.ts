@@ -1,7 +1,6 @@
 /**
- * What a command is on the command line: its options, its help, and the reading of its arguments.
- *
- * The table in command-table.ts is made of these; help texts and docs/cli.md come from it alone.
+ * The specification of a command, its argument parser and its help text. command-table.ts lists these specifications,
+ * and is the only source of the help and of docs/cli.md.
  */
 import { splitCommandLine } from '../../base/command-line.ts'
 import { MeshError } from '../../base/errors.ts'

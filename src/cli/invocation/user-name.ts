@@ -1,4 +1,4 @@
-/** What this user is called. */
+/** The name of the Unix user who runs the client. */
 import { userInfo } from 'node:os'
 import { hasCode } from '../../base/errors.ts'
 

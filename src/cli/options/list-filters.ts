@@ -1,4 +1,4 @@
-/** The filters of lists, from the options of a command to the query of the API. The owner applies them. */
+/** Turns the filter options of list commands into an API query. The coordinator applies the filters. */
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import type { Arguments } from '../invocation/command.ts'

@@ -1,7 +1,4 @@
-/**
- * Converts a node selector that a person wrote into the form that the mesh reads: `system=amd64` becomes
- * `system=x86_64-linux`.
- */
+/** Normalizes a node selector that a user typed: `system=amd64` becomes `system=x86_64-linux`. */
 import { systemNamed } from '../../wire/systems.ts'
 
 /** Terms that do not name a system, patterns among them, stay as they are. */

@@ -1,6 +1,6 @@
 /**
- * Two builds of one thing, entry by entry: which paths differ, in what, and in small files from which byte on.
- * Trees that are alike are not looked into.
+ * Compares the outputs of two builds entry by entry: which paths differ, how, and for small files at which byte.
+ * Identical subtrees are skipped.
  */
 import { compareNames, sameEntry, type Entry, type Tree } from '../../wire/tree.ts'
 

@@ -1,6 +1,6 @@
 /**
- * The directory that `mesh submit -o` fills: what an earlier submit wrote there is replaced, anything
- * else is refused. A small file in it says what was written.
+ * The output directory of `mesh submit -o`. It replaces what an earlier submit wrote there, which a marker file lists,
+ * and refuses to overwrite anything else.
  */
 import { constants, lstatSync, statSync } from 'node:fs'
 import { access, readFile, realpath, rename, rm, writeFile } from 'node:fs/promises'
@@ -68,7 +68,7 @@ export async function checkWritable(directory: string): Promise<void> {
   })
 }
 
-/** Where the kernel keeps what are no files; root seems to be allowed to write there. */
+/** /proc and /sys look writable to root but cannot hold outputs. */
 const OF_THE_KERNEL = /^\/(?:proc|sys)(?:\/|$)/
 
 async function whyNotWritable(path: string): Promise<string | undefined> {

@@ -1,4 +1,4 @@
-/** Where a command writes the file that it makes: a place that the user names, or stdout. */
+/** Writes the file that a command produces to the path that the user gave, or to stdout. */
 import { writeFile } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { MeshError, messageOf } from '../../base/errors.ts'

@@ -1,6 +1,6 @@
 /**
- * Decides which node a command asks, and how: the one that the command line names, else the one of the environment,
- * else a daemon on this machine that the user may ask, else the node of the last `mesh login`.
+ * Chooses the node that a command talks to, and the transport: from the command line, else the environment, else an
+ * accessible local daemon, else the last `mesh login`.
  */
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../invocation/command.ts'

@@ -1,7 +1,6 @@
 /**
- * Which daemon to talk to: what the command line names, else the environment, else the usual places.
- *
- * An explicit choice is never passed over for another daemon. Nothing is ever started.
+ * Finds the local daemon's socket: from the command line, else the environment, else the default paths. An explicit
+ * choice never falls back to another daemon, and no daemon is ever started.
  */
 import { readFile } from 'node:fs/promises'
 import { connect, Socket } from 'node:net'

@@ -1,4 +1,4 @@
-/** How a client reaches a daemon, and what it shows there. */
+/** The transport and credentials with which a client reaches a daemon, and the unix socket implementation. */
 import { Agent } from 'node:http'
 import { connect, type Socket } from 'node:net'
 import type { Clock, Timer } from '../../base/clock.ts'

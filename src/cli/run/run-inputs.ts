@@ -1,6 +1,6 @@
 /**
- * The files that a command of `mesh run` is sent without being told: those that it names, and what C sources among them
- * include. And, after a failure, what it was probably not sent.
+ * Infers the inputs of a `mesh run` command: the files that it names, and the headers that C sources among them
+ * include. After a failure, guesses which input was missing.
  */
 import { readdirSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'

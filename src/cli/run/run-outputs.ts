@@ -1,4 +1,4 @@
-/** Puts what a command of `mesh run` has made to where it would be if the command had run here. */
+/** Downloads the outputs of a `mesh run` command to where they would be if it had run locally. */
 import { chmodSync, lstatSync, statSync } from 'node:fs'
 import { cp, rename, rm } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'

@@ -1,4 +1,4 @@
-/** The program of a `mesh run` command as a requirement, so that the command goes to a worker that has it. */
+/** Adds the program of a `mesh run` command to the job's requirements, so that it runs on a worker that has it. */
 import { basename, dirname } from 'node:path'
 import * as z from 'zod'
 import { BUILD_PATH } from '../../wire/action.ts'

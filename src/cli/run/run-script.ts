@@ -1,4 +1,4 @@
-/** The shell script by which `mesh run` runs a command on the machine that builds. */
+/** The shell script that wraps a `mesh run` command on the worker. */
 
 /** The script needs these variables itself: a user's value comes under this name, and only the command gets it. */
 export const carriedName = (variable: string): string =>

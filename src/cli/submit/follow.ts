@@ -1,4 +1,4 @@
-/** The end of a request for the person who waits for it: its progress, its outputs as files, its exit code. */
+/** Follows a request to its end: shows its progress, downloads its outputs and determines the exit code. */
 import { resolve } from 'node:path'
 import { FetchAnswer, RequestView as RequestViewSchema, type RequestView } from '../../wire/api.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'

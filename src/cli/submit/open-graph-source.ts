@@ -1,4 +1,4 @@
-/** Finds out what the files are that `mesh submit` is given. */
+/** Detects the kind of the files given to `mesh submit`, and opens them as a graph source. */
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../invocation/command.ts'

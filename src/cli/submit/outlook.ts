@@ -1,4 +1,4 @@
-/** What a submit says at once of derivations that no node can build, long before their turn comes. */
+/** Warns right after a submit about derivations that no node can build, before they reach the queue. */
 import { MeshError } from '../../base/errors.ts'
 import { DryRun } from '../../wire/api.ts'
 import type { Client } from '../client/client.ts'

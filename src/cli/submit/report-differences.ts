@@ -1,4 +1,4 @@
-/** After a request whose outputs were not reproducible: the first paths that differ, without another command. */
+/** Reports the first differing paths when the outputs of a request were not reproducible. */
 import { MeshError } from '../../base/errors.ts'
 import type { Failure } from '../../wire/api.ts'
 import { JobDiff } from '../../wire/comparisons.ts'

@@ -1,4 +1,4 @@
-/** The way of a graph to the daemon and through it: upload, submit, follow, cancel. `submit` and `run` share it. */
+/** The steps that `submit` and `run` share: upload the inputs, submit the graph, follow the request, cancel it. */
 import { endianness } from 'node:os'
 import { arch, platform } from 'node:process'
 import type { Clock } from '../../base/clock.ts'

@@ -1,4 +1,4 @@
-/** Reads what is typed or pasted at a terminal and must not be seen there. */
+/** Reads a secret from the terminal without echoing it. */
 import type { Context } from '../invocation/context.ts'
 import { readKeys } from './keys.ts'
 

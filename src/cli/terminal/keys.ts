@@ -1,5 +1,5 @@
 /**
- * Single keys of the terminal, for a command that may be stopped and continued, and put into the background.
+ * Reads single key presses, for a command that may be suspended, resumed and put into the background.
  *
  * The system stops a command in the background that reads keys or changes how the terminal works. Such a command
  * therefore does neither until its shell brings it to the foreground. However the command ends, the terminal is restored

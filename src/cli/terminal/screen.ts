@@ -1,6 +1,6 @@
 /**
- * The whole terminal for a live view: the alternate screen, single keys, and everything as it was afterwards, also while
- * the program is stopped. A window that is resized is told to whoever paints.
+ * Full-screen terminal mode for a live view: alternate screen, key presses and resize events. The terminal is restored
+ * on exit and while the program is suspended.
  */
 import type { Context } from '../invocation/context.ts'
 import { readKeys } from './keys.ts'

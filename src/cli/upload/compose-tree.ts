@@ -1,4 +1,4 @@
-/** One tree out of entries that lie at relative paths: `mesh run` and `files` of a derivation pack inputs with it. */
+/** Builds one tree from entries at relative paths, for the inputs of `mesh run` and a derivation's `files`. */
 import { MeshError } from '../../base/errors.ts'
 import { isSegment, type Entry } from '../../wire/tree.ts'
 import { encodeFolder, type Folder } from './folder.ts'

@@ -1,4 +1,4 @@
-/** A directory that is put together in memory, and its listings, which go to the upload. */
+/** Encodes a directory that was assembled in memory as tree listings, and adds those to the upload. */
 import { MeshError } from '../../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { sha256 } from '../../wire/digest.ts'

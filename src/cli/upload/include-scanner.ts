@@ -1,6 +1,6 @@
 /**
  * Finds the files that C sources include by reading their `#include` lines, which is many times faster than the
- * preprocessor. Conditions around a line are not looked at: a file too many does no harm.
+ * preprocessor. `#if` conditions are ignored: an extra file does no harm.
  */
 import { readFileSync, statSync, type Stats } from 'node:fs'
 import { dirname, isAbsolute, join } from 'node:path'

@@ -1,4 +1,4 @@
-/** How many bytes an input has when it is laid out: all files of a directory, not its listing alone. */
+/** Computes the materialized size of an input: all files of a directory, not only its listing. */
 import { decodeTree, type Entry } from '../../wire/tree.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Upload } from './upload.ts'

@@ -1,4 +1,4 @@
-/** Inputs that are edited while they are read or sent: nothing was submitted yet, so all of them are read again. */
+/** Reads the inputs again if one changes while they are hashed or uploaded, before anything is submitted. */
 import { ChangedFile } from '../../files/refusal.ts'
 
 const TRIES_MAX = 5

@@ -1,4 +1,4 @@
-/** Sends small blobs to a node, many in one request, and reads them as they are sent. */
+/** Uploads small blobs to a node, many per request, reading them as they are sent. */
 import type { IngestedBlob } from '../../files/ingest.ts'
 import { BATCH_BYTES_MAX, BATCH_CONTENT_TYPE, BatchAnswer } from '../../wire/api.ts'
 import { BATCH_HEAD_BYTES, batchHead } from '../../wire/blob-batch.ts'

@@ -1,6 +1,6 @@
 /**
- * The user's files on their way to the store: what the daemon lacks is asked in batches, small blobs go
- * many at a time, big ones as streams.
+ * Uploads the user's files to the store: asks in batches which blobs the daemon lacks, then sends small blobs in
+ * batches and big ones as streams.
  */
 import { existsSync, realpathSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'

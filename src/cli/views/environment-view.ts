@@ -1,4 +1,4 @@
-/** The environments of a node in few words: where its builds run, and whose images it can enter. Pure. */
+/** Summarizes the build environments of a node, and the systems whose images it can run. Pure. */
 import type { NodeView } from '../../wire/api.ts'
 
 type Environment = NodeView['environments'][number]

@@ -1,4 +1,4 @@
-/** What the levers print: what changed, what still runs, and how to undo it. Pure. */
+/** The output of operator actions (drain, hold, …): what changed, what still runs, and how to undo it. Pure. */
 import type { DrainView, JobView, RequestView, Undrained } from '../../wire/api.ts'
 import { quote } from '../../base/quote.ts'
 import { formatDuration, plural } from '../../base/units.ts'

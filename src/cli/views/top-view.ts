@@ -1,8 +1,8 @@
 /**
- * What `mesh top` shows, as lines: pure, for a terminal of a given size or for a pipe.
+ * Renders `mesh top` as lines, for a terminal of a given size or for a pipe. Pure.
  *
- * Sorted by what people look at: what is wrong, the nodes, what runs, why the rest waits, who uses how much.
- * Where there are too few rows the longest sections give way first, and say how much they leave out.
+ * Sections are in order of importance: problems, nodes, running jobs, wait reasons, usage by user. When rows are short,
+ * the longest sections are truncated first and say how much they omit.
  */
 import { BLOCKING, type Top } from '../../wire/api.ts'
 import { formatDuration, plural } from '../../base/units.ts'

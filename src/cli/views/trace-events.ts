@@ -1,6 +1,6 @@
 /**
- * A request as a timeline, in the format of events that Perfetto and chrome://tracing open: a group for each machine, in
- * it a row for each job that it ran at once, and arrows from what a job takes to the job.
+ * Converts a request to the trace event format of Perfetto and chrome://tracing: a group per machine, a row per
+ * concurrent job, and arrows from each dependency to its job.
  */
 import type { AttemptView, JobView } from '../../wire/api.ts'
 import { PHASES, rowsInTime, spansOf, WAITING, type Span, type Traced } from '../../views/spans.ts'

@@ -1,8 +1,4 @@
-/**
- * A thread that does jobs with files: as many as it is given, each a slice at a time.
- *
- * Started by file-workers.ts; ends with its process or when that ends it.
- */
+/** The entry point of a file thread (see file-workers.ts): runs any number of file jobs, interleaved in slices. */
 import { parentPort } from 'node:worker_threads'
 import { JOBS, type Job, type JobName, type Sent } from './jobs.ts'
 import {

@@ -1,10 +1,9 @@
 /**
- * A few threads that read, hash, write, link and remove files with calls that block, so that the main
- * thread need not: such a call costs a third of an awaited one, and a gigabyte takes a second of hashing.
+ * A thread pool that reads, hashes, writes, links and removes files with blocking calls, off the main thread: such a
+ * call costs a third of an awaited one, and hashing a gigabyte takes a second.
  *
- * Threads start when they are needed, end when they have been idle, and keep no process alive that has nothing
- * else to do. Starting one takes 0.2 s of processor time, so none is started for a few megabytes. When one dies its jobs
- * fail, and the next job starts another.
+ * Threads start on demand, exit when idle, and do not keep the process alive. Starting one takes 0.2 s of CPU time, so
+ * none is started for a few megabytes. When one dies its jobs fail, and the next job starts another.
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'

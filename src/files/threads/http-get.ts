@@ -1,8 +1,6 @@
 /**
- * The bytes of one GET, read from the socket into a buffer that is used again and again.
- *
- * For a server that answers as a node does: with the very bytes that were asked for, and their number before them.
- * Any other answer is refused here; whoever asked has slower ways that know how to take it.
+ * A minimal HTTP GET that reads the body from the socket into a reused buffer. It accepts only what a node sends:
+ * exactly the requested bytes, with a content length. For any other response the caller falls back to a slower client.
  */
 import { connect, type OnReadOpts, type Socket } from 'node:net'
 import { createSecureContext, TLSSocket } from 'node:tls'

@@ -1,10 +1,9 @@
 /**
- * What can be done away from the main thread, by name.
+ * The table of jobs that file threads can run.
  *
- * A job is a generator over calls that block. It yields undefined after a millisecond or so, to let others
- * have their turn, a promise to wait for it, and a part when it has something to tell or to ask: then it waits
- * until it is sent the next value. What goes in and out is copied between threads, but for an ArrayBuffer in a
- * field `buffer`, which is given away.
+ * A job is a generator over blocking calls. It yields undefined about every millisecond to let other jobs run, a
+ * promise to await it, or a part to report or ask something; it then waits for the next value. Values are copied
+ * between threads, except for an ArrayBuffer in a field `buffer`, which is transferred.
  */
 import type { Chunk } from '../../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'

@@ -1,9 +1,7 @@
 /**
- * Lays directories out of files of the store: by hard links where nobody can write through them, by copies
- * where somebody could.
- *
- * Goes level by level: a job makes some directories with all that is in them, and tells which are below. It
- * asks whoever started it where the files of the store are.
+ * The file job that materializes directories from the store: with hard links where nothing can write through them,
+ * otherwise with copies. It works level by level: each job fills some directories and reports their subdirectories. It
+ * asks its caller for the paths of the store's files.
  */
 import {
   chmodSync,

@@ -1,4 +1,4 @@
-/** What the main thread and a file worker say to each other. Both run the same code: nothing is parsed. */
+/** Messages between the main thread and a file thread. Both run the same code, so they are not validated. */
 import { isErrorCode, MeshError } from '../../base/errors.ts'
 import type { Input, JobName, Part, Result, Sent } from './jobs.ts'
 

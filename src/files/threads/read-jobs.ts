@@ -1,4 +1,4 @@
-/** Jobs that read files: digests of whole ones, of ranges, and of the chunks where content cuts them. */
+/** File jobs that hash: whole files, byte ranges, and content-defined chunks. */
 import { closeSync, readSync } from 'node:fs'
 import type { Chunk } from '../../wire/chunk-list.ts'
 import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef, type Digest } from '../../wire/digest.ts'

@@ -1,6 +1,6 @@
 /**
- * The job that fetches the end of a file from a server and writes it where it belongs. The bytes never leave the
- * thread that hashes and writes them, so a big file costs the main thread nothing.
+ * The file job that downloads the rest of a file and writes it in place. The bytes never leave the thread that hashes
+ * and writes them, so a big file costs the main thread nothing.
  */
 import { closeSync, constants, openSync, writeSync } from 'node:fs'
 import { Hasher, type Digest } from '../../wire/digest.ts'

@@ -1,7 +1,6 @@
 /**
- * Jobs that make files which become blobs: out of a stream of pieces, out of a file that is there, and out
- * of all that a build left. Each file they name is finished (mode, time, owner) and hashed; giving it its
- * final name is up to whoever started the job.
+ * File jobs that create blob files from a stream, from an existing file, or from a build's outputs. Each file is
+ * finalized (mode, time, owner) and hashed; the caller gives it its final name.
  */
 import {
   closeSync,

@@ -1,4 +1,4 @@
-/** Tells a route of an HTTP server that nobody waits for its answer any more. */
+/** An abort signal for an HTTP route that fires when the client disconnects. */
 import type { ServerResponse } from 'node:http'
 import { MeshError } from '../../base/errors.ts'
 

@@ -1,4 +1,4 @@
-/** A stream as one array, for what is known to be small. */
+/** Collects a stream into one array, up to a size limit. */
 import { MeshError } from '../../base/errors.ts'
 
 /** Throws MESH0211, without reading on, when there is more than `bytesMax`. */

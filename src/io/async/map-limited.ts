@@ -1,4 +1,4 @@
-/** Bounded concurrency over lists that users make long. */
+/** `map` with bounded concurrency, for lists whose length depends on user input. */
 
 /**
  * Like `Promise.all` over `items`, with at most `limit` calls running; results in the order of `items`.

@@ -1,4 +1,4 @@
-/** Does a piece of work on the next turn of the event loop, once for all who have asked for it until then. */
+/** Coalesces calls: runs a task once on the next turn of the event loop, however often it was requested. */
 export class OncePerTurn {
   readonly #work: () => void
   #asked: NodeJS.Immediate | undefined

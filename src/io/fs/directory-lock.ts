@@ -1,6 +1,6 @@
 /**
- * One writer at a time for a directory, among the processes of this machine. The lock is an abstract socket of Linux: it
- * leaves no file in the directory, and it ends with its process, also by `kill -9`. Other systems have no lock.
+ * A lock on a directory among the processes of this machine. It is a Linux abstract socket, so it leaves no file and is
+ * released when its process ends, even by `kill -9`. On other systems there is no lock.
  */
 import { once } from 'node:events'
 import { statSync } from 'node:fs'

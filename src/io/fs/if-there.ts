@@ -1,4 +1,4 @@
-/** Small synchronous looks at files of the machine that may be absent, or closed to this user. */
+/** Wraps a synchronous file access so that a missing or inaccessible file gives undefined. */
 import { hasCode } from '../../base/errors.ts'
 
 const ABSENT = ['ENOENT', 'ENOTDIR', 'EACCES', 'EISDIR', 'ELOOP']

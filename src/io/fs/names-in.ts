@@ -1,4 +1,4 @@
-/** The names in a directory. */
+/** Lists a directory, treating a missing or unreadable one as empty. */
 import { readdirSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 

@@ -1,4 +1,4 @@
-/** Small files that are for their owner alone, such as keys: read with suspicion, written whole or not at all. */
+/** Small files that only their Unix user may access, such as keys: permissions are checked, and writes are atomic. */
 import { fstatSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'

@@ -1,4 +1,4 @@
-/** Replaces small files: after a crash such a file has the old or the new content, and the new one from the return on. */
+/** Replaces a small file atomically and durably: after a crash it has either the old or the new content. */
 import { fsync, fsyncSync, renameSync, writeFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { promisify } from 'node:util'

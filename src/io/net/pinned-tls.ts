@@ -1,6 +1,6 @@
 /**
- * TLS to one peer, known by the hash of its certificate and by nothing else: no authority can vouch for
- * another one, and what the certificate says is not looked at.
+ * TLS with certificate pinning: the peer is identified only by the hash of its certificate. No CA is consulted, and the
+ * certificate's fields are ignored.
  */
 import type { OnReadOpts } from 'node:net'
 import { connect, type SecureContext, type TLSSocket } from 'node:tls'

@@ -1,4 +1,4 @@
-/** What a user needs for the routes that a node answers itself. The node's own user may use all of them. */
+/** Authorization for the routes that a node serves itself. The node's own Unix user may use all of them. */
 import { MeshError } from '../../base/errors.ts'
 import { may, type OperationName } from '../../wire/trust/roles.ts'
 import { denied } from '../trust/denied.ts'

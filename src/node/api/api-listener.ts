@@ -1,4 +1,4 @@
-/** Connects the API of a node with the parts that answer it: those of this node, and the owner of the requests. */
+/** Connects a node's HTTP API to its backends: the parts of this node, and the coordinator. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'

@@ -1,6 +1,6 @@
 /**
- * Batches of small blobs from clients, stored as they arrive: a batch never is in memory whole, and the client sends
- * while the disk writes.
+ * Stores a client's batch of small blobs while it arrives: the batch is never in memory as a whole, and the upload
+ * overlaps with the disk writes.
  */
 import type { Readable } from 'node:stream'
 import { hasCode, MeshError } from '../../base/errors.ts'

@@ -1,7 +1,4 @@
-/**
- * Bodies that are taken into memory whole, such as batches of blobs: of one asker so many at a time. The next ones
- * wait unread.
- */
+/** Limits how many request bodies of one caller are buffered in memory at a time. Further ones wait unread. */
 import type { IncomingMessage } from 'node:http'
 
 /** As many as a client sends at once. */

@@ -1,4 +1,4 @@
-/** The API of a node: on its unix sockets, and for members over HTTPS. */
+/** The HTTP API of a node, served on its unix sockets and, for members, over HTTPS. */
 import type { IncomingMessage, RequestListener, ServerResponse } from 'node:http'
 import { Readable } from 'node:stream'
 import fastify, { type FastifyReply, type FastifyRequest } from 'fastify'

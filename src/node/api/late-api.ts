@@ -1,4 +1,4 @@
-/** Opens the API of a node at its first request. Its router takes time and memory, and most workers are never asked. */
+/** Opens a node's API lazily, at its first request: the router costs time and memory, and most workers get none. */
 import type { RequestListener } from 'node:http'
 import { onDemand } from '../../base/on-demand.ts'
 import type { Api, ApiBackend, ListenerName } from './http-server.ts'

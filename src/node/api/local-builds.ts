@@ -1,4 +1,4 @@
-/** Builds beside the mesh on this machine: each is told its share of the processors for as long as it is connected. */
+/** Routes for local builds (`mesh jobserver`): each is sent its share of the CPUs while it is connected. */
 import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
 import { parseWith } from '../../wire/codec/cbor.ts'

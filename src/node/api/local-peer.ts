@@ -1,4 +1,4 @@
-/** Whose program is at the other end of a connection within this machine. */
+/** Identifies the Unix user at the other end of a local TCP connection, and detects proxies. */
 import { readFile } from 'node:fs/promises'
 import type { IncomingHttpHeaders } from 'node:http'
 import type { Socket } from 'node:net'

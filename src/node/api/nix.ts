@@ -1,4 +1,4 @@
-/** Clients of Nix that use the mesh as a remote builder: they come by `mesh-serve`, over a socket of this node. */
+/** Routes for Nix clients that use the mesh as a remote builder, through `mesh-serve` and this node's socket. */
 import { randomId, type Random } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'

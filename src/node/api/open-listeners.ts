@@ -1,6 +1,6 @@
 /**
- * The doors for users and for HTTP: the TCP port, and the sockets. The port is opened first, since the record of this
- * node has its number; until `open` is called with the parts that answer, it says that the node is starting.
+ * Opens the node's listeners: the TCP port and the unix sockets. The port is opened first, since the node's record
+ * contains its number; until `open` is called with the backends, it responds that the node is starting.
  */
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'

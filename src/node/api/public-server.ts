@@ -1,4 +1,4 @@
-/** What a node answers over TCP: blobs and results to nodes that may read them, people at their door, health and metrics to all. */
+/** The node's TCP server: blobs and results for authorized nodes, the web listener, and public health and metrics. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { isIP, type Socket } from 'node:net'
 import { hostname } from 'node:os'

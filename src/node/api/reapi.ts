@@ -1,4 +1,4 @@
-/** The door for clients of the Remote Execution API: HTTP/2 on the port of this node, for programs of this machine. */
+/** The Remote Execution API listener: HTTP/2 on this node's port, for programs on this machine. */
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
 import * as z from 'zod'

@@ -1,4 +1,4 @@
-/** Shells for users of this node: each lives as long as the connection of the client that asked for it. */
+/** The backend of `mesh shell`: each shell lives as long as the connection of the client that opened it. */
 import { MeshError } from '../../base/errors.ts'
 import type { HostEnvironment } from '../../build/host/host-environment.ts'
 import type { Shells } from '../../build/shells.ts'

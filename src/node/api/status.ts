@@ -1,4 +1,4 @@
-/** `mesh status`: what this node knows of itself, and what the owner counts. */
+/** The data of `mesh status`: this node's own state, and the coordinator's counts. */
 import * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { orAborted } from '../../base/or-aborted.ts'

@@ -1,4 +1,4 @@
-/** The routes of wire/storage.ts: this node's disk, for people. */
+/** The routes of wire/storage.ts: disk usage, garbage collection and pins of this node's store. */
 import type { FastifyInstance } from 'fastify'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'

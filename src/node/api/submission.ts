@@ -1,4 +1,4 @@
-/** A user's submission as the request that travels to its owner. */
+/** Validates a user's submission and turns it into the request that is sent to the coordinator. */
 import { checkGraph } from '../../scheduler/state/check-request.ts'
 import { Submission } from '../../wire/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'

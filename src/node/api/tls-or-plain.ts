@@ -1,9 +1,7 @@
 /**
- * One TCP port for TLS and for plain HTTP, told apart by the first byte: a TLS handshake begins with 22, a
- * method of HTTP with a letter.
- *
- * Whoever connects and then says nothing, or stops in the middle of a handshake or of a head, costs a
- * place among few, for some seconds.
+ * Serves TLS and plain HTTP on one TCP port, told apart by the first byte: a TLS handshake begins with 22, an HTTP
+ * method with a letter. A client that stalls before the end of its handshake or headers holds one of a limited number
+ * of slots, and times out after some seconds.
  */
 import { once } from 'node:events'
 import { createServer as createHttpServer, type RequestListener, type Server } from 'node:http'

@@ -1,4 +1,4 @@
-/** This node owns its requests: the scheduler with its driver, its nodes, and the knowledge of who has what. */
+/** The coordinator that runs on this node: the scheduler and its driver, the child nodes, and the blob index. */
 import type { Logger } from 'pino'
 import { exactMs, threadMs, type Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'

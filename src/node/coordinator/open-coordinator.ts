@@ -1,4 +1,4 @@
-/** Opens what answers for the requests of this node: its own scheduler, and with parents the way up to theirs. */
+/** Opens this node's coordinator: its own scheduler and, if it has parents, the uplink to them. */
 import type { Logger } from 'pino'
 import { may } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'

@@ -1,7 +1,7 @@
 /**
- * A node that has parents: what is submitted here goes up to its owner, questions follow it, and the leases
- * that come down are passed on by the node's own scheduler. While no parent can be reached for a while the
- * node is the head of what hangs below it: it then answers for what is submitted there, until that is done.
+ * The coordinator of a node with parents: it forwards requests and queries up the tree, and its own scheduler passes
+ * leases down. When no parent has been reachable for a while, the node coordinates its subtree itself, and keeps the
+ * requests submitted in that time until they finish.
  */
 import type { Logger } from 'pino'
 import { programsIn } from './queries/dry-run.ts'

@@ -55,7 +55,7 @@ interface Health {
 /** One source as people see it. */
 export interface SourceReport {
   readonly state: 'ok' | 'suspended' | 'untried'
-  /** What it did last, if that was to fail. */
+  /** The error of the last request, if it failed. */
   readonly reason: string | undefined
   /** How much longer it is suspended. */
   readonly suspendedMs: number

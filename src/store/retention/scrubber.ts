@@ -25,7 +25,7 @@ const START_MS = 60_000
 const SAVE_MS = 10 * 60_000
 /** The longest timer: the system's own reach 24 days. */
 const REST_MS = 60 * 60_000
-/** Complaints that wait; beyond it they are ignored, and the round comes by. */
+/** Most blobs queued for a re-hash; further ones wait for the periodic scrub. */
 const SUSPECTS_MAX = 1_000
 
 export interface ScrubberDeps {

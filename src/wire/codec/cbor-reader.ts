@@ -1,6 +1,6 @@
 /**
- * Reads dag-cbor in one pass, as long as it is plain: sorted keys, shortest heads, no links. Whatever is not, the reader
- * leaves to `@ipld/dag-cbor`.
+ * A one-pass reader for the common subset of dag-cbor: sorted keys, shortest heads, no links. Anything else falls back
+ * to `@ipld/dag-cbor`.
  */
 import { ODD, type Words } from './cbor-writer.ts'
 

@@ -1,6 +1,6 @@
 /**
- * Writes plain values as dag-cbor in one pass: the same bytes as `@ipld/dag-cbor`, which makes a token of every part of
- * a value first. Most of what nodes tell each other and write to their journals goes through here.
+ * A one-pass dag-cbor writer for plain values. It gives the same bytes as `@ipld/dag-cbor`, which tokenizes the whole
+ * value first. Most messages between nodes and most journal records are written here.
  */
 
 const FIRST_BYTES = 64 * 1024

@@ -1,6 +1,6 @@
 /**
- * The JavaScript of one coder while it is put together. Only schemas of this program go into the text, never data:
- * values that the text needs are handed to it by name.
+ * Accumulates the generated JavaScript of one schema coder. Only this program's schemas go into the source, never data:
+ * values that the code needs are passed by name.
  */
 import { ODD } from './cbor-writer.ts'
 

@@ -1,6 +1,6 @@
 /**
- * The one shape of a connection under the protocols of mesh: whole frames in both directions, with
- * backpressure. node/ makes them out of libp2p streams, tests out of memory.
+ * The connection interface below all mesh protocols: whole frames in both directions, with backpressure. node/
+ * implements it on libp2p streams, and tests in memory.
  */
 
 /** The largest frame of each protocol; a peer that announces more is cut off. */

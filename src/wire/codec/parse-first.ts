@@ -1,9 +1,9 @@
 /**
- * Parses what others sent and stops at the first problem.
+ * Validates untrusted input, stopping at the first error.
  *
- * A schema tells of all problems, and a message of 16 MiB has room for millions of wrong elements: telling of
- * them took 80 s and 3 GB. `abortEarly` is how zod's own `validate` stops, but only where a type is wrong; here
- * lists also stop where an element breaks a rule. test/wire/codec/cbor.test.ts counts.
+ * zod reports all errors, and a 16 MiB message can hold millions of invalid elements: that took 80 s and 3 GB. zod's
+ * own `abortEarly` stops only at a wrong type; here lists also stop at an element that fails a check.
+ * test/wire/codec/cbor.test.ts counts the work.
  */
 import * as z from 'zod'
 

@@ -1,6 +1,6 @@
 /**
- * The text that one place of a schema read last, with its bytes. The entries of one message mostly name the same node,
- * system and userland: the same bytes are neither decoded nor checked again, and their values share one string.
+ * Caches the last string decoded at one position of a schema. The entries of a message mostly repeat the same node,
+ * system and userland: equal bytes are not decoded or validated again, and share one string.
  */
 import type { CborReader } from './cbor-reader.ts'
 import type { Words } from './cbor-writer.ts'

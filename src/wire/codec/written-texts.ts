@@ -1,6 +1,6 @@
 /**
- * Texts that one place of a schema wrote lately, with their bytes. Ids of requests, names of nodes, systems and kinds
- * come again in fact after fact: such a text is neither checked nor encoded again.
+ * Caches the strings recently encoded at one position of a schema. Request ids, node names, systems and kinds repeat
+ * from record to record, and are not validated or encoded again.
  */
 import type { CborWriter, Words } from './cbor-writer.ts'
 

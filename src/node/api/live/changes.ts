@@ -1,4 +1,4 @@
-/** Rows with the number of the change that each came with: whoever knows a number is told of what changed after it. */
+/** A table of rows with change numbers, so that a client can ask for what changed after a given number. */
 
 /** Rows that went are remembered so that they can be told; past this, whoever is behind gets everything anew. */
 const GONE_MAX = 10_000

@@ -1,7 +1,4 @@
-/**
- * One question of the API that somebody watches: it is asked again while there is a watcher, and all watchers share
- * what it gives.
- */
+/** One watched API query: it is repeated while it has watchers, who all share its results. */
 import * as z from 'zod'
 import { sleep, type Clock, type Timer } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'

@@ -1,10 +1,9 @@
 /**
- * `GET /api/live`: answers of the API that stay true, as server-sent events. Only what changed is sent, at most once a
- * second; whoever comes back within a minute gets what changed meanwhile.
+ * `GET /api/live`: live API results as server-sent events. Only changes are sent, at most once a second; a client that
+ * reconnects within a minute gets the changes that it missed.
  *
- * The event `rows` has `{watch, whole, rows, gone, more}`: `watch` is the place of the question among those asked for,
- * and `views/rows.ts` makes the answer out of the rows, once there are no more of them on their way. The event `beat`
- * says that the connection is alive.
+ * The event `rows` has `{watch, whole, rows, gone, more}`: `watch` is the index of the query among those requested, and
+ * `views/rows.ts` assembles the result once no more rows are pending. The event `beat` is a heartbeat.
  */
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'

@@ -1,6 +1,6 @@
 /**
- * Who asks over TCP: a member by a signature under the question, a script by a pass, a browser by the cookie that
- * a login link gave it, and this machine's own scripts by a file that only its user can read.
+ * Authentication over TCP: members sign each call, scripts send a bearer token, browsers send the cookie from a login
+ * link, and local scripts use a token file that only the node's user can read.
  */
 import { timingSafeEqual } from 'node:crypto'
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
@@ -120,7 +120,7 @@ export class WebAccess {
     return { ...by, proof: decodeProof(text) }
   }
 
-  /** For a browser, which signs nothing: somebody from elsewhere gives it a pass. Throws MESH0210. */
+  /** Browsers cannot sign requests, so a remote user's login supplies a bearer token. Throws MESH0210. */
   lasting(by: Caller, body: unknown): Caller {
     if (by.proof === undefined) return by
     const { pass } = parseWith(Invitation, body, 'login of a browser')

@@ -1,4 +1,4 @@
-/** What browsers load, in the encodings that they read. */
+/** The dashboard's static assets, in the content encodings that browsers accept. */
 import { promisify } from 'node:util'
 import { brotliCompress, constants, gzip } from 'node:zlib'
 import { readDashboard } from '../../../install/dashboard-files.ts'

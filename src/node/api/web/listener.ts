@@ -1,6 +1,6 @@
 /**
- * What people and their programs get over TCP: the greeting that makes a member of a client, a login for browsers,
- * a page, and the API. Each address has its share of questions.
+ * The TCP endpoints for users and their programs: the client handshake, the browser login, the dashboard and the API.
+ * Calls are rate-limited per address.
  */
 import { createReadStream } from 'node:fs'
 import type { IncomingMessage, RequestListener, ServerResponse } from 'node:http'

@@ -1,4 +1,4 @@
-/** A log as a browser shows it: text alone, without what a terminal would obey. */
+/** Renders a log as plain text for browsers, without terminal control sequences. */
 import { stripVTControlCharacters } from 'node:util'
 import { LogDecoder } from '../../../wire/log-record.ts'
 

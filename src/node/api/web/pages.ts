@@ -1,6 +1,6 @@
 /**
- * The two documents that a browser is given: the login, and the frame that the dashboard (`src/web`) fills. The login has
- * one script, which takes the code out of a login link, where no server and no log sees it.
+ * The two HTML documents: the login page, and the frame that the dashboard (`src/web`) fills. The login page's script
+ * reads the code from the link's fragment, which no server or log sees.
  */
 
 /** Where the log of a job is, as text. */

@@ -1,6 +1,6 @@
 /**
- * mesh as one file, for machines that have nothing of it yet: `GET /install/MACHINE`, where MACHINE is what `uname -m`
- * prints there. Made of this installation when somebody asks first; for other machines an operator may put it there.
+ * `GET /install/MACHINE`: serves mesh as a single file to new machines; MACHINE is their `uname -m`. The file is built
+ * from this installation on first request; an operator may add files for other architectures.
  */
 import { execFile } from 'node:child_process'
 import { createWriteStream, existsSync } from 'node:fs'

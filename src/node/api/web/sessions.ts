@@ -1,6 +1,6 @@
 /**
- * Browsers that are logged in: a link with a code that works once gives a cookie that scripts of a page cannot
- * read and other sites cannot use. Logins outlive the node: what is kept of a cookie is its hash.
+ * Browser sessions: a one-time login link yields a cookie that page scripts cannot read and other sites cannot use.
+ * Sessions survive a restart of the node; only the hash of a cookie is stored.
  */
 import { join } from 'node:path'
 import type { Logger } from 'pino'

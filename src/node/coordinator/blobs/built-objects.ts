@@ -1,4 +1,4 @@
-/** What builds of Nix and Guix made, and their logs, are found by the store paths that their derivations name. */
+/** Looks up the outputs and logs of Nix and Guix builds by the store paths that their derivations name. */
 import type { Logger } from 'pino'
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import { BUILTIN_STORE } from '../../../wire/derivation.ts'

@@ -1,4 +1,4 @@
-/** Brings blobs to a store node at the owner's word: it fetches them, or one who has them offers them to it. */
+/** Replicates blobs to a store node for the coordinator: the store node pulls them, or a holder pushes them. */
 import { messageOf } from '../../../base/errors.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { Entry } from '../../../wire/tree.ts'

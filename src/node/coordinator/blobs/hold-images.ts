@@ -1,4 +1,4 @@
-/** Carries out what an owner asks about images: to keep just these, as pins, which outlast both of them. */
+/** Pins exactly the images that a coordinator asks this node to keep. The pins survive restarts of both. */
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { Pins } from '../../../store/retention/pins.ts'

@@ -1,10 +1,10 @@
 /**
- * Keeps the named images of an owner on store nodes: two of them for each image, chosen by rendezvous
- * hashing so that they stay the same, each of which pins the tree and fetches it from whoever has it. One that
- * fails, as for want of room, gives way to the next; one that has the image keeps it until its successors have it.
+ * Replicates each named image to two store nodes, chosen by rendezvous hashing so that the choice is stable. Each pins
+ * the tree and fetches it. A node that fails, as for lack of space, is replaced by the next; a node that has the image
+ * keeps it until its successors have it.
  *
- * Level-triggered: each round compares what should be with what is known to be, and a node is always told
- * the whole set. So a restart of the owner, of a store node, or a lost answer need no case of their own.
+ * Level-triggered: each round compares the desired with the known state, and a node is always sent its whole set. So a
+ * restart of the coordinator or a store node, or a lost response, needs no special case.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'

@@ -1,10 +1,9 @@
 /**
- * Lease sets: what the owner wants kept, one set per node that has some of it. Inputs of running and ready
- * jobs come first, then what unfinished requests have made, then what done ones asked for until it is
- * replicated, then builds that were found to differ, for those who compare them.
+ * Lease sets: the blobs that the coordinator asks each node to keep. In order of priority: inputs of running and ready
+ * jobs, outputs of unfinished requests, outputs of finished ones until replicated, outputs that failed to reproduce.
  *
- * A set is sent as changes to what the node last took, and renewed by its digest; a node that has another
- * set, since it was restarted, gets all of it anew. Leases save work: what goes all the same is built again.
+ * A set is sent as a delta to what the node last accepted, and renewed by its digest; a node with a different set, as
+ * after a restart, gets all of it again. Leases only save work: a blob that is lost anyway is rebuilt.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'

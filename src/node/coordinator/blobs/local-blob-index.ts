@@ -1,8 +1,7 @@
 /**
- * The owner's knowledge of who has what, from what its nodes announce and from what it sees of results:
- * answers `locate`, tells those that wait for a blob, brings those together that fetch the same one, sends
- * hints along with grants, carries blobs by way of a store node between peers that cannot reach each other,
- * and makes requests detachable.
+ * The coordinator's index of which node has which blob, fed by announcements and results. It answers `locate`, notifies
+ * nodes that wait for a blob, introduces nodes that fetch the same one, adds hints to grants, relays blobs through a
+ * store node between peers that cannot reach each other, and makes requests detachable.
  */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../../base/clock.ts'

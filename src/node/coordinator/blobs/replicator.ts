@@ -1,6 +1,6 @@
 /**
- * Carries out what the scheduler wants done about blobs: brings outputs to a store node, and asks those who
- * should have an input whether they do. Each ends in an event, whatever happens.
+ * Executes the scheduler's blob effects: replicates outputs to a store node, and checks that the supposed holders of an
+ * input have it. Each effect ends in an event, whether it succeeds or fails.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'

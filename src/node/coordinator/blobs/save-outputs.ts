@@ -1,4 +1,4 @@
-/** Before a machine is switched off by itself: what is needed and it alone has goes to a store node that stays on. */
+/** Before autoscaling powers a machine off, copies needed blobs that only it has to a store node that stays on. */
 import { plural } from '../../../base/units.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
 import { entriesOf } from '../../../scheduler/nodes/stores.ts'

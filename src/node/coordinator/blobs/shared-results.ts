@@ -1,4 +1,4 @@
-/** Stored results that an owner tells the nodes below it, and takes from them and from those above. */
+/** Shares action cache entries between a coordinator and the nodes above and below it. */
 import type { ActionCache } from '../../../store/action-cache.ts'
 import type { Digest } from '../../../wire/digest.ts'
 import type { SignedResult } from '../../../wire/result.ts'

@@ -1,4 +1,4 @@
-/** Gets the sources of active requests to store nodes, so that whoever submitted them may go: one try at a time for each. */
+/** Copies the sources of active requests to store nodes, so that the submitter may go offline. One try at a time each. */
 import type { Logger } from 'pino'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { LocalBlobIndex } from './local-blob-index.ts'

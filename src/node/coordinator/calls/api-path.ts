@@ -1,4 +1,4 @@
-/** Paths of the API as other nodes pass them on for their users: of any form, for no server has looked at them. */
+/** Parses API paths that other nodes forward for their users. No HTTP server has validated them. */
 import { MeshError } from '../../../base/errors.ts'
 import { shortened } from '../../../base/shortened.ts'
 

@@ -1,4 +1,4 @@
-/** Writes orders to the audit log, those that were refused as well. */
+/** Writes API commands to the audit log, including those that were refused. */
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'

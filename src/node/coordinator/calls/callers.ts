@@ -1,6 +1,6 @@
 /**
- * What one member may cost the owner by what it asks for and submits, whichever nodes pass that on: the one that
- * brings it is mostly not to blame.
+ * Rate limits on the queries and submissions of each member at the coordinator. They apply to the original caller, not
+ * to the node that forwards the call.
  */
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'

@@ -1,4 +1,4 @@
-/** The answer to a submission: who answers for the request from now on, and the request as the API shows it. */
+/** The response to a submission: which node coordinates the request from now on, and the request's API view. */
 import type { RequestView } from '../../../wire/api.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { REQUEST_TEXT_MAX, type Owner } from '../../../wire/work-messages.ts'

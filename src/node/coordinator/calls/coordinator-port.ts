@@ -1,6 +1,6 @@
 /**
- * The authority of this node, for the parts that are opened before it because it is made of them. What they ask before
- * `connect` fails with MESH0108.
+ * A late-bound handle to this node's coordinator, for the parts that the coordinator depends on and that therefore open
+ * before it. Calls before `connect` fail with MESH0108.
  */
 import { MeshError } from '../../../base/errors.ts'
 import type { Announced, Announcement } from '../../../wire/announcement.ts'

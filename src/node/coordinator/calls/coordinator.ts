@@ -1,6 +1,6 @@
 /**
- * Who answers for requests: this node itself (it has no parent), or somebody up the tree. The rest of the
- * daemon does not know which.
+ * The interface of the coordinator, the node that schedules and journals requests: this node if it has no parent,
+ * otherwise a node up the tree. The rest of the daemon does not know which.
  */
 import {
   Announced as AnnouncedSchema,

@@ -1,4 +1,4 @@
-/** A question to the owner of requests, asked by this node for its users. */
+/** Sends an API call to the coordinator on behalf of a user of this node. */
 import { answered } from '../../../wire/answered.ts'
 import type { Coordinator } from './coordinator.ts'
 import type { Caller } from '../../trust/principals.ts'

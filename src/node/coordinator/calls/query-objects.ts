@@ -1,4 +1,4 @@
-/** A node asks the owner where objects of Nix and Guix are. */
+/** Asks the coordinator where Nix and Guix store objects are. */
 import { MeshError } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { ObjectPlaces, type ObjectsQuery } from '../../../wire/store-objects.ts'

@@ -1,4 +1,4 @@
-/** A worker asks the root for the secrets of a build that is about to begin. Nobody on the way can read them. */
+/** Fetches the secrets of a build from the root just before it starts, encrypted end to end. */
 import type { GiveCredentials } from '../../../build/attempt/credentials.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { openReleased, ReleaseAnswer, type ReleaseOrder } from '../../../wire/trust/secrets.ts'

@@ -1,4 +1,4 @@
-/** A question or order of the API at the node that answers it: who asks is known by then. */
+/** An authenticated API call (query or command), as seen by the node that handles it. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Principal } from '../../trust/principals.ts'
 

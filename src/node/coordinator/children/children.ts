@@ -1,4 +1,4 @@
-/** The owner's side of its nodes: the links of children, this node's own worker, and what they are sent. */
+/** The coordinator's side of its links to child nodes and to this node's own worker, and the messages sent to them. */
 import type { Logger } from 'pino'
 import type { z } from 'zod'
 import { MeshError } from '../../../base/errors.ts'

@@ -1,4 +1,4 @@
-/** What a node is told to do, as the message that says so. Pure; the simulator makes its messages here too. */
+/** Builds the desired-state message for a node. Pure; the simulator uses it too. */
 import type { Action } from '../../../wire/action.ts'
 import type { NodeRef } from '../../../wire/facts.ts'
 import { WORK_FRAME_BYTES_MAX } from '../../../wire/codec/frame-channel.ts'

@@ -1,7 +1,7 @@
 /**
- * Keeps two machines with copies of one data directory apart: both are the same node to the mesh. The one that is
- * connected stays, the other one is refused, and people are told where both are. Each start of a daemon has an id of its
- * own, which tells a copy from a node that connects again. Pure.
+ * Detects two machines with one identity, as after cloning a data directory. The connected one stays, the other is
+ * refused, and operators are told both addresses. Each daemon run has its own id, which distinguishes a clone from a
+ * node that reconnects. Pure.
  */
 import { MeshError } from '../../../base/errors.ts'
 import { forgetOldest } from '../../../base/oldest.ts'

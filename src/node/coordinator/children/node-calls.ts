@@ -1,4 +1,4 @@
-/** Calls of the owner to a node at or below this one; this node itself is one of them. */
+/** RPCs from the coordinator to a node of its subtree, including this node itself. */
 import type { Logger } from 'pino'
 import * as z from 'zod'
 import { deadline, type Clock } from '../../../base/clock.ts'

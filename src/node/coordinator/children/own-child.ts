@@ -1,4 +1,4 @@
-/** Makes this node a node of its own scheduler; messages cross on the next turn of the event loop. */
+/** Attaches this node to its own scheduler as a child; messages arrive on the next turn of the event loop. */
 import { OncePerTurn } from '../../../io/async/once-per-turn.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { DesiredMessage } from '../../../wire/work-messages.ts'

@@ -1,6 +1,6 @@
 /**
- * What this node cannot say by itself of the nodes below its children: each child that speaks for a subtree
- * is asked, with a deadline. Who does not answer in time is named as unknown.
+ * Queries each child that represents a subtree about the nodes below it, with a timeout. The subtree of a child that
+ * does not respond in time is reported as unknown.
  */
 import * as z from 'zod'
 import { deadline, type Clock } from '../../../base/clock.ts'

@@ -1,6 +1,6 @@
 /**
- * The countersignatures for the results of one write. Many are made by other threads, which begin while this thread
- * hears further nodes, and while the write before is under way.
+ * Countersigns the results of one journal write. Large batches are signed on other threads, in parallel with message
+ * handling and the previous write.
  */
 import { countersignAside, countersignResult, type SignedResult } from '../../../wire/result.ts'
 import type { Signer } from '../../../wire/signature.ts'

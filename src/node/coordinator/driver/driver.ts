@@ -1,9 +1,9 @@
 /**
- * The driver of the scheduler: turns what happens into events, and effects into journal writes, messages
- * and stored results.
+ * Drives the pure scheduler: turns inputs into events, and effects into journal writes, messages and action cache
+ * entries.
  *
- * Facts are synced in groups: while one write is under way, events go on being applied, and their effects
- * wait for the next. Nothing that depends on a fact leaves before that fact is on disk.
+ * Journal records (facts) are group-committed: during a write, events are still applied, and their effects wait for the
+ * next one. Nothing that depends on a record leaves the node before that record is on disk.
  */
 import type { Logger } from 'pino'
 import { exactMs, sleep, type Clock } from '../../../base/clock.ts'

@@ -1,4 +1,4 @@
-/** The events of one request for one watcher: everything that is, then what changes, until it has ended. */
+/** The event stream of one request for one watcher: the current state, then changes until the request ends. */
 import { hash } from 'node:crypto'
 import type { Clock } from '../../../base/clock.ts'
 import type { Request, Step } from '../../../scheduler/state/model.ts'

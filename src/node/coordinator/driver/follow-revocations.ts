@@ -1,4 +1,4 @@
-/** Tells the owner of every revocation that this node hears of, also of those that came while it did not run. */
+/** Passes every revocation to the scheduler's driver, including those issued while this node was down. */
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { Revocation } from '../../../wire/trust/trust-fact.ts'
 import type { Driver } from './driver.ts'

@@ -1,4 +1,4 @@
-/** `GET /api/history`: how busy this owner's mesh was. In memory: it begins anew with the node. */
+/** `GET /api/history`: the load of this coordinator's mesh over time. Kept in memory, so a restart clears it. */
 import { MeshError } from '../../../base/errors.ts'
 import {
   HISTORY_MINUTES_MAX,

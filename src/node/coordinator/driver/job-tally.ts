@@ -1,4 +1,4 @@
-/** What came of the jobs of this owner since it started, for its metrics. */
+/** Counts job outcomes and durations since this coordinator started, for its metrics. */
 import type { Attempt } from '../../../scheduler/state/model.ts'
 import type { Fact } from '../../../wire/facts.ts'
 

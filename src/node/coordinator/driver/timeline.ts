@@ -1,4 +1,4 @@
-/** `GET /api/timeline`: attempts as bars. They are followed while somebody looks, and cost nothing otherwise. */
+/** `GET /api/timeline`: attempts as bars on a timeline. They are tracked only while a client is watching. */
 import { MeshError } from '../../../base/errors.ts'
 import { oldestOf } from '../../../base/oldest.ts'
 import {

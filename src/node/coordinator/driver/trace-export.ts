@@ -1,6 +1,6 @@
 /**
- * Sends finished requests to a collector of traces: OTLP over HTTP, in JSON. Nobody waits for it. What a collector does
- * not take in time is dropped, and counted.
+ * Exports finished requests to a trace collector, as OTLP over HTTP in JSON. It never blocks the caller: spans that the
+ * collector does not accept in time are dropped and counted.
  */
 import type { Logger } from 'pino'
 import { request as send, type Dispatcher } from 'undici'

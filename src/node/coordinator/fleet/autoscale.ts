@@ -1,4 +1,4 @@
-/** Switches machines on that waiting jobs need, and off when they have had nothing to do, where that is wanted. */
+/** Autoscaling: powers machines on when waiting jobs need them, and off when they have been idle. */
 import { messageOf } from '../../../base/errors.ts'
 import { localTimeIn } from '../../../base/week-hours.ts'
 import type { Pressure } from '../../../scheduler/explain/pressures.ts'

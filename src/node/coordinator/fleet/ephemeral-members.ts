@@ -1,6 +1,6 @@
 /**
- * Removes ephemeral members from the register of the root once their machines are gone: when the node that they were
- * connected to has forgotten them, or after their time without a sign of them.
+ * Removes ephemeral members from the root's register once their machines are gone: when their parent node has forgotten
+ * them, or when they have been offline for their timeout.
  */
 import type { Clock } from '../../../base/clock.ts'
 import type { Registrar } from '../../trust/registrar.ts'

@@ -1,4 +1,4 @@
-/** `mesh nodes forget`: nodes that will not come back are no longer listed, and names of revoked ones are free. */
+/** `mesh nodes forget`: removes retired nodes from the list, and frees the names of revoked ones. */
 import { MeshError } from '../../../base/errors.ts'
 import { nearest } from '../../../base/nearest.ts'
 import { ForgetOrder, type Forgotten } from '../../../wire/api.ts'

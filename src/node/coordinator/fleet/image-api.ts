@@ -1,4 +1,4 @@
-/** The part of the owner's API that names images: `/api/images`, see wire/images.ts. */
+/** The coordinator's API for image names: `/api/images`, see wire/images.ts. */
 import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../../base/errors.ts'
 import { nearestOf } from '../../../base/nearest.ts'

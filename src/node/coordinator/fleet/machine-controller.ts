@@ -1,6 +1,6 @@
 /**
- * Keeps the machines of a root as people and waiting jobs want them: gives the commands, frees machines of work before they
- * go off, follows what becomes of them, and tells the scheduler.
+ * The root's power controller: issues the power commands that users and autoscaling ask for, drains machines before
+ * they are powered off, tracks their state, and reports it to the scheduler.
  */
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'

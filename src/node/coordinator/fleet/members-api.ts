@@ -1,4 +1,4 @@
-/** The part of the owner's API that is about members and join tokens: see wire/trust/members.ts. */
+/** The coordinator's API for members and join tokens: see wire/trust/members.ts. */
 import { isIP } from 'node:net'
 import { MeshError } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'

@@ -1,4 +1,4 @@
-/** The part of the owner's API that is about machines which can be switched: see wire/machines.ts. */
+/** The coordinator's API for power-managed machines: see wire/machines.ts. */
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import {

@@ -1,4 +1,4 @@
-/** Where the facts of a journal are in its database, and how the next generation of them is written. */
+/** The key layout of journal records in the database, and the writing of their next generation. */
 import type { Database } from '../../../store/open-level.ts'
 import { Tally } from './tally.ts'
 

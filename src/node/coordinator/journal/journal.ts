@@ -1,12 +1,11 @@
 /**
- * The journal of an owner in Level: facts in order, synced before anything that depends on them leaves.
+ * The coordinator's journal in LevelDB: ordered records (facts), synced before anything that depends on them is sent.
  *
- * Keys are generation and sequence number. Compaction writes what is still needed as the next generation and then
+ * Keys are generation and sequence number. Compaction writes the records still needed as the next generation and then
  * deletes the old one; a reader seeks straight to its generation, so it never walks over deleted keys.
  *
- * LevelDB drops data that it cannot read without reporting an error. So the facts are numbered without gaps, and a mark
- * in a file beside the database has the number of the last fact and a checksum of all facts: a replay detects which
- * facts are missing.
+ * LevelDB silently drops data that it cannot read. So records are numbered without gaps, and a mark file beside the
+ * database has the number of the last record and a checksum of all: a replay detects which records are missing.
  */
 import { existsSync } from 'node:fs'
 import { readFile, rename, rm } from 'node:fs/promises'

@@ -1,7 +1,7 @@
 /**
- * Remembers over restarts of the owner what its nodes could do when they were last seen: a job that only a machine can
- * run which is off at the moment waits for that machine, and a job that no machine can run fails. The file is not
- * essential: without it, nodes are known again once they connect.
+ * Persists the last known capabilities of nodes across coordinator restarts, so that a job that needs an offline
+ * machine waits for it, while a job that no machine can run fails. The file is not essential: without it, nodes are
+ * known again once they connect.
  */
 import { readFile } from 'node:fs/promises'
 import type { Logger } from 'pino'

@@ -1,4 +1,4 @@
-/** Which facts of a journal are needed to have the same state again. */
+/** Selects the journal records that compaction must keep to restore the same state. */
 import type { State } from '../../../scheduler/state/state.ts'
 import type { Fact } from '../../../wire/facts.ts'
 

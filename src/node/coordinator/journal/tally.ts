@@ -1,4 +1,4 @@
-/** Counts the facts that a replay reads, and determines whether any are missing. Pure. */
+/** Counts the journal records that a replay reads, and determines whether any are missing. Pure. */
 import { crc32 } from 'node:zlib'
 import type { Mark } from './mark.ts'
 

@@ -1,4 +1,4 @@
-/** Builds that were compared, as people see them: those of one job, and all that differ. */
+/** API views of reproducibility checks: the compared builds of one job, and all builds that differed. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Moment } from '../../../scheduler/state/events.ts'
 import { runsOf, type Step } from '../../../scheduler/state/model.ts'

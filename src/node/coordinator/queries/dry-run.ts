@@ -1,4 +1,4 @@
-/** What a submit of a graph would do now: what is cached, what would be built and where. */
+/** Predicts what submitting a graph would do now: which jobs are cache hits, and which would be built where. */
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
 import { searchesIn, soughtBy } from '../../../scheduler/match/programs.ts'

@@ -1,4 +1,4 @@
-/** Lists of requests and jobs that come from two owners. */
+/** Merges lists of requests or jobs from two coordinators. */
 import * as z from 'zod'
 import type { ApiAnswer } from '../../../wire/work-messages.ts'
 import { urlOfPath } from '../calls/api-path.ts'

@@ -1,4 +1,4 @@
-/** Lists of jobs and requests, narrowed down by what people ask for; always bounded. */
+/** Filtered lists of jobs and requests, always limited in length. */
 import { MeshError } from '../../../base/errors.ts'
 import { matchesGlob } from '../../../base/glob.ts'
 import { AUDIT_USER } from '../../../scheduler/plan/audits.ts'

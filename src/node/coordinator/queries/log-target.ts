@@ -1,4 +1,4 @@
-/** Where the log of an attempt is, with the ticket that its node wants to see. */
+/** Locates the log of an attempt, and issues the ticket that its node requires to serve it. */
 import { MeshError } from '../../../base/errors.ts'
 import { attemptsOf, logOf } from '../../../scheduler/explain/views.ts'
 import { runnerOf, type Step } from '../../../scheduler/state/model.ts'

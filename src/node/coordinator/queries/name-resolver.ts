@@ -1,4 +1,4 @@
-/** Requests and jobs by what people call them: an id, the beginning of one, or the name that lists show. */
+/** Resolves a user's reference to a request or job: an id, an id prefix, or the name that lists show. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'

@@ -1,4 +1,4 @@
-/** What a node needs to open the place in which a job ran, or would run, once more. */
+/** Collects what a node needs to recreate a job's environment for `mesh shell`. */
 import { MeshError } from '../../../base/errors.ts'
 import { runnerOf, type Step } from '../../../scheduler/state/model.ts'
 import { resolveStep } from '../../../scheduler/state/resolved.ts'

@@ -1,6 +1,6 @@
 /**
- * The questions and orders that an owner answers: for each its path, who may send it, what the audit log calls it, and
- * the answer. A path that is not here does not exist.
+ * The route table of the coordinator's API: for each query and command its path, required permission, audit log name
+ * and handler. A path that is not here does not exist.
  */
 import type { Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
@@ -68,7 +68,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly signal: AbortSignal
 }
 
-/** What answers are made of. */
+/** Dependencies of the route handlers. */
 export interface RouteParts extends CoordinatorApiDeps {
   readonly names: NameResolver
   readonly rules: ApiRules

@@ -1,4 +1,4 @@
-/** What a user needs for the questions and orders that the owner answers, and what of an answer the user may see. */
+/** Authorization for the coordinator's API: who may make a call, and which parts of a response they may see. */
 import { MeshError } from '../../../base/errors.ts'
 import type { JobView, RequestView } from '../../../wire/api.ts'
 import { may, type OperationName } from '../../../wire/trust/roles.ts'

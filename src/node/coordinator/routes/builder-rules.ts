@@ -1,4 +1,4 @@
-/** What the mesh's policy says of the nodes that build for an owner. */
+/** Applies the mesh's trust policy to the workers that build for a coordinator. */
 import type { Clock } from '../../../base/clock.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'

@@ -1,4 +1,4 @@
-/** The part of the API that only the owner of requests can answer. Any node may ask, on behalf of its users. */
+/** The part of the API that only the coordinator can serve. Any node may call it on behalf of its users. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { Top } from '../../../wire/api.ts'

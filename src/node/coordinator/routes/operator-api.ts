@@ -1,4 +1,4 @@
-/** The part of the API by which people drain nodes, and make requests and jobs wait, hurry, stop or run again. */
+/** The coordinator's API for operator actions: drain nodes, and hold, boost, cancel or retry requests and jobs. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Lever, Target } from '../../../scheduler/state/events.ts'
 import { holdOfStep, type Request, type Step } from '../../../scheduler/state/model.ts'

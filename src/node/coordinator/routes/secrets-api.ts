@@ -1,4 +1,4 @@
-/** The part of the owner's API that is about secrets: see wire/trust/secrets.ts. */
+/** The coordinator's API for secrets: see wire/trust/secrets.ts. */
 import { MeshError } from '../../../base/errors.ts'
 import { isLive } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'

@@ -1,4 +1,4 @@
-/** The part of the API by which people set how many processors nodes give builds, and jobs have. */
+/** The coordinator's API for `mesh slots`: overrides of the CPUs that a node offers or a job gets. */
 import { MeshError } from '../../../base/errors.ts'
 import { isAhead } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'

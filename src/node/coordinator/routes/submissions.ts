@@ -1,4 +1,4 @@
-/** Takes requests in for the owner, in the name of whoever submits them. */
+/** Accepts submitted requests at the coordinator, on behalf of the submitting user. */
 import { plural } from '../../../base/units.ts'
 import { requestView } from '../../../scheduler/explain/views.ts'
 import type { Request } from '../../../scheduler/state/model.ts'

@@ -1,4 +1,4 @@
-/** `GET /api/top`. Those who watch ask each second, and all of them get one answer. */
+/** `GET /api/top`. Clients poll it every second, and all of them share one response. */
 import { topView } from '../../../scheduler/explain/top.ts'
 import type { Top } from '../../../wire/api.ts'
 import type { Driver } from '../driver/driver.ts'

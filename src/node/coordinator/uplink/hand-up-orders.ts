@@ -1,6 +1,6 @@
 /**
- * Hands orders for nodes to the parent that were given here while it was not reached: drains, numbers of processors, and
- * the end of such orders. So the last word holds in the whole mesh, and is taken back where all others are.
+ * Forwards to the parent the node commands that were given here while it was unreachable: drains, CPU overrides, and
+ * their removal. So the latest command applies in the whole mesh, and can be undone in the same place as all others.
  */
 import type { Logger } from 'pino'
 import { leftMsOf } from '../../../scheduler/nodes/standing-orders.ts'

@@ -1,4 +1,4 @@
-/** What a parent of an earlier version does not know is told in words that it knows; one it cannot read would end the link. */
+/** Translates messages for a parent of an older version, since a value that it cannot parse would close the link. */
 import {
   FEATURE_REFUSE,
   FEATURE_TREE,

@@ -1,6 +1,6 @@
 /**
- * Requests that were submitted here for another owner. One that its owner does not journal soon is journaled here before it
- * is acknowledged, and forwarded until the owner has it too.
+ * The on-disk queue of requests submitted here for another coordinator. A request that the coordinator does not journal
+ * promptly is journaled here before it is acknowledged, and forwarded until the coordinator has it.
  */
 import { MeshError } from '../../../base/errors.ts'
 import { LevelHealer } from '../../../store/level-healer.ts'

@@ -1,6 +1,6 @@
 /**
- * Requests that were submitted at this node and belong to an owner above. Where that does not take them soon, they are kept
- * on the disk until it has them, or until this node answers for them itself.
+ * Forwards requests submitted at this node to the coordinator above. If that does not accept them promptly, they are
+ * kept on disk until it does, or until this node coordinates them itself.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'

@@ -1,4 +1,4 @@
-/** Notices for those who follow a request while the root, which owns it, cannot be reached. */
+/** Notices for clients that follow a request while its coordinator, the root, is unreachable. */
 import type { Clock, Timer } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { Event } from '../../../wire/api.ts'

@@ -1,4 +1,4 @@
-/** Results that this node answered for and that those above have not heard of yet. */
+/** Tracks results that this node coordinated and has not yet reported to the nodes above. */
 import type { SignedResult } from '../../../wire/result.ts'
 import { OFFERED_RESULTS_MAX } from '../../../wire/work-messages.ts'
 

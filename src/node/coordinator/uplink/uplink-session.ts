@@ -1,6 +1,6 @@
 /**
- * One link to a parent, as a pure state machine: what is said to the parent, what its words mean here, and
- * whether the link closes a ring. `Uplink` carries it out over the network; the simulator does so in virtual time.
+ * One link to a parent, as a pure state machine: the messages to the parent, the handling of its messages, and loop
+ * detection. `Uplink` runs it over the network; the simulator runs it in virtual time.
  */
 import { forgetOldest } from '../../../base/oldest.ts'
 import { FactsTeller } from '../../worker/facts-teller.ts'

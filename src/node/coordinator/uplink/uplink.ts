@@ -1,6 +1,6 @@
 /**
- * The link of a node to its parent: says what is at and below this node, takes what should be, and answers
- * what the parent asks. Loops do not live: of the nodes of a ring the one with the smallest id lets go.
+ * The link of a node to its parent: reports the state of this subtree, receives the desired state, and handles the
+ * parent's calls. If parents form a loop, the node with the smallest id in it disconnects.
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../../base/clock.ts'

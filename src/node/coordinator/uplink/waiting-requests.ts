@@ -1,4 +1,4 @@
-/** What a node says of requests that wait for an owner above, and of parents that it does not reach. */
+/** API views of requests that wait for a coordinator above, and the error for unreachable parents. */
 import { withoutAddress } from '../../../base/connect-reason.ts'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import type { RequestView } from '../../../wire/api.ts'
