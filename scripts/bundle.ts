@@ -11,7 +11,6 @@ import { dirname, join, relative } from 'node:path'
 import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
 import { withLateSchemas } from './late-schemas.ts'
-import { packagePatches } from './package-patches.ts'
 
 /** It is loaded only where a person reads the log. */
 const EXTERNAL = ['pino-pretty']
@@ -58,7 +57,7 @@ export async function bundle(
 ): Promise<void> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  const plugins = [lateModules(root), packagePatches, levelBinding]
+  const plugins = [lateModules(root), levelBinding]
   await build({
     ...FOR_NODE,
     entryPoints: {
