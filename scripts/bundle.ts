@@ -10,7 +10,6 @@ import { createRequire, isBuiltin } from 'node:module'
 import { dirname, join, relative } from 'node:path'
 import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
-import { withLateSchemas } from './late-schemas.ts'
 
 /** It is loaded only where a person reads the log. */
 const EXTERNAL = ['pino-pretty']
@@ -192,7 +191,7 @@ function placesOfModules(src: string, change = (text: string): string => text): 
       hooks.onLoad({ filter: /\.ts$/ }, async ({ path }) => {
         if (!path.startsWith(`${src}/`)) return undefined
         const place = relative(src, path).replace(/\.ts$/, '.js')
-        const text = change(withLateSchemas(await readFile(path, 'utf8'), place))
+        const text = change(await readFile(path, 'utf8'))
         return {
           contents: text.replaceAll('import.meta.', `$place(${JSON.stringify(place)}).`),
           loader: 'ts',

@@ -18,7 +18,7 @@ const HOST = 'test/support/program-host.ts'
 const SOURCES = [
   'src/**',
   'bin/*',
-  'scripts/{bundle,bundle-web,compile-small,kept-code,late-schema*,start-*}.ts',
+  'scripts/{bundle,bundle-web,compile-small,kept-code,start-*}.ts',
   HOST,
   'test/cli/silent-output.ts',
   'package.json',
