@@ -4,9 +4,9 @@
  * A daemon from it is ready in half the time, since Node resolves a dozen modules instead of 800. The packages that
  * stay outside are resolved from the place of the installation, which must be below a checkout.
  */
-import { cpSync, globSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, globSync, readFileSync, rmSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
-import { createRequire, isBuiltin } from 'node:module'
+import { createRequire } from 'node:module'
 import { dirname, join, relative } from 'node:path'
 import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
@@ -41,8 +41,6 @@ ${PLACE}`
 /** kept-code.ts calls a script with these arguments. */
 const SCRIPT_BANNER = `(function (require, $url, $import) {
 const $dist = new URL('..', $url)
-const $builtin = process.getBuiltinModule
-const $withDefault = (module) => ({ __proto__: module, default: module })
 ${PLACE}`
 
 /**
@@ -113,30 +111,7 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
     footer: { js: '})' },
     plugins,
   })
-  // The bundler leaves other characters in regular expressions. They would double the memory that the text takes.
-  const ascii = readFileSync(script, 'utf8').replaceAll(
-    /[^\0-\x7F]/g,
-    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
-  )
-  writeFileSync(script, withBuiltinsAtHand(withPlainWrappers(ascii)))
 }
-
-/**
- * The bundler wraps each module in an object whose one method is named by the path. V8 takes a hundredth of a start to make
- * two thousand such objects, so a function that returns the method stands in their place.
- */
-const withPlainWrappers = (script: string): string =>
-  script
-    .replaceAll(/\b(__esm|__commonJS)\(\{"[^"]+"\(/g, '$1(()=>{return function(')
-    .replaceAll(/\(0,(fn|cb)\[__getOwnPropNames\(\1\)\[0\]\]\)/g, '$1()')
-
-/** A script asks for modules of Node 600 times. It does so without the loader of CommonJS, and copies none of their exports. */
-const withBuiltinsAtHand = (script: string): string =>
-  script
-    .replaceAll(/\brequire\("([\w:/]+)"\)/g, (call, name: string) =>
-      isBuiltin(name) ? `$builtin("${name}")` : call,
-    )
-    .replaceAll(/\b__toESM\((\$builtin\("[^"]+"\)),1\)/g, '$$withDefault($1)')
 
 /** A module whose name is known only when the program runs, such as a generator, is no part of the script. */
 const importsOfScript = (text: string): string =>

@@ -36,7 +36,7 @@ export async function loadScript(
   const [source, kept] = await reading
   const sourceSum = crc32(source)
   const cachedData = kept ? codeOf(kept, sourceSum) : undefined
-  const script = new Script(source.toString('latin1'), {
+  const script = new Script(source.toString(), {
     filename: url.href,
     ...(cachedData === undefined ? {} : { cachedData }),
   })
