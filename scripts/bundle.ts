@@ -6,7 +6,6 @@
  */
 import { cpSync, globSync, readFileSync, rmSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
-import { createRequire } from 'node:module'
 import { dirname, join, relative } from 'node:path'
 import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
@@ -54,7 +53,6 @@ export async function bundle(
 ): Promise<void> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  const plugins = [lateModules(root), levelBinding]
   await build({
     ...FOR_NODE,
     entryPoints: {
@@ -69,11 +67,11 @@ export async function bundle(
     format: 'esm',
     external: EXTERNAL,
     banner: { js: MODULE_BANNER },
-    plugins: [...plugins, placesOfModules(src)],
+    plugins: [levelBinding, placesOfModules(src)],
   })
   for (const [part, start] of Object.entries(SCRIPTS)) {
     await bundleScript(join(src, part, 'main.ts'), join(out, 'dist', part, 'main.cjs'), [
-      ...plugins,
+      levelBinding,
       placesOfModules(src, importsOfScript),
     ])
     await build({
@@ -83,14 +81,6 @@ export async function bundle(
       format: 'esm',
     })
   }
-  await build({
-    ...FOR_NODE,
-    entryPoints: { undici: 'undici' },
-    absWorkingDir: root,
-    outdir: join(out, 'dist'),
-    outExtension: { '.js': '.cjs' },
-    format: 'cjs',
-  })
   await bundleWeb(root, join(out, 'dist/web'))
   await stop()
   const isCopied = (path: string): boolean => !/\.tsx?$/.test(path) && path !== join(src, 'web')
@@ -116,36 +106,6 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
 /** A module whose name is known only when the program runs, such as a generator, is no part of the script. */
 const importsOfScript = (text: string): string =>
   text.replaceAll(/\bawait import\((?!\s*')/g, 'await $$import(')
-
-/**
- * Undici, node:http and node:tls are loaded when something of them is used first. Undici takes 50 ms, which most daemons need only
- * later and most commands never; an `import` of node:http loads Node's own copy of it for three names that nobody uses here.
- * With node:tls a thread begins to read all authorities of the web. Fastify gets node:http2 in the same way, and never uses it here.
- */
-function lateModules(root: string): Plugin {
-  const load = createRequire(join(root, 'package.json'))
-  return {
-    name: 'late modules',
-    setup(hooks) {
-      hooks.onResolve({ filter: /^(?:undici|node:http|node:tls)$/ }, ({ path, kind }) =>
-        kind === 'import-statement' ? { path, namespace: 'late' } : undefined,
-      )
-      hooks.onResolve({ filter: /^node:http2$/ }, ({ path, importer }) =>
-        importer.includes('/fastify/') ? { path, namespace: 'late' } : undefined,
-      )
-      hooks.onLoad({ filter: /./, namespace: 'late' }, ({ path }) => {
-        const names = Object.keys(Object.getOwnPropertyDescriptors(load(path)))
-        const getters = names.map((name) => `get ${name}() { return load().${name} }`)
-        const from = path === 'undici' ? "$place('undici.cjs').filename" : `'${path}'`
-        return {
-          contents: `const load = () => require(${from})\nmodule.exports = { ${getters.join(', ')} }`,
-          loader: 'js',
-          resolveDir: root,
-        }
-      })
-    },
-  }
-}
 
 /** The module that loads the native code of Level looks for it beside itself, so it stays in its package. */
 const levelBinding: Plugin = {
