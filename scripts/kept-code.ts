@@ -6,10 +6,10 @@
  */
 
 // An `import` of these would load all that they load on demand, such as the streams of node:fs.
-const { closeSync, fstatSync, openSync, read, renameSync, writeFileSync } =
-  process.getBuiltinModule('node:fs')
+const { readFileSync, renameSync, writeFileSync } = process.getBuiltinModule('node:fs')
 const { createRequire, getCompileCacheDir } = process.getBuiltinModule('node:module')
 const { Script } = process.getBuiltinModule('node:vm')
+const { crc32 } = process.getBuiltinModule('node:zlib')
 
 const SUM_BYTES = 4
 
@@ -19,21 +19,12 @@ export interface Compiled {
   readonly keep: (() => void) | undefined
 }
 
-/**
- * `name` names the file with the compiled code. Other threads read both files, and this one loads the `modules` of Node
- * meanwhile.
- */
-export async function loadScript(
-  url: URL,
-  name: string,
-  modules: readonly string[] = [],
-): Promise<Compiled> {
+/** `name` names the file with the compiled code. */
+export function loadScript(url: URL, name: string): Compiled {
   const directory = getCompileCacheDir()
   const path = directory === undefined ? undefined : `${directory}/${name}`
-  // No code is kept yet at the first start.
-  const reading = Promise.all([readWhole(url), path && readWhole(path).catch(() => undefined)])
-  for (const module of ['zlib', ...modules]) process.getBuiltinModule(module)
-  const [source, kept] = await reading
+  const source = readFileSync(url)
+  const kept = path === undefined ? undefined : readKept(path)
   const sourceSum = crc32(source)
   const cachedData = kept ? codeOf(kept, sourceSum) : undefined
   const script = new Script(source.toString(), {
@@ -55,26 +46,14 @@ function runScript(script: Script, url: URL): void {
   script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
 }
 
-/** Asks for all bytes at once, so that the thread that reads needs nothing of this one until it is done. */
-function readWhole(path: URL | string): Promise<Buffer> {
-  return new Promise((resolve, reject) => {
-    const file = openSync(path, 'r')
-    const bytes = Buffer.allocUnsafeSlow(fstatSync(file).size)
-    const readFrom = (offset: number): void =>
-      read(file, bytes, { offset }, (error, count) => {
-        if (error === null && count > 0 && offset + count < bytes.length)
-          return readFrom(offset + count)
-        closeSync(file)
-        if (error === null) resolve(bytes.subarray(0, offset + count))
-        else reject(error)
-      })
-    readFrom(0)
-  })
+function readKept(path: string): Buffer | undefined {
+  try {
+    return readFileSync(path)
+  } catch {
+    // No code is kept yet at the first start.
+    return undefined
+  }
 }
-
-/** `loadScript` loads the module while the files are read. */
-const crc32 = (bytes: Buffer, before = 0): number =>
-  process.getBuiltinModule('node:zlib').crc32(bytes, before)
 
 /**
  * V8 verifies neither that the code is whole nor that it is of this source, so a sum of both follows it. Code that does

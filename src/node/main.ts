@@ -6,7 +6,6 @@ import { textOf } from '../base/text.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { systemConfigIo, takeEnvironment } from './config/config-io.ts'
 import { giveMemoryBack } from './process/give-back.ts'
-import { tuneV8 } from './process/v8-flags.ts'
 import { createLogger } from './process/logging.ts'
 import { hasTerminal } from './process/reload.ts'
 import { runNode } from './program/run-node.ts'
@@ -20,7 +19,6 @@ process.stdout.on('error', (error) => {
 process.stderr.on('error', () => undefined)
 
 const clock = systemClock()
-process.on('worker', tuneV8(clock))
 giveMemoryBack(clock)
 const env = takeEnvironment()
 const hadTerminal = process.stderr.isTTY && hasTerminal()

@@ -77,7 +77,6 @@ export function ownMemory(addon?: Addon): Memory {
       setFlagsFromString('--expose-gc')
       // Only a collection of this kind gives free pages back.
       runInNewContext("gc({ type: 'major', execution: 'sync', flavor: 'last-resort' })")
-      // Threads start more slowly with it: see v8-flags.ts.
       setFlagsFromString('--no-expose-gc')
     },
     trim: () => (addon ??= loadAddon()).trim?.(),
