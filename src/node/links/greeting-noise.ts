@@ -17,7 +17,6 @@ import {
   GREETING_BYTES_MAX,
   GreetingAnswer,
 } from '../../wire/trust/greeting.ts'
-import { readCheaply } from './cheaper-noise.ts'
 import { gatherWrites } from './fewer-writes.ts'
 
 /** The other end of a connection, which has proved its key. */
@@ -73,7 +72,6 @@ export class GreetingNoise implements ConnectionEncrypter {
     onConnection?.(connection)
     gatherWrites(connection)
     const secured = await noise.secureOutbound(connection, options)
-    readCheaply(secured.connection)
     const words = framed(secured.connection, { maxDataLength: ANSWER_BYTES_MAX })
     const to = endOf(connection, secured)
     try {
@@ -95,7 +93,6 @@ export class GreetingNoise implements ConnectionEncrypter {
     onConnection?.(connection)
     gatherWrites(connection)
     const secured = await noise.secureInbound(connection, options)
-    readCheaply(secured.connection)
     const words = framed(secured.connection, { maxDataLength: GREETING_BYTES_MAX })
     const greeting = (await words.read(options)).subarray()
     const answer = await greeter.answer(

@@ -17,7 +17,6 @@ import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { publicKeyBytes, signerOfSeed } from '../../wire/signature.ts'
 import { needsInterface } from '../config/config-values.ts'
 import { frameStream } from './frame-stream.ts'
-import { withKnownKeys } from './cheaper-noise.ts'
 import { GreetingNoise, type Greeter } from './greeting-noise.ts'
 import { ARRIVALS_MAX } from './arrivals.ts'
 import { Guests, HELD_MAX } from './guests.ts'
@@ -137,7 +136,7 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
     connectionEncrypters: [
       (components) =>
         new GreetingNoise({
-          noise: withKnownKeys(encrypter(components)),
+          noise: encrypter(components),
           lpStream,
           greeter: options.greeter,
           onConnection: (connection) => lostAddresses.add(connection),
