@@ -10,7 +10,6 @@ import type { Stream, StreamMessageEvent } from '@libp2p/interface'
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { tellWindowSeldom } from './fewer-writes.ts'
 
 const HEAD_BYTES = 4
 /**
@@ -110,7 +109,6 @@ class FrameStream implements FrameChannel {
       peer: options.remotePeer,
       protocol: stream.protocol,
     })
-    tellWindowSeldom(stream)
     stream.addEventListener('message', this.#onMessage)
     // The end of the remote's writing, and the unconditional end. No half-open channel: either ends both ways.
     stream.addEventListener('remoteCloseWrite', this.#onEnd)

@@ -17,7 +17,6 @@ import {
   GREETING_BYTES_MAX,
   GreetingAnswer,
 } from '../../wire/trust/greeting.ts'
-import { gatherWrites } from './fewer-writes.ts'
 
 /** The other end of a connection, which has proved its key. */
 export interface OtherEnd {
@@ -70,7 +69,6 @@ export class GreetingNoise implements ConnectionEncrypter {
   ): Promise<SecuredConnection> {
     const { noise, lpStream: framed, greeter, onRefused, onConnection } = this.#deps
     onConnection?.(connection)
-    gatherWrites(connection)
     const secured = await noise.secureOutbound(connection, options)
     const words = framed(secured.connection, { maxDataLength: ANSWER_BYTES_MAX })
     const to = endOf(connection, secured)
@@ -91,7 +89,6 @@ export class GreetingNoise implements ConnectionEncrypter {
   ): Promise<SecuredConnection> {
     const { noise, lpStream: framed, greeter, sleep, onWelcome, onConnection } = this.#deps
     onConnection?.(connection)
-    gatherWrites(connection)
     const secured = await noise.secureInbound(connection, options)
     const words = framed(secured.connection, { maxDataLength: GREETING_BYTES_MAX })
     const greeting = (await words.read(options)).subarray()
