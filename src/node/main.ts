@@ -5,7 +5,7 @@ import { systemRandom } from '../base/random.ts'
 import { textOf } from '../base/text.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { systemConfigIo, takeEnvironment } from './config/config-io.ts'
-import { giveMemoryBack } from './process/give-back.ts'
+import { trimHeapWhenIdle } from './process/trim-heap.ts'
 import { createLogger } from './process/logging.ts'
 import { hasTerminal } from './process/reload.ts'
 import { runNode } from './program/run-node.ts'
@@ -19,7 +19,7 @@ process.stdout.on('error', (error) => {
 process.stderr.on('error', () => undefined)
 
 const clock = systemClock()
-giveMemoryBack(clock)
+trimHeapWhenIdle(clock)
 const env = takeEnvironment()
 const hadTerminal = process.stderr.isTTY && hasTerminal()
 // Should the event loop run empty before the end, then something was forgotten.

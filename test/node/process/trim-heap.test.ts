@@ -1,0 +1,46 @@
+/** Memory that a burst of work took is given back once the node has little to do. */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { trimHeapWhenIdle } from '../../../src/node/process/trim-heap.ts'
+import { StepClock } from '../../store/support.ts'
+import { lacks } from '../../support/needs.ts'
+import { DIST } from '../../support/programs.ts'
+
+const MIB = 1024 * 1024
+
+test('trim heap: the heap is trimmed while the node is idle, and not while it is busy', () => {
+  const clock = new StepClock()
+  let [busyShare, trims] = [0, 0]
+  trimHeapWhenIdle(clock, { busyShare: () => busyShare, trim: () => void trims++ })
+  const trimsAfter = (share: number): number => {
+    busyShare = share
+    clock.step(10_000)
+    return trims
+  }
+  assert.deepEqual([0, 0.5, 0.02, 0.01].map(trimsAfter), [1, 1, 1, 2])
+})
+
+test('trim heap: pages of freed buffers between living ones go back, where the addon is there', (context) => {
+  const compiled = join(DIST, 'node/process')
+  if (!existsSync(join(compiled, `addon-${process.arch}.node`)))
+    return context.skip(lacks('cc') || 'the addon was not compiled')
+  const module = join(import.meta.dirname, '../../../src/node/process')
+  const script = `const addon = require(process.argv[1] + '/addon.ts').loadAddon(process.argv[2])
+    const memory = require(process.argv[1] + '/trim-heap.ts').ownHeap(addon)
+    let buffers = Array.from({ length: 1000 }, () => Buffer.alloc(64 * 1024, 1))
+    buffers = buffers.filter((_, at) => at % 10 === 9)
+    gc()
+    gc()
+    const before = process.memoryUsage.rss()
+    memory.trim()
+    console.log(before - process.memoryUsage.rss(), buffers.length)`
+  const givenBytes = (directory: string): number =>
+    Number.parseInt(
+      execFileSync(process.execPath, ['--expose-gc', '-e', script, module, directory]).toString(),
+    )
+  assert(givenBytes(compiled) > 40 * MIB)
+  assert(givenBytes(import.meta.dirname) < 10 * MIB)
+})
