@@ -1,5 +1,5 @@
 /**
- * `node scripts/debian-package.ts DIRECTORY [x64|arm64]`: makes mesh_VERSION_ARCH.deb of this checkout. Equal sources give
+ * `npm run package:deb -- DIRECTORY [x64|arm64]`: makes mesh_VERSION_ARCH.deb of this checkout. Equal sources give
  * equal bytes.
  */
 import { execFileSync } from 'node:child_process'
@@ -33,7 +33,7 @@ const PACKED = process.env['MESH_PACKAGE_LEVEL'] === '0' ? ['-Znone'] : ['-Zxz',
 const MADE = process.env['MESH_PACKAGE_DIST']
 const ARCHES = { x64: 'amd64', arm64: 'arm64' } as const
 
-const [out, arch] = withArch(process.argv.slice(2), 'node scripts/debian-package.ts DIRECTORY')
+const [out, arch] = withArch(process.argv.slice(2), 'npm run package:deb -- DIRECTORY')
 const stage = mkdtempSync(join(tmpdir(), 'mesh-debian-'))
 const put = (path: string, content: string | Uint8Array, mode = 0o644): void => {
   const target = join(stage, path)

@@ -1,5 +1,5 @@
 /**
- * `node scripts/single-file.ts FILE [x64|arm64]`: makes mesh as one file, from this checkout and packages of the
+ * `npm run package:file -- FILE [x64|arm64]`: makes mesh as one file, from this checkout and packages of the
  * registry alone.
  */
 import { createWriteStream } from 'node:fs'
@@ -11,7 +11,7 @@ import { pinnedNode, VERSION, withArch } from './packaging.ts'
 
 const ROOT = join(import.meta.dirname, '..')
 
-const [out, arch] = withArch(process.argv.slice(2), 'node scripts/single-file.ts FILE')
+const [out, arch] = withArch(process.argv.slice(2), 'npm run package:file -- FILE')
 using dist = await buildDist(ROOT)
 using node = pinnedNode(arch)
 const options = { arch, version: VERSION, node: node.path, dist: dist.path }
