@@ -36,6 +36,7 @@ const ORDER: readonly (readonly [start: string, together: number])[] = [
   ['test/e2e/install', 1],
   ['test/e2e/packages', 1],
   ['test/e2e/provision', 1],
+  ['test/e2e/tutorial', 1],
   ['test/e2e/cross', 1],
   ['test/e2e/images', 1],
   ['test/e2e/malice', 1],
