@@ -64,7 +64,7 @@ class Terminal implements AsyncDisposable {
   #hasExited = false
 
   constructor(within: readonly string[], home: string, script: string) {
-    const [program = '', ...args] = [...within, 'sh', '-c', `exec 2>&1\n${script}`]
+    const [program, ...args] = [...within, 'sh', '-c', `exec 2>&1\n${script}`]
     const env = cleanEnv({
       PATH: '/usr/bin:/bin',
       HOME: home,
