@@ -36,7 +36,7 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
     const ground: Ground = { ...deps, config, stack }
     const parts = await openParts(ground)
     const opened = await openOwner(ground, parts)
-    parts.port.connect(opened.authority)
+    parts.port.connect(opened.coordinator)
     await openApi(ground, parts, opened)
     keepInStep(ground, parts, opened)
     await takePart(ground, parts, opened)
@@ -88,7 +88,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
 async function openApi(
   { clock, random, log, config }: Ground,
   parts: NodeParts,
-  { authority, local, links, traces }: OpenedCoordinator,
+  { coordinator, local, links, traces }: OpenedCoordinator,
 ): Promise<void> {
   const { version, members, host, store, blobs, mirror, worker, signal, record } = parts
   const logs = new Logs({
@@ -99,13 +99,13 @@ async function openApi(
     host,
     worker: worker?.builds,
     selfId: parts.signer.peerId,
-    authority,
+    coordinator,
     tickets: members.tickets,
   })
   const source: MetricsSource = {
     version,
     totals: () => local.totals(),
-    tally: () => local.owner.tally,
+    tally: () => local.driver.tally,
     waiting: () => local.waitingReasons(),
     traces: () => traces?.counts,
     store: () => ({ ...store.stats(), diskFreeBytes: store.space().freeBytes }),
@@ -125,7 +125,7 @@ async function openApi(
       log: log.child({ component: 'api' }),
       version,
       self: record,
-      authority,
+      coordinator,
       local,
       store,
       storeDirectory: join(config.data, 'store'),
@@ -185,10 +185,10 @@ function keepInStep(
 async function takePart(
   { clock, log, config, stack }: Ground,
   parts: NodeParts,
-  { authority, links }: OpenedCoordinator,
+  { coordinator, links }: OpenedCoordinator,
 ): Promise<void> {
   const { signer, members, plane, host, store, blobs, worker, ownNode, room, signal } = parts
-  authority.start(parts.record())
+  coordinator.start(parts.record())
   if (!config.roles.includes('store'))
     stack.use(
       new MakeWay({
@@ -202,15 +202,15 @@ async function takePart(
     )
   plane.tokens.beat()
   if (worker !== undefined) stack.use(worker.images).start()
-  await links.acceptChildren((link) => authority.attach(link), signal)
+  await links.acceptChildren((link) => coordinator.attach(link), signal)
   stack.use(
     heartbeat(clock, () => {
       ownNode.changed()
       host.beat()
-      authority.beat()
+      coordinator.beat()
       plane.tokens.beat()
       members.beat((certificate) =>
-        authority.certify({ holder: signer.peerId, certificate }, signal),
+        coordinator.certify({ holder: signer.peerId, certificate }, signal),
       )
       worker?.beat()
     }),

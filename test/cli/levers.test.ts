@@ -2,7 +2,12 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { drainLines, leverLine, quoted, undrainedLine } from '../../src/cli/views/operator-views.ts'
+import {
+  drainLines,
+  actionLine,
+  quoted,
+  undrainedLine,
+} from '../../src/cli/views/operator-views.ts'
 import type { DrainView, NodeView } from '../../src/wire/api.ts'
 import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
@@ -232,11 +237,11 @@ test('levers: what has ended says so instead of promising something', () => {
     attempts: [],
     rewinds: 0,
   }
-  assert.equal(leverLine('cancel', job), 'lib (j-1) is done')
-  assert.equal(leverLine('hold', job), 'lib (j-1) is done: there is nothing to hold')
-  assert.equal(leverLine('retry', job), 'lib (j-1) is done: there is nothing to build again')
+  assert.equal(actionLine('cancel', job), 'lib (j-1) is done')
+  assert.equal(actionLine('hold', job), 'lib (j-1) is done: there is nothing to hold')
+  assert.equal(actionLine('retry', job), 'lib (j-1) is done: there is nothing to build again')
   assert.equal(
-    leverLine('boost', { ...job, priority: 9 }),
+    actionLine('boost', { ...job, priority: 9 }),
     'lib (j-1) is done: its order does not matter any more',
   )
 })

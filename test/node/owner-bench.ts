@@ -94,7 +94,7 @@ export class Bench implements AsyncDisposable {
     this.#owner = owner
     const survey = new Survey({
       clock,
-      owner,
+      driver: owner,
       self,
       subtrees: () => [],
       refusalOf: () => undefined,
@@ -107,7 +107,7 @@ export class Bench implements AsyncDisposable {
       onChange() {},
     })
     this.#api = new CoordinatorApi({
-      owner,
+      driver: owner,
       actions,
       self,
       survey,

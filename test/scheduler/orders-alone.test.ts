@@ -59,7 +59,7 @@ class Cut {
   async handUp(status = 200): Promise<void> {
     const { leaf, top, world } = this
     await handUpOrders({
-      owner: {
+      driver: {
         scheduler: leaf.scheduler,
         moment: () => ({ nowMs: world.nowMs, wallMs: 0, ownBlobBytes: 0 }),
         applyDurably: async (event) => leaf.apply(event),

@@ -74,7 +74,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   }
   async function* events(id: string, _by: Caller, signal: AbortSignal) {
     const deps = {
-      owner: bench.owner,
+      driver: bench.owner,
       clock: bench.clock,
       ownerName: 'root',
       turn: () => Promise.resolve(),

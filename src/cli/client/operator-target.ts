@@ -14,7 +14,7 @@ export type OperatorTarget =
  * newest request. A text that may be the name of a job and a prefix is refused: the two differ too much to guess. Throws
  * MESH0601, MESH0602.
  */
-export async function leverTarget(client: Client, text: string): Promise<OperatorTarget> {
+export async function operatorTarget(client: Client, text: string): Promise<OperatorTarget> {
   if (text.includes('/')) return { kind: 'job', id: (await resolveJob(client, text)).id }
   if (text.startsWith('j-')) return { kind: 'job', id: text }
   if (text.startsWith('r-')) return { kind: 'request', id: text }

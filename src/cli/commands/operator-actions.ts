@@ -12,11 +12,11 @@ import {
 import { openClient } from '../client/client.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { leverTarget } from '../client/operator-target.ts'
+import { operatorTarget } from '../client/operator-target.ts'
 import {
   drainLines,
   drainListLines,
-  leverLine,
+  actionLine,
   undrainedLine,
   type Lever,
 } from '../views/operator-views.ts'
@@ -103,7 +103,7 @@ async function pull(
   body: Readonly<Record<string, unknown>>,
 ): Promise<number> {
   using client = await openClient(context, args)
-  const { kind, id } = await leverTarget(client, args.operand(0))
+  const { kind, id } = await operatorTarget(client, args.operand(0))
   const [View, path] =
     kind === 'job'
       ? [JobView, `/api/jobs/${encodeURIComponent(id)}`]
@@ -112,6 +112,6 @@ async function pull(
   const before = lever === 'release' ? await client.json<Pulled>(View, path) : undefined
   const view = await client.send<Pulled>(View, 'POST', `${path}/${lever}`, body)
   if (args.flag('json')) await printJson(context.stdout, view)
-  else await printLines(context.stdout, [leverLine(lever, view, before)])
+  else await printLines(context.stdout, [actionLine(lever, view, before)])
   return 0
 }

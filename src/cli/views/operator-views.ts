@@ -92,7 +92,7 @@ export function undrainedLine(selector: string, { drains, nodes }: Undrained): s
 export type Lever = 'boost' | 'hold' | 'release' | 'retry' | 'cancel'
 
 /** One sentence on what the lever did to the request or job that is seen now. `before` is asked for by `release` alone. */
-export function leverLine(
+export function actionLine(
   lever: Lever,
   view: JobView | RequestView,
   before?: Pick<JobView, 'held'>,

@@ -25,7 +25,7 @@ import { mirrorViews } from '../blobs/mirrors.ts'
 import { testMirrors } from '../blobs/test-mirror.ts'
 import { diskSpace } from '../../store/disk.ts'
 import { denied } from '../trust/denied.ts'
-import type { LocalAuthority } from '../coordinator/local-coordinator.ts'
+import type { LocalCoordinator } from '../coordinator/local-coordinator.ts'
 import type { Caller, Principals, Purpose } from '../trust/principals.ts'
 import type { NodeWorker } from '../worker/node-worker.ts'
 import { checkAccess } from './api-access.ts'
@@ -52,8 +52,8 @@ export interface ApiParts {
   /** Version of the program. */
   readonly version: string
   readonly self: () => PeerRecord
-  readonly authority: Coordinator
-  readonly local: LocalAuthority
+  readonly coordinator: Coordinator
+  readonly local: LocalCoordinator
   readonly store: FsBlobStore
   /** Where it is, for people. */
   readonly storeDirectory: string
@@ -74,7 +74,7 @@ export interface ApiParts {
 }
 
 export function apiBackendOf(parts: ApiParts): ApiBackend {
-  const { clock, random, log, config, authority, store, blobs, worker, principals } = parts
+  const { clock, random, log, config, coordinator, store, blobs, worker, principals } = parts
   const { web, self, signal: lifetime } = parts
   const bodies = new Bodies()
   const ending = (signal: AbortSignal): AbortSignal => AbortSignal.any([signal, lifetime])
@@ -119,13 +119,13 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     questionsOf: (by) => ({
       async ask(path) {
         const answer = own.get(path)
-        if (answer === undefined) return await queryCoordinator({ authority, by }, path)
+        if (answer === undefined) return await queryCoordinator({ coordinator, by }, path)
         const principal = principalOf(by)
         if (!may(principal.roles, 'look')) throw denied(principal, 'look')
         return await answer(by)
       },
       events: (request, signal) =>
-        authority.events(request, by, { via: undefined, hops: 0, signal: ending(signal) }),
+        coordinator.events(request, by, { via: undefined, hops: 0, signal: ending(signal) }),
     }),
   })
   const accept = async (
@@ -137,7 +137,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     const by = askerOf(from, subjectOfRequest(draft), 'submission')
     const principal = principalOf(by)
     if (!may(principal.roles, 'submit')) throw denied(principal, 'submit')
-    return { by, shown: await authority.submit({ ...draft, user: principal.user }, by) }
+    return { by, shown: await coordinator.submit({ ...draft, user: principal.user }, by) }
   }
   const obtain: Blobs['obtainBlob'] = (digest, options, signal) =>
     blobs.obtainBlob(digest, options, signal)
@@ -164,7 +164,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       return asker
     },
     async answer(call) {
-      const answer = await authority.answer({ ...call, hops: 0 })
+      const answer = await coordinator.answer({ ...call, hops: 0 })
       if (call.verb === 'POST') live.lookAgain()
       return answer
     },
@@ -173,7 +173,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       const { by, shown } = await accept(id, body, from)
       if (shown !== undefined) return { status: 200, body: shown }
       const call = { verb: 'GET' as const, path: `/api/requests/${id}`, body: '' }
-      return authority.answer({ ...call, by: web.reading(from.request, by), hops: 0 })
+      return coordinator.answer({ ...call, by: web.reading(from.request, by), hops: 0 })
     },
     async accept(id, body, from) {
       await accept(id, body, from)
@@ -192,7 +192,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       return { pass: `${PASS_PREFIX}${proof}` }
     },
     events: (id, by, signal, isBrief) =>
-      authority.events(id, by, { via: undefined, hops: 0, signal: ending(signal), isBrief }),
+      coordinator.events(id, by, { via: undefined, hops: 0, signal: ending(signal), isBrief }),
     live: (paths, by, last, signal) => live.open(paths, by, last, ending(signal)),
     shell: (job, query, by, signal) =>
       openShell(
@@ -200,7 +200,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
           shells: worker?.shells,
           environments: () => worker?.environments ?? [],
           node: config.name,
-          ask: (path) => queryCoordinator({ authority, by }, path),
+          ask: (path) => queryCoordinator({ coordinator, by }, path),
         },
         job,
         query,
@@ -222,7 +222,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
         objects: [...objects],
         node: self().peerId,
       } satisfies NewObjects)
-      return authority.answer({ verb: 'POST', path: '/api/object-places', body, by, hops: 0 })
+      return coordinator.answer({ verb: 'POST', path: '/api/object-places', body, by, hops: 0 })
     },
     storage: {
       ...storage,

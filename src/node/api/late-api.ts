@@ -3,8 +3,8 @@ import type { RequestListener } from 'node:http'
 import { onDemand } from '../../base/on-demand.ts'
 import type { Api, ApiBackend, ListenerName } from './http-server.ts'
 
-export function lateApi(door: ApiBackend): Api {
-  const opening = onDemand(async () => (await import('./http-server.ts')).openApi(door))
+export function lateApi(backend: ApiBackend): Api {
+  const opening = onDemand(async () => (await import('./http-server.ts')).openApi(backend))
   const listener =
     (name: ListenerName): RequestListener =>
     (request, response) => {
@@ -14,7 +14,7 @@ export function lateApi(door: ApiBackend): Api {
           if (!response.destroyed) api[name](request, response)
         },
         (error: unknown) => {
-          door.log.error({ err: error }, 'the API could not be opened')
+          backend.log.error({ err: error }, 'the API could not be opened')
           response.destroy()
         },
       )

@@ -37,12 +37,12 @@ export interface NixEndpoint {
 
 export function addNixRoutes(
   app: FastifyInstance,
-  door: () => NixEndpoint,
+  endpoint: () => NixEndpoint,
   requestsOf: (request: FastifyRequest) => Requests,
 ): void {
   app.post('/api/nix/objects', needs('submit'), async (request, reply): Promise<FoundObjects> => {
     const { paths } = parseWith(PathsQuery, request.body, 'question for store objects')
-    const found = await door().objects.locate(paths, whenClientLeaves(reply.raw))
+    const found = await endpoint().objects.locate(paths, whenClientLeaves(reply.raw))
     return {
       objects: [...found.values()].map((object) =>
         object.kind === 'cache'
@@ -58,7 +58,7 @@ export function addNixRoutes(
       ...needs('owner'),
       async handler(request, reply) {
         const log = await logOf(requestsOf(request), `${store}/${request.params.name}`)
-        const printed = await door().objects.log(log, whenClientLeaves(reply.raw))
+        const printed = await endpoint().objects.log(log, whenClientLeaves(reply.raw))
         void reply.header('cache-control', 'no-cache').type('text/plain; charset=utf-8')
         return request.method === 'GET' ? Readable.from(printed, { objectMode: false }) : ''
       },
@@ -70,7 +70,7 @@ export function addNixRoutes(
     uploads.put<{ Params: { '*': string } }>('/nix/*', needs('submit'), async (request, reply) => {
       const { body } = request
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
-      const object = await takeUpload(door(), { name: request.params['*'], body })
+      const object = await takeUpload(endpoint(), { name: request.params['*'], body })
       if (object !== undefined) await requestsOf(request).announce([object])
       return reply.code(201).send()
     })
@@ -104,7 +104,7 @@ export function addNixRoutes(
       tell,
       signal: gone,
     }
-    const { clock, random, store, objects } = door()
+    const { clock, random, store, objects } = endpoint()
     const requests = requestsOf(request)
     const build = buildBy({ clock, random }, requests)
     const announce = (object: IndexedObject): Promise<unknown> => requests.announce([object])

@@ -35,7 +35,7 @@ export interface ListenersDeps extends Pick<PublicEndpoint, 'cas'> {
   readonly programs: ProgramFiles
 }
 
-interface DoorParts extends Omit<ApiParts, 'web' | 'sessions' | 'http' | 'config'> {
+interface ListenerParts extends Omit<ApiParts, 'web' | 'sessions' | 'http' | 'config'> {
   readonly metrics: () => Promise<string>
 }
 
@@ -44,14 +44,14 @@ export interface Listeners extends AsyncDisposable {
   readonly url: string
   /** All hosts by which other machines reach the HTTP server. */
   readonly hosts: readonly string[]
-  open(parts: DoorParts, socket: string): Promise<void>
+  open(parts: ListenerParts, socket: string): Promise<void>
 }
 
 /** Throws MESH0103. */
 export async function openListeners(deps: ListenersDeps, config: Config): Promise<Listeners> {
   const { clock, random, log, plane, members } = deps
   await using stack = new AsyncDisposableStack()
-  let opened: DoorParts | undefined
+  let opened: ListenerParts | undefined
   /** Loaded for the first client that speaks it. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
   const { principals, doorkeeper } = members
@@ -118,9 +118,9 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     },
     async open(parts, socket) {
       opened = parts
-      const door = apiBackendOf({ ...parts, config, web: access, sessions, http: url })
-      const api = closing.use(lateApi(door))
-      reapi = onDemand(async () => (await import('./reapi.ts')).openReapi(door)).get
+      const backend = apiBackendOf({ ...parts, config, web: access, sessions, http: url })
+      const api = closing.use(lateApi(backend))
+      reapi = onDemand(async () => (await import('./reapi.ts')).openReapi(backend)).get
       web.api = api
       closing.use(await listenOnSocket(api.own, { path: socket }))
       if (config.sharedSocket !== undefined)
@@ -131,6 +131,6 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
 }
 
 /** Why the node can do less than it should. */
-function failingOf({ authority, room }: DoorParts): string[] {
-  return [...authority.problems(), ...(room.now.state === 'full' ? [room.now.note] : [])]
+function failingOf({ coordinator, room }: ListenerParts): string[] {
+  return [...coordinator.problems(), ...(room.now.state === 'full' ? [room.now.note] : [])]
 }

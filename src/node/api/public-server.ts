@@ -11,7 +11,7 @@ import { openOwnHosts } from '../links/own-hosts.ts'
 import type { HostPort } from '../config/config-values.ts'
 import { isPrivate, type Gate } from '../blobs/gate.ts'
 import type { TlsIdentity } from '../blobs/tls-identity.ts'
-import { DOOR_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
+import { LISTENER_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
 import { pathOf, type WebListener } from './web/listener.ts'
 import { isForwarded } from './local-peer.ts'
 
@@ -41,13 +41,13 @@ export interface PublicServer extends AsyncDisposable {
 
 /** Listens on TCP. Throws MESH0103. */
 export async function openPublic(
-  door: PublicEndpoint,
+  endpoint: PublicEndpoint,
   options: { readonly listen: HostPort; readonly tls: TlsIdentity },
 ): Promise<PublicServer> {
-  const { clock, log, http2, ownHosts = openOwnHosts(door) } = door
+  const { clock, log, http2, ownHosts = openOwnHosts(endpoint) } = endpoint
   const { listen, tls } = options
   const listener = (request: IncomingMessage, response: ServerResponse): void => {
-    answer(door, request, response).catch((error: unknown) => {
+    answer(endpoint, request, response).catch((error: unknown) => {
       log.error({ err: error, url: request.url }, 'request failed')
       response.destroy()
     })
@@ -55,7 +55,7 @@ export async function openPublic(
   const open = (host: string): Promise<Listener> =>
     openListener(
       { clock, log, listener, http2 },
-      { host, port: listen.port, tls, limits: DOOR_LIMITS },
+      { host, port: listen.port, tls, limits: LISTENER_LIMITS },
     )
   const hosts = (): readonly string[] => reachable(listen.host, ownHosts())
   try {
@@ -91,16 +91,16 @@ export async function openPublic(
 }
 
 async function answer(
-  door: PublicEndpoint,
+  endpoint: PublicEndpoint,
   request: IncomingMessage,
   response: ServerResponse,
 ): Promise<void> {
-  const { gate, web } = door
+  const { gate, web } = endpoint
   const path = pathOf(request)
   const isOpen = request.method === 'GET' && request.headers.origin === undefined
   // Counts and sizes, no names: load balancers and Prometheus have no token of a mesh, and any name for this machine.
   if (isOpen && path === '/metrics') {
-    plain(response, 200, await door.metrics())
+    plain(response, 200, await endpoint.metrics())
     return
   }
   if (isOpen && (path === '/healthz' || path === '/livez')) {
@@ -108,7 +108,7 @@ async function answer(
     return
   }
   if (isOpen && path === '/readyz') {
-    const failing = door.failing()
+    const failing = endpoint.failing()
     plain(
       response,
       failing.length === 0 ? 200 : 503,
@@ -117,12 +117,12 @@ async function answer(
     return
   }
   const isForPeople = web.isFor(request)
-  const isProxied = comesByProxy(request, door.proxied)
+  const isProxied = comesByProxy(request, endpoint.proxied)
   if (
     !(isProxied || isForUs(request, { gate, isForPeople })) ||
-    !isFromHere(request, { isForPeople, proxied: isProxied ? door.proxied : undefined })
+    !isFromHere(request, { isForPeople, proxied: isProxied ? endpoint.proxied : undefined })
   ) {
-    plain(response, 403, strangeName(request, door.proxied))
+    plain(response, 403, strangeName(request, endpoint.proxied))
     return
   }
   if (isForPeople) {
@@ -141,17 +141,17 @@ async function answer(
   }
   // A proxy on this machine connects over loopback: what is open to this machine is not open to whoever reaches the proxy.
   const isPassedOn = isProxied || isForwarded(request)
-  if (door.proxied !== undefined && isPassedOn && !gate.isOpen && !isTls(request)) {
+  if (endpoint.proxied !== undefined && isPassedOn && !gate.isOpen && !isTls(request)) {
     plain(
       response,
       403,
-      `${door.proxied} has the dashboard alone. To let everybody read blobs: mesh-node --http-open\n`,
+      `${endpoint.proxied} has the dashboard alone. To let everybody read blobs: mesh-node --http-open\n`,
     )
     return
   }
   const refusal = await gate.refusal(request)
   if (refusal !== undefined) plain(response, refusal.status, `${refusal.text}\n`, refusal.headers)
-  else if (await door.cas(request, response)) return
+  else if (await endpoint.cas(request, response)) return
   else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY}\n`)
   else plain(response, 404, 'not found\n')
 }

@@ -18,12 +18,13 @@ import type { ApiAnswer } from '../../wire/work-messages.ts'
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
 /** Changes whenever a result that this node remembers may be stale. */
-async function cacheStampOf(door: ApiBackend): Promise<string> {
-  const by = door.askerOf(
+async function cacheStampOf(backend: ApiBackend): Promise<string> {
+  const by = backend.askerOf(
     { request: { headers: {} }, by: 'own' },
     { ...NO_CALL, route: '', needs: 'look' },
   )
-  const ask = (path: string): Promise<ApiAnswer> => door.answer({ verb: 'GET', path, body: '', by })
+  const ask = (path: string): Promise<ApiAnswer> =>
+    backend.answer({ verb: 'GET', path, body: '', by })
   const answer = await ask('/api/cache-stamp')
   if (answer.status !== 404) return parseWith(CacheStamp, answered(answer), 'cache stamp').stamp
   // An older root has no stamp: the userlands of its nodes stand for it.
@@ -32,8 +33,8 @@ async function cacheStampOf(door: ApiBackend): Promise<string> {
   return [...new Set(bases)].toSorted().join()
 }
 
-export function openReapi(door: ApiBackend): (socket: Socket) => void {
-  const { clock, random, store } = door.nix()
+export function openReapi(backend: ApiBackend): (socket: Socket) => void {
+  const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
   const incoming = async ({
     headers,
@@ -54,15 +55,15 @@ export function openReapi(door: ApiBackend): (socket: Socket) => void {
     )
   }
   return openGrpc(
-    { log: door.log },
+    { log: backend.log },
     reapiMethods({
       clock,
       random,
       store,
       system: systemOfKernel(),
-      obtain: (digest, options, signal) => door.obtain(digest, options, signal),
-      obtainAll: (entries, signal) => door.obtainAll(entries, signal),
-      cacheStamp: () => cacheStampOf(door),
+      obtain: (digest, options, signal) => backend.obtain(digest, options, signal),
+      obtainAll: (entries, signal) => backend.obtainAll(entries, signal),
+      cacheStamp: () => cacheStampOf(backend),
       async fetch(urls, path, signal) {
         const options = { urls, mirrors: [], sha256: undefined, path, signal }
         const end = await fetchSource({ clock }, options, () => undefined)
@@ -70,10 +71,14 @@ export function openReapi(door: ApiBackend): (socket: Socket) => void {
       },
       async admit(call, needs) {
         const from = await incoming(call)
-        const by = door.askerOf(from, { ...NO_CALL, route: String(call.headers[':path']), needs })
+        const by = backend.askerOf(from, {
+          ...NO_CALL,
+          route: String(call.headers[':path']),
+          needs,
+        })
         return {
           user: by.principal?.user ?? '',
-          requests: requestsOf(door, from, by),
+          requests: requestsOf(backend, from, by),
           headers: call.headers,
         }
       },

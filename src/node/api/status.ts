@@ -40,10 +40,10 @@ const NOTHING: Omit<z.infer<typeof Totals>, 'root' | 'isRecovering'> = {
 export async function statusOf(
   {
     clock,
-    authority,
+    coordinator,
   }: {
     readonly clock: Clock
-    readonly authority: Pick<Coordinator, 'answer' | 'parents' | 'problems' | 'waiting'>
+    readonly coordinator: Pick<Coordinator, 'answer' | 'parents' | 'problems' | 'waiting'>
   },
   own: {
     readonly record: PeerRecord
@@ -60,7 +60,7 @@ export async function statusOf(
   const silence = `the root did not answer within ${OWNER_MS / 1000} s`
   using limit = deadline(clock, OWNER_MS, () => new Error(silence))
   const ask = async <T>(path: string, schema: z.ZodType<T>): Promise<T | undefined> => {
-    const asked = authority.answer({ verb: 'GET', path, body: '', by: own.by, hops: 0 })
+    const asked = coordinator.answer({ verb: 'GET', path, body: '', by: own.by, hops: 0 })
     const answer = await orAborted(asked, limit.signal).catch((error: unknown) => {
       if (!limit.signal.aborted) throw error
     })
@@ -80,16 +80,16 @@ export async function statusOf(
       peerId: totals?.root.peerId ?? null,
       connected: totals !== undefined,
     },
-    parents: [...authority.parents()],
+    parents: [...coordinator.parents()],
     nodes,
     cpus,
     jobs,
-    requests: { active: activeRequests, local: authority.waiting.size },
+    requests: { active: activeRequests, local: coordinator.waiting.size },
     store: own.store,
     draining: own.draining || own.drain !== undefined,
     ...(own.drain === undefined ? {} : { drain: own.drain }),
     problems: [
-      ...authority.problems(),
+      ...coordinator.problems(),
       ...(limit.signal.aborted ? [silence] : []),
       ...own.machineProblems,
       ...amiss(totals?.brokenMachines ?? broken, 'machine', 'broken: mesh machine ls'),

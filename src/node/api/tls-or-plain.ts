@@ -33,7 +33,7 @@ export interface ListenerLimits {
   readonly idleMs: number
 }
 
-export const DOOR_LIMITS: ListenerLimits = {
+export const LISTENER_LIMITS: ListenerLimits = {
   connectionsMax: 4_096,
   perAddressMax: 1_024,
   halfOpenMax: 256,

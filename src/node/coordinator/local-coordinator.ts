@@ -127,15 +127,15 @@ export async function openLocalCoordinator(
     { log: deps.log.child({ component: 'journal' }) },
   )
   const knownNodes = new KnownNodes(options.knownNodes, deps.log.child({ component: 'owner' }))
-  const authority = new LocalCoordinator(deps, { journal, knownNodes }, options.hello)
-  await authority.owner.start()
+  const coordinator = new LocalCoordinator(deps, { journal, knownNodes }, options.hello)
+  await coordinator.driver.start()
   const nodes = await knownNodes.read(deps.clock.wallMs())
-  authority.owner.apply({ type: 'remembered', nodes })
-  return authority
+  coordinator.driver.apply({ type: 'remembered', nodes })
+  return coordinator
 }
 
 class LocalCoordinator implements Coordinator {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly calls: NodeCalls
   readonly #deps: LocalDeps
   readonly #journal: Journal
@@ -172,7 +172,7 @@ class LocalCoordinator implements Coordinator {
     this.#knownNodes = knownNodes
     this.#hello = hello
     this.#askers = new Callers({ clock: deps.clock, exactMs, threadMs })
-    this.owner = new Driver({
+    this.driver = new Driver({
       clock,
       log: log.child({ component: 'owner' }),
       journal,
@@ -187,7 +187,7 @@ class LocalCoordinator implements Coordinator {
       },
       onFailureLog: (attempt, failureLog) => this.#objects.learnLog(attempt, failureLog),
       onRequestEnd:
-        deps.traces && ((request) => deps.traces?.take(this.owner, request, self().name)),
+        deps.traces && ((request) => deps.traces?.take(this.driver, request, self().name)),
       onWaiting: () => this.#api.power.jobsWait(),
       providersOf: (digest) => this.#locator.providersOf(digest),
       onCopy: (copy) => this.#replicator.copy(copy),
@@ -203,7 +203,7 @@ class LocalCoordinator implements Coordinator {
     this.calls = new NodeCalls({
       ...deps,
       log: log.child({ component: 'children' }),
-      owner: this.owner,
+      driver: this.driver,
       children: () => this.#children,
     })
     this.#rules = new BuilderRules({
@@ -213,7 +213,7 @@ class LocalCoordinator implements Coordinator {
       recordOf: (peerId) => this.calls.recordOf(peerId),
     })
     this.#submissions = new Submissions({
-      owner: this.owner,
+      driver: this.driver,
       members: deps.members,
       askers: this.#askers,
       self,
@@ -225,31 +225,31 @@ class LocalCoordinator implements Coordinator {
       },
     })
     this.#results = new SharedResults({
-      owner: this.owner,
+      driver: this.driver,
       actions,
       mayBuild: (peerId) => this.#rules.mayBuild(peerId),
     })
     this.#objects = new BuiltObjects({
       ...deps,
-      owner: this.owner,
+      driver: this.driver,
       recordOf: (peerId) => this.calls.recordOf(peerId),
     })
     const { registrar } = deps.members.trust
-    this.#ephemeral = registrar && new EphemeralMembers({ clock, owner: this.owner, registrar })
+    this.#ephemeral = registrar && new EphemeralMembers({ clock, driver: this.driver, registrar })
     this.#locator = new LocalBlobIndex({
       clock,
       random,
       log: log.child({ component: 'locator' }),
       recordOf: (peerId) => this.calls.recordOf(peerId),
-      nameOf: (peerId) => this.owner.scheduler.nodes.get(peerId)?.record.name,
-      stores: () => this.owner.scheduler.stores(),
+      nameOf: (peerId) => this.driver.scheduler.nodes.get(peerId)?.record.name,
+      stores: () => this.driver.scheduler.stores(),
       self,
       callDown: (peerId, call, signal) => this.calls.move(peerId, call, signal),
       tell: (peerId, digests) => void this.calls.tellAppeared(peerId, digests),
     })
     this.#sourceCopies = new SourceCopies({
       log,
-      owner: this.owner,
+      driver: this.driver,
       locator: this.#locator,
       signal: this.#lifetime.signal,
     })
@@ -263,12 +263,12 @@ class LocalCoordinator implements Coordinator {
     this.#replicator = new Replicator({
       ...{ clock, ...copying },
       log: log.child({ component: 'replicator' }),
-      apply: (event) => this.owner.apply(event),
+      apply: (event) => this.driver.apply(event),
     })
     this.#leaseSets = new LeaseSets({
       clock,
       log: log.child({ component: 'lease-sets' }),
-      state: this.owner.scheduler.state,
+      state: this.driver.scheduler.state,
       providersOf: (digest) =>
         this.#locator
           .providersOf(digest)
@@ -278,9 +278,9 @@ class LocalCoordinator implements Coordinator {
     this.#imageKeeper = new ImageController({
       clock,
       log: log.child({ component: 'images' }),
-      images: this.owner.scheduler.state.images,
+      images: this.driver.scheduler.state.images,
       selfId: signer.peerId,
-      stores: () => this.owner.scheduler.stores(),
+      stores: () => this.driver.scheduler.stores(),
       recordOf: (peerId) => this.calls.recordOf(peerId),
       providersOf: (digest) => this.#locator.providersOf(digest),
       onKept: (entry, peerId) => this.#locator.add(entry, peerId),
@@ -288,7 +288,7 @@ class LocalCoordinator implements Coordinator {
       hold: (peerId, hold, limit) => this.calls.holdImages(peerId, hold, limit),
     })
     this.#children = new Children({
-      owner: this.owner,
+      driver: this.driver,
       locator: this.#locator,
       log: log.child({ component: 'children' }),
       self,
@@ -305,20 +305,20 @@ class LocalCoordinator implements Coordinator {
     deps.members.doorkeeper.onArrival((arrival) => this.#children.checkArrival(arrival))
     this.#survey = new Survey({
       clock,
-      owner: this.owner,
+      driver: this.driver,
       self,
       subtrees: () => this.#children.subtrees,
       refusalOf: (peerId) => deps.members.doorkeeper.refusalOf(peerId),
     })
     this.#api = new CoordinatorApi({
-      owner: this.owner,
+      driver: this.driver,
       actions,
       self,
       survey: this.#survey,
       images: new ImageApi({
-        images: this.owner.scheduler.state.images,
+        images: this.driver.scheduler.state.images,
         wallMs: () => clock.wallMs(),
-        record: (fact) => this.owner.applyDurably({ type: 'image', fact }),
+        record: (fact) => this.driver.applyDurably({ type: 'image', fact }),
         keeper: this.#imageKeeper,
         onChange: () => this.#imageKeeper.changed(this.#lifetime.signal),
       }),
@@ -336,7 +336,7 @@ class LocalCoordinator implements Coordinator {
       checkPower: (node, programs) => this.calls.checkPower(node, programs),
       partFrom: (peerId, reason) => this.#children.part(peerId, reason),
       saveOutputs: (node, resting) => {
-        const { scheduler } = this.owner
+        const { scheduler } = this.driver
         const lasting = {
           wanted: () => wantedEntries(scheduler.state),
           stores: () => scheduler.stores().filter(({ peerId }) => !resting.has(peerId)),
@@ -360,14 +360,14 @@ class LocalCoordinator implements Coordinator {
   }
 
   get requestCount(): number {
-    return this.owner.scheduler.state.requests.size
+    return this.driver.scheduler.state.requests.size
   }
   ownsRequest(id: string): boolean {
-    return this.owner.scheduler.state.requests.has(id)
+    return this.driver.scheduler.state.requests.has(id)
   }
   /** Whether an id, or the beginning of one, is of a request or job that this node answers for. */
   knows(id: string): boolean {
-    const { requests, steps } = this.owner.scheduler.state
+    const { requests, steps } = this.driver.scheduler.state
     if (requests.has(id) || steps.has(id)) return true
     if (requests.size === 0 || !/^[rj]-[a-z0-9]{3,}$/.test(id)) return false
     const ids = id.startsWith('r-') ? requests.keys() : steps.keys()
@@ -376,16 +376,18 @@ class LocalCoordinator implements Coordinator {
   }
   /** Somebody at or below this node builds. */
   get hasWorkers(): boolean {
-    for (const { connected, environments } of this.owner.scheduler.nodes.values())
+    for (const { connected, environments } of this.driver.scheduler.nodes.values())
       if (connected && environments.length > 0) return true
     return false
   }
 
   /** Who has told this node to take nothing new. */
   get ownDrain(): StandingView['drain'] {
-    const { scheduler } = this.owner
+    const { scheduler } = this.driver
     const self = scheduler.nodes.get(this.#deps.self().peerId)
-    return self === undefined ? undefined : standingView(scheduler, self, this.owner.moment()).drain
+    return self === undefined
+      ? undefined
+      : standingView(scheduler, self, this.driver.moment()).drain
   }
 
   waitingReasons(): Top['waiting'] {
@@ -393,7 +395,7 @@ class LocalCoordinator implements Coordinator {
   }
 
   totals(): ReturnType<typeof totals> {
-    return totals(this.owner.scheduler)
+    return totals(this.driver.scheduler)
   }
 
   /** Peers that are known to have it, this node among them. */
@@ -402,7 +404,7 @@ class LocalCoordinator implements Coordinator {
   }
 
   get epoch(): number {
-    return this.owner.scheduler.state.epoch
+    return this.driver.scheduler.state.epoch
   }
 
   submit(request: RequestWire): Promise<undefined> {
@@ -439,7 +441,7 @@ class LocalCoordinator implements Coordinator {
     const both = AbortSignal.any([signal, this.#lifetime.signal])
     const events = eventsOf(
       {
-        owner: this.owner,
+        driver: this.driver,
         clock,
         ownerName: self().name,
         turn: () => (by.proof === undefined ? Promise.resolve() : this.#askers.turn(principal)),
@@ -451,7 +453,7 @@ class LocalCoordinator implements Coordinator {
   }
 
   outputPlaces(id: string, asker: string): BlobLocations | undefined {
-    const request = this.owner.scheduler.state.requests.get(id)
+    const request = this.driver.scheduler.state.requests.get(id)
     return request && this.#locator.outputPlaces(request, asker)
   }
 
@@ -502,10 +504,10 @@ class LocalCoordinator implements Coordinator {
     return []
   }
   hopTo(peerId: string): string | undefined {
-    return this.owner.scheduler.members.of(peerId)?.via
+    return this.driver.scheduler.members.of(peerId)?.via
   }
   problems(): string[] {
-    const { problem } = this.owner
+    const { problem } = this.driver
     return [
       ...(problem === undefined ? [] : [problem]),
       ...this.#journal.problems(),
@@ -527,7 +529,7 @@ class LocalCoordinator implements Coordinator {
 
   /** Has the worker of this node bring what leases take that wait for it. */
   expectLeases(): void {
-    const { leasesAhead } = this.owner.scheduler
+    const { leasesAhead } = this.driver.scheduler
     if (leasesAhead.length > 0) this.#deps.ownNode.expect(leasesAhead)
   }
 
@@ -538,7 +540,7 @@ class LocalCoordinator implements Coordinator {
   start(self: PeerRecord): void {
     attachOwnNode(
       {
-        owner: this.owner,
+        driver: this.driver,
         ownNode: this.#deps.ownNode,
         desired: (peerId, seq) => this.#children.desired(peerId, seq),
         tags: () => this.#rules.ownTags,
@@ -547,14 +549,14 @@ class LocalCoordinator implements Coordinator {
       this.#hello,
     )
     this.#deps.blobs.index.reached(self.peerId)
-    for (const request of this.owner.scheduler.state.requests.values())
+    for (const request of this.driver.scheduler.state.requests.values())
       this.#locator.addSources(request)
     this.#locator.addOutputs(this.#wantedSteps())
     this.#sourceCopies.makeAll()
   }
 
   *#wantedSteps(): Generator<Step> {
-    for (const { steps, wire } of this.owner.scheduler.state.requests.values())
+    for (const { steps, wire } of this.driver.scheduler.state.requests.values())
       for (const name of wire.graph.wanted) {
         const step = steps.get(name)
         if (step !== undefined) yield step
@@ -562,9 +564,9 @@ class LocalCoordinator implements Coordinator {
   }
 
   beat(): void {
-    const { nowMs, wallMs } = this.owner.moment()
-    this.owner.timeline.beat(nowMs)
-    this.owner.history.take(wallMs, { ...this.totals(), ended: this.owner.tally.jobs })
+    const { nowMs, wallMs } = this.driver.moment()
+    this.driver.timeline.beat(nowMs)
+    this.driver.history.take(wallMs, { ...this.totals(), ended: this.driver.tally.jobs })
     this.#children.heartbeat()
     this.#keepNodes()
     this.#api.power
@@ -589,17 +591,17 @@ class LocalCoordinator implements Coordinator {
     const nowMs = this.#deps.clock.nowMs()
     if (nowMs - this.#keptAtMs < KEEP_NODES_MS) return
     this.#keptAtMs = nowMs
-    void this.#knownNodes.keep(this.owner.scheduler)
+    void this.#knownNodes.keep(this.driver.scheduler)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#knownNodes.keep(this.owner.scheduler)
+    await this.#knownNodes.keep(this.driver.scheduler)
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     this.#replicator[Symbol.dispose]()
     this.#children.close()
-    await this.owner.stop()
+    await this.driver.stop()
     await this.#journal[Symbol.asyncDispose]()
   }
 }
 
-export type { LocalCoordinator as LocalAuthority }
+export type { LocalCoordinator }

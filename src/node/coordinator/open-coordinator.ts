@@ -6,7 +6,7 @@ import type { Host } from '../links/libp2p-host.ts'
 import { Links, PROTOCOLS } from '../links/links.ts'
 import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
-import { openLocalCoordinator, type LocalAuthority, type LocalDeps } from './local-coordinator.ts'
+import { openLocalCoordinator, type LocalCoordinator, type LocalDeps } from './local-coordinator.ts'
 import { TraceExport } from './driver/trace-export.ts'
 import { openTreeCoordinator } from './tree-coordinator.ts'
 
@@ -24,9 +24,9 @@ export interface OpenCoordinatorDeps extends Omit<
 
 export interface OpenedCoordinator {
   /** Answers for the requests of this node and of the nodes below it. */
-  readonly authority: Coordinator
+  readonly coordinator: Coordinator
   /** The same as `authority` where the node has no parents. */
-  readonly local: LocalAuthority
+  readonly local: LocalCoordinator
   readonly links: Links
   readonly traces: TraceExport | undefined
 }
@@ -60,13 +60,13 @@ export async function openCoordinator(
       hello: { mesh: version, protocols: PROTOCOLS, boot },
     },
   )
-  stack.use(followRevocations(trust, local.owner))
+  stack.use(followRevocations(trust, local.driver))
   const links = new Links(
     { clock, log, host, rules: members.rules },
     { mesh: version, boot, record: self, epoch: () => local.epoch },
   )
-  if (config.parents.length === 0) return { authority: stack.use(local), local, links, traces }
-  const authority = await openTreeCoordinator(
+  if (config.parents.length === 0) return { coordinator: stack.use(local), local, links, traces }
+  const coordinator = await openTreeCoordinator(
     {
       ...deps,
       local,
@@ -86,5 +86,5 @@ export async function openCoordinator(
     },
     { directory: paths.outbox, addresses: config.parents },
   )
-  return { authority: stack.use(authority), local, links, traces }
+  return { coordinator: stack.use(coordinator), local, links, traces }
 }

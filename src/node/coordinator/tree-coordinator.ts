@@ -60,7 +60,7 @@ import { joinLists } from './queries/join-lists.ts'
 import { isRefusal, OutgoingRequests } from './uplink/outgoing-requests.ts'
 import { holdsEnd, linesOf } from './driver/event-feed.ts'
 import { decodeWord, urlOfPath } from './calls/api-path.ts'
-import type { LocalAuthority } from './local-coordinator.ts'
+import type { LocalCoordinator } from './local-coordinator.ts'
 import { RootAbsence, silent, whileHeard } from './uplink/root-absence.ts'
 import { Unshared } from './uplink/unshared.ts'
 import { unreachable, viewOfWaiting } from './uplink/waiting-requests.ts'
@@ -79,7 +79,7 @@ export interface TreeDeps {
   readonly blobs: Blobs
   readonly store: CaredStore
   /** Answers for what this node owns, and passes leases on. */
-  readonly local: LocalAuthority
+  readonly local: LocalCoordinator
   readonly self: () => PeerRecord
   /** Opens a link to a parent at one address. */
   readonly connect: (
@@ -105,7 +105,7 @@ export async function openTreeCoordinator(
 
 class TreeCoordinator implements Coordinator {
   readonly #deps: TreeDeps
-  readonly #local: LocalAuthority
+  readonly #local: LocalCoordinator
   readonly #outgoing: OutgoingRequests
   readonly #uplink: Uplink
   readonly #unshared = new Unshared()
@@ -137,9 +137,9 @@ class TreeCoordinator implements Coordinator {
         random,
         log: log.child({ component: 'uplink' }),
         self,
-        scheduler: local.owner.scheduler,
+        scheduler: local.driver.scheduler,
         apply(event) {
-          local.owner.apply(event)
+          local.driver.apply(event)
           if (event.type === 'orders') local.expectLeases()
         },
         catchUp: () => local.catchUp(),
@@ -259,11 +259,11 @@ class TreeCoordinator implements Coordinator {
     if (usesSecrets(request)) return false
     if (this.#uplink.link() !== undefined || !this.#isHead) return false
     if (this.#uplink.isTop) return true
-    const { owner } = this.#local
+    const { driver } = this.#local
     // The node that hands the request over tries again, and by then the nodes here have reported which programs they
     // have.
-    owner.apply(programsIn(request.graph))
-    return owner.scheduler.couldBuild(request)
+    driver.apply(programsIn(request.graph))
+    return driver.scheduler.couldBuild(request)
   }
 
   async handOver(asked: RequestWire, from: Passed): Promise<OwnerAnswer> {
@@ -323,7 +323,7 @@ class TreeCoordinator implements Coordinator {
     const by = { principal: this.#deps.principals.local }
     try {
       await handUpOrders({
-        owner: this.#local.owner,
+        driver: this.#local.driver,
         log: this.#deps.log,
         ask: (path, body) => this.#askUp({ verb: 'POST', path, body, by, hops: 0 }),
       })

@@ -58,7 +58,7 @@ export interface LogsDeps {
   readonly host: Host
   readonly worker: Worker | undefined
   readonly selfId: string
-  readonly authority: Coordinator
+  readonly coordinator: Coordinator
   readonly tickets: LogTickets
 }
 
@@ -161,8 +161,8 @@ export class Logs {
   /** Asks the owner. Throws MESH0601 while the job has no attempt. */
   async #locate(job: string, { attempt, by }: Reading): Promise<LogTarget> {
     const path = `/api/jobs/${encodeURIComponent(job)}/log-target?attempt=${attempt}`
-    const { authority } = this.#deps
-    return parseWith(LogTarget, await queryCoordinator({ authority, by }, path), 'place of a log')
+    const { coordinator } = this.#deps
+    return parseWith(LogTarget, await queryCoordinator({ coordinator, by }, path), 'place of a log')
   }
 
   /** From this store, from its node, from whoever has the blob: the first that has it. */
@@ -252,8 +252,8 @@ export class Logs {
 
   /** A channel to the node, or to the next one on the way there, which passes it on. */
   async #open(peerId: string, signal: AbortSignal): Promise<FrameChannel> {
-    const { host, authority } = this.#deps
-    const hop = host.isConnected(peerId) ? peerId : authority.hopTo(peerId)
+    const { host, coordinator } = this.#deps
+    const hop = host.isConnected(peerId) ? peerId : coordinator.hopTo(peerId)
     if (hop === undefined) throw new MeshError('MESH0505', 'the node that ran it is not connected')
     return host.open({ peerId: hop, addresses: [] }, LOG_PROTOCOL, {
       frameBytesMax: LOG_FRAME_BYTES_MAX,
@@ -263,9 +263,9 @@ export class Logs {
 
   /** Whether this node has it, or leads to who has it. Nothing goes back to where it came from. */
   #hasWay(peerId: string, from: string): boolean {
-    const { selfId, host, authority } = this.#deps
+    const { selfId, host, coordinator } = this.#deps
     if (peerId === selfId || host.isConnected(peerId)) return true
-    const hop = authority.hopTo(peerId)
+    const hop = coordinator.hopTo(peerId)
     return hop !== undefined && hop !== from
   }
 

@@ -16,7 +16,7 @@ import { Gate } from '../../../src/node/blobs/gate.ts'
 import { openTlsIdentity, type TlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { openPublic } from '../../../src/node/api/public-server.ts'
 import {
-  DOOR_LIMITS,
+  LISTENER_LIMITS,
   openListener,
   type ListenerLimits,
 } from '../../../src/node/api/tls-or-plain.ts'
@@ -421,7 +421,7 @@ async function door(t: TestContext, limits: Partial<ListenerLimits> = {}, tls = 
   const clock = new ManualClock()
   const opened = await openListener(
     { clock, log, listener: (_, response) => void response.end('hello') },
-    { ...LOOPBACK, tls, limits: { ...DOOR_LIMITS, ...limits } },
+    { ...LOOPBACK, tls, limits: { ...LISTENER_LIMITS, ...limits } },
   )
   t.after(() => opened[Symbol.asyncDispose]())
   return { clock, port: opened.port }
@@ -453,7 +453,7 @@ test('tls-or-plain: who stalls before or within a handshake is cut off, and hind
   const stalled = [await stall(port, ''), await stall(port, HALF_HELLO)]
   // Served after them: they have been accepted, and their time runs.
   assert.equal((await ask(port, '/')).text, 'hello')
-  clock.step(DOOR_LIMITS.openMs)
+  clock.step(LISTENER_LIMITS.openMs)
   await Promise.all(stalled.map(({ closed }) => closed))
   assert.equal((await ask(port, '/')).text, 'hello')
   assert.deepEqual(clock.pendingMs(), [], 'nothing is left of any connection')
@@ -486,8 +486,8 @@ test('tls-or-plain: a request takes as long as it takes, but not once it is answ
     port,
     'POST / HTTP/1.1\r\nhost: here\r\ncontent-length: 9\r\n\r\nhalf',
   )
-  while (!clock.pendingMs().includes(DOOR_LIMITS.restMs)) await turnOver()
-  clock.step(DOOR_LIMITS.restMs)
+  while (!clock.pendingMs().includes(LISTENER_LIMITS.restMs)) await turnOver()
+  clock.step(LISTENER_LIMITS.restMs)
   await closed
 })
 

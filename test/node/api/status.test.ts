@@ -29,14 +29,14 @@ async function problemsOf(
     ['/api/totals', { ...totals(world.scheduler), root, isRecovering, brokenMachines }],
     ['/api/top', topView(world.scheduler, world.moment, { name: 'root', perSecond })],
   ])
-  const authority = {
+  const coordinator = {
     answer: ({ path }: { path: string }) =>
       Promise.resolve({ status: 200, body: JSON.stringify(answers.get(path)) }),
     parents: () => [],
     problems: () => [],
     waiting: new Map(),
   }
-  const { problems } = await statusOf({ clock: new ManualClock(), authority }, OWN)
+  const { problems } = await statusOf({ clock: new ManualClock(), coordinator }, OWN)
   return problems
 }
 
@@ -72,13 +72,13 @@ test('status: a machine that could not be switched is a problem, also where its 
 
 test('status: a root that says nothing is a problem, and is waited for no longer than five seconds', async () => {
   const clock = new ManualClock()
-  const authority = {
+  const coordinator = {
     answer: () => new Promise<never>(() => undefined),
     parents: () => [],
     problems: () => [],
     waiting: new Map(),
   }
-  const asked = statusOf({ clock, authority }, OWN)
+  const asked = statusOf({ clock, coordinator }, OWN)
   clock.step(5_000)
   const { root, problems } = await asked
   assert.deepEqual(root, { name: null, peerId: null, connected: false })

@@ -14,7 +14,7 @@ test('brief events have the request and its end, and no job', async () => {
   const id = idOf(bench)
   await bench.answer('POST', `/api/requests/${id}/cancel`)
   const typesOf = async (isBrief: boolean): Promise<string[]> => {
-    const deps = { owner: bench.owner, clock: bench.clock, ownerName: 'root', async turn() {} }
+    const deps = { driver: bench.owner, clock: bench.clock, ownerName: 'root', async turn() {} }
     const { signal } = new AbortController()
     const types: string[] = []
     for await (const events of eventsOf(deps, bench.api.findRequest(id), { signal, isBrief }))

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { requestView } from '../../../src/scheduler/explain/views.ts'
-import { ownerAnswer } from '../../../src/node/coordinator/calls/coordinator-answer.ts'
+import { coordinatorAnswer } from '../../../src/node/coordinator/calls/coordinator-answer.ts'
 import { encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { Owner, REQUEST_TEXT_MAX } from '../../../src/wire/work-messages.ts'
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
@@ -16,8 +16,8 @@ test('owner answer: a request that is too long for the message is left out', () 
   assert(request !== undefined)
   const view = requestView(scheduler, request, 'root', { nowMs: 0, wallMs: 0, ownBlobBytes: 0 })
   const self = { name: 'root', peerId: peerOf('root') }
-  assert.deepEqual(JSON.parse(ownerAnswer(self, view).request ?? ''), view)
-  const long = ownerAnswer(self, { ...view, notices: ['x'.repeat(REQUEST_TEXT_MAX)] })
+  assert.deepEqual(JSON.parse(coordinatorAnswer(self, view).request ?? ''), view)
+  const long = coordinatorAnswer(self, { ...view, notices: ['x'.repeat(REQUEST_TEXT_MAX)] })
   assert.deepEqual(long, self)
   assert.notEqual(encodeObject(Owner, long).byteLength, 0)
 })

@@ -19,7 +19,7 @@ test('ephemeral members: forgotten with their nodes, or after their time without
   const lasting = await tokenOf({ trust })
   await registrar.join({ secret: lasting.secret, name: 'lasting' }, peerOf('lasting'))
   const names = (): string[] => registrar.members.map(({ name }) => name)
-  const members = new EphemeralMembers({ clock, owner, registrar })
+  const members = new EphemeralMembers({ clock, driver: owner, registrar })
 
   bench.node('direct')
   await bench.call(DrainView, 'POST', '/api/nodes/drain', { selector: 'direct' })

@@ -15,7 +15,7 @@ const USERS_MAX = 16
 
 interface BuiltObjectsDeps {
   readonly log: Logger
-  readonly owner: Driver
+  readonly driver: Driver
   readonly objects: ObjectIndex
   readonly blobs: Blobs
   readonly self: () => PeerRecord
@@ -30,7 +30,7 @@ export class BuiltObjects {
   }
 
   learn({ attempt, outputs, log }: ActionResult): void {
-    const { resolved } = this.#deps.owner.scheduler.state.attempts.get(attempt)?.job ?? {}
+    const { resolved } = this.#deps.driver.scheduler.state.attempts.get(attempt)?.job ?? {}
     if (resolved?.builder !== BUILTIN_STORE) return
     const objects = Object.entries(outputs).flatMap(([name, entry]) => {
       const path = resolved.env[name]
@@ -44,7 +44,7 @@ export class BuiltObjects {
 
   /** By the path of the derivation. */
   learnLog(attempt: string, log: BlobRef): void {
-    const { job } = this.#deps.owner.scheduler.state.attempts.get(attempt) ?? {}
+    const { job } = this.#deps.driver.scheduler.state.attempts.get(attempt) ?? {}
     const { resolved, shownBy = [] } = job ?? {}
     if (resolved?.builder !== BUILTIN_STORE) return
     const users = [...new Set([...shownBy].map(({ request }) => request.wire.user))].slice(
@@ -73,7 +73,7 @@ export class BuiltObjects {
 
   /** A request that got the result from the cache has the log of the build that made it. */
   #isInRequest(path: string, mayRead: (user: string) => boolean): boolean {
-    return this.#deps.owner.scheduler.state.requests
+    return this.#deps.driver.scheduler.state.requests
       .values()
       .filter(({ wire }) => mayRead(wire.user))
       .some(({ steps }) =>

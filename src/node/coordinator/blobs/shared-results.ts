@@ -9,7 +9,7 @@ import type { Driver } from '../driver/driver.ts'
 const RESULTS_PER_KEY_MAX = 4
 
 interface SharedResultsDeps {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly actions: ActionCache
   readonly mayBuild: (peerId: string) => boolean
 }
@@ -35,10 +35,10 @@ export class SharedResults {
 
   /** Takes in what a child, or a node below it, answered for. Gives those that were new. */
   takeFrom(child: string, results: readonly SignedResult[]): Promise<readonly SignedResult[]> {
-    const { owner, mayBuild } = this.#deps
+    const { driver, mayBuild } = this.#deps
     const isBelow = (peerId: string): boolean =>
-      peerId === child || owner.scheduler.members.of(peerId)?.via === child
-    return owner.take(
+      peerId === child || driver.scheduler.members.of(peerId)?.via === child
+    return driver.take(
       results,
       ({ builder: { peerId } }, ownerId) => isBelow(ownerId) && isBelow(peerId) && mayBuild(peerId),
     )
@@ -48,11 +48,11 @@ export class SharedResults {
   async lookAbove(
     ask: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>,
   ): Promise<void> {
-    const { owner } = this.#deps
+    const { driver } = this.#deps
     const keys: Digest[] = []
-    for (const [job] of owner.scheduler.state.openJobs.values())
+    for (const [job] of driver.scheduler.state.openJobs.values())
       if (job !== undefined) keys.push(job.key)
     for (let at = 0; at < keys.length; at += RESULT_KEYS_MAX)
-      await owner.take(await ask(keys.slice(at, at + RESULT_KEYS_MAX)), () => true)
+      await driver.take(await ask(keys.slice(at, at + RESULT_KEYS_MAX)), () => true)
   }
 }

@@ -6,7 +6,7 @@ import type { Driver } from '../driver/driver.ts'
 
 interface SourceCopiesDeps {
   readonly log: Logger
-  readonly owner: Driver
+  readonly driver: Driver
   readonly locator: LocalBlobIndex
   readonly signal: AbortSignal
 }
@@ -21,11 +21,11 @@ export class SourceCopies {
   }
 
   makeAll(): void {
-    for (const request of this.#deps.owner.scheduler.state.requests.values()) this.make(request)
+    for (const request of this.#deps.driver.scheduler.state.requests.values()) this.make(request)
   }
 
   make(request: Request): void {
-    const { log, owner, locator, signal } = this.#deps
+    const { log, driver, locator, signal } = this.#deps
     const { id } = request.wire
     if (request.state !== 'active' || request.detachable || this.#underWay.has(id)) return
     this.#underWay.add(id)
@@ -33,7 +33,7 @@ export class SourceCopies {
       .makeDetachable(request, signal)
       .then(
         (isDone) => {
-          if (isDone) owner.apply({ type: 'detachable', request: id })
+          if (isDone) driver.apply({ type: 'detachable', request: id })
         },
         (error: unknown) =>
           log.debug({ err: error, request: id }, 'request could not be made detachable'),

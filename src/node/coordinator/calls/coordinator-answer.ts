@@ -4,7 +4,7 @@ import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { REQUEST_TEXT_MAX, type Owner } from '../../../wire/work-messages.ts'
 
 /** A request that is submitted once more may have thousands of outputs or failures by then: it is asked for instead. */
-export function ownerAnswer(
+export function coordinatorAnswer(
   { name, peerId }: Pick<PeerRecord, 'name' | 'peerId'>,
   view: RequestView,
 ): Owner {

@@ -23,30 +23,30 @@ export class CoordinatorPort implements BlobIndex {
     this.#principals = principals
   }
 
-  connect(authority: Coordinator): void {
-    this.#connected = authority
+  connect(coordinator: Coordinator): void {
+    this.#connected = coordinator
   }
 
-  get #authority(): Coordinator {
+  get #coordinator(): Coordinator {
     if (this.#connected === undefined) throw new MeshError('MESH0108', 'this node is starting')
     return this.#connected
   }
 
   async locate(question: Question, signal: AbortSignal): Promise<BlobLocations> {
-    return this.#authority.locate(question, this.#peerId, signal)
+    return this.#coordinator.locate(question, this.#peerId, signal)
   }
   async announce(announcement: Announcement, signal: AbortSignal): Promise<Announced> {
-    return this.#authority.announce(announcement, this.#peerId, signal)
+    return this.#coordinator.announce(announcement, this.#peerId, signal)
   }
   async token(holder: TokenHolder, signal: AbortSignal): Promise<string> {
-    return this.#authority.token(holder, { via: undefined, signal })
+    return this.#coordinator.token(holder, { via: undefined, signal })
   }
 
   /** The answer of the owner to an order. Never throws: errors are answers. */
   async order(path: string, body: string): Promise<ApiAnswer> {
     try {
       const by = { principal: this.#principals.node }
-      return await this.#authority.answer({ verb: 'POST', path, body, by, hops: 0 })
+      return await this.#coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
     } catch (error) {
       return problemAnswer(error)
     }
@@ -55,7 +55,7 @@ export class CoordinatorPort implements BlobIndex {
   /** The JSON that the owner answers an order with. Throws what the owner refuses with. */
   async ask(path: string, body: string): Promise<unknown> {
     return queryCoordinator(
-      { authority: this.#authority, by: { principal: this.#principals.node } },
+      { coordinator: this.#coordinator, by: { principal: this.#principals.node } },
       path,
       body,
     )

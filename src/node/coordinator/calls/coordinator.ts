@@ -112,50 +112,50 @@ export type AnswerChild = (
   from: Parameters<LinkHandlers['onCall']>[1],
 ) => ReturnType<LinkHandlers['onCall']>
 
-export function answerChild(authority: Coordinator): AnswerChild {
+export function answerChild(coordinator: Coordinator): AnswerChild {
   return (call, { signal, peerId }) => {
     switch (call.method) {
       case 'submit':
-        return authority
+        return coordinator
           .handOver(call.request, { via: peerId, hops: nextHop(call.hops ?? 0), signal })
           .then((owner) => encodeObject(OwnerSchema, owner))
       case 'api': {
         const { verb, path, body, proof } = call
-        return authority
+        return coordinator
           .answer({ verb, path, body, by: { proof, via: peerId }, hops: nextHop(call.hops) })
           .then((answer) => encodeObject(ApiAnswerSchema, answer))
       }
       case 'locate':
-        return authority
+        return coordinator
           .locate(call, call.asker ?? peerId, signal)
           .then((located) => encodeObject(BlobLocationsSchema, located))
       case 'announce':
-        return authority
+        return coordinator
           .announce(call, call.of ?? peerId, signal)
           .then((announced) => encodeObject(AnnouncedSchema, announced))
       case 'results':
-        return authority
+        return coordinator
           .results(call.keys, signal)
           .then((results) => encodeObject(ResultsSchema, { results: [...results] }))
       case 'token':
-        return authority
+        return coordinator
           .token(call, { via: peerId, signal })
           .then((token) => encodeObject(TokenSchema, { token }))
       case 'offer':
-        return authority
+        return coordinator
           .offer(call.results, peerId)
           .then(() => encodeObject(DoneSchema, { ok: true, bytes: 0, message: '' }))
       case 'events':
         return encodeEvents(
-          authority.events(
+          coordinator.events(
             call.request,
             { proof: call.proof, via: peerId },
             { via: peerId, hops: nextHop(call.hops), signal, isBrief: call.isBrief },
           ),
-          () => authority.outputPlaces(call.request, peerId),
+          () => coordinator.outputPlaces(call.request, peerId),
         )
       case 'certify':
-        return authority
+        return coordinator
           .certify(call, signal)
           .then((certificate) => encodeObject(CertifiedSchema, { certificate }))
     }

@@ -5,10 +5,10 @@ import type { Caller } from '../../trust/principals.ts'
 
 /** The JSON that a GET of `path` gives, or a POST where there is a body. Throws what the owner answers. */
 export async function queryCoordinator(
-  { authority, by }: { readonly authority: Coordinator; readonly by: Caller },
+  { coordinator, by }: { readonly coordinator: Coordinator; readonly by: Caller },
   path: string,
   body = '',
 ): Promise<unknown> {
   const verb = body === '' ? 'GET' : 'POST'
-  return answered(await authority.answer({ verb, path, body, by, hops: 0 }))
+  return answered(await coordinator.answer({ verb, path, body, by, hops: 0 }))
 }

@@ -25,7 +25,7 @@ interface Child {
 }
 
 interface ChildrenDeps {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly locator: LocalBlobIndex
   readonly log: Logger
   readonly self: () => PeerRecord
@@ -62,13 +62,13 @@ export class Children {
   }
 
   problems(): string[] {
-    const { owner, self } = this.#deps
+    const { driver, self } = this.#deps
     const ignoring = [...this.#children.keys()].flatMap((peerId) => {
-      const node = owner.scheduler.nodes.get(peerId)
+      const node = driver.scheduler.nodes.get(peerId)
       return node?.ignoresOrders === true ? [node.record.name] : []
     })
     return [
-      ...this.#twins.problems(owner.moment().nowMs),
+      ...this.#twins.problems(driver.moment().nowMs),
       ...(ignoring.length === 0 ? [] : [ignoredBy(ignoring, self().name)]),
     ]
   }
@@ -86,7 +86,7 @@ export class Children {
   ): void {
     const link = this.link(node.peerId)
     const presentId = link?.isHeard === true ? link.remote.boot : undefined
-    this.#twins.arrive(node, start, presentId, this.#deps.owner.moment().nowMs)
+    this.#twins.arrive(node, start, presentId, this.#deps.driver.moment().nowMs)
   }
 
   /**
@@ -113,7 +113,7 @@ export class Children {
     signal: AbortSignal,
   ): Promise<T | undefined> {
     const hop =
-      this.link(peerId) ?? this.link(this.#deps.owner.scheduler.members.of(peerId)?.via ?? '')
+      this.link(peerId) ?? this.link(this.#deps.driver.scheduler.members.of(peerId)?.via ?? '')
     const down = { method: 'down', to: peerId, call: encodeObject(Call, call) } as const
     return hop?.call(down, answer, { signal })
   }
@@ -127,7 +127,7 @@ export class Children {
 
   /** Takes a link in. An older one of the same peer, which has not noticed its end yet, is closed. */
   attach(link: PeerLink, answer: AnswerChild): LinkHandlers {
-    const { owner, locator, log, onBelow } = this.#deps
+    const { driver, locator, log, onBelow } = this.#deps
     if (this.#children.size >= CHILDREN_MAX && !this.#children.has(link.peerId))
       throw new MeshError('MESH0303', `this node has ${CHILDREN_MAX} children already`)
     const { record, mesh, protocols, features, boot } = link.remote
@@ -139,7 +139,7 @@ export class Children {
     }
     this.#children.get(link.peerId)?.link.close('the same node has connected again')
     this.#children.set(link.peerId, { link, port })
-    owner.attach(record, { mesh, protocols, features }, boot, port)
+    driver.attach(record, { mesh, protocols, features }, boot, port)
     locator.attached(link.peerId)
     onBelow()
     log.info({ peer: link.peerId, node: record.name }, 'node connected')
@@ -148,7 +148,7 @@ export class Children {
         this.#children.delete(link.peerId)
         locator.detached(link.peerId)
       }
-      owner.detach(link.peerId, port, reason)
+      driver.detach(link.peerId, port, reason)
       onBelow()
       log.info({ peer: link.peerId, node: record.name, reason }, 'node disconnected')
     })
@@ -156,11 +156,11 @@ export class Children {
       onSync: (message) => {
         const { standingOf, policy, onWork } = this.#deps
         const told = allowedSync(message, standingOf(link.peerId), policy())
-        const jobCount = owner.endedBy(link.peerId, told)
+        const jobCount = driver.endedBy(link.peerId, told)
         if (jobCount > 0) onWork(link.peerId, jobCount)
-        const node = owner.scheduler.nodes.get(link.peerId)
+        const node = driver.scheduler.nodes.get(link.peerId)
         const wasIgnoring = node?.ignoresOrders
-        owner.sync(link.peerId, told)
+        driver.sync(link.peerId, told)
         if (wasIgnoring === false && node?.ignoresOrders === true) {
           const reason = ignoredBy([record.name], this.#deps.self().name)
           log.warn({ peer: link.peerId, node: record.name, reason }, 'node ignores orders')
@@ -180,7 +180,7 @@ export class Children {
     below: Extract<Call, { method: 'below' }>,
   ): Promise<Uint8Array<ArrayBuffer>> {
     const added = below.added.filter(({ record }) => this.#mayBeBelow(record, peerId))
-    this.#deps.owner.apply({ type: 'below', peerId, below: { ...below, added } })
+    this.#deps.driver.apply({ type: 'below', peerId, below: { ...below, added } })
     for (const { record } of added) this.#deps.locator.attached(record.peerId)
     this.#deps.onBelow(below.forgotten)
     return encodeObject(Done, { ok: true, bytes: 0, message: '' })
@@ -202,9 +202,9 @@ export class Children {
    * MESH0603 for one that is not known to be there.
    */
   standingOf(peerId: string, via: string): Standing {
-    const { owner, standingOf, judge } = this.#deps
+    const { driver, standingOf, judge } = this.#deps
     if (peerId === via) return standingOf(via)
-    const member = owner.scheduler.members.of(peerId)
+    const member = driver.scheduler.members.of(peerId)
     if (member?.via !== via)
       throw new MeshError('MESH0603', `${peerId} is not known to be below ${via}`)
     return judge(member.record, standingOf(via))
@@ -213,7 +213,7 @@ export class Children {
   /** A child speaks for itself and for nodes below it, and for nobody else. */
   #bySomebodyBelow<C extends Call>(peerId: string, call: C): C {
     const isBelow = (other: string): boolean =>
-      this.#deps.owner.scheduler.members.of(other)?.via === peerId
+      this.#deps.driver.scheduler.members.of(other)?.via === peerId
     if (call.method === 'locate' && call.asker !== undefined && !isBelow(call.asker))
       return { ...call, asker: peerId }
     if (call.method === 'announce' && call.of !== undefined && !isBelow(call.of))
@@ -223,8 +223,8 @@ export class Children {
 
   /** What a node is told, with the places of its inputs. Undefined when it is not attached any more. */
   desired(peerId: string, seq: number): DesiredMessage | undefined {
-    const { owner, self, locator } = this.#deps
-    const desired = owner.desiredOf(peerId, seq)
+    const { driver, self, locator } = this.#deps
+    const desired = driver.desiredOf(peerId, seq)
     return desired && desiredMessage(desired, seq, self(), (action) => locator.hintsFor(action))
   }
 

@@ -28,7 +28,7 @@ const AnyAnswer = z.unknown()
 interface NodeCallsDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly owner: Driver
+  readonly driver: Driver
   readonly children: () => Children
   readonly self: () => PeerRecord
   readonly blobs: Blobs
@@ -45,7 +45,7 @@ export class NodeCalls {
 
   /** Of a node that is connected, or of this one. */
   recordOf(peerId: string): PeerRecord | undefined {
-    return this.#isSelf(peerId) ? this.#deps.self() : this.#deps.owner.scheduler.recordOf(peerId)
+    return this.#isSelf(peerId) ? this.#deps.self() : this.#deps.driver.scheduler.recordOf(peerId)
   }
 
   /** A call of a node above for one below. */
@@ -155,7 +155,7 @@ export class NodeCalls {
   }
 
   #peerIdOf(name: string): string {
-    const { nodes, members } = this.#deps.owner.scheduler
+    const { nodes, members } = this.#deps.driver.scheduler
     const records = [...nodes.values(), ...members.all].map(({ record }) => record)
     return records.find((record) => record.name === name)?.peerId ?? ''
   }

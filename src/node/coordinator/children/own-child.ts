@@ -13,14 +13,14 @@ export interface OwnHello {
 }
 
 interface OwnChildDeps {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly ownNode: OwnNode
   readonly desired: (peerId: string, seq: number) => DesiredMessage | undefined
   readonly tags: () => readonly string[]
 }
 
 export function attachOwnNode(
-  { owner, ownNode, desired, tags }: OwnChildDeps,
+  { driver, ownNode, desired, tags }: OwnChildDeps,
   self: PeerRecord,
   { mesh, protocols, boot }: OwnHello,
 ): void {
@@ -29,6 +29,6 @@ export function attachOwnNode(
     const message = desired(self.peerId, (seq += 1))
     if (message !== undefined) ownNode.take(message)
   })
-  owner.attach(self, { mesh, protocols }, boot, { requestDesired: () => telling.ask() })
-  ownNode.connect((message) => owner.sync(self.peerId, withTags(message, tags())))
+  driver.attach(self, { mesh, protocols }, boot, { requestDesired: () => telling.ask() })
+  ownNode.connect((message) => driver.sync(self.peerId, withTags(message, tags())))
 }

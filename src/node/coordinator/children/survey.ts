@@ -33,7 +33,7 @@ const WHY_PATH = '/api/why'
 
 interface SurveyDeps {
   readonly clock: Clock
-  readonly owner: Driver
+  readonly driver: Driver
   readonly self: () => PeerRecord
   /** Links of children that may speak for a subtree. */
   readonly subtrees: () => readonly PeerLink[]
@@ -92,9 +92,9 @@ export class Survey {
 
   /** Those that are seen from here. */
   #ownNodes(): NodeView[] {
-    const { owner, self, refusalOf } = this.#deps
-    const { scheduler } = owner
-    const moment = owner.moment()
+    const { driver, self, refusalOf } = this.#deps
+    const { scheduler } = driver
+    const moment = driver.moment()
     return [...scheduler.nodes.values()].map((node) => {
       const view = nodeView(node, self().name, standingView(scheduler, node, moment))
       if (node.peerId === self().peerId) return { ...view, parent: null }
@@ -104,9 +104,9 @@ export class Survey {
   }
 
   async why(step: Step, onlyNode: string | undefined, asked: Asked): Promise<Why> {
-    const { scheduler } = this.#deps.owner
+    const { scheduler } = this.#deps.driver
     const { explainer } = scheduler
-    const why = whyView(scheduler, step, this.#deps.owner.moment(), onlyNode)
+    const why = whyView(scheduler, step, this.#deps.driver.moment(), onlyNode)
     if (why.unknown.length === 0) return why
     const requirement = requirementToWire(explainer.requirementOf(step))
     const { parts, unknown } = await this.#parts(requirement, asked)
@@ -114,9 +114,9 @@ export class Survey {
   }
 
   async #part(requirement: RequirementWire, asked: Asked): Promise<WhyPart> {
-    const { owner, self } = this.#deps
-    const { explainer } = owner.scheduler
-    const own = explainer.partOf(requirementFromWire(requirement), self().name, owner.moment())
+    const { driver, self } = this.#deps
+    const { explainer } = driver.scheduler
+    const own = explainer.partOf(requirementFromWire(requirement), self().name, driver.moment())
     const { parts, unknown } = await this.#parts(requirement, asked)
     return mergeParts(own, parts, unknown)
   }
@@ -137,7 +137,7 @@ export class Survey {
     question: { readonly path: string; readonly requirement?: RequirementWire },
     { depth, signal }: Asked,
   ): Promise<Part<T>[]> {
-    const { nodes } = this.#deps.owner.scheduler
+    const { nodes } = this.#deps.driver.scheduler
     const heads = this.#deps
       .subtrees()
       .filter(({ peerId }) => nodes.get(peerId)?.bundle !== undefined)

@@ -40,7 +40,7 @@ const TOGETHER_MAX = 256
 
 /** What one watcher has been told of a request. */
 class Told {
-  readonly #owner: Driver
+  readonly #driver: Driver
   readonly #request: Request
   readonly #ownerName: string
   /** The watcher is told of no job. */
@@ -57,11 +57,11 @@ class Told {
   #requestFingerprint: number | undefined
 
   constructor(
-    owner: Driver,
+    driver: Driver,
     request: Request,
     { ownerName, isBrief }: { readonly ownerName: string; readonly isBrief: boolean },
   ) {
-    this.#owner = owner
+    this.#driver = driver
     this.#request = request
     this.#ownerName = ownerName
     this.#isBrief = isBrief
@@ -75,14 +75,14 @@ class Told {
   /** All that has not been told yet; the counts of the request only when they are due. */
   news(hasEnded: boolean): Event[] {
     const request = this.#request
-    const moment = this.#owner.moment()
+    const moment = this.#driver.moment()
     const at = new Date(moment.wallMs).toISOString()
     const events: Event[] = []
     this.#areCountsOwed =
       !hasEnded && request.steps.size > 1 && moment.nowMs < this.#requestMs + REQUEST_MS
     if (!this.#areCountsOwed) {
       this.#requestMs = moment.nowMs
-      const view = counts(requestView(this.#owner.scheduler, request, this.#ownerName, moment))
+      const view = counts(requestView(this.#driver.scheduler, request, this.#ownerName, moment))
       const fingerprint = fingerprintOf({ ...view, wallMs: 0 })
       if (hasEnded || fingerprint !== this.#requestFingerprint)
         events.push({ type: 'request', at, request: view })
@@ -93,7 +93,7 @@ class Told {
       if (!this.#isBrief) this.mark(restlessOf(request))
     }
     for (const step of this.#changed) {
-      const job = jobView(this.#owner.scheduler, step, moment)
+      const job = jobView(this.#driver.scheduler, step, moment)
       const fingerprint = fingerprintOf(job)
       // Jobs that look the same as last time are not told again.
       if (this.#jobs.get(step) === fingerprint) continue
@@ -108,7 +108,7 @@ class Told {
       events.push({
         type: 'end',
         at,
-        request: requestView(this.#owner.scheduler, request, this.#ownerName, moment),
+        request: requestView(this.#driver.scheduler, request, this.#ownerName, moment),
       })
     return events
   }
@@ -122,7 +122,7 @@ class Told {
 /** What changed, gathered; ends after `end`, or when the signal aborts. `isBrief` leaves out the jobs. */
 export async function* eventsOf(
   deps: {
-    readonly owner: Driver
+    readonly driver: Driver
     readonly clock: Clock
     readonly ownerName: string
     /** Resolves when there is time for this watcher; what changes meanwhile is told together. */
@@ -131,8 +131,8 @@ export async function* eventsOf(
   request: Request,
   { signal, isBrief }: { readonly signal: AbortSignal; readonly isBrief: boolean },
 ): AsyncIterable<readonly Event[]> {
-  const { owner, clock, ownerName, turn } = deps
-  const told = new Told(owner, request, { ownerName, isBrief })
+  const { driver, clock, ownerName, turn } = deps
+  const told = new Told(driver, request, { ownerName, isBrief })
   let wake: (() => void) | undefined
   let isChanged = true
   let endGathering: (() => void) | undefined
@@ -141,7 +141,7 @@ export async function* eventsOf(
     wake?.()
     if (request.state !== 'active' || signal.aborted) endGathering?.()
   }
-  using watching = owner.watch(request.wire.id, {
+  using watching = driver.watch(request.wire.id, {
     onStep(step) {
       told.mark([step])
       onChange()
@@ -156,7 +156,7 @@ export async function* eventsOf(
       if (signal.aborted) return
       const isLast = request.state !== 'active'
       // A client may rely on the end that it is told.
-      if (isLast) await owner.synced()
+      if (isLast) await driver.synced()
       isChanged = false
       const news = told.news(isLast)
       const nextAtMs = clock.nowMs() + (isBrief ? REQUEST_MS : GATHER_MS)

@@ -17,13 +17,13 @@ export function revokedEvent({
 /** The owner has replayed its journal. */
 export function followRevocations(
   trust: Trust,
-  owner: Pick<Driver, 'apply' | 'scheduler'>,
+  driver: Pick<Driver, 'apply' | 'scheduler'>,
 ): Disposable {
-  const { revoked } = owner.scheduler.state.nodeFacts
+  const { revoked } = driver.scheduler.state.nodeFacts
   const tell = (revocation: Revocation): void => {
     // A new authority says all of them again, and some may come to hold from an earlier date.
     const { sinceWall = Infinity } = revoked.get(revocation.holder) ?? {}
-    if (revocation.sinceWallMs < sinceWall) owner.apply(revokedEvent(revocation))
+    if (revocation.sinceWallMs < sinceWall) driver.apply(revokedEvent(revocation))
   }
   for (const revocation of trust.book?.revocations ?? []) tell(revocation)
   return trust.onFacts((facts) => {

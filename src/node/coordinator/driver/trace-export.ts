@@ -69,7 +69,7 @@ export class TraceExport implements AsyncDisposable {
   }
 
   /** Of a request that is told again, only a new end counts. */
-  take(owner: Pick<Driver, 'scheduler' | 'moment'>, ended: Request, ownerName: string): void {
+  take(driver: Pick<Driver, 'scheduler' | 'moment'>, ended: Request, ownerName: string): void {
     const { id, user, traceparent, graph } = ended.wire
     const { endedAtWall = 0 } = ended
     if (user === AUDIT_USER || this.#told.get(id) === endedAtWall) return
@@ -78,8 +78,8 @@ export class TraceExport implements AsyncDisposable {
       this.#drop(ended.steps.size, 'the collector is too slow')
       return
     }
-    const { scheduler } = owner
-    const moment = owner.moment()
+    const { scheduler } = driver
+    const moment = driver.moment()
     this.#pending.push({
       request: requestView(scheduler, ended, ownerName, moment),
       traceparent,

@@ -22,7 +22,7 @@ const CHECKED_MS = 60_000
 const WATTS = { all: 50, each: 10 } as const
 
 export interface AutoscaleDeps {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly selfName: () => string
   /**
    * Why a node must stay although it has no work; undefined once all that it alone had is elsewhere. Nodes that are
@@ -56,8 +56,8 @@ export class Autoscale {
 
   /** Decides what is to be done with each machine. `known`: what jobs wait for, where that was asked already. */
   decide(book: MachineBook, nodeOn: FindNode, known?: readonly Pressure[]): Decision[] {
-    const { scheduler } = this.#deps.owner
-    const { nowMs, wallMs } = this.#deps.owner.moment()
+    const { scheduler } = this.#deps.driver
+    const { nowMs, wallMs } = this.#deps.driver.moment()
     const vias = new Set(book.machines.map(({ via }) => via))
     const isOff = book.machines.every(({ wake }) => !wake)
     this.#resting = this.#restingOf(book, nodeOn)
@@ -86,14 +86,14 @@ export class Autoscale {
       .catch(messageOf)
       .then((why) => {
         this.#saving.delete(name)
-        this.#checked.set(name, { why, untilMs: this.#deps.owner.moment().nowMs + CHECKED_MS })
+        this.#checked.set(name, { why, untilMs: this.#deps.driver.moment().nowMs + CHECKED_MS })
       })
     return false
   }
 
   view(book: MachineBook, nodeOn: FindNode): ScaleView {
-    const { scheduler } = this.#deps.owner
-    const { nowMs, wallMs } = this.#deps.owner.moment()
+    const { scheduler } = this.#deps.driver
+    const { nowMs, wallMs } = this.#deps.driver.moment()
     const pressures = scheduler.explainer.pressures(nowMs)
     let wantedCpus = 0
     for (const { allocated } of scheduler.nodes.values()) wantedCpus += allocated.cpus
@@ -151,7 +151,7 @@ export class Autoscale {
 
   /** What somebody has drained stays as it is. */
   #drainOf({ drain }: StoredMachine, node: NodeEntry): string | undefined {
-    const found = this.#deps.owner.scheduler.drains
+    const found = this.#deps.driver.scheduler.drains
       .active()
       .find(({ selector }) => selector !== drain && isSelectedBy(selector, node))
     return found === undefined ? undefined : `drained by ${found.by}`
@@ -173,7 +173,7 @@ export class Autoscale {
   #storeDutyOf({ peerId, roles }: PeerRecord): string | undefined {
     if (!roles.includes('store')) return undefined
     if (!roles.includes('worker')) return 'it keeps blobs for others: it has the role store alone'
-    const stores = this.#deps.owner.scheduler.stores()
+    const stores = this.#deps.driver.scheduler.stores()
     return stores.some((other) => other.peerId !== peerId && !this.#resting.has(other.peerId))
       ? undefined
       : 'it keeps blobs for others, and no other store node stays on: give the root the role store'

@@ -12,7 +12,7 @@ const BY = 'mesh'
 
 interface EphemeralMembersDeps {
   readonly clock: Clock
-  readonly owner: Driver
+  readonly driver: Driver
   readonly registrar: Pick<Registrar, 'ephemeral' | 'forget'>
 }
 
@@ -41,8 +41,8 @@ export class EphemeralMembers {
 
   /** To be called at each heartbeat. */
   async beat(): Promise<void> {
-    const { clock, owner, registrar } = this.#deps
-    const { nodes, members } = owner.scheduler
+    const { clock, driver, registrar } = this.#deps
+    const { nodes, members } = driver.scheduler
     const nowMs = clock.nowMs()
     const seen = new Map<string, Seen>()
     const gone = new Map<string, string>()
@@ -57,6 +57,6 @@ export class EphemeralMembers {
     this.#seen = seen
     if (gone.size === 0) return
     await registrar.forget(({ holder }) => gone.has(holder))
-    await endDrains(owner, [...gone.values()], BY)
+    await endDrains(driver, [...gone.values()], BY)
   }
 }

@@ -9,18 +9,18 @@ import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
 /** Throws MESH0601 for an unknown name, and MESH0604 for a node that is there. */
 export async function forgetNodes(
-  owner: Driver,
+  driver: Driver,
   members: Pick<MembersApi, 'forget' | 'has'>,
   call: UserCall,
 ): Promise<Forgotten> {
   const { name } = parseWith(ForgetOrder, bodyOf(call), 'order to forget a node')
-  const { nodes } = owner.scheduler
+  const { nodes } = driver.scheduler
   const known = [...nodes.values()]
   const meant = known.filter(({ peerId, record }) => record.name === name || peerId === name)
   if (meant.length === 0) {
     // A machine below a relay is not listed for long after it has gone.
     if (await members.forget([name])) {
-      await endDrains(owner, [name], byOf(call))
+      await endDrains(driver, [name], byOf(call))
       return { nodes: [name], members: [] }
     }
     const [close] = nearest(
@@ -39,7 +39,7 @@ export async function forgetNodes(
         `revoke it: mesh nodes revoke ${name}`,
       ],
     })
-  await owner.applyDurably({ type: 'forget', peerIds: away.map(({ peerId }) => peerId) })
+  await driver.applyDurably({ type: 'forget', peerIds: away.map(({ peerId }) => peerId) })
   if (away.some(({ peerId }) => nodes.has(peerId)))
     throw new MeshError('MESH0604', `what ${name} ran is not given up yet`, {
       hints: ['try again in half a minute'],
@@ -49,7 +49,7 @@ export async function forgetNodes(
   const staying = away.filter(({ peerId }) => members.has(peerId))
   const kept = new Set(staying.map(({ record }) => record.name))
   await endDrains(
-    owner,
+    driver,
     names.filter((one) => !kept.has(one)),
     byOf(call),
   )
@@ -58,13 +58,13 @@ export async function forgetNodes(
 
 /** What was said of a machine that is gone for good does not hold for the next one of its name. */
 export async function endDrains(
-  owner: Driver,
+  driver: Driver,
   names: readonly string[],
   by: string,
 ): Promise<void> {
-  const { nodes, drains } = owner.scheduler
+  const { nodes, drains } = driver.scheduler
   const present = new Set([...nodes.values()].map(({ record }) => record.name))
   for (const { selector } of drains.active())
     if (names.includes(selector) && !present.has(selector))
-      await owner.applyDurably({ type: 'lever', lever: { kind: 'undrain', selector }, by })
+      await driver.applyDurably({ type: 'lever', lever: { kind: 'undrain', selector }, by })
 }

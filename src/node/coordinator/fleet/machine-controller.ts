@@ -39,7 +39,7 @@ const isEnding = (command: StoredCommand | undefined): command is StoredCommand 
 type FindNode = (machine: StoredMachine) => NodeEntry | undefined
 
 export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'> {
-  readonly owner: Driver
+  readonly driver: Driver
   /** At the root alone, as its secrets. */
   readonly machines: MachineBook | undefined
   readonly survey: Pick<Survey, 'nodes'>
@@ -169,7 +169,7 @@ export class MachineController {
   /** Finds the nodes that run on machines, among those that are known here. */
   nodesHere(): FindNode {
     return nodesOnMachines(
-      this.#deps.owner.scheduler.nodes.values(),
+      this.#deps.driver.scheduler.nodes.values(),
       ({ record, facts, connected }) => ({ name: record.name, facts, isThere: connected }),
     )
   }
@@ -182,8 +182,8 @@ export class MachineController {
       return isEnding(next) && !next.isForced ? [{ machine, by: next.by }] : []
     })
     if (leaving.length === 0) return free
-    const { survey, signal, owner } = this.#deps
-    const drains = new Set(owner.scheduler.drains.active().map(({ selector }) => selector))
+    const { survey, signal, driver } = this.#deps
+    const drains = new Set(driver.scheduler.drains.active().map(({ selector }) => selector))
     const nodeOn = nodesOnMachines(await survey.nodes({ depth: 0, signal }), (node) => ({
       ...node,
       isThere: !AWAY.has(node.state),
@@ -206,7 +206,7 @@ export class MachineController {
   async #drain(machine: string, selector: string, by: string): Promise<void> {
     await this.book.change(machine, { drain: selector })
     const order = { selector, reason: 'its machine is switched off', deadlineMs: null }
-    await this.#deps.owner.applyDurably({ type: 'lever', lever: { kind: 'drain', order }, by })
+    await this.#deps.driver.applyDurably({ type: 'lever', lever: { kind: 'drain', order }, by })
   }
 
   /** Its node takes jobs again. */
@@ -214,7 +214,7 @@ export class MachineController {
     const { drain: selector, by } = this.book.find(machine)
     if (selector === null) return
     const lever = { kind: 'undrain', selector } as const
-    await this.#deps.owner.applyDurably({ type: 'lever', lever, by })
+    await this.#deps.driver.applyDurably({ type: 'lever', lever, by })
     await this.book.change(machine, { drain: null })
   }
 
@@ -222,7 +222,7 @@ export class MachineController {
     const book = this.book
     const machine = book.find(name)
     const next = book.nextOf(name)
-    const { wallMs } = this.#deps.owner.moment()
+    const { wallMs } = this.#deps.driver.moment()
     const isThere =
       node?.connected === true &&
       next?.state !== 'running' &&
@@ -253,18 +253,18 @@ export class MachineController {
     if (node === undefined || node.connected) return
     const { state, note } = stateOfAwayNode(now, next, wallMs)
     const isTold = state === 'lost' ? node.state === 'lost' : node.note === note
-    if (!isTold) this.#deps.owner.apply({ type: 'power', peerId: node.peerId, state, note })
+    if (!isTold) this.#deps.driver.apply({ type: 'power', peerId: node.peerId, state, note })
   }
 
   /** What the machine was before it started from the network has left nothing but its entry. */
   #forgetEarlier({ peerId, record }: NodeEntry): void {
-    const { owner } = this.#deps
-    const peerIds = [...owner.scheduler.nodes.values()].flatMap((other) =>
+    const { driver } = this.#deps
+    const peerIds = [...driver.scheduler.nodes.values()].flatMap((other) =>
       other.record.name === record.name && other.peerId !== peerId && !other.connected
         ? [other.peerId]
         : [],
     )
-    if (peerIds.length > 0) owner.apply({ type: 'forget', peerIds })
+    if (peerIds.length > 0) driver.apply({ type: 'forget', peerIds })
   }
 
   /** Switches what is wanted to be switched by itself. */

@@ -124,7 +124,7 @@ export class MembersApi {
   async revoke(
     name: string,
     call: UserCall,
-    owner: Pick<Driver, 'applyDurably' | 'scheduler'>,
+    driver: Pick<Driver, 'applyDurably' | 'scheduler'>,
   ): Promise<Revoked> {
     const order = parseWith(RevokeOrder, bodyOf(call), 'revocation')
     const desk = this.#desk
@@ -137,12 +137,12 @@ export class MembersApi {
     const { reason, sinceWallMs, rebuild } = order
     const revocation = await desk.revoke(member, { reason, sinceWallMs, by: byOf(call) })
     // On a full disk the journal waits for room, and the user is told first.
-    const applied = owner.applyDurably({ ...revokedEvent(revocation), rebuild })
+    const applied = driver.applyDurably({ ...revokedEvent(revocation), rebuild })
     await this.#deps.trust.checkStored(
       `${member.name} is revoked and the connected members are told`,
     )
     await applied
-    const { state } = owner.scheduler
+    const { state } = driver.scheduler
     const tokens = desk.tokensOf(member).filter(({ revokedBy }) => revokedBy !== undefined)
     return {
       member: this.#memberView(member),

@@ -44,7 +44,7 @@ export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
   'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
 > {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly actions: ActionCache
   readonly self: () => PeerRecord
   /** For what only nodes further below can say. */
@@ -72,7 +72,7 @@ export interface CoordinatorApiDeps extends Pick<
 export interface RouteParts extends CoordinatorApiDeps {
   readonly names: NameResolver
   readonly rules: ApiRules
-  readonly levers: OperatorApi
+  readonly operator: OperatorApi
   readonly slots: SlotsApi
   readonly top: TopApi
   readonly secretsApi: SecretsApi
@@ -98,29 +98,29 @@ export interface Route {
   readonly answer?: (parts: RouteParts, asked: RouteCall) => unknown
 }
 
-const listsOf = ({ owner, names, self }: RouteParts): Lists => ({
-  scheduler: owner.scheduler,
+const listsOf = ({ driver, names, self }: RouteParts): Lists => ({
+  scheduler: driver.scheduler,
   find: names,
   ownerName: self().name,
-  moment: owner.moment(),
+  moment: driver.moment(),
 })
 
-const viewOf = ({ owner, self }: RouteParts, request: Request): RequestView =>
-  requestView(owner.scheduler, request, self().name, owner.moment())
+const viewOf = ({ driver, self }: RouteParts, request: Request): RequestView =>
+  requestView(driver.scheduler, request, self().name, driver.moment())
 
 /** What users say of requests and jobs. */
-const leverRoutes = OPERATOR_VERBS.flatMap((verb: OperatorVerb): Route[] => [
+const operatorRoutes = OPERATOR_VERBS.flatMap((verb: OperatorVerb): Route[] => [
   {
     name: `POST requests/ID/${verb}`,
     needs: 'steer',
     deed: verb,
-    answer: ({ levers }, { id, call }) => levers.ofRequest(id, verb, call),
+    answer: ({ operator }, { id, call }) => operator.ofRequest(id, verb, call),
   },
   {
     name: `POST jobs/ID/${verb}`,
     needs: 'steer',
     deed: verb,
-    answer: ({ levers }, { id, call }) => levers.ofJob(id, verb, call),
+    answer: ({ operator }, { id, call }) => operator.ofJob(id, verb, call),
   },
 ])
 
@@ -133,23 +133,24 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET totals',
     needs: 'look',
-    answer({ owner, self, machines }) {
+    answer({ driver, self, machines }) {
       const { name, peerId } = self()
-      const isRecovering = owner.moment().nowMs < owner.scheduler.recoveringUntilMs
+      const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
       const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
-      return { ...totals(owner.scheduler), root: { name, peerId }, isRecovering, brokenMachines }
+      return { ...totals(driver.scheduler), root: { name, peerId }, isRecovering, brokenMachines }
     },
   },
   { name: 'GET top', needs: 'look', answer: ({ top }) => top.view() },
   {
     name: 'GET timeline',
     needs: 'look',
-    answer: ({ owner }, { query }) => owner.timeline.view(query.get('after') ?? '', owner.moment()),
+    answer: ({ driver }, { query }) =>
+      driver.timeline.view(query.get('after') ?? '', driver.moment()),
   },
   {
     name: 'GET history',
     needs: 'look',
-    answer: ({ owner }, { query }) => owner.history.view(query.get('minutes')),
+    answer: ({ driver }, { query }) => driver.history.view(query.get('minutes')),
   },
 
   // Nodes.
@@ -158,24 +159,24 @@ const ROUTES: readonly Route[] = [
     needs: 'look',
     answer: ({ survey, signal }) => survey.nodes({ depth: 0, signal }),
   },
-  { name: 'GET drains', needs: 'look', answer: ({ levers }) => levers.drains() },
+  { name: 'GET drains', needs: 'look', answer: ({ operator }) => operator.drains() },
   {
     name: 'POST nodes/drain',
     needs: 'drain',
     deed: 'drain',
-    answer: ({ levers }, { call }) => levers.drain(call),
+    answer: ({ operator }, { call }) => operator.drain(call),
   },
   {
     name: 'POST nodes/undrain',
     needs: 'drain',
     deed: 'undrain',
-    answer: ({ levers }, { call }) => levers.undrain(call),
+    answer: ({ operator }, { call }) => operator.undrain(call),
   },
   {
     name: 'POST nodes/forget',
     needs: 'drain',
     deed: 'forget',
-    answer: ({ owner, members }, { call }) => forgetNodes(owner, members, call),
+    answer: ({ driver, members }, { call }) => forgetNodes(driver, members, call),
   },
   { name: 'GET slots', needs: 'look', answer: ({ slots }) => slots.view() },
   {
@@ -189,11 +190,11 @@ const ROUTES: readonly Route[] = [
   {
     name: 'POST dry-run',
     needs: 'submit',
-    async answer({ owner, actions }, { call }) {
+    async answer({ driver, actions }, { call }) {
       const { graph } = parseWith(Submission, bodyOf(call), 'submission')
       checkGraph(graph)
-      await owner.learnPrograms(programsIn(graph))
-      return dryRun(owner.scheduler, graph, actions)
+      await driver.learnPrograms(programsIn(graph))
+      return dryRun(driver.scheduler, graph, actions)
     },
   },
   {
@@ -214,7 +215,7 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET requests/ID/outlook',
     needs: 'read',
-    answer({ owner: { scheduler }, names, actions }, { id, query }) {
+    answer({ driver: { scheduler }, names, actions }, { id, query }) {
       const request = names.request(id)
       const isWanted = query.get('if') !== 'hopeless' || mayBeHopeless(scheduler, request)
       return isWanted ? outlookOf(scheduler, request, actions) : NO_OUTLOOK
@@ -231,7 +232,7 @@ const ROUTES: readonly Route[] = [
     needs: 'steer',
     async answer(parts, { id }) {
       const request = parts.names.request(id)
-      await parts.owner.applyDurably({ type: 'left', request: request.wire.id })
+      await parts.driver.applyDurably({ type: 'left', request: request.wire.id })
       parts.onLeft(request)
       return viewOf(parts, request)
     },
@@ -242,7 +243,7 @@ const ROUTES: readonly Route[] = [
     async answer(parts, { id, query }) {
       const request = parts.names.request(id)
       const derivation = query.get('derivation') ?? ''
-      await parts.owner.applyDurably({ type: 'lost', request: request.wire.id, derivation })
+      await parts.driver.applyDurably({ type: 'lost', request: request.wire.id, derivation })
       return viewOf(parts, request)
     },
   },
@@ -257,8 +258,11 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET jobs/ID',
     needs: 'look',
-    answer({ owner, names, rules }, { id, call }): JobView {
-      return rules.seenJob(jobView(owner.scheduler, names.step(id), owner.moment()), call.principal)
+    answer({ driver, names, rules }, { id, call }): JobView {
+      return rules.seenJob(
+        jobView(driver.scheduler, names.step(id), driver.moment()),
+        call.principal,
+      )
     },
   },
   {
@@ -270,8 +274,8 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET jobs/ID/diff',
     needs: 'read',
-    answer({ owner, names, rules }, { id, call }) {
-      const diff = jobDiff(owner.scheduler, names, id)
+    answer({ driver, names, rules }, { id, call }) {
+      const diff = jobDiff(driver.scheduler, names, id)
       rules.checkRead(diff.request, call.principal)
       return diff
     },
@@ -296,18 +300,18 @@ const ROUTES: readonly Route[] = [
     deed: 'slots',
     answer: ({ slots }, { id, call }) => slots.ofJob(id, call),
   },
-  ...leverRoutes,
+  ...operatorRoutes,
   {
     name: 'GET audits',
     needs: 'look',
-    answer: ({ owner }) => auditsView(owner.scheduler, owner.moment()),
+    answer: ({ driver }) => auditsView(driver.scheduler, driver.moment()),
   },
 
   // Objects of Nix and Guix.
   {
     name: 'GET cache-stamp',
     needs: 'look',
-    answer: ({ owner }): CacheStamp => ({ stamp: owner.scheduler.freshness.stamp }),
+    answer: ({ driver }): CacheStamp => ({ stamp: driver.scheduler.freshness.stamp }),
   },
   {
     name: 'POST objects',
@@ -364,7 +368,7 @@ const ROUTES: readonly Route[] = [
     name: 'POST members/ID/revoke',
     needs: 'members',
     deed: 'revoke',
-    answer: ({ members, owner }, { id, call }) => members.revoke(id, call, owner),
+    answer: ({ members, driver }, { id, call }) => members.revoke(id, call, driver),
   },
   {
     name: 'GET deeds',

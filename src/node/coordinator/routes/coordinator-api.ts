@@ -22,18 +22,18 @@ export class CoordinatorApi {
   readonly #orders: AuditedOrders
 
   constructor(deps: CoordinatorApiDeps) {
-    const { owner } = deps
-    const { state } = owner.scheduler
-    const names = new NameResolver(state, { isCutOff: owner.hasParents })
+    const { driver } = deps
+    const { state } = driver.scheduler
+    const names = new NameResolver(state, { isCutOff: driver.hasParents })
     const selfName = (): string => deps.self().name
     this.#orders = new AuditedOrders(deps.audit)
     this.#parts = {
       ...deps,
       names,
       rules: new ApiRules({ names, openLogs: deps.openLogs }),
-      levers: new OperatorApi({ owner, names, selfName }),
-      slots: new SlotsApi({ owner, names }),
-      top: new TopApi({ owner, selfName }),
+      operator: new OperatorApi({ driver, names, selfName }),
+      slots: new SlotsApi({ driver, names }),
+      top: new TopApi({ driver, selfName }),
       power: new PowerApi({ ...deps, selfName }),
       secretsApi: new SecretsApi({ ...deps, state, selfName }),
     }
@@ -67,7 +67,7 @@ export class CoordinatorApi {
     if (route === undefined) throw new MeshError('MESH0601', `the API has no ${name}`)
     // The body of an order about nodes says which ones.
     const to = collection === 'nodes' ? '' : id
-    const { nowMs } = this.#parts.owner.moment()
+    const { nowMs } = this.#parts.driver.moment()
     return this.#orders.obey({ route, to, call, nowMs }, async () => {
       this.#parts.rules.check(route, id, principal)
       if (route.answer === undefined)

@@ -28,7 +28,7 @@ export const OPERATOR_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as
 export type OperatorVerb = (typeof OPERATOR_VERBS)[number]
 
 export interface OperatorApiDeps {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly names: NameResolver
   readonly selfName: () => string
 }
@@ -41,16 +41,16 @@ export class OperatorApi {
   }
 
   drains(): DrainView[] {
-    const { scheduler } = this.#deps.owner
-    const moment = this.#deps.owner.moment()
+    const { scheduler } = this.#deps.driver
+    const moment = this.#deps.driver.moment()
     return scheduler.drains.active().map((drain) => drainView(scheduler, drain, moment))
   }
 
   async drain(call: UserCall): Promise<DrainView> {
-    const { owner } = this.#deps
+    const { driver } = this.#deps
     const order = parseWith(DrainOrder, bodyOf(call), 'drain')
     const selector = normalSelector(order.selector)
-    const { drains } = owner.scheduler.state.nodeFacts
+    const { drains } = driver.scheduler.state.nodeFacts
     const isNew = ![...drains.values()].some((drain) => drain.selector === selector)
     if (isNew && drains.size >= DRAINS_MAX)
       throw new MeshError('MESH0211', `${DRAINS_MAX} drains are in force, and that is the limit`, {
@@ -64,7 +64,7 @@ export class OperatorApi {
   }
 
   async undrain(call: UserCall): Promise<Undrained> {
-    const { scheduler } = this.#deps.owner
+    const { scheduler } = this.#deps.driver
     const selector = normalSelector(parseWith(UndrainOrder, bodyOf(call), 'undrain').selector)
     const terms = parseSelector(selector)
     const ended = scheduler.drains
@@ -93,7 +93,7 @@ export class OperatorApi {
     const request = this.#found(() => this.#deps.names.request(id), id, verb)
     const target = { request: request.wire.id, derivation: undefined }
     if (verb === 'cancel')
-      await this.#deps.owner.applyDurably({ type: 'cancel', request: request.wire.id })
+      await this.#deps.driver.applyDurably({ type: 'cancel', request: request.wire.id })
     else {
       if (verb === 'retry') this.#checkRoom(request)
       else checkActive(request)
@@ -101,8 +101,8 @@ export class OperatorApi {
       if (lever.kind === 'retry') checkRetryOfAll(request, lever.rebind)
       await this.#pull(lever, call)
     }
-    const { owner, selfName } = this.#deps
-    return requestView(owner.scheduler, request, selfName(), owner.moment())
+    const { driver, selfName } = this.#deps
+    return requestView(driver.scheduler, request, selfName(), driver.moment())
   }
 
   async ofJob(id: string, verb: OperatorVerb, call: UserCall): Promise<JobView> {
@@ -114,17 +114,17 @@ export class OperatorApi {
     const lever = leverOf(verb, target, call)
     if (lever.kind === 'retry') checkRetry(step, lever.rebind)
     await this.#pull(lever, call)
-    const { owner } = this.#deps
-    return jobView(owner.scheduler, step, owner.moment())
+    const { driver } = this.#deps
+    return jobView(driver.scheduler, step, driver.moment())
   }
 
   async #pull(lever: Lever, call: UserCall): Promise<void> {
-    await this.#deps.owner.applyDurably({ type: 'lever', lever, by: byOf(call) })
+    await this.#deps.driver.applyDurably({ type: 'lever', lever, by: byOf(call) })
   }
 
   #checkRoom(request: Request): void {
     if (request.state === 'active') return
-    const why = this.#deps.owner.scheduler.whyFull(request.wire)
+    const why = this.#deps.driver.scheduler.whyFull(request.wire)
     if (why !== undefined) throw new MeshError('MESH0303', why)
   }
 

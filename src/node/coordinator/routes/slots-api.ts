@@ -14,23 +14,23 @@ import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
 export class SlotsApi {
-  readonly #owner: Driver
+  readonly #driver: Driver
   readonly #names: NameResolver
 
-  constructor({ owner, names }: { readonly owner: Driver; readonly names: NameResolver }) {
-    this.#owner = owner
+  constructor({ driver, names }: { readonly driver: Driver; readonly names: NameResolver }) {
+    this.#driver = driver
     this.#names = names
   }
 
   view(selector?: string): SlotsView {
-    return slotsView(this.#owner.scheduler, this.#owner.moment(), selector)
+    return slotsView(this.#driver.scheduler, this.#driver.moment(), selector)
   }
 
   /** What holds for the selector afterwards. Throws MESH0002, MESH0211, MESH0604. */
   async ofNodes(call: UserCall): Promise<SlotsView> {
     const order = parseWith(SlotsOrder, bodyOf(call), 'slots')
     const selector = normalSelector(order.selector)
-    const { slots } = this.#owner.scheduler.state.nodeFacts
+    const { slots } = this.#driver.scheduler.state.nodeFacts
     if (order.cpus === null) this.#checkSet(selector)
     else if (!slots.has(selector) && slots.size >= SLOT_ORDERS_MAX)
       throw new MeshError(
@@ -38,7 +38,7 @@ export class SlotsApi {
         `the CPUs of nodes are set ${SLOT_ORDERS_MAX} times, and that is the limit`,
         { hints: ['see them: mesh slots', 'end one: mesh slots SELECTOR auto'] },
       )
-    await this.#owner.applyDurably({
+    await this.#driver.applyDurably({
       type: 'lever',
       lever: { kind: 'slots', order: { ...order, selector } },
       by: byOf(call),
@@ -57,17 +57,17 @@ export class SlotsApi {
         { hints: ['those that do: mesh jobs --state waiting,running'] },
       )
     const target = { request: request.wire.id, derivation: derivation.name }
-    await this.#owner.applyDurably({
+    await this.#driver.applyDurably({
       type: 'lever',
       lever: { kind: 'size', target, cpus },
       by: byOf(call),
     })
-    return jobView(this.#owner.scheduler, step, this.#owner.moment())
+    return jobView(this.#driver.scheduler, step, this.#driver.moment())
   }
 
   /** Who lets go of what another selector holds is told so. */
   #checkSet(selector: string): void {
-    const { scheduler } = this.#owner
+    const { scheduler } = this.#driver
     if (scheduler.slots.active().some((order) => order.selector === selector)) return
     const terms = parseSelector(selector)
     for (const node of scheduler.nodes.values()) {

@@ -15,10 +15,10 @@ import type { Callers } from '../calls/callers.ts'
 import { withRefusals } from '../calls/audited.ts'
 import type { Passed } from '../calls/coordinator.ts'
 import type { Driver } from '../driver/driver.ts'
-import { ownerAnswer } from '../calls/coordinator-answer.ts'
+import { coordinatorAnswer } from '../calls/coordinator-answer.ts'
 
 interface SubmissionsDeps {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly members: Members
   readonly askers: Callers
   readonly self: () => PeerRecord
@@ -42,15 +42,15 @@ export class Submissions {
 
   /** The caller knows that its user may. */
   async submit({ proof: _proof, ...asked }: RequestWire): Promise<undefined> {
-    const { owner, members, policy, onAccepted } = this.#deps
+    const { driver, members, policy, onAccepted } = this.#deps
     const { secrets, audit } = members
     const deed = deedOf(asked.user, asked)
     const isNew = !this.#isKnown(asked.id)
     await withRefusals(audit, deed, () =>
-      owner.submit(underPolicy(secrets?.admit(asked) ?? asked, policy())),
+      driver.submit(underPolicy(secrets?.admit(asked) ?? asked, policy())),
     )
     if (isNew) await audit.add(deed)
-    const accepted = owner.scheduler.state.requests.get(asked.id)
+    const accepted = driver.scheduler.state.requests.get(asked.id)
     if (accepted !== undefined) onAccepted(accepted)
     return undefined
   }
@@ -58,13 +58,13 @@ export class Submissions {
   /** Throws MESH0603 for who may not submit. */
   async handOver(request: RequestWire, { via }: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
     await this.submit(via === undefined ? request : await this.#judged(request, via))
-    const { owner, self } = this.#deps
+    const { driver, self } = this.#deps
     const { name, peerId } = self()
-    const accepted = owner.scheduler.state.requests.get(request.id)
+    const accepted = driver.scheduler.state.requests.get(request.id)
     if (accepted === undefined) return { name, peerId }
-    return ownerAnswer(
+    return coordinatorAnswer(
       { name, peerId },
-      requestView(owner.scheduler, accepted, name, owner.moment()),
+      requestView(driver.scheduler, accepted, name, driver.moment()),
     )
   }
 
@@ -84,6 +84,6 @@ export class Submissions {
   }
 
   #isKnown(id: string): boolean {
-    return this.#deps.owner.scheduler.state.requests.has(id)
+    return this.#deps.driver.scheduler.state.requests.has(id)
   }
 }

@@ -7,7 +7,7 @@ import type { Driver } from '../driver/driver.ts'
 const FRESH_MS = 500
 
 export interface TopApiDeps {
-  readonly owner: Driver
+  readonly driver: Driver
   readonly selfName: () => string
 }
 
@@ -20,10 +20,10 @@ export class TopApi {
   }
 
   view(): Top {
-    const { owner, selfName } = this.#deps
-    const moment = owner.moment()
+    const { driver, selfName } = this.#deps
+    const moment = driver.moment()
     if (this.#last !== undefined && moment.nowMs - this.#last.atMs < FRESH_MS) return this.#last.top
-    const top = topView(owner.scheduler, moment, { name: selfName(), perSecond: owner.perSecond })
+    const top = topView(driver.scheduler, moment, { name: selfName(), perSecond: driver.perSecond })
     this.#last = { atMs: moment.nowMs, top }
     return top
   }

@@ -17,18 +17,18 @@ interface Word {
 
 /** What the parent refuses ends here too, for it decides. What it does not answer is kept for the next link. */
 export async function handUpOrders({
-  owner,
+  driver,
   log,
   ask,
 }: {
-  readonly owner: Pick<Driver, 'scheduler' | 'moment' | 'applyDurably'>
+  readonly driver: Pick<Driver, 'scheduler' | 'moment' | 'applyDurably'>
   readonly log: Logger
   readonly ask: (path: string, body: string) => Promise<ApiAnswer>
 }): Promise<void> {
-  const { drains, slots } = owner.scheduler
-  const { nowMs } = owner.moment()
+  const { drains, slots } = driver.scheduler
+  const { nowMs } = driver.moment()
   const yieldTo = (of: Word['of'], selector: string): Promise<void> =>
-    owner.applyDurably({ type: 'lever', lever: { kind: 'yield', of, selector }, by: 'the parent' })
+    driver.applyDurably({ type: 'lever', lever: { kind: 'yield', of, selector }, by: 'the parent' })
   /** Undefined without an answer. */
   const isTaken = async ({ path, order }: Word): Promise<boolean | undefined> => {
     const { status, body } = await ask(path, JSON.stringify(order))
