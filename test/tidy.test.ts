@@ -257,9 +257,14 @@ test('tidy: folders import only lower layers, and only their packages', () => {
     for (const specifier of importsOf(text)) {
       if (specifier.startsWith('.')) {
         const [top, target = ''] = posix.join(posix.dirname(path), specifier).split('/')
-        // package.json is the one file outside src that holds something a program may ask for.
+        // Only two files outside src hold something that a program may ask for.
         const isInside = top === 'src' && (target === folder || layer.folders.includes(target))
-        if (!isInside && posix.join(posix.dirname(path), specifier) !== 'package.json')
+        if (
+          !isInside &&
+          !['package.json', 'docs/openapi.json'].includes(
+            posix.join(posix.dirname(path), specifier),
+          )
+        )
           wrong.push(`${path} may not import ${specifier}`)
       } else if (!isAllowed(specifier, layer.packages)) {
         wrong.push(`${path} may not import ${specifier}`)

@@ -1,45 +1,4 @@
-/**
- * The HTTP API between a daemon and its users: `mesh`, the dashboard, scripts. JSON, on the unix socket;
- * the reads also on TCP.
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/status | → Status |
- * | GET /api/nodes | → NodeView[] |
- * | POST /api/nodes/drain | DrainOrder → DrainView: also nodes that come later are drained |
- * | POST /api/nodes/undrain | UndrainOrder → Undrained |
- * | POST /api/nodes/forget | ForgetOrder → Forgotten: of nodes that are away |
- * | GET /api/drains | → DrainView[] |
- * | GET /api/slots | → SlotsView (wire/slots.ts): what people said of processors |
- * | POST /api/nodes/slots | SlotsOrder → SlotsView: also of nodes that come later |
- * | POST /api/jobs/ID/slots | JobSlotsOrder → JobView |
- * | GET /api/top | → Top |
- * | GET /api/jobs?request=ID&state=A,B&user=&node=&name=GLOB&limit=N | → JobView[], newest first |
- * | GET /api/requests?state=A,B&user=&limit=N&outputs=0 | → RequestView[], newest first; without `outputs` |
- * | GET /api/live?watch=PATH&watch=PATH | → server-sent events: answers that stay true (src/node/api/live/live.ts) |
- * | GET /api/requests/ID?outputs=1 | → RequestView; `outputs`: an error for whoever may not see them |
- * | PUT /api/requests/ID | Submission → RequestView (the same again for the same id) |
- * | GET /api/requests/ID/events | → NDJSON of Event: all that is so far, then what changes, up to `end`; with `Prefer: return=minimal` none of jobs |
- * | POST /api/requests/ID/cancel | → RequestView |
- * | POST /api/requests/ID/boost, hold, release, retry | BoostOrder, HoldOrder, nothing, RetryOrder → RequestView |
- * | POST /api/jobs/ID/boost, hold, release, retry, cancel | the same → JobView |
- * | POST /api/requests/ID/leave | → RequestView: the client takes no copy of the outputs after all |
- * | POST /api/dry-run | Submission → DryRun |
- * | GET /api/jobs/ID | → JobView |
- * | GET /api/jobs/ID/why?node=NAME | → Why, of that node alone where one is named |
- * | GET /api/requests/ID/outlook | → DryRun of what was submitted: what of it no node can build; with `?if=hopeless` empty if there is no such thing |
- * | GET /api/jobs/ID/diff | → JobDiff (wire/comparisons.ts): the builds of it that were compared |
- * | GET /api/audits | → Audits (wire/comparisons.ts): jobs that are built again, and all that differ |
- * | GET /api/jobs/ID/log?offset=N&follow=1&attempt=N&stream=A,B&since=MS&grep=RE&ignoreCase=1&tail=N | → log records (wire/log-record.ts); `attempt` is a number or an id |
- * | POST /api/blobs/missing | BlobRef[] → Digest[] |
- * | POST /api/blobs | blob batch → BatchAnswer |
- * | POST /api/blobs/announce | BlobRef[] → Digest[]: those that this node has, once others find them by their names |
- * | POST /api/blobs/fetch | Entries → FetchAnswer, once all of them are in this node's store |
- * | PUT /cas/HEX | bytes → BatchAnswer; `content-range: bytes *\/SIZE` asks where to go on, `bytes N-LAST/SIZE` goes on there |
- * | GET /cas/HEX?fetch=1&size=N&tree=1&within=HEX | → bytes, fetched from the mesh where this node lacks them; `tree`: with all that is in it; `within`: a tree that it is a part of |
- *
- * ID is a full id or any unique prefix of one. Errors are RFC 9457 problem documents with a MESH code.
- */
+/** The JSON bodies of the HTTP API between a daemon and its clients. docs/openapi.json says which route uses which. */
 import * as z from 'zod'
 import { BlobRefJson, DigestHex } from './digest.ts'
 import { GraphJson, RunLimits } from './derivation.ts'

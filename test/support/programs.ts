@@ -18,6 +18,7 @@ const HOST = 'test/support/program-host.ts'
 const SOURCES = [
   'src/**',
   'bin/*',
+  'docs/openapi.json',
   'scripts/{bundle,bundle-web,compile-small,kept-code,start-*}.ts',
   HOST,
   'test/cli/silent-output.ts',

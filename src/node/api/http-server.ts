@@ -197,6 +197,9 @@ export async function openApi(door: ApiBackend): Promise<Api> {
   )
 
   app.get('/api/status', needs('look'), (request) => door.status(askerOf(request)))
+  app.get('/api/openapi.json', needs('look'), async () => {
+    return (await import('../../../docs/openapi.json', { with: { type: 'json' } })).default
+  })
   addStorageRoutes(app, door.storage)
   addLocalBuildRoutes(app, () => door.takers())
   addNixRoutes(

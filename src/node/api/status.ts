@@ -14,7 +14,7 @@ import type { Caller } from '../trust/principals.ts'
 const OWNER_MS = 5_000
 
 /** The owner's answer to `GET /api/totals`. */
-const Totals = z.object({
+export const Totals = z.object({
   nodes: Status.shape.nodes,
   cpus: Status.shape.cpus,
   jobs: Status.shape.jobs,

@@ -6,7 +6,7 @@ import { AttemptId } from '../../wire/names.ts'
 
 const whole = z.string().regex(/^\d{1,15}$/, 'expected a whole number')
 
-const LogQuery = z.object({
+export const LogQuery = z.object({
   /** Number or id; the last one. */
   attempt: z.union([whole, AttemptId]).default('0'),
   offset: whole.default('0'),

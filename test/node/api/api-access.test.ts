@@ -19,7 +19,13 @@ import { ask, contextOf, memberOf, startNode, type NodeHere, type Question } fro
  * processes of the machine of the node.
  */
 const ROUTES: Readonly<Record<string, readonly string[]>> = {
-  look: ['GET /api/status', 'GET /api/storage', 'GET /api/pins', 'GET /api/mirrors'],
+  look: [
+    'GET /api/status',
+    'GET /api/storage',
+    'GET /api/pins',
+    'GET /api/mirrors',
+    'GET /api/openapi.json',
+  ],
   tend: ['POST /api/mirrors/test', 'POST /api/gc', 'POST /api/pins', 'POST /api/pins/remove'],
   readBlobs: ['GET /cas/:hex', 'HEAD /cas/:hex', 'POST /api/blobs/fetch'],
   writeBlobs: [

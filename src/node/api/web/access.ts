@@ -26,7 +26,7 @@ const BEARER_FILE = 'bearer'
 /** In base 64, perhaps twice. */
 const HEADER_CHARS_MAX = 2 * (PASS_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 4) / 3) + 16)
 
-const Invitation = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
+export const Invitation = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
 
 /** What somebody shows is in the head of a request. */
 type Shown = Pick<IncomingMessage, 'headers'>

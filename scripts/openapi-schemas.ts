@@ -1,0 +1,130 @@
+/** The zod schemas that the OpenAPI document names, and their JSON Schemas. */
+import * as z from 'zod'
+import { Totals } from '../src/node/api/status.ts'
+import { Invitation } from '../src/node/api/web/access.ts'
+import * as api from '../src/wire/api.ts'
+import { Audits, JobDiff } from '../src/wire/comparisons.ts'
+import { Deed } from '../src/wire/deeds.ts'
+import { GraphJson } from '../src/wire/derivation.ts'
+import { BlobRefJson, DigestHex } from '../src/wire/digest.ts'
+import { Doubt, Doubted } from '../src/wire/doubt.ts'
+import { EnvironmentJson } from '../src/wire/environment.ts'
+import { ImageOrder, ImageView } from '../src/wire/images.ts'
+import { LocalBuild, LocalShare } from '../src/wire/local-build.ts'
+import { LogTarget } from '../src/wire/log-messages.ts'
+import * as machines from '../src/wire/machines.ts'
+import { MirrorTest, MirrorTestQuery, MirrorView } from '../src/wire/mirrors.ts'
+import { JobSlotsOrder, SlotsOrder, SlotsView } from '../src/wire/slots.ts'
+import * as storage from '../src/wire/storage.ts'
+import * as objects from '../src/wire/store-objects.ts'
+import { History, Timeline } from '../src/wire/timeline.ts'
+import { EntryJson } from '../src/wire/tree.ts'
+import * as members from '../src/wire/trust/members.ts'
+import { ReleaseAnswer, ReleaseOrder, SecretOrder, SecretView } from '../src/wire/trust/secrets.ts'
+
+const SCHEMAS = {
+  ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
+  ...{ Graph: GraphJson, Audits, JobDiff, Deed, Doubt, Doubted, History, Timeline, Totals },
+  ...{ ImageOrder, ImageView, LocalBuild, LocalShare, LogTarget, Invitation },
+  ...{ MirrorTest, MirrorTestQuery, MirrorView, JobSlotsOrder, SlotsOrder, SlotsView },
+  ...{ ReleaseAnswer, ReleaseOrder, SecretOrder, SecretView },
+  Submission: api.Submission,
+  AttemptView: api.AttemptView,
+  JobView: api.JobView,
+  RequestView: api.RequestView,
+  Event: api.Event,
+  NodeView: api.NodeView,
+  Status: api.Status,
+  Why: api.Why,
+  DryRun: api.DryRun,
+  DrainOrder: api.DrainOrder,
+  UndrainOrder: api.UndrainOrder,
+  ForgetOrder: api.ForgetOrder,
+  Forgotten: api.Forgotten,
+  BoostOrder: api.BoostOrder,
+  HoldOrder: api.HoldOrder,
+  RetryOrder: api.RetryOrder,
+  DrainView: api.DrainView,
+  Undrained: api.Undrained,
+  Top: api.Top,
+  ShellTarget: api.ShellTarget,
+  ShellReady: api.ShellReady,
+  BlobRefs: api.BlobRefs,
+  Entries: api.Entries,
+  FetchAnswer: api.FetchAnswer,
+  Digests: api.Digests,
+  BatchAnswer: api.BatchAnswer,
+  Problem: api.Problem,
+  CacheStamp: api.CacheStamp,
+  MachineOrder: machines.MachineOrder,
+  MachineView: machines.MachineView,
+  ScaleOrder: machines.ScaleOrder,
+  ScaleView: machines.ScaleView,
+  PowerView: machines.PowerView,
+  ProvisionOrder: machines.ProvisionOrder,
+  BootOrder: machines.BootOrder,
+  PowerOrder: machines.PowerOrder,
+  PowerReport: machines.PowerReport,
+  PowerWork: machines.PowerWork,
+  Storage: storage.Storage,
+  GcRequest: storage.GcRequest,
+  GcReport: storage.GcReport,
+  Pin: storage.Pin,
+  PinRequest: storage.PinRequest,
+  UnpinRequest: storage.UnpinRequest,
+  ObjectsQuery: objects.ObjectsQuery,
+  PathsQuery: objects.PathsQuery,
+  ObjectPlaces: objects.ObjectPlaces,
+  NewObjects: objects.NewObjects,
+  FoundObjects: objects.FoundObjects,
+  TokenOrder: members.TokenOrder,
+  TokenView: members.TokenView,
+  TokenMade: members.TokenMade,
+  MemberView: members.MemberView,
+  RevokeOrder: members.RevokeOrder,
+  Revoked: members.Revoked,
+  WhoAmI: members.WhoAmI,
+  PassOrder: members.PassOrder,
+  PassMade: members.PassMade,
+  // No code parses these responses.
+  Empty: z.object({}),
+  LoginCode: z.object({ code: z.string(), http: z.string(), isProxied: z.boolean() }),
+}
+
+export type SchemaName = keyof typeof SCHEMAS
+
+export const schemaUri = (name: string): string => `#/components/schemas/${name}`
+
+/**
+ * The schemas describe what a parser accepts: a field with a default is optional, and an object may have further fields.
+ * That is also what a client has to expect from nodes of other versions.
+ */
+const OPTIONS = {
+  io: 'input',
+  unrepresentable: 'any',
+  override({ zodSchema, jsonSchema, path }) {
+    if (zodSchema === DigestHex)
+      Object.assign(jsonSchema, { type: 'string', pattern: '^[0-9a-f]{64}$' })
+    else if (zodSchema instanceof z.ZodCustom)
+      throw new Error(`the custom schema at ${path.join('.')} has no JSON Schema`)
+  },
+} as const satisfies z.core.ToJSONSchemaParams
+
+type JsonSchema = z.core.JSONSchema.BaseSchema
+
+/** The OpenAPI document sets the dialect and the base URI of its schemas. */
+const embedded = ({ $schema: _dialect, $id: _uri, ...schema }: JsonSchema): JsonSchema => schema
+
+export const jsonSchemaOf = (schema: z.ZodType): JsonSchema =>
+  embedded(z.toJSONSchema(schema, OPTIONS))
+
+export function namedSchemas(): Record<string, JsonSchema> {
+  const registry = z.registry<{ id: string }>()
+  for (const [id, schema] of Object.entries(SCHEMAS)) registry.add(schema, { id })
+  const { schemas } = z.toJSONSchema(registry, { ...OPTIONS, uri: schemaUri })
+  return Object.fromEntries(
+    Object.keys(SCHEMAS)
+      .toSorted()
+      .map((name) => [name, embedded(schemas[name] ?? {})]),
+  )
+}

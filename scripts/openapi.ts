@@ -1,0 +1,158 @@
+/** Writes docs/openapi.json, the reference of the HTTP API that nodes serve, from the route table and the zod schemas. */
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import type * as z from 'zod'
+import { API_ROUTES } from '../src/node/coordinator/routes/api-routes.ts'
+import { packageVersion } from '../src/node/process/version.ts'
+import { PART_HEADER } from '../src/wire/api.ts'
+import { OPERATIONS, ROLES, type Role } from '../src/wire/trust/roles.ts'
+import { PATH_VARIABLES, ROUTE_DOCS, type Content, type RouteDoc } from './openapi-routes.ts'
+import { jsonSchemaOf, namedSchemas, schemaUri } from './openapi-schemas.ts'
+
+type Permission = NonNullable<RouteDoc['needs']> | 'steer'
+
+const TAG_TEXTS: Readonly<Record<string, string>> = {
+  Internal: 'Nodes and `mesh` use these routes among themselves.',
+}
+
+function permissionOf(route: string, { needs }: RouteDoc): Permission {
+  const permission =
+    needs ?? API_ROUTES.get(route.replace('/api/', '').replace('{id}', 'ID'))?.needs
+  if (permission === undefined) throw new Error(`the coordinator has no route ${route}`)
+  return permission
+}
+
+/** Who may call a route. `roles` is absent where roles do not decide. */
+function accessOf(permission: Permission): { text: string; roles?: readonly Role[] } {
+  if (permission === 'public') return { text: 'Needs no credentials. Served on the TCP port only.' }
+  if (permission === 'machine') return { text: 'Served on the Unix sockets only.' }
+  if (permission === 'nothing') return { text: 'Any member may call this.', roles: ROLES }
+  const isPerRequest = permission === 'read' || permission === 'steer'
+  const { roles } = OPERATIONS[isPerRequest ? 'own' : permission]
+  const text = `Roles: ${roles.join(', ')}.`
+  if (!isPerRequest) return { text, roles }
+  const others = OPERATIONS[permission === 'read' ? 'readOthers' : 'steerOthers'].roles
+  const unless = permission === 'read' ? ', unless `trust.open-logs` is set' : ''
+  return { text: `${text} For a request of another user: ${others.join(', ')}${unless}.`, roles }
+}
+
+function contentOf(content: Content): object {
+  if (content.includes('/')) return { [content]: {} }
+  const schema = { $ref: schemaUri(content.replace(/\[\]$| lines$/, '')) }
+  if (content.endsWith(' lines')) return { 'application/x-ndjson': { schema } }
+  return {
+    'application/json': {
+      schema: content.endsWith('[]') ? { type: 'array', items: schema } : schema,
+    },
+  }
+}
+
+function parametersOf(place: 'query' | 'header', object: z.ZodObject | undefined): object[] {
+  return Object.entries<z.ZodType>(object?.shape ?? {}).map(([name, schema]) =>
+    parameterOf(name, place, schema),
+  )
+}
+
+function parameterOf(name: string, place: string, zodSchema: z.ZodType): object {
+  const { description, ...schema } = jsonSchemaOf(zodSchema)
+  const required = !zodSchema.safeParse(undefined).success
+  return { name, in: place, required, description, schema }
+}
+
+function pathParametersOf(path: string): object[] {
+  return [...path.matchAll(/\w+\/(\{(\w+)\})/g)].map(([both, variable = '', name = '']) => {
+    const schema = PATH_VARIABLES[both] ?? PATH_VARIABLES[variable]
+    if (schema === undefined) throw new Error(`${variable} of ${path} is not described`)
+    return parameterOf(name, 'path', schema)
+  })
+}
+
+function responsesOf({ status = 200, response, others = {}, needs }: RouteDoc): object {
+  const isLines = response?.endsWith(' lines') === true
+  const isOfCoordinator = needs === undefined && !isLines
+  return {
+    [status]: {
+      description: isLines ? 'A stream of JSON values, one per line.' : 'Success.',
+      headers: isOfCoordinator
+        ? { [PART_HEADER]: { $ref: '#/components/headers/Part' } }
+        : undefined,
+      content: response && contentOf(response),
+    },
+    ...Object.fromEntries(
+      Object.entries(others).map(([other, description]) => [other, { description }]),
+    ),
+    default: { $ref: '#/components/responses/Problem' },
+  }
+}
+
+function operationOf(tag: string, route: string, doc: RouteDoc): object {
+  const permission = permissionOf(route, doc)
+  const access = accessOf(permission)
+  const parameters = [
+    ...pathParametersOf(route),
+    ...parametersOf('query', doc.query),
+    ...parametersOf('header', doc.headers),
+  ]
+  return {
+    operationId: route
+      .toLowerCase()
+      .replace('/api/', '/')
+      .replaceAll('{', 'by-')
+      .replaceAll(/\W+(\w?)/g, (_, letter: string) => letter.toUpperCase()),
+    tags: [tag],
+    summary: doc.summary,
+    description: [doc.description ?? [], access.text].flat().join('\n\n'),
+    'x-permission': permission,
+    'x-roles': access.roles,
+    security: access.roles === undefined ? [] : undefined,
+    parameters: parameters.length === 0 ? undefined : parameters,
+    requestBody: doc.body && { required: !doc.isBodyOptional, content: contentOf(doc.body) },
+    responses: responsesOf(doc),
+  }
+}
+
+/** The document as JSON. */
+export function openApiText(): string {
+  const paths: Record<string, Record<string, object>> = {}
+  for (const [tag, routes] of Object.entries(ROUTE_DOCS))
+    for (const [route, doc] of Object.entries(routes)) {
+      const [method = '', path = ''] = route.split(' ')
+      paths[path] = { ...paths[path], [method.toLowerCase()]: operationOf(tag, route, doc) }
+    }
+  return JSON.stringify({
+    openapi: '3.1.0',
+    info: {
+      title: 'mesh HTTP API',
+      version: packageVersion(),
+      description:
+        'A node serves this API on its Unix sockets, which need no credentials, and on its TCP port. `x-roles` lists the roles of which a caller needs one. Responses can have further fields in later versions.',
+      license: { name: 'Apache-2.0', identifier: 'Apache-2.0' },
+    },
+    servers: [{ url: '/' }],
+    security: [{ bearer: [] }],
+    tags: Object.keys(ROUTE_DOCS).map((name) => ({ name, description: TAG_TEXTS[name] })),
+    paths,
+    components: {
+      securitySchemes: {
+        bearer: { type: 'http', scheme: 'bearer', description: 'A token from `mesh token pass`.' },
+      },
+      headers: {
+        Part: {
+          description:
+            'The root is unreachable, and the response covers only this part of the mesh.',
+          schema: { type: 'string' },
+        },
+      },
+      responses: {
+        Problem: {
+          description: 'An error, as an RFC 9457 problem document with a MESH code.',
+          content: { 'application/problem+json': { schema: { $ref: schemaUri('Problem') } } },
+        },
+      },
+      schemas: namedSchemas(),
+    },
+  })
+}
+
+if (import.meta.main)
+  writeFileSync(join(import.meta.dirname, '../docs/openapi.json'), openApiText())

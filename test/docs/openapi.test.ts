@@ -1,0 +1,324 @@
+/** docs/openapi.json is valid OpenAPI, has the routes of a node, and describes what the node really answers. */
+import assert from 'node:assert/strict'
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { mkdir, writeFile } from 'node:fs/promises'
+import { request, type IncomingMessage } from 'node:http'
+import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { test } from 'node:test'
+import { Validator } from '@seriousme/openapi-schema-validator'
+import { Ajv2020 } from 'ajv/dist/2020.js'
+import type { FastifyInstance } from 'fastify'
+import { z } from 'zod'
+import document from '../../docs/openapi.json' with { type: 'json' }
+import { openApiText } from '../../scripts/openapi.ts'
+import { systemOfKernel } from '../../src/build/probe/systems.ts'
+import { API_ROUTES } from '../../src/node/coordinator/routes/api-routes.ts'
+import { JobView, RequestView, Status } from '../../src/wire/api.ts'
+import { batchHead } from '../../src/wire/blob-batch.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { makeBoxKeys } from '../../src/wire/trust/sealed-box.ts'
+import { ask, memberOf, startNode, type NodeHere } from '../node/nodes-here.ts'
+import { derivation, requestWire } from '../scheduler/samples.ts'
+
+const Content = z.record(z.string(), z.object({ schema: z.looseObject({}).optional() }))
+const Operation = z.object({
+  operationId: z.string(),
+  'x-permission': z.string(),
+  parameters: z
+    .array(z.object({ name: z.string(), in: z.string(), required: z.boolean() }))
+    .default([]),
+  requestBody: z.object({ required: z.boolean(), content: Content }).optional(),
+  responses: z.record(z.string(), z.object({ content: Content.optional() })),
+})
+type Operation = z.infer<typeof Operation>
+
+const OPERATIONS = new Map(
+  Object.entries(document.paths).flatMap(([path, methods]) =>
+    Object.entries(methods).map(([method, operation]): [string, Operation] => [
+      `${method.toUpperCase()} ${path}`,
+      Operation.parse(operation),
+    ]),
+  ),
+)
+
+test('openapi: the document is up to date; npm run openapi writes it', () => {
+  assert.deepEqual(document, JSON.parse(openApiText()))
+})
+
+test('openapi: the document is valid OpenAPI 3.1, and its references resolve', async () => {
+  const validator = new Validator()
+  assert.deepEqual(await validator.validate(structuredClone(document)), { valid: true })
+  assert.equal(validator.version, '3.1')
+  validator.resolveRefs()
+  for (const [name, schema] of Object.entries(document.components.schemas))
+    assert(ajv.validateSchema(schema), `${name}: ${ajv.errorsText()}`)
+  const ids = new Set([...OPERATIONS.values()].map(({ operationId }) => operationId))
+  assert.equal(ids.size, OPERATIONS.size)
+})
+
+test('openapi: the document has the routes of a node with their permissions, and no others', async (t) => {
+  const served = new Map<string, string | undefined>()
+  const listener = (message: unknown): void => {
+    const { fastify } = z.object({ fastify: z.custom<FastifyInstance>() }).parse(message)
+    fastify.addHook('onRoute', ({ method, url, config }) => {
+      // The coordinator answers what this pattern matches.
+      if (url === '/api/*') return
+      const path = url.replaceAll(/:(\w+)/g, '{$1}').replace('*', '{file}')
+      for (const verb of [method].flat()) served.set(`${verb} ${path}`, config?.needs)
+    })
+  }
+  subscribe('fastify.initialization', listener)
+  t.after(() => unsubscribe('fastify.initialization', listener))
+  const root = await startNode(t, 'root')
+  const { text } = await ask('http://mesh/api/openapi.json', { socketPath: root.ready.socket })
+  assert.deepEqual(JSON.parse(text), document)
+  for (const { name, needs } of API_ROUTES.values())
+    served.set(name.replace(' ', ' /api/').replace('ID', '{id}'), needs)
+
+  // Public routes are answered before the router. The next test calls each of them.
+  const routed = [...OPERATIONS].filter(([, operation]) => operation['x-permission'] !== 'public')
+  assert.deepEqual(routed.map(([route]) => route).toSorted(), [...served.keys()].toSorted())
+  for (const [route, operation] of routed)
+    // Such a route calls routes of the coordinator, which check the permission.
+    if (served.get(route) !== 'owner')
+      assert.equal(operation['x-permission'], served.get(route), route)
+})
+
+/** The same schemas, except that a field which they do not name is an error. */
+const closed = (value: object): object =>
+  JSON.parse(JSON.stringify(value), (key, part: unknown) =>
+    key !== 'properties' && typeof part === 'object' && part !== null && 'properties' in part
+      ? { additionalProperties: false, ...part }
+      : part,
+  )
+
+const ajv = new Ajv2020({ strict: false, validateFormats: false })
+ajv.addSchema(closed({ components: document.components }), 'api')
+
+function assertMatches(schema: object, value: unknown, what: string): void {
+  const absolute: object = JSON.parse(JSON.stringify(schema).replaceAll('"#/', '"api#/'))
+  assert(ajv.validate(absolute, value), `${what}: ${ajv.errorsText()}\n${JSON.stringify(value)}`)
+}
+
+interface Call {
+  /** The value of the variable in the path. */
+  readonly id?: string
+  readonly query?: Readonly<Record<string, string>>
+  readonly body?: object | string
+  /** The expected status of an error. */
+  readonly error?: number
+  /** Read only the first line of a stream that does not end. */
+  readonly isEndless?: true
+}
+
+/** Calls routes, and compares each request and each response with the document. */
+class CheckingClient {
+  readonly called = new Set<string>()
+  readonly #node: NodeHere
+
+  constructor(node: NodeHere) {
+    this.#node = node
+  }
+
+  /** Returns the last JSON value of the response. */
+  async call(route: string, call: Call = {}): Promise<unknown> {
+    this.called.add(route)
+    const operation = OPERATIONS.get(route) ?? assert.fail(`${route} is not described`)
+    const response = await this.#send(route, operation, call)
+    const lines: string[] = []
+    for await (const line of createInterface(response)) {
+      lines.push(line)
+      if (call.isEndless) break
+    }
+    response.destroy()
+    const status = response.statusCode ?? 0
+    assert.equal(status >= 400 ? status : undefined, call.error, `${route}: ${lines.join()}`)
+    const described = operation.responses[status]
+    assert(described !== undefined || status >= 400, `${route} has no status ${status}`)
+    const content = described ? described.content : document.components.responses.Problem.content
+    if (content === undefined || route.startsWith('HEAD')) return undefined
+    const type = response.headers['content-type']?.split(';')[0] ?? ''
+    const { schema } = Content.parse(content)[type] ?? assert.fail(`${route} answered ${type}`)
+    if (schema === undefined) return undefined
+    const values = lines.map((line): unknown => JSON.parse(line))
+    assert(values.length > 0, `${route} answered nothing`)
+    for (const value of values) assertMatches(schema, value, route)
+    return values.at(-1)
+  }
+
+  #send(
+    route: string,
+    operation: Operation,
+    { id = '', query = {}, body }: Call,
+  ): Promise<IncomingMessage> {
+    const parameters = operation.parameters.filter((parameter) => parameter.in === 'query')
+    const names = parameters.filter(({ name, required }) => required || name in query)
+    assert.deepEqual(names.map(({ name }) => name).toSorted(), Object.keys(query).toSorted(), route)
+    const [type, { schema } = {}] = Object.entries(operation.requestBody?.content ?? {})[0] ?? []
+    if (body === undefined) assert(operation.requestBody?.required !== true, `${route} has a body`)
+    else if (schema !== undefined) assertMatches(schema, body, `the body of ${route}`)
+
+    const [method, pattern = ''] = route.split(' ')
+    const search = new URLSearchParams(query).toString()
+    const path = pattern.replace(/\{\w+\}/, id) + (search && `?${search}`)
+    const { http, socket } = this.#node.ready
+    const options = {
+      ...{ method, agent: false },
+      ...(operation['x-permission'] === 'public' ? {} : { socketPath: socket }),
+      headers: body === undefined ? {} : { 'content-type': type?.replace('*/*', 'text/plain') },
+    }
+    return new Promise((resolve, reject) => {
+      request(`${http}${path}`, options, resolve)
+        .on('error', reject)
+        .end(schema === undefined || body === undefined ? body : JSON.stringify(body))
+    })
+  }
+}
+
+function submissionOf(command: string, features: string[] = []): object {
+  const options = { args: ['-c', command], features, system: systemOfKernel() }
+  return { graph: requestWire('r', [derivation('a', options)]).graph }
+}
+
+async function callRequests(client: CheckingClient): Promise<void> {
+  const submit = async (id: string, body: object): Promise<string> => {
+    await client.call('POST /api/dry-run', { body })
+    await client.call('PUT /api/requests/{id}', { id, body })
+    const jobs = await client.call('GET /api/jobs', { query: { request: id, limit: '1' } })
+    return JobView.array().parse(jobs)[0]?.id ?? assert.fail('the request has no job')
+  }
+  const [built, failed, waiting] = ['r-22222222', 'r-33333333', 'r-44444444']
+  await client.call('GET /api/timeline')
+  const builtJob = await submit(built, submissionOf('echo built | tee "$out"'))
+  const failedJob = await submit(failed, submissionOf('echo failed; exit 1'))
+  const waitingJob = await submit(waiting, submissionOf('true', ['absent']))
+  for (const id of [built, failed]) await client.call('GET /api/requests/{id}/events', { id })
+  const view = RequestView.parse(await client.call('GET /api/requests/{id}', { id: built }))
+  assert.equal(view.state, 'done')
+
+  for (const id of [built, failed, waiting])
+    for (const part of ['', '/graph', '/outlook'])
+      await client.call(`GET /api/requests/{id}${part}`, { id })
+  for (const id of [builtJob, failedJob, waitingJob])
+    for (const part of ['', '/why']) await client.call(`GET /api/jobs/{id}${part}`, { id })
+  for (const part of ['log', 'log-target', 'shell-target'])
+    await client.call(`GET /api/jobs/{id}/${part}`, { id: builtJob })
+  await client.call('GET /api/jobs/{id}/diff', { id: builtJob, error: 404 })
+  await client.call('GET /logs/{id}', { id: failedJob })
+  const job = JobView.parse(await client.call('GET /api/jobs/{id}', { id: builtJob }))
+  await client.call('GET /ac/{hex}', { id: job.attempts[0]?.action ?? '' })
+  const query = { pid: String(process.pid) }
+  await client.call('GET /api/jobs/{id}/shell', { id: builtJob, query, isEndless: true })
+
+  await client.call('POST /api/jobs/{id}/slots', { id: waitingJob, body: { cpus: 1 } })
+  for (const [at, id] of [
+    ['POST /api/jobs/{id}', waitingJob],
+    ['POST /api/requests/{id}', waiting],
+  ] as const) {
+    await client.call(`${at}/boost`, { id, body: { priority: 60 } })
+    for (const action of ['hold', 'release', 'cancel', 'retry'])
+      await client.call(`${at}/${action}`, { id })
+  }
+  await client.call('POST /api/requests/{id}/lost', { id: failed, query: { derivation: 'a' } })
+  await client.call('POST /api/requests/{id}/leave', { id: built })
+}
+
+async function callBlobs(client: CheckingClient, from: object): Promise<void> {
+  const ref = { digest: sha256('blob'), size: 4 }
+  const { digest } = ref
+  await client.call('POST /api/blobs/missing', { body: [ref] })
+  await client.call('GET /cas/{hex}', { id: digest, error: 404 })
+  await client.call('PUT /cas/{hex}', { id: digest, body: 'blob' })
+  await client.call('POST /api/blobs', {
+    body: Buffer.concat([batchHead(ref), Buffer.from('blob')]),
+  })
+  for (const method of ['GET', 'HEAD']) await client.call(`${method} /cas/{hex}`, { id: digest })
+  await client.call('POST /api/blobs/announce', { body: [ref] })
+  await client.call('POST /api/blobs/fetch', {
+    body: [{ ...ref, kind: 'file', executable: false }],
+  })
+  await client.call('POST /api/pins', { body: { digest, kind: 'file', label: 'kept' } })
+  await client.call('POST /api/gc', { body: { dryRun: true } })
+  await client.call('POST /api/mirrors/test', { body: {} })
+  const image = { ...ref, system: 'any', label: 'a', sizeBytes: 4, fileCount: 1, from }
+  await client.call('POST /api/images/{id}', { id: 'a', body: image })
+  await client.call('GET /api/images/{id}', { id: 'a' })
+}
+
+async function callNix(client: CheckingClient, node: string): Promise<void> {
+  const hash = '0'.repeat(32)
+  const path = `/nix/store/${hash}-a.drv`
+  const objects = [{ path, closure: { digest: sha256('blob'), size: 4 } }]
+  for (const route of OPERATIONS.keys())
+    if (route.endsWith('/log/{name}')) await client.call(route, { id: `${hash}-a.drv`, error: 404 })
+  await client.call('POST /api/nix/objects', { body: { paths: [path] } })
+  await client.call('POST /api/object-places', { body: { objects, node } })
+  await client.call('POST /api/objects', { body: { hashes: [hash] } })
+  await client.call('POST /api/nix/serve', { body: 'no handshake' })
+  await client.call('PUT /nix/{file}', { id: `${hash}.ls`, body: '{}' })
+}
+
+async function callOperations(client: CheckingClient): Promise<void> {
+  const key = Buffer.from(makeBoxKeys().publicKey)
+  await client.call('POST /api/nodes/drain', { body: { selector: 'root' } })
+  await client.call('POST /api/nodes/slots', { body: { selector: 'root', cpus: 1 } })
+  await client.call('POST /api/local-builds', { body: { cpus: 1 }, isEndless: true })
+  await client.call('POST /api/passes', { body: { ttlMs: 60_000 } })
+  const { code } = z.object({ code: z.string() }).parse(await client.call('POST /api/sessions'))
+  await client.call('POST /login', { body: code })
+  await client.call('POST /logout')
+  const token = await client.call('POST /api/tokens', {
+    query: { key: key.toString('base64url') },
+    body: { roles: ['worker'], tags: [], ttlMs: 60_000, uses: 1 },
+  })
+  await client.call('POST /api/tokens/{id}/revoke', z.object({ id: z.string() }).parse(token))
+  await client.call('POST /api/secrets/{id}', { id: 'a', body: { tag: 'ci', value: 'YQ==' } })
+  await client.call('POST /api/machines/{id}', { id: 'm', body: { power: 'script:switch' } })
+  await client.call('GET /api/machines/{id}', { id: 'm' })
+  await client.call('POST /api/machines/{id}/clear', { id: 'm' })
+  await client.call('POST /api/power', { body: { machines: ['m'], action: 'status' } })
+  await client.call('POST /api/autoscale', { body: { isOn: false } })
+  await client.call('POST /api/machines/{id}/provision', { id: 'm', body: { image: null } })
+  await client.call('POST /api/machines/{id}/boot', { id: 'm', body: { entry: 'a' }, error: 409 })
+  await client.call('POST /api/power-work', {
+    body: { key: key.toString('base64'), boot: 'a', isLeaving: true, running: [], ended: [] },
+  })
+  await client.call('POST /api/doubts', { body: { sinceWallMs: 0, untilWallMs: 1 } })
+  await client.call('POST /api/releases', {
+    body: { attempt: 'a-22222222', key: key.toString('base64') },
+    error: 404,
+  })
+  await client.call('POST /greeting', { body: 'without TLS', error: 403 })
+  await client.call('GET /install/{machine}', { id: 'vax', error: 404 })
+  await client.call('GET /api/live', { query: { watch: '/api/nodes' }, isEndless: true })
+}
+
+test('openapi: each route answers as the document says', { timeout: 120_000 }, async (t) => {
+  const root = await startNode(t, 'root', {
+    roles: 'root,store,worker',
+    async prepare(directory) {
+      await mkdir(join(directory, 'power'), { recursive: true, mode: 0o700 })
+      await writeFile(join(directory, 'power/switch'), '#!/bin/sh\necho on\n', { mode: 0o700 })
+    },
+  })
+  const client = new CheckingClient(root)
+  const { name, peerId } = Status.parse(await client.call('GET /api/status'))
+  await memberOf(t, root, 'ann', 'client')
+  await callRequests(client)
+  await callBlobs(client, { name, peerId })
+  await callNix(client, peerId)
+  await callOperations(client)
+  // By now the lists have rows.
+  for (const route of OPERATIONS.keys())
+    if (/^GET [^{]+$/.test(route) && route !== 'GET /api/live') await client.call(route)
+
+  await client.call('POST /api/nodes/undrain', { body: { selector: 'root' } })
+  await client.call('POST /api/pins/remove', { body: { digest: sha256('blob') } })
+  await client.call('POST /api/images/{id}/remove', { id: 'a' })
+  await client.call('POST /api/secrets/{id}/remove', { id: 'a' })
+  await client.call('POST /api/machines/{id}/remove', { id: 'm' })
+  await client.call('POST /api/members/{id}/revoke', { id: 'ann' })
+  await client.call('POST /api/nodes/forget', { body: { name: 'ann' } })
+  assert.deepEqual([...client.called].toSorted(), [...OPERATIONS.keys()].toSorted())
+})
