@@ -2,8 +2,7 @@
  * Durable grants per second: a real owner with its journal on a real disk, and nodes that end whatever
  * they are granted at once. What the nodes do themselves does not count: it is subtracted from the time.
  *
- * Every grant is on the disk before its node hears of it; writes are grouped. The peer of the grants is the
- * released version, measured first in each round. The peer of the facts is the
+ * Every grant is on the disk before its node hears of it; writes are grouped. The peer of the facts is the
  * same disk without us: batches of 100 puts of the same size, each synced.
  */
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -19,7 +18,6 @@ import { encodeObject } from '../src/wire/codec/cbor.ts'
 import { Fact } from '../src/wire/facts.ts'
 import { derivation, requestWire } from '../test/scheduler/samples.ts'
 import { newSigner, PullingNode, type Pulling } from './farm/pulling-nodes.ts'
-import { releasedFigures } from './released-bench.ts'
 import {
   compared,
   figure,
@@ -235,10 +233,7 @@ const MODES = [
   { name: 'with signed results', outcome: 'built', messages: 'frames' },
 ] as const
 
-/** Both versions once. */
-async function round(context: Context): Promise<Figures> {
-  const { log, scale, signal } = context
-  const released = await releasedFigures('grants', context)
+async function round({ log, scale, signal }: Context): Promise<Figures> {
   const root = await mkdtemp(join(tmpdir(), 'mesh-bench-'))
   const figures: Record<string, Figure> = {}
   try {
@@ -255,10 +250,7 @@ async function round(context: Context): Promise<Figures> {
         log(
           `${name}: ${perSecond.toFixed()} grants/s; us per grant: scheduler${perGrant(outcome.schedulerMs)}, facts encoded${perGrant(outcome.encodeMs)}, frames${perGrant(outcome.framesMs)}, verifying${perGrant(outcome.verifyMs)}, storing results${perGrant(outcome.commitMs)}, writes (beside the rest)${perGrant(outcome.writeMs)}; ${(outcome.facts / outcome.writes).toFixed()} facts a write`,
         )
-        const grants = `${name}, durable grants`
-        const before = released[grants]?.value
-        figures[grants] =
-          before === undefined ? figure(perSecond, '/s') : compared(perSecond, '/s', before)
+        figures[`${name}, durable grants`] = figure(perSecond, '/s')
         figures[`${name}, scheduler`] = figure((100 * outcome.schedulerMs) / ownMs, '% of the time')
         figures[`${name}, encoding facts`] = figure(
           (100 * outcome.encodeMs) / ownMs,

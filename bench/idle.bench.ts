@@ -1,4 +1,4 @@
-/** Memory and processor time of a node that has nothing to do: root, worker and store in one. */
+/** Memory and CPU time of a node that has nothing to do: root, worker and store in one. */
 import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster } from '../scripts/cluster.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
@@ -24,7 +24,7 @@ export const subject: Subject = {
     return {
       'from start to ready': figure(readyMs, 'ms'),
       'resident memory': figure(residentBytes(pid) / 2 ** 20, 'MiB'),
-      'processor while idle': figure(((cpuSeconds([pid]) - seconds) / (IDLE_MS / 1000)) * 100, '%'),
+      'CPU while idle': figure(((cpuSeconds([pid]) - seconds) / (IDLE_MS / 1000)) * 100, '%'),
       'wake-ups while idle': figure((wakeUps(pid) - woken) / (IDLE_MS / 1000), '/s'),
     }
   },

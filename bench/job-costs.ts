@@ -1,22 +1,11 @@
-/**
- * What the jobs of a graph cost on their way through a root and two workers: processor time by process, and median time
- * by step, beside the released version. Both meshes run all the time and get the same graph in turns.
- */
+/** What the jobs of a graph cost on their way through a root and two workers: CPU time by process, and median time by step. */
 import { z } from 'zod'
 import { lastJson, openCluster, type Cluster } from '../scripts/cluster.ts'
 import { startSmallMesh, submit, type SmallMesh } from '../scripts/small-mesh.ts'
 import { JobView } from '../src/wire/api.ts'
-import { releasedPrograms } from '../test/compat/released.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { cpuSecondsBelow, ownCpuSeconds } from './processes.ts'
-import {
-  compared,
-  median,
-  timedFromNow,
-  type Context,
-  type Figure,
-  type Figures,
-} from './subject.ts'
+import { compared, figure, median, timedFromNow, type Context, type Figures } from './subject.ts'
 import { WarmClient } from './warm-client.ts'
 
 const ROUNDS = 4
@@ -39,7 +28,7 @@ const STEPS = ['fetch', 'build', 'upload'] as const
 /** Seconds so far. */
 type Spent = Readonly<Record<(typeof PROCESSES)[number], number>>
 
-class Side {
+class Measurement {
   readonly #cluster: Cluster
   readonly #mesh: SmallMesh
   readonly cpuMs = new Map<string, number[]>()
@@ -117,31 +106,25 @@ function add(values: Map<string, number[]>, name: string, value: number): void {
 
 export async function jobCosts(workload: Workload, { signal, log }: Context): Promise<Figures> {
   const { jobCount } = workload
-  await using ours = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
-  await using theirs = await openCluster('mesh-bench', {
-    signal,
-    programs: await releasedPrograms(),
-  })
-  const now = new Side(ours, await startSmallMesh(ours))
-  const released = new Side(theirs, await startSmallMesh(theirs))
+  await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
+  const measured = new Measurement(cluster, await startSmallMesh(cluster))
   const bareMs: number[] = []
   for (let round = 0; round <= ROUNDS; round += 1) {
-    for (const side of [now, released]) await side.round(workload, round)
+    await measured.round(workload, round)
     if (round === 0) continue
     if (workload.bare !== undefined) bareMs.push(await workload.bare())
     log(`round ${round} of ${ROUNDS}, ${jobCount} jobs each`)
   }
-  const warm = workload.bare && (await now.warmRounds(workload, workload.bare))
+  const warm = workload.bare && (await measured.warmRounds(workload, workload.bare))
   const perSecond = (ms: readonly number[]): number => (jobCount * 1000) / median(ms)
-  const both = (unit: string, of: (side: Side) => number): Figure =>
-    compared(of(now), unit, of(released))
+  const { cpuMs, stepMs } = measured
   return {
-    'jobs per second': both('/s', ({ wallMs }) => perSecond(wallMs)),
+    'jobs per second': figure(perSecond(measured.wallMs), '/s'),
     ...(warm === undefined
       ? {}
       : {
           'jobs per second (peer: the sandbox alone)': compared(
-            perSecond(now.wallMs),
+            perSecond(measured.wallMs),
             '/s',
             perSecond(bareMs),
           ),
@@ -151,26 +134,27 @@ export async function jobCosts(workload: Workload, { signal, log }: Context): Pr
             perSecond(warm.bareMs),
           ),
           'jobs per second, the request alone (peer: the sandbox alone)': compared(
-            perSecond(now.requestMs),
+            perSecond(measured.requestMs),
             '/s',
             perSecond(bareMs),
           ),
         }),
-    'processor time of a job, all': both('ms', ({ cpuMs }) => sum([...cpuMs.values()].map(median))),
+    'CPU time of a job, all': figure(sum([...cpuMs.values()].map(median)), 'ms'),
     // Without the builds themselves, and what the caller pays.
-    'processor time of a job, mesh': both('ms', ({ cpuMs }) =>
+    'CPU time of a job, mesh': figure(
       sum(OF_MESH.map((name) => median(cpuMs.get(name) ?? []))),
+      'ms',
     ),
     ...Object.fromEntries(
       PROCESSES.map((name) => [
-        `processor time of a job, ${name}`,
-        both('ms', ({ cpuMs }) => median(cpuMs.get(name) ?? [])),
+        `CPU time of a job, ${name}`,
+        figure(median(cpuMs.get(name) ?? []), 'ms'),
       ]),
     ),
     ...Object.fromEntries(
       STEPS.map((step) => [
         `wall time of a job, ${step}`,
-        both('ms', ({ stepMs }) => median(stepMs.get(step) ?? [])),
+        figure(median(stepMs.get(step) ?? []), 'ms'),
       ]),
     ),
   }

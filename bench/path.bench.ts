@@ -1,4 +1,4 @@
-/** What a job that does nothing costs, by process and by step, beside the released version and the sandbox alone. */
+/** What a job that does nothing costs, by process and by step, beside the sandbox alone. */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { independentGraph } from './independent-graph.ts'

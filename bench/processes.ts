@@ -61,12 +61,6 @@ export function residentBytes(pid: number): number {
   }, 0)
 }
 
-/** Resident memory of the process alone, as its areas have it now. */
-export function ownResidentBytes(pid: number): number {
-  const areas = readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8')
-  return Number(/^Rss:\s+(\d+) kB$/m.exec(areas)?.[1] ?? 0) * 1024
-}
-
 /** Those that have a word of their command line that begins like this. */
 export function processesOf(beginning: string): number[] {
   return readdirSync('/proc')

@@ -4,7 +4,6 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { join } from 'node:path'
 import { z } from 'zod'
-import { RELEASED_COMMIT } from '../scripts/released-commit.ts'
 import type { Figures } from './subject.ts'
 
 const RESULTS = join(import.meta.dirname, 'results')
@@ -42,7 +41,6 @@ function commitOf(): string {
 export function circumstances(): Readonly<Record<string, string | number>> {
   return {
     commit: commitOf(),
-    released: RELEASED_COMMIT.slice(0, 12),
     date: new Date().toISOString(),
     cpu: cpus()[0]?.model ?? 'unknown',
     cores: cpus().length,
@@ -84,8 +82,8 @@ export function writeResults(
 }
 
 /** What `writeResults` wrote, for measurements that are done in parts; none when there is no such file. */
-export function readFigures(file: string, directory = RESULTS): Figures {
-  const path = join(directory, `${file}.json`)
+export function readFigures(file: string): Figures {
+  const path = join(RESULTS, `${file}.json`)
   if (!existsSync(path)) return {}
   return Results.parse(JSON.parse(readFileSync(path, 'utf8'))).figures
 }

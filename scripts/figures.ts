@@ -1,12 +1,12 @@
-/** Writes the newest results of `npm run bench` into the tables of docs/figures.md. */
+/** Writes the newest results of `npm run bench` into the tables of docs/figures.md, and into README.md. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { readFigures } from '../bench/report.ts'
 import type { Figure } from '../bench/subject.ts'
 
-const PAGE = join(import.meta.dirname, '../docs/figures.md')
 /** Units of results that are written as a ratio. */
 const TIMES = /^x\b/
+const SUMMARY = /(<!-- npm run figures -->).*(<!-- end of figures -->)/s
 
 /** The page with the figures that the last column of its tables names, as `subject: name of the figure`. */
 export function withFigures(page: string): string {
@@ -15,14 +15,36 @@ export function withFigures(page: string): string {
     .map((line) => {
       const [, subject, name] = /^\| .*\| `([\w.-]+): (.+?)` +\|$/.exec(line) ?? []
       if (subject === undefined || name === undefined) return line
-      const figure = readFigures(subject)[name]
-      if (figure === undefined) throw new Error(`bench/results has no figure ${subject}: ${name}`)
+      const figure = figureOf(subject, name)
       const cells = line.split('|').slice(1, -1)
       const [what = '', , , , aim = '', bench = ''] = cells
       const filled = [what, ...cellsOf(figure), aim, bench].map((cell) => cell.trim())
       return `| ${filled.join(' | ')} |`
     })
     .join('\n')
+}
+
+/** The README with its paragraph of figures, which stands between two markers. */
+export function withSummary(readme: string): string {
+  if (!SUMMARY.test(readme)) throw new Error('README.md has no markers for its figures')
+  const ratio = (subject: string, name: string): string => {
+    const { ratio: value } = figureOf(subject, name)
+    if (value === undefined) throw new Error(`${subject}: ${name} was measured without its peer`)
+    return value.toFixed(2)
+  }
+  const cached = figureOf('demo', 'all cached, wall')
+  const sentences = [
+    `With all nodes on the same two cores, a clean build of Redis takes ${ratio('redis.long', 'graph (peer: make -j2)')} times as long as \`make -j2\`, and one of LevelDB ${ratio('demo', 'cold, wall')} times.`,
+    `With a cache hit for every job, LevelDB takes ${(cached.value / 1000).toFixed(1)} s.`,
+    'See [figures](docs/figures.md) for the method and all other benchmarks.',
+  ]
+  return readme.replace(SUMMARY, `$1\n\n${sentences.join(' ')}\n\n$2`)
+}
+
+function figureOf(subject: string, name: string): Figure {
+  const figure = readFigures(subject)[name]
+  if (figure === undefined) throw new Error(`bench/results has no figure ${subject}: ${name}`)
+  return figure
 }
 
 function cellsOf({ value, unit, peer, ratio }: Figure): string[] {
@@ -41,4 +63,12 @@ const quantity = (value: number, unit: string): string =>
 const digits = (value: number): string =>
   Number(value.toPrecision(3)).toLocaleString('en-US', { maximumSignificantDigits: 3 })
 
-if (import.meta.main) writeFileSync(PAGE, withFigures(readFileSync(PAGE, 'utf8')))
+function rewrite(file: string, change: (text: string) => string): void {
+  const path = join(import.meta.dirname, '..', file)
+  writeFileSync(path, change(readFileSync(path, 'utf8')))
+}
+
+if (import.meta.main) {
+  rewrite('docs/figures.md', withFigures)
+  rewrite('README.md', withSummary)
+}
