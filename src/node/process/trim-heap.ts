@@ -22,8 +22,9 @@ export function trimHeapWhenIdle(clock: Clock, heap: Heap = ownHeap()): void {
   })
 }
 
-/** The heap of this process. The addon is loaded at the first trim, unless it is given. */
-export function ownHeap(addon?: Addon): Heap {
+/** The heap of this process. The addon is loaded at the first trim. */
+function ownHeap(): Heap {
+  let addon: Addon | undefined
   let last = performance.eventLoopUtilization()
   return {
     busyShare() {

@@ -29,13 +29,12 @@ test('trim heap: pages of freed buffers between living ones go back, where the a
     return context.skip(lacks('cc') || 'the addon was not compiled')
   const module = join(import.meta.dirname, '../../../src/node/process')
   const script = `const addon = require(process.argv[1] + '/addon.ts').loadAddon(process.argv[2])
-    const memory = require(process.argv[1] + '/trim-heap.ts').ownHeap(addon)
     let buffers = Array.from({ length: 1000 }, () => Buffer.alloc(64 * 1024, 1))
     buffers = buffers.filter((_, at) => at % 10 === 9)
     gc()
     gc()
     const before = process.memoryUsage.rss()
-    memory.trim()
+    addon.trim?.()
     console.log(before - process.memoryUsage.rss(), buffers.length)`
   const givenBytes = (directory: string): number =>
     Number.parseInt(
