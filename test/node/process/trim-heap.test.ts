@@ -29,8 +29,9 @@ test('trim heap: pages of freed buffers between living ones go back, where the a
     return context.skip(lacks('cc') || 'the addon was not compiled')
   const module = join(import.meta.dirname, '../../../src/node/process')
   const script = `const addon = require(process.argv[1] + '/addon.ts').loadAddon(process.argv[2])
-    let buffers = Array.from({ length: 1000 }, () => Buffer.alloc(64 * 1024, 1))
-    buffers = buffers.filter((_, at) => at % 10 === 9)
+    const allocate = () =>
+      Array.from({ length: 1000 }, () => Buffer.alloc(64 * 1024, 1)).filter((_, at) => at % 10 === 9)
+    const buffers = allocate()
     gc()
     gc()
     const before = process.memoryUsage.rss()
