@@ -332,10 +332,7 @@ export class Worker {
   async #make(attempt: Attempt, action: Action): Promise<Made> {
     const { directory, lease, signal } = attempt
     if (this.#finished.size >= FINISHED_MAX)
-      throw new MeshError(
-        'MESH0505',
-        `${FINISHED_MAX} outcomes are already waiting for their coordinator`,
-      )
+      throw new MeshError('MESH0505', `${FINISHED_MAX} outcomes wait for their owner already`)
     this.#directories.make(directory, { isSealed: lease.isolation !== 'host' })
     const refused = await this.#deps.checks?.ask(lease, action, { directory, signal })
     if (refused !== undefined) return ended(refused)

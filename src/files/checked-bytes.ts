@@ -18,7 +18,7 @@ export async function* checkedBytes(
   if (size !== ref.size || hasher.digest() !== ref.digest)
     throw new MeshError(
       'MESH0502',
-      `the bytes received for ${cidOf(ref.digest)} (${ref.size} bytes) are others`,
+      `the bytes received for ${cidOf(ref.digest)} (${ref.size} bytes) do not match it`,
       { where: cidOf(ref.digest) },
     )
 }

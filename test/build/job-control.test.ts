@@ -204,7 +204,7 @@ test('job control: a build that runs more jobs than it was given is told so in i
   await until('it is told', () => sizeBytes > 0)
   build.cancel()
   const ran = await readRun(await build.outcome, directory)
-  assert.match(ran.notes, /^note: it keeps \d+\.\d CPUs busy and was given 1: /)
+  assert.match(ran.notes, /^note: it keeps \d+\.\d processors busy and was given 1: /)
   assert.equal(ran.notes.split('note: ').length, 2)
 })
 

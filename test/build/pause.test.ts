@@ -113,7 +113,7 @@ for (const isolation of ['host', 'namespace'] as const)
         assert.deepEqual(end, { kind: 'exited', code: 0 })
         assert.ok(usage.wallMs < MINUTES_10, `${usage.wallMs} ms`)
         const notes = (await readRun(await build.outcome, directory)).notes
-        assert.match(notes, /^note: the build is paused because .*\nnote: the build is resumed\n$/)
+        assert.match(notes, /^note: it stands still, .*\nnote: it goes on\n$/)
       })
       if (result === 'no sandbox') t.skip(lacks('cc') || 'this machine lets no sandbox be made')
     },

@@ -702,7 +702,7 @@ test('token: a pass takes no option that would seem to restrict it', async () =>
   using place = new Workplace()
   const { code, stderr } = await place.mesh('token', 'pass', '--role', 'client')
   assert.equal(code, 2)
-  assert.match(stderr, /takes no --role: a pass has all your rights/)
+  assert.match(stderr, /takes no --role: a pass has all your permissions/)
 })
 
 test('run: a command with too many words is refused in words', async () => {

@@ -402,7 +402,7 @@ const BAD: readonly (readonly [
     one('inputs.x = { files = { a = { path = "a.txt" }, "a/b" = { path = "a.txt" } } }'),
     'MESH0203',
     '4:12',
-    /lie in one another/,
+    /overlaps with another path/,
   ],
   [
     'files that escape',

@@ -295,7 +295,7 @@ test('image-archive: no path climbs out, and none goes through a link', async ()
     /does not come before it/,
   )
   await refused(Buffer.concat([header('a', { type: '2' }), END]), /no target/)
-  await refused(Buffer.from('this is no archive'.repeat(100)), /no tar archive/)
+  await refused(Buffer.from('this is no archive'.repeat(100)), /not a tar archive/)
   await refused(END, /is empty/)
 })
 

@@ -200,7 +200,7 @@ test('boost, hold, cancel: a job by id, by name, by REQUEST/NAME, and by way of 
   assert.match(
     await pull('jobs', 'show', 'tool'),
     new RegExp(
-      `^tool \\(${tool}\\)\n {2}state {5}held: held by ann\n {2}request {3}${id}\n {2}key {7}not known before its inputs are\n {2}priority {2}9$`,
+      `^tool \\(${tool}\\)\n {2}state {5}held: held by ann\n {2}request {3}${id}\n {2}key {7}unknown until its inputs are built\n {2}priority {2}9$`,
     ),
   )
   assert.equal(await pull('release', 'tool'), `tool (${tool}) is released (waiting)`)

@@ -62,7 +62,7 @@ test('submit: of very many only some are told one by one', async () => {
   daemon.outlook = outlookOf(...Array.from({ length: 40 }, () => 'build' as const))
   const { stderr } = await work.mesh('submit', '-d', 'a.mesh.toml', '--socket', daemon.socket)
   assert.equal(stderr.match(/cannot start anywhere/g)?.length, 5)
-  assert.match(stderr, /so it is with 35 more; to fail at once: mesh submit --no-wait/)
+  assert.match(stderr, /the same applies to 35 more; to fail at once: mesh submit --no-wait/)
 })
 
 test('submit: a daemon that cannot tell is no error', async () => {

@@ -333,7 +333,7 @@ test('progress: the summary', () => {
     'r-91kabcdefgh failed in 3m10s: 212 built, 88 cached, 1 failed, 3 cancelled',
     '  built on   ci-a 1; ran locally: 37',
     '  moved      1.5 GiB from peers, 34 MiB from mirrors, 1 KiB were there',
-    '  time       3m10s; one after the other 40m51s: speed-up 12.9x',
+    '  time       3m10s; serial 40m51s: speed-up 12.9x',
   ])
 })
 
@@ -350,7 +350,7 @@ test('progress: the summary of what has too few copies says so, and the region w
   const once = request({ state: 'done', replicas: 1 })
   assert.equal(
     summaryLines(PLAIN, state, once).find((line) => line.startsWith('  copies')),
-    '  copies     1 of 2; what is missing is made when a store node can take it',
+    '  copies     1 of 2; missing copies are made when a store node is available',
   )
   const twice = summaryLines(PLAIN, state, request({ state: 'done', replicas: 2 }))
   assert(!twice.some((line) => line.includes('copies')))

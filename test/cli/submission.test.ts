@@ -14,5 +14,5 @@ test('submission: a request that no node answers for is told of, an ordinary one
   assert.equal(said.length, 0)
   using _ = tellUnanswered(clock, (text) => said.push(text))
   clock.step(3_000)
-  assert.match(said.join(), /^the request waits on this machine: no node answers for it yet/)
+  assert.match(said.join(), /^the request waits on this machine: it has no coordinator yet/)
 })

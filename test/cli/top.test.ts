@@ -314,7 +314,7 @@ test('nodes: a mesh of several levels is a tree; states have their reasons', () 
     '· other           quarantined  …3 jobs failed in a row; tried again in 1m00s',
     '· mid             ready        …',
     '·· twin (AAAAAA)  lost         …last seen 1m00s ago',
-    '·· leaf-1         draining     …OS update (ann, 1m00s ago, what runs ends in 30m00s)',
+    '·· leaf-1         draining     …OS update (ann, 1m00s ago, running jobs are preempted in 30m00s)',
     '·· twin (xyz123)  ready        …',
   ])
 })
@@ -457,7 +457,7 @@ test('dry run: counts, estimates, nodes, and what no node can build', () => {
     'unknown  vm             0 B            1h00m  none: no node has the feature kvm',
     '',
     'critical path: tool -> vm (about 1m40s)',
-    'all of it: about 2m00s',
+    'total: about 2m00s',
     '! no node can build vm: it would wait (--no-wait: fail at once)',
   ])
 })

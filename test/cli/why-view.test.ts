@@ -113,7 +113,7 @@ You can:
   - lower needs.memory to 16 GiB or less       kernel-arm.mesh.toml:11
   - add a cross toolchain for x86_64 hosts     mesh explain cross
   - add a machine:                             mesh token create
-It fails by itself on Mon 11:12 UTC (wait limit 24h). To fail at once next time: mesh submit --no-wait`,
+It fails automatically on Mon 11:12 UTC (wait limit 24h). To fail at once next time: mesh submit --no-wait`,
   )
 })
 
@@ -146,14 +146,14 @@ test('why: what only waits for its turn tells its place and the time, and no lim
       summary: `kernel-arm waits: ${text}`,
       closest: null,
       notes: [],
-      advice: [{ text: 'let it go before others', how: 'mesh boost j-4fz8' }],
+      advice: [{ text: 'raise its priority', how: 'mesh boost j-4fz8' }],
     },
     { style: PLAIN },
   )
   assert.equal(lines[0], `kernel-arm (j-4fz8) has waited 3m 12s: ${text}.`)
   assert.ok(lines.some((line) => line.includes('busy 12/16')))
-  assert.ok(!lines.some((line) => line.includes('It fails by itself')))
-  assert.equal(lines.at(-1), '  - let it go before others     mesh boost j-4fz8')
+  assert.ok(!lines.some((line) => line.includes('It fails automatically')))
+  assert.equal(lines.at(-1), '  - raise its priority     mesh boost j-4fz8')
 })
 
 test('why: what waits for inputs needs no matrix', () => {

@@ -124,7 +124,7 @@ test(
     const path = `/cas/${blobOf(1)}`
     assert.deepEqual(await get(star.at(0), `https://${base}${path}`), [
       401,
-      'nodes of the mesh show a token here',
+      'nodes of the mesh must send a token',
     ])
     const [status, text] = await get(star.at(0), `http://${base}${path}`)
     assert.deepEqual([status, /--http-open/.test(text)], [421, true], text)

@@ -44,7 +44,7 @@ test(
     writeFileSync(join(other.directory, 'layer/opt/word'), 'from the layer\n')
     const refused = await other.mesh('image', 'put', 'layer', 'layer', '--json')
     assert.equal(refused.code, 2, refused.stdout)
-    assert.match(refused.stdout, /no program that tells what system/)
+    assert.match(refused.stdout, /cannot be detected from its programs/)
     const put = view(
       await other.mesh('image', 'put', 'layer', 'layer', '--system', 'any', '--json'),
     )

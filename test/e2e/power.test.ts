@@ -46,7 +46,7 @@ test('power: a machine ends its work, sleeps, and goes on', { timeout: 180_000 }
   const off = desk.follow('power', 'off', 'w1')
   await until(
     'the drain',
-    async () => /its node finishes what it runs/.test(off.output.stderr) || undefined,
+    async () => /its node finishes its running jobs/.test(off.output.stderr) || undefined,
   )
   assert.match((await desk.mesh('power', 'status', 'w1', '--detach')).stdout, /it comes after off/)
   desk.write('later.mesh.toml', graph('later', ':'))

@@ -152,7 +152,7 @@ test('machine: what cannot be found out now is offered as before', async () => {
   node.fail(new Error('out of processes'))
   await node.machine.look()
   assert.equal(node.machine.offered.cpus.value, 8)
-  assert.equal(said(node.logs, 'the machine could not be looked at').length, 1)
+  assert.equal(said(node.logs, 'the machine could not be probed').length, 1)
   assert.deepEqual(node.clock.pendingMs(), [600_000])
   node.fail(undefined)
   node.become({ memoryBytes: probed(5, 'x') })

@@ -76,7 +76,7 @@ test('why: a busy mesh tells the place and the time, from measured durations', (
   assert.equal(last.etaSamples, 3 + 2 * 4)
   assert.equal(Date.parse(last.eta ?? ''), world.moment.wallMs + 280_000)
   assert.match(last.summary, /expected start in about 5 m \(from 11 durations\)$/)
-  assert.deepEqual(last.fixes, [`let it go before others: mesh boost ${world.step('c', 'c').id}`])
+  assert.deepEqual(last.fixes, [`raise its priority: mesh boost ${world.step('c', 'c').id}`])
   assert.deepEqual(first.fixes, [])
 })
 
@@ -171,7 +171,7 @@ test('why: what is held by hand says by whom and why, until it is released', () 
     [answer.class, answer.summary],
     ['held', 'a waits: held by ann: wait for the fix'],
   )
-  assert.deepEqual(answer.fixes, [`let it go on: mesh release ${requestId('a')}`])
+  assert.deepEqual(answer.fixes, [`release it: mesh release ${requestId('a')}`])
   lever(world, { type: 'lever', lever: { kind: 'release', target }, by: 'ann' })
   assert.equal(why(world, 'a').class, 'busy')
 })

@@ -178,7 +178,7 @@ test('unbinding: until then nobody is told to start over, and who would not wait
   world.apply({ type: 'tick' })
   const step = world.step('r', 'a')
   const reason = reasonOf(world.scheduler, step, world.nowMs)
-  assert.match(reason?.text ?? '', /nothing is made with that yet, so any other will do/)
+  assert.match(reason?.text ?? '', /nothing was built with it yet, so another will be used/)
   const why = whyView(world.scheduler, step, world.moment, undefined)
   assert.deepEqual([why.class, why.closest, why.fixes], ['retry', null, []])
   world.pass(SWEEP_MS)

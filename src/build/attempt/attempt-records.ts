@@ -164,7 +164,7 @@ export class AttemptRecords {
         nowWall - record.endedAtWall >= keepMs
           ? `it was kept for ${formatDuration(keepMs)} (store.keep-logs)`
           : this.#bytes > keepBytes
-            ? `logs may have ${formatSize(keepBytes)} together, and newer ones needed the space (store.keep-logs-size)`
+            ? `logs may have ${formatSize(keepBytes)} together, and newer ones needed the room (store.keep-logs-size)`
             : this.#records.size > RECORDS_MAX
               ? `${RECORDS_MAX} newer attempts ran there`
               : undefined

@@ -81,7 +81,7 @@ function outOfMemory({ memoryLimitBytes }: Lease, { peakBytes }: MemoryUse): str
     memoryLimitBytes === undefined
       ? `the machine had no more, and it was seen to have ${formatSize(peakBytes)}`
       : `it may have ${formatSize(memoryLimitBytes)}`
-  return `one of its processes was killed for lack of memory: ${limit}`
+  return `a process of it was ended for want of memory: ${limit}`
 }
 
 /** Whoever was looked at too late is known by its largest process, which is told in any case. */

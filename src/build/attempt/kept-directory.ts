@@ -155,7 +155,7 @@ function rerunScript(
   const lines = [
     '#!/bin/sh',
     `# ${name} (${job}), attempt ${id}: the command as it was run, in this directory instead of /build.`,
-    '# It runs without a sandbox here: it sees this machine. The directories are as the attempt left them,',
+    '# There are no walls around it here: it sees this machine. The directories are as the attempt left them,',
     '# but each output of the run before is put aside as NAME.last.',
     'set -u',
     'here=$(cd "$(dirname "$0")" && pwd) || exit 1',

@@ -243,5 +243,5 @@ export class JobControl {
 }
 
 function overuseNote(busy: number, jobs: number): string {
-  return `note: it keeps ${busy.toFixed(1)} CPUs busy and was given ${jobs}: something in it runs a number of jobs of its own (make -jN leaves the jobserver; leave -j out, or use $MESH_JOBS)\n`
+  return `note: it keeps ${busy.toFixed(1)} processors busy and was given ${jobs}: something in it runs a number of jobs of its own (make -jN leaves the jobserver; leave -j out, or use $MESH_JOBS)\n`
 }

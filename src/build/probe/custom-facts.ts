@@ -62,7 +62,7 @@ export function parseFacts(path: string, output: string): CustomFacts {
     } else if (!Feature.safeParse(word).success) {
       wrong(at + 1, `${JSON.stringify(oneLine(word, 64))}: a name has 1-64 of a-z 0-9 _ . + -`)
     } else if (isProbed(word)) {
-      wrong(at + 1, `${word} is found out by the node itself`)
+      wrong(at + 1, `${word} is detected by the node itself`)
     } else if (feature !== undefined) {
       features.add(feature)
     } else if (facts.size < CUSTOM_FACTS_MAX || facts.has(word)) {
@@ -72,7 +72,7 @@ export function parseFacts(path: string, output: string): CustomFacts {
         how: path,
       })
     } else {
-      wrong(at + 1, `${word} is more than the ${CUSTOM_FACTS_MAX} facts that one may tell`)
+      wrong(at + 1, `${word} is more than the ${CUSTOM_FACTS_MAX} facts that are allowed`)
     }
   }
   for (const fact of facts.values()) {

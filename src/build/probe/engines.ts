@@ -36,7 +36,7 @@ export async function probeEngines(searchPath?: string): Promise<readonly Engine
       const version = /\d[\w.+~-]*/.exec(tried.stdout)?.[0].slice(0, VERSION_CHARS_MAX) ?? ''
       return tried.code === 0 && version !== ''
         ? [{ name, version, ok: true, why: program }]
-        : [{ name, version: '', ok: false, why: tried.why || 'it told no version' }]
+        : [{ name, version: '', ok: false, why: tried.why || 'it printed no version' }]
     }),
   )
   return found.flat()

@@ -44,7 +44,7 @@ export function swapBytesOf(root = '/'): Known<number> {
   const kib = /^SwapTotal: +(\d+) kB$/m.exec(text ?? '')?.[1]
   return probed(
     1024 * Number(kib ?? 0),
-    kib === undefined ? '/proc/meminfo does not tell' : '/proc/meminfo',
+    kib === undefined ? 'not in /proc/meminfo' : '/proc/meminfo',
   )
 }
 

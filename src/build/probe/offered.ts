@@ -61,7 +61,7 @@ export function offeredOf(options: {
     if (facts.systems.some((runnable) => runnable.system === system)) continue
     const why = facts.otherSystems.find((other) => other.system === system)?.why
     notices.push(
-      `worker.systems has ${system}, whose programs do not run here: ${why ?? 'no probe knows them'}`,
+      `worker.systems has ${system}, whose programs do not run here: ${why ?? 'no probe exists for them'}`,
     )
   }
   const removed = new Set(

@@ -42,7 +42,7 @@ export async function probeRoot(root: string, directory = tmpdir()): Promise<Roo
     entered: { ok: false, why },
     tools: [],
   })
-  if (system === undefined) return no('nothing in it tells its system')
+  if (system === undefined) return no('its system cannot be detected')
   const { runnable, others } = await probeAllSystems({ directory })
   const found = runnable.find((candidate) => candidate.system === system)
   if (found === undefined)

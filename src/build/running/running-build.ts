@@ -110,11 +110,11 @@ export class RunningBuild {
     if (isFrozen === this.#time.isStopped) return
     if (isFrozen) {
       this.#signals.stop()
-      this.#output?.note('note: the build is paused because its machine has no free CPU\n')
+      this.#output?.note('note: it stands still, for its machine has no processor for it now\n')
       this.#time.stop()
     } else {
       this.#signals.goOn()
-      this.#output?.note('note: the build is resumed\n')
+      this.#output?.note('note: it goes on\n')
       this.#time.goOn()
     }
   }
@@ -262,7 +262,7 @@ export class RunningBuild {
     } catch (error) {
       this.#kill({
         kind: 'infrastructure',
-        message: `updating its CPU count: ${messageOf(error)}`,
+        message: `telling it how many processors it has: ${messageOf(error)}`,
       })
     }
   }

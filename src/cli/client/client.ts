@@ -106,7 +106,7 @@ export class Client implements Disposable {
       const part = response.headers[PART_HEADER]
       if (options.isShown === true && part !== undefined)
         await printLines(this.context.stderr, [
-          `note: the root is not reached: this is about ${String(part)} alone`,
+          `note: the root is unreachable: this covers only ${String(part)}`,
         ])
       return await readWhole(response, heard)
     }

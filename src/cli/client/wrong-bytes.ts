@@ -7,7 +7,7 @@ import type { Context } from '../invocation/context.ts'
 
 export function wrongBytes(digest: Digest, kind: 'raw' | 'object' = 'raw'): MeshError {
   const cid = cidOf(digest, kind)
-  return new MeshError('MESH0502', `the daemon sent other bytes than ${cid} names`, { where: cid })
+  return new MeshError('MESH0502', `the daemon sent bytes that do not match ${cid}`, { where: cid })
 }
 
 /** Asks the daemon to hash the blob that the error names, so that the same command works the next time. */

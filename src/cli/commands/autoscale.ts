@@ -19,7 +19,7 @@ export async function autoscale(context: Context, args: Arguments): Promise<numb
   const awake = args.parsed('awake', countOf, `a number of up to ${MACHINES_MAX} machines`)
   const hours = args.parsed('hours', hoursOf, 'hours such as "mon-fri 8:00-18:00", or none')
   if (typeof hours === 'string' && (idleMs ?? waitMs ?? awake) === undefined)
-    throw new MeshError('MESH0002', `--hours ${hours}: it is not said what holds then`, {
+    throw new MeshError('MESH0002', `--hours ${hours}: no setting is given for these hours`, {
       hints: [`mesh autoscale --hours '${hours}' --awake 2`],
     })
   const order: ScaleOrder = {

@@ -25,7 +25,7 @@ export async function dashboard(context: Context, args: Arguments): Promise<numb
   const pass = client.pass(PASS_MS, null)
   const { code, http, isProxied } = await client.send(Invited, 'POST', '/api/sessions', { pass })
   if (http === '')
-    throw new MeshError('MESH0604', 'this node has no page: it serves no HTTP', {
+    throw new MeshError('MESH0604', 'this node has no dashboard: it serves no HTTP', {
       hints: ['start it without --http none'],
     })
   const place = placeOf(args.operands[0])

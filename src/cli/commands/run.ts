@@ -200,7 +200,7 @@ function describe(
     throw new MeshError(
       'MESH0211',
       `the command has ${args.operands.length} words, the limit is ${wordsMax}`,
-      { hints: ['write them to a file that goes along: -i FILE, and there xargs, or @FILE'] },
+      { hints: ['write them to an input file: -i FILE, and there xargs, or @FILE'] },
     )
   return {
     name: DerivationName.safeParse(name).success ? name : 'run',

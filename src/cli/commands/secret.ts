@@ -21,7 +21,7 @@ export async function secret(context: Context, args: Arguments): Promise<number>
     const path = `/api/secrets/${encodeURIComponent(name)}/remove`
     const view = await client.send(SecretView, 'POST', path)
     if (args.flag('json')) await printJson(context.stdout, view)
-    else await printLines(context.stdout, [`${view.name} is given to no build any more`])
+    else await printLines(context.stdout, [`${view.name} is no longer given to builds`])
     return 0
   }
   throw new MeshError(

@@ -132,7 +132,7 @@ async function sendParts(
     const { accepted, laterCount } = await send()
     if (laterCount === 0) return { accepted, isAwaited: !isDetached }
     if (laterCount >= leftCount)
-      throw new MeshError('MESH0501', 'no node has what the request before this one has built')
+      throw new MeshError('MESH0501', 'no node has the outputs of the previous request')
     leftCount = laterCount
     const { progress } = following
     progress.notice(`${laterCount} derivations are too many for this request, and follow after it`)

@@ -47,7 +47,8 @@ export async function token(context: Context, args: Arguments): Promise<number> 
     const path = `/api/tokens/${encodeURIComponent(id)}/revoke`
     const view = await client.send(TokenView, 'POST', path)
     if (args.flag('json')) await printJson(context.stdout, view)
-    else await printLines(context.stdout, [`${view.id} admits no machine or person any more`])
+    else
+      await printLines(context.stdout, [`${view.id} is revoked and can no longer be used to join`])
     return 0
   }
   if (verb === 'pass' && id === undefined) return pass(context, args)
@@ -109,7 +110,7 @@ async function pass(context: Context, args: Arguments): Promise<number> {
   if (stray !== undefined)
     throw new MeshError(
       'MESH0002',
-      `mesh token pass takes no --${stray}: a pass has all your rights, as often as it is used`,
+      `mesh token pass takes no --${stray}: a pass has all your permissions, for any number of uses`,
       {
         hints: ['for less: mesh token create --role client, and that token as MESH_TOKEN'],
       },

@@ -15,7 +15,7 @@ export function checkSystems(located: Located, { derivations }: Plan): void {
       const position = located.positions.find('value', ['derivation', name, ...path])
       const message = `[derivation.${name}]: no machine is of "${wrong}"; known are ${KNOWN_SYSTEMS.join(', ')}`
       throw errorAt(located, position, 'MESH0203', message, [
-        'what is made for another system says where it is built: needs.host = ["x86_64-linux"]',
+        'a cross build names the systems that it is built on: needs.host = ["x86_64-linux"]',
       ])
     }
     const host = hosts.find((one) => !isHostSystem(one))

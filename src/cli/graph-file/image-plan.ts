@@ -131,7 +131,7 @@ async function readPath({ directory, upload }: LayerContext, path: string): Prom
   try {
     if (!statSync(full).isDirectory())
       throw new MeshError('MESH0203', `${path} is no directory`, {
-        hints: [`an archive is put first: mesh image put NAME ${path}`],
+        hints: [`upload an archive first: mesh image put NAME ${path}`],
       })
   } catch (error) {
     if (!hasCode(error, 'ENOENT', 'ENOTDIR')) throw error

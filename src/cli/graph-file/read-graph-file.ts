@@ -48,7 +48,7 @@ export async function readGraphFile(
   if (extension === '.drv')
     throw new MeshError('MESH0203', 'this is a derivation of Nix or Guix', {
       where: file,
-      hints: ['mesh submit builds it', 'to see what it is made from: nix-store -q --tree FILE'],
+      hints: ['mesh submit builds it', 'to see its dependencies: nix-store -q --tree FILE'],
     })
   if (['.yaml', '.yml'].includes(extension))
     throw new MeshError('MESH0203', 'a derivation file is TOML, JSON or TypeScript, not YAML', {

@@ -46,7 +46,7 @@ export async function* readTar(
     if (head.every((byte) => byte === 0)) return await readTrailer(bytes, warn)
     checkSum(head)
     const size = pax.has('size') ? Number(pax.get('size')) : numberAt(head, 124, 12)
-    if (!Number.isSafeInteger(size) || size < 0) throw broken('a size is no number')
+    if (!Number.isSafeInteger(size) || size < 0) throw broken('a size is not a number')
     const type = String.fromCharCode(head[156] ?? 0)
     if ('xgLK'.includes(type)) {
       const text = await bytes.text(numberAt(head, 124, 12))
@@ -190,7 +190,7 @@ function checkSum(head: Buffer): void {
   for (const [at, byte] of head.entries()) sum += at >= 148 && at < 156 ? 32 : byte
   const told = textAt(head, 148, 8).trim()
   if (!/^[0-7]{1,7}$/.test(told) || sum !== Number.parseInt(told, 8))
-    throw broken('this is no tar archive, or it is damaged')
+    throw broken('this is not a tar archive, or it is damaged')
 }
 
 function textAt(head: Buffer, at: number, length: number): string {
@@ -214,7 +214,7 @@ function numberAt(head: Buffer, at: number, length: number): number {
   }
   const text = textAt(head, at, length).trim()
   if (text === '') return 0
-  if (!/^[0-7]+$/.test(text)) throw broken('a number in a header is none')
+  if (!/^[0-7]+$/.test(text)) throw broken('a header has an invalid number')
   return Number.parseInt(text, 8)
 }
 

@@ -208,11 +208,11 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   if (movedParts.length > 0) lines.push(`  moved      ${movedParts.join(', ')}`)
   if (request.state === 'done' && request.replicas !== null && request.replicas < 2)
     lines.push(
-      `  copies     ${request.replicas} of 2; what is missing is made when a store node can take it`,
+      `  copies     ${request.replicas} of 2; missing copies are made when a store node is available`,
     )
   if (request.wallMs > 0 && request.serialMs >= SPEED_UP_MIN * request.wallMs)
     lines.push(
-      `  time       ${formatDuration(request.wallMs)}; one after the other ${formatDuration(request.serialMs)}: speed-up ${(request.serialMs / request.wallMs).toFixed(1)}x`,
+      `  time       ${formatDuration(request.wallMs)}; serial ${formatDuration(request.serialMs)}: speed-up ${(request.serialMs / request.wallMs).toFixed(1)}x`,
     )
   return lines
 }

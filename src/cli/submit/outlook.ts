@@ -33,5 +33,7 @@ export async function tellHopeless(
   for (const { name, reason = 'no node matches' } of told.slice(0, TOLD_MAX))
     notice(`${name} cannot start anywhere: ${reason}  mesh why ${request}/${name}`)
   if (told.length > TOLD_MAX)
-    notice(`so it is with ${told.length - TOLD_MAX} more; to fail at once: mesh submit --no-wait`)
+    notice(
+      `the same applies to ${told.length - TOLD_MAX} more; to fail at once: mesh submit --no-wait`,
+    )
 }

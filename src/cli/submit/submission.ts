@@ -63,7 +63,7 @@ export function checkSize(graph: Submission['graph']): void {
 export function tellUnanswered(
   clock: Clock,
   say: (text: string) => void,
-  what = 'the request waits on this machine: no node answers for it yet',
+  what = 'the request waits on this machine: it has no coordinator yet',
 ): Disposable {
   const timer = clock.setTimer(UNANSWERED_MS, () => say(`${what}; see mesh status`))
   return { [Symbol.dispose]: () => timer.cancel() }
@@ -91,7 +91,7 @@ export async function followRequest(
     if (event.type === 'end') return event.request
   }
   if (signal.aborted) return undefined
-  throw new MeshError('MESH0001', `the events of ${id} ended without an end`)
+  throw new MeshError('MESH0001', `the event stream of ${id} ended early`)
 }
 
 /** ^C: once cancels, and what is followed ends in its own time; twice leaves at once. */

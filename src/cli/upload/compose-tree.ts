@@ -36,4 +36,4 @@ export function composeTree(upload: Upload, entries: ReadonlyMap<string, Entry>)
 }
 
 const overlap = (path: string): MeshError =>
-  new MeshError('MESH0203', `${JSON.stringify(path)} and another path lie in one another`)
+  new MeshError('MESH0203', `${JSON.stringify(path)} overlaps with another path`)

@@ -69,7 +69,7 @@ const givenUp = (cause: unknown, sentBytes: number): MeshError =>
     `the node did not come back within ${PATIENCE_MS / 1000} s: ${messageOf(cause)}`,
     {
       cause,
-      hints: [`run the command again: it goes on after the first ${formatSize(sentBytes)}`],
+      hints: [`run the command again: it resumes after the first ${formatSize(sentBytes)}`],
     },
   )
 

@@ -43,7 +43,7 @@ export function dryRunLines(answer: DryRun, options: TableOptions): string[] {
       `critical path: ${criticalPath.map(printableLine).join(' -> ')}${taking(criticalPathMs)}`,
     )
   if (estimateMs !== undefined && estimateMs !== null)
-    lines.push(`all of it: about ${formatDuration(estimateMs)}`)
+    lines.push(`total: about ${formatDuration(estimateMs)}`)
   if (unsatisfiable.length > 0)
     lines.push(
       `! no node can build ${unsatisfiable.map(printableLine).join(', ')}: it would wait (--no-wait: fail at once)`,

@@ -153,7 +153,7 @@ export function revokedLines(
     ...(restarted.length === 0 ? [] : [`  runs elsewhere now: ${jobs(restarted)}`]),
     ...distrusted.map(
       (one) =>
-        `  ${one.request} of ${one.user} rests on it: ${jobs(one.jobs, one.jobCount)}${one.isRebuilt ? '; built again' : ''}`,
+        `  ${one.request} of ${one.user} depends on it: ${jobs(one.jobs, one.jobCount)}${one.isRebuilt ? '; built again' : ''}`,
     ),
     ...(more === 0 ? [] : [`  and ${plural(more, 'request')} more`]),
     ...(left.length > 0 && !isRebuilt

@@ -107,7 +107,7 @@ function nodeNote(node: NodeView, options: ViewOptions): string {
     const until =
       drain.deadline === null || node.state !== 'draining'
         ? ''
-        : `, what runs ends ${inTime(drain.deadline, options)}`
+        : `, running jobs are preempted ${inTime(drain.deadline, options)}`
     parts.push(
       `${drain.reason === '' ? 'drained' : drain.reason} (${drain.by}, ${since(drain.at, options)} ago${until})`,
     )

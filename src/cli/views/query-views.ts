@@ -67,7 +67,7 @@ export function jobShowLines(job: JobView, options: ViewOptions): string[] {
   const facts: [string, string][] = [
     ['state', `${jobStateWord(job)}${note === '' ? '' : `: ${note}`}`],
     ['request', job.request],
-    ['key', job.key ?? 'not known before its inputs are'],
+    ['key', job.key ?? 'unknown until its inputs are built'],
   ]
   if (job.priority !== undefined) facts.push(['priority', String(job.priority)])
   const cpus = last(job)?.cpus

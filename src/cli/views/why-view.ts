@@ -150,7 +150,7 @@ function endLine({ class: reason, failsAt, waitLimitMs, asOf }: Why): string | u
   if (NODELESS.includes(reason) || ORDERLY.includes(reason)) return undefined
   const limit = waitLimitMs === undefined ? '' : ` (wait limit ${formatLimit(waitLimitMs)})`
   const hint = reason === 'unsatisfiable' ? ' To fail at once next time: mesh submit --no-wait' : ''
-  return `It fails by itself on ${weekday(failsAt, asOf)}${limit}.${hint}`
+  return `It fails automatically on ${weekday(failsAt, asOf)}${limit}.${hint}`
 }
 
 const DAYS = ['Sun', 'Mon', 'Tue', 'Wed', 'Thu', 'Fri', 'Sat'] as const

@@ -35,8 +35,8 @@ export async function describeImage(
   if (known === undefined)
     throw new MeshError(
       'MESH0203',
-      'the image has no program that tells what system it is for (looked for /bin/sh and others)',
-      { hints: ['say it: --system x86_64-linux', 'a layer without programs: --system any'] },
+      'the system of the image cannot be detected from its programs (looked for /bin/sh and others)',
+      { hints: ['specify it: --system x86_64-linux', 'a layer without programs: --system any'] },
     )
   const runs = [known, WIDE[known] ?? known]
   if (first !== undefined && known !== 'any' && !found.systems.some((one) => runs.includes(one)))
@@ -44,7 +44,7 @@ export async function describeImage(
       'MESH0203',
       `the programs of the image are for ${first}, not for ${known}`,
       {
-        hints: ['without --system it is found out', 'a layer for all systems: --system any'],
+        hints: ['without --system it is detected', 'a layer for all systems: --system any'],
       },
     )
   const { digest, size } = entry

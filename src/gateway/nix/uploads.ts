@@ -41,7 +41,7 @@ export async function takeUpload(
   if (name.endsWith('.ls')) return undefined
   const info = parseNarInfo(text)
   if (info === undefined || hashIn(info.path) !== hash)
-    throw new MeshError('MESH0210', `${name} does not tell of the object in its name`)
+    throw new MeshError('MESH0210', `${name} does not describe the object in its name`)
   const { path, url, compression, nar, references } = info
   const file = archiveIn(url)
   const size = file && (await store.sizeOf(file))

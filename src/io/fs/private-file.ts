@@ -81,7 +81,7 @@ function refuseOthers(path: string, { mode }: { readonly mode: number }, right: 
   const observed = (mode & 0o777).toString(8)
   throw new MeshError(
     'MESH0104',
-    `other users have access to what is secret here: mode ${observed} instead of ${right}`,
+    `other users can access secret files here: mode ${observed} instead of ${right}`,
     {
       where: path,
       hints: [

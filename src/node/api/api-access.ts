@@ -31,7 +31,7 @@ export function checkAccess(
   },
 ): void {
   if (rule === undefined || (rule === 'machine' && node.door === 'tcp'))
-    throw new MeshError('MESH0603', `${route} is not answered over TCP`, {
+    throw new MeshError('MESH0603', `${route} is not served over TCP`, {
       hints: [`use the socket of the daemon on ${node.name} itself`],
     })
   if (rule === 'owner' || rule === 'machine') return

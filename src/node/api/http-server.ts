@@ -121,25 +121,26 @@ interface Asked {
 }
 
 /** What clients of other protocols need of the mesh, in the name of who asks. */
-export const requestsOf = (door: ApiBackend, from: Incoming, by: Caller): Requests => ({
-  submit: (id, submission) => door.accept(id, submission, from),
-  cancel: (id) => door.answer({ verb: 'POST', path: `/api/requests/${id}/cancel`, body: '', by }),
+export const requestsOf = (backend: ApiBackend, from: Incoming, by: Caller): Requests => ({
+  submit: (id, submission) => backend.accept(id, submission, from),
+  cancel: (id) =>
+    backend.answer({ verb: 'POST', path: `/api/requests/${id}/cancel`, body: '', by }),
   ask: (path, body) =>
-    door.answer({ verb: body === undefined ? 'GET' : 'POST', path, body: body ?? '', by }),
-  events: (id, signal) => door.events(id, by, signal),
+    backend.answer({ verb: body === undefined ? 'GET' : 'POST', path, body: body ?? '', by }),
+  events: (id, signal) => backend.events(id, by, signal),
   log: (job, signal) =>
-    door.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),
-  announce: (objects) => door.announce(objects, by),
+    backend.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),
+  announce: (objects) => backend.announce(objects, by),
 })
 
 function noCompiler(): never {
   throw new MeshError('MESH0001', 'a route has a JSON schema')
 }
 
-/** A listener for each door: whoever opens that one sees to it that nobody else comes in by it. */
+/** A request handler for each listener. Whoever opens a listener controls who may connect to it. */
 export type Api = AsyncDisposable & Readonly<Record<ListenerName, RequestListener>>
 
-export async function openApi(door: ApiBackend): Promise<Api> {
+export async function openApi(backend: ApiBackend): Promise<Api> {
   const app = fastify({
     bodyLimit: API_BODY_BYTES_MAX,
     exposeHeadRoutes: false,
@@ -164,14 +165,14 @@ export async function openApi(door: ApiBackend): Promise<Api> {
       void parseJson(request, text, done)
     },
   )
-  const uploads = new Uploads({ clock: door.storage.clock, store: door.store })
-  const doors = new WeakMap<IncomingMessage, ListenerName>()
+  const uploads = new Uploads({ clock: backend.storage.clock, store: backend.store })
+  const listeners = new WeakMap<IncomingMessage, ListenerName>()
   const incoming = ({ raw }: FastifyRequest): Arrived => ({
     request: raw,
-    by: doors.get(raw) ?? 'tcp',
+    by: listeners.get(raw) ?? 'tcp',
   })
   const askers = new WeakMap<FastifyRequest, Caller>()
-  app.addHook('onRequest', (request) => door.admit(incoming(request)))
+  app.addHook('onRequest', (request) => backend.admit(incoming(request)))
   app.addHook('preHandler', async (request) => {
     const { method, url: path = '' } = request.raw
     const verb = method ?? 'GET'
@@ -180,60 +181,60 @@ export async function openApi(door: ApiBackend): Promise<Api> {
     // What does not exist is denied to strangers alone.
     const route = { route: `${verb} ${url}`, needs: request.is404 ? 'owner' : config.needs }
     const body = texts.get(request.raw) ?? ''
-    askers.set(request, door.askerOf(incoming(request), { verb, path, body, ...route }))
+    askers.set(request, backend.askerOf(incoming(request), { verb, path, body, ...route }))
   })
   const askerOf = (request: FastifyRequest): Caller => {
     const asker = askers.get(request)
     if (asker === undefined) throw new MeshError('MESH0001', 'nobody was asked who this is')
     return asker
   }
-  app.setErrorHandler((error, _request, reply) => sendProblem(reply, withCode(error), door.log))
+  app.setErrorHandler((error, _request, reply) => sendProblem(reply, withCode(error), backend.log))
   app.setNotFoundHandler((request, reply) =>
     sendProblem(
       reply,
       new MeshError('MESH0601', `this node has no ${request.method} ${request.url}`),
-      door.log,
+      backend.log,
     ),
   )
 
-  app.get('/api/status', needs('look'), (request) => door.status(askerOf(request)))
+  app.get('/api/status', needs('look'), (request) => backend.status(askerOf(request)))
   app.get('/api/openapi.json', needs('look'), async () => {
     return (await import('../../../docs/openapi.json', { with: { type: 'json' } })).default
   })
-  addStorageRoutes(app, door.storage)
-  addLocalBuildRoutes(app, () => door.takers())
+  addStorageRoutes(app, backend.storage)
+  addLocalBuildRoutes(app, () => backend.takers())
   addNixRoutes(
     app,
-    () => door.nix(),
-    (request) => requestsOf(door, incoming(request), askerOf(request)),
+    () => backend.nix(),
+    (request) => requestsOf(backend, incoming(request), askerOf(request)),
   )
-  app.get('/api/mirrors', needs('look'), async () => door.mirrors())
+  app.get('/api/mirrors', needs('look'), async () => backend.mirrors())
   app.post('/api/sessions', needs('owner'), async (request) =>
-    door.invite(askerOf(request), request.body),
+    backend.invite(askerOf(request), request.body),
   )
   app.post('/api/passes', needs('machine'), async (request) =>
-    door.pass(askerOf(request), request.body),
+    backend.pass(askerOf(request), request.body),
   )
   app.post('/api/mirrors/test', needs('tend'), async (request, reply) =>
-    door.testMirrors(
+    backend.testMirrors(
       parseWith(MirrorTestQuery, request.body, 'mirror test'),
       whenClientLeaves(reply.raw),
     ),
   )
   app.get('/ac/:hex', needs('readResults'), async (request, reply) => {
     reply.hijack()
-    await door.cas(request.raw, reply.raw)
+    await backend.cas(request.raw, reply.raw)
   })
   app.post('/api/blobs/missing', needs('writeBlobs'), async (request) => {
     const refs = parseWith(BlobRefs, request.body, 'blob references')
-    return (await door.store.missing(refs)).map((ref) => ref.digest)
+    return (await backend.store.missing(refs)).map((ref) => ref.digest)
   })
   app.post('/api/blobs/announce', needs('writeBlobs'), async (request) =>
-    door.announceBlobs(parseWith(BlobRefs, request.body, 'blob references')),
+    backend.announceBlobs(parseWith(BlobRefs, request.body, 'blob references')),
   )
   app.post('/api/blobs/fetch', needs('readBlobs'), async (request, reply) => {
     const entries = parseWith(Entries, request.body, 'entries')
-    await door.obtainAll(entries, whenClientLeaves(reply.raw))
+    await backend.obtainAll(entries, whenClientLeaves(reply.raw))
     return { fetched: entries.length }
   })
   app.post(
@@ -244,7 +245,7 @@ export async function openApi(door: ApiBackend): Promise<Api> {
         request.headers['content-type']?.toLowerCase().startsWith(BATCH_CONTENT_TYPE) === true
       if (!isBatch || !(request.body instanceof Readable))
         throw new MeshError('MESH0210', `a blob batch has the content type ${BATCH_CONTENT_TYPE}`)
-      return { stored: await storeBatch(door.store, request.body) }
+      return { stored: await storeBatch(backend.store, request.body) }
     },
   )
   app.put<{ Params: { hex: string } }>(
@@ -267,7 +268,7 @@ export async function openApi(door: ApiBackend): Promise<Api> {
       const ref = { digest: hex, size: range.sizeBytes }
       if (range.startBytes === undefined)
         return { stored: 0, received: await uploads.resumeAt(ref) }
-      if (ref.size < RESUMED_BYTES_MIN) await door.store.put(request.body, ref)
+      if (ref.size < RESUMED_BYTES_MIN) await backend.store.put(request.body, ref)
       else await uploads.receive(ref, request.body, range.startBytes)
       return { stored: 1 }
     },
@@ -283,7 +284,7 @@ export async function openApi(door: ApiBackend): Promise<Api> {
       const { hex } = request.params
       if (request.query.fetch === '1' && isDigest(hex)) {
         const { size, tree, within } = request.query
-        await door.obtain(
+        await backend.obtain(
           hex,
           {
             size: size === undefined ? undefined : Number(size),
@@ -294,21 +295,21 @@ export async function openApi(door: ApiBackend): Promise<Api> {
         )
       }
       reply.hijack()
-      await door.cas(request.raw, reply.raw)
+      await backend.cas(request.raw, reply.raw)
     },
   })
   app.put<{ Params: { id: string } }>(
     '/api/requests/:id',
     needs('submit'),
     async (request, reply) => {
-      sendAnswer(reply, await door.submit(request.params.id, request.body, incoming(request)))
+      sendAnswer(reply, await backend.submit(request.params.id, request.body, incoming(request)))
       return reply
     },
   )
   app.get<{ Params: { id: string } }>('/api/jobs/:id/shell', needs('machine'), (request, reply) => {
     const signal = whenClientLeaves(reply.raw)
-    const answer = door.shell(request.params.id, request.query, askerOf(request), signal)
-    void streamTo(reply, 'application/x-ndjson', lines(answer), door.log)
+    const answer = backend.shell(request.params.id, request.query, askerOf(request), signal)
+    void streamTo(reply, 'application/x-ndjson', lines(answer), backend.log)
   })
   app.get<{ Params: { id: string } }>(
     '/api/requests/:id/events',
@@ -316,8 +317,8 @@ export async function openApi(door: ApiBackend): Promise<Api> {
     (request, reply) => {
       const signal = whenClientLeaves(reply.raw)
       const isBrief = request.headers['prefer'] === PREFER_BRIEF
-      const events = door.events(request.params.id, askerOf(request), signal, isBrief)
-      void streamTo(reply, 'application/x-ndjson', lines(events), door.log)
+      const events = backend.events(request.params.id, askerOf(request), signal, isBrief)
+      void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
     },
   )
   app.get<{ Querystring: { watch?: string | string[]; after?: string } }>(
@@ -326,13 +327,13 @@ export async function openApi(door: ApiBackend): Promise<Api> {
     (request, reply) => {
       const { watch = [], after = '' } = request.query
       const last = request.headers['last-event-id']
-      const events = door.live(
+      const events = backend.live(
         [watch].flat(),
         askerOf(request),
         typeof last === 'string' ? last : after,
         whenClientLeaves(reply.raw),
       )
-      void streamTo(reply, 'text/event-stream', events, door.log)
+      void streamTo(reply, 'text/event-stream', events, backend.log)
     },
   )
   app.get<{
@@ -340,21 +341,21 @@ export async function openApi(door: ApiBackend): Promise<Api> {
   }>('/api/jobs/:id/log', needs('owner'), (request, reply) => {
     const question = parseLogQuery(request.query)
     const signal = whenClientLeaves(reply.raw)
-    const bytes = door.readLog(request.params.id, {
+    const bytes = backend.readLog(request.params.id, {
       ...question,
       by: askerOf(request),
       signal,
     })
-    void streamTo(reply, 'application/octet-stream', bytes, door.log)
+    void streamTo(reply, 'application/octet-stream', bytes, backend.log)
   })
   app.get<{ Params: { id: string } }>(`${LOG_PAGES}:id`, needs('owner'), (request, reply) => {
     const signal = whenClientLeaves(reply.raw)
     const by = askerOf(request)
     const { attempt } = parseLogQuery(request.query)
-    const log = door.readLog(request.params.id, {
+    const log = backend.readLog(request.params.id, {
       ...{ attempt, offsetBytes: 0, follow: true, by, signal },
     })
-    void streamTo(reply, 'text/plain; charset=utf-8', logText(log), door.log)
+    void streamTo(reply, 'text/plain; charset=utf-8', logText(log), backend.log)
   })
   app.route({
     method: ['GET', 'POST'],
@@ -366,7 +367,7 @@ export async function openApi(door: ApiBackend): Promise<Api> {
       const body = texts.get(request.raw) ?? ''
       sendAnswer(
         reply,
-        await door.answer({
+        await backend.answer({
           verb: request.method === 'POST' ? 'POST' : 'GET',
           path: request.url,
           body,
@@ -384,7 +385,7 @@ export async function openApi(door: ApiBackend): Promise<Api> {
   const listener =
     (name: ListenerName): RequestListener =>
     (request, response) => {
-      doors.set(request, name)
+      listeners.set(request, name)
       app.routing(request, response)
     }
   return {

@@ -123,7 +123,7 @@ async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
   const { objects, withheld = [] } = parseWith(ObjectPlaces, answered(answer), 'place of a log')
   if (withheld.includes(derivation))
     throw new MeshError('MESH0603', `the log of ${derivation} belongs to another user`, {
-      hints: ['reading it takes the role operator, or trust.open-logs = true at the root'],
+      hints: ['reading it requires the role operator, or trust.open-logs = true at the root'],
     })
   const log = objects.find(({ path }) => path === derivation && isDerivation(path))
   if (log === undefined) throw new MeshError('MESH0601', `the mesh has no log of ${derivation}`)

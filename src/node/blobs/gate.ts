@@ -69,7 +69,7 @@ export class Gate {
     if (isOfThisMachine(socket)) return undefined
     return {
       status: 421,
-      text: 'plain HTTP is answered to this machine alone; nodes of the mesh use https on the same port. To let everybody read: mesh-node --http-open, or open = true in [http]',
+      text: 'plain HTTP is served only to this machine; nodes of the mesh use https on the same port. To let everybody read: mesh-node --http-open, or open = true in [http]',
       headers: {},
     }
   }
@@ -85,7 +85,7 @@ export class Gate {
     operation: OperationName,
   ): Promise<Refusal | undefined> {
     const token = /^Bearer +([\w-]+)$/i.exec(authorization ?? '')?.[1]
-    if (token === undefined) return unauthorized('Bearer', 'nodes of the mesh show a token here')
+    if (token === undefined) return unauthorized('Bearer', 'nodes of the mesh must send a token')
     try {
       if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#first())
       const { roles, holder } = this.#judge(token, socket)

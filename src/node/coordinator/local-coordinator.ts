@@ -483,7 +483,7 @@ class LocalCoordinator implements Coordinator {
   async certify({ holder, certificate }: Certified): Promise<Uint8Array<ArrayBuffer>> {
     const { registrar } = this.#deps.members.trust
     if (registrar === undefined)
-      throw new MeshError('MESH0120', 'certificates are renewed by the root, which is not reached')
+      throw new MeshError('MESH0120', 'certificates are renewed by the root, which is unreachable')
     return registrar.renew(certificate, holder)
   }
 

@@ -122,7 +122,7 @@ export class MachineBook {
     const machine = this.#machines.get(name)
     if (machine !== undefined) return machine
     throw new MeshError('MESH0601', `there is no machine ${name}`, {
-      hints: ['see what there is: mesh machine ls', `add it: mesh machine add ${name} --power …`],
+      hints: ['list them: mesh machine ls', `add it: mesh machine add ${name} --power …`],
     })
   }
 

@@ -168,7 +168,10 @@ export class PowerController implements AsyncDisposable {
         // A killed program may have done its work: whoever runs next has to look.
         if (this.#lifetime.signal.aborted) return
         const note = withoutPassword(messageOf(error), secrets.password)
-        log.warn({ command: id, machine: machine.name, action, reason: note }, 'it does not obey')
+        log.warn(
+          { command: id, machine: machine.name, action, reason: note },
+          'power command failed',
+        )
         this.#end({ id, isDone: false, isBroken: !isMisuse(error), isOn: null, note })
       },
     )
@@ -205,7 +208,7 @@ export class PowerController implements AsyncDisposable {
     const deps = { ...this.#deps, signal: AbortSignal.any([signal, fatal]) }
     if (action !== 'provision') return await obey(driver, { ...task, action }, deps)
     if (start === undefined || token === undefined)
-      throw new MeshError('MESH0604', 'the root does not say what the machine is to start from')
+      throw new MeshError('MESH0604', 'the root names no boot image for the machine')
     const provisioner = await this.#provisioner?.get()
     if (provisioner === undefined) throw new MeshError('MESH0108', 'the node is starting')
     const { name, macs } = task.machine

@@ -53,7 +53,7 @@ export function changedScale(
       'MESH0604',
       `${scale.hours.length} hours have a rule of their own already`,
       {
-        hints: ['begin anew: mesh autoscale --hours none'],
+        hints: ['clear them: mesh autoscale --hours none'],
       },
     )
   const changed = { ...known, hours: name, ...rule }

@@ -79,7 +79,7 @@ async function readSeed(path: string): Promise<Uint8Array | undefined> {
         where: path,
         hints: [
           'restore it from a backup',
-          'or remove it: the node then gets a new key, and is a stranger to those that admitted the old one',
+          'or remove it: the node then gets a new key, and is unknown to the nodes that admitted the old one',
         ],
       },
     )

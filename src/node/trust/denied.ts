@@ -21,7 +21,7 @@ export function denied(
   const whose = owner === undefined ? '' : ` (this is of ${owner})`
   return new MeshError(
     'MESH0603',
-    `${user} may not ${text}${whose}: that takes the role ${needed.join(' or ')}, and ${user} has ${roles.join(', ')}`,
+    `${user} may not ${text}${whose}: that requires the role ${needed.join(' or ')}, and ${user} has ${roles.join(', ')}`,
     {
       hints: [
         'see what you may do: mesh whoami',

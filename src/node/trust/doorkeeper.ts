@@ -148,7 +148,7 @@ export class Doorkeeper implements Greeter {
           hints: ['join its mesh: mesh token create there, mesh-node join TOKEN here'],
         })
       case 'joined':
-        throw new MeshError('MESH0210', `${from.peerId} answers a question that was not asked`)
+        throw new MeshError('MESH0210', `${from.peerId} sent an unexpected response`)
       case 'welcome':
         this.#keep(from.peerId, await this.#judge(answer, from))
     }

@@ -74,9 +74,9 @@ export class LogTickets {
     const said = openObject(KIND, Buffer.from(ticket, 'base64url'))
     const nowWallMs = this.#deps.clock.wallMs()
     if (said.attempt !== attempt || nowWallMs > said.notAfterWallMs + SKEW_MS)
-      throw new MeshError('MESH0603', 'the ticket is for another log, or out of date')
+      throw new MeshError('MESH0603', 'the ticket is for another log, or has expired')
     if (!may(this.#rolesOf(said, from, nowWallMs), 'lead'))
-      throw new MeshError('MESH0603', `${said.issuer} answers for no jobs`)
+      throw new MeshError('MESH0603', `${said.issuer} coordinates no jobs`)
     return said.reader ?? ''
   }
 

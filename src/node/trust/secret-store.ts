@@ -133,7 +133,7 @@ export class SecretStore {
     const secret = this.#secrets.get(name)
     if (secret !== undefined) return secret
     throw new MeshError('MESH0601', `this mesh has no secret ${JSON.stringify(name)}`, {
-      hints: ['see what there is: mesh secret ls', `make it: mesh secret set ${name} --tag TAG`],
+      hints: ['list them: mesh secret ls', `make it: mesh secret set ${name} --tag TAG`],
     })
   }
 

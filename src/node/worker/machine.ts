@@ -229,7 +229,7 @@ export class Machine implements Disposable {
       await this.#userland.look()
     } catch (error) {
       // A package is being replaced at this moment.
-      this.#deps.log.warn({ err: error }, 'the programs of the machine could not be looked at')
+      this.#deps.log.warn({ err: error }, 'the programs of the machine could not be probed')
       return false
     }
     if (this.#tellChanges()) {
@@ -263,7 +263,7 @@ export class Machine implements Disposable {
       this.#onChange()
     } catch (error) {
       // The node goes on offering what the last successful look found.
-      if (!signal.aborted) log.warn({ err: error }, 'the machine could not be looked at')
+      if (!signal.aborted) log.warn({ err: error }, 'the machine could not be probed')
     }
     this.#arm()
   }

@@ -48,7 +48,7 @@ export class Slots {
     const { keeper, takers } = this.#deps
     const { note } = keeper
     if (takers.taken === 0) return note
-    const reason = `${note.reason}; builds beside the mesh have ${takers.taken}`
+    const reason = `${note.reason}; local builds have ${takers.taken}`
     return { ...note, cpus: this.#left, reason: reason.slice(0, 512).toWellFormed() }
   }
 

@@ -259,7 +259,7 @@ export class Explainer {
         const where = `${attempt.state} on ${runnerOf(attempt).name}`
         const node = this.#ledger.nodes.get(attempt.node.peerId)
         if (node?.connected === false)
-          return `${name} was ${where}, which is not reached now: another node takes it unless that one is back soon`
+          return `${name} was ${where}, which is offline now: another node takes it unless that one is back soon`
         const pause = node === undefined ? undefined : pauseReasonOf(node, attempt)
         if (attempt.waitsFor !== undefined)
           return `${name} was built on ${attempt.node.name}, and waits there for ${attempt.waitsFor}`

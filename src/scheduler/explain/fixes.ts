@@ -46,7 +46,7 @@ export function fixesOf(context: FixContext): Fix[] {
     case 'quarantined':
       return undrainFixes(names('quarantined'))
     case 'held':
-      return [{ text: 'let it go on', how: `mesh release ${releaseTarget(step)}` }]
+      return [{ text: 'release it', how: `mesh release ${releaseTarget(step)}` }]
     case 'unreachable':
       return [
         {
@@ -67,7 +67,7 @@ export function fixesOf(context: FixContext): Fix[] {
     case 'faster':
     case 'reserved':
       return context.hasOthersAhead
-        ? [{ text: 'let it go before others', how: `mesh boost ${step.id}` }]
+        ? [{ text: 'raise its priority', how: `mesh boost ${step.id}` }]
         : []
     case 'votes':
     case 'version':

@@ -34,7 +34,7 @@ const OBSTACLES_LOOKED_FOR_MAX = 64
 
 const UNBOUND: WaitReason = {
   class: 'retry',
-  text: 'no node that takes jobs has the userland that its request began with; nothing is made with that yet, so any other will do in a few seconds',
+  text: 'no available node has the userland that its request began with; nothing was built with it yet, so another will be used in a few seconds',
 }
 
 interface Parts {

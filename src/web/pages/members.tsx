@@ -21,7 +21,7 @@ export function Members() {
       <Card title="Machines and people">
         {members.length === 0 ? (
           <Empty>
-            Nobody has joined yet: <code>mesh token create</code>
+            No members yet: <code>mesh token create</code>
           </Empty>
         ) : (
           <Table

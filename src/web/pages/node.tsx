@@ -126,7 +126,7 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
       ) : (
         <>
           <input
-            placeholder="Reason, for all to see"
+            placeholder="Reason (visible to all)"
             aria-label="Reason to drain it"
             value={reason}
             onInput={(event) => setReason(event.currentTarget.value)}

@@ -330,7 +330,7 @@ export function Users({ users }: Pick<Top, 'users'>) {
   return (
     <Card title="Users">
       {users.length === 0 ? (
-        <Empty>Nobody has built anything yet.</Empty>
+        <Empty>No builds yet.</Empty>
       ) : (
         <ul class="users">
           {users

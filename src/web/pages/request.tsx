@@ -348,7 +348,7 @@ function Reasons({ jobs }: { readonly jobs: readonly JobView[] }) {
     .slice(0, REASONS_SHOWN)
   if (reasons.length === 0) return null
   return (
-    <Card title="What it waits for">
+    <Card title="Waiting for">
       <ul class="reasons">
         {reasons.map(([text, [first, ...others]]) => (
           <li key={text}>

@@ -30,11 +30,11 @@ const row = (text: string, roles: readonly Role[]): Operation => ({ text, roles 
 const TABLE = {
   // What nodes do.
   lead: row('give leases, and have blobs moved and kept', ['root', 'relay']),
-  relay: row('speak for the nodes below it, and hand in what they built', ['root', 'relay']),
-  build: row('take leases, and hand in what it built', ['relay', 'worker']),
-  find: row('ask who has a blob, and tell what it has', ROLES),
+  relay: row('represent the nodes below it, and report their results', ['root', 'relay']),
+  build: row('take leases, and report its results', ['relay', 'worker']),
+  find: row('locate blobs, and announce its own', ROLES),
   readBlobs: row('read a blob whose digest it knows', ROLES),
-  writeBlobs: row('give blobs to a store node', [
+  writeBlobs: row('upload blobs to a store node', [
     'root',
     'relay',
     'worker',

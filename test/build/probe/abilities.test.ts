@@ -124,7 +124,7 @@ test('engines: one whose daemon does not answer is no engine', async () => {
   assert.deepEqual(await probeEngines(root.path), [
     { name: 'docker', version: '', ok: false, why: 'Cannot connect to the daemon' },
     { name: 'podman', version: '4.3.1', ok: true, why: join(root.path, 'podman') },
-    { name: 'nerdctl', version: '', ok: false, why: 'it told no version' },
+    { name: 'nerdctl', version: '', ok: false, why: 'it printed no version' },
   ])
 })
 

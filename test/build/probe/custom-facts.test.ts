@@ -27,7 +27,7 @@ test('custom-facts: lines', () => {
   assert.deepEqual(problems, [
     'facts /f: line 7: "Name": a name has 1-64 of a-z 0-9 _ . + -',
     'facts /f: line 8: "feature a b" is neither NAME=VALUE nor "feature NAME"',
-    'facts /f: line 9: secure is found out by the node itself',
+    'facts /f: line 9: secure is detected by the node itself',
   ])
 })
 

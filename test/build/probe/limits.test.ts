@@ -80,7 +80,7 @@ test('limits: a machine without /proc/meminfo has no swap, and says why', async 
   assert.deepEqual(swapBytesOf(root.path), {
     value: 0,
     source: 'probed',
-    how: '/proc/meminfo does not tell',
+    how: 'not in /proc/meminfo',
   })
   await using other = await makeRoot({ 'proc/meminfo': 'MemTotal: 9 kB\nSwapTotal:   2048 kB\n' })
   assert.equal(swapBytesOf(other.path).value, 2_097_152)

@@ -108,7 +108,7 @@ test('offered: systems may be left out, and none can be added', () => {
   )
   assert.deepEqual(found.notices, [
     'worker.systems has s390x-linux, whose programs do not run here: qemu-user-static is not installed',
-    'worker.systems has vax-linux, whose programs do not run here: no probe knows them',
+    'worker.systems has vax-linux, whose programs do not run here: no probe exists for them',
   ])
 })
 

@@ -88,7 +88,7 @@ test('nix: an upload that is not what it says is refused', { timeout: 60_000 }, 
   assert.match(await put(`${object}.narinfo`, info(`nar/${hash}.nar`)), /no archive of Nix/)
   assert.match(
     await put(`${'a'.repeat(32)}.narinfo`, info(`nar/${hash}.nar`)),
-    /does not tell of the object/,
+    /does not describe the object/,
   )
   assert.equal((await fetch(`${node.file.http}/nix/${object}.narinfo`)).status, 404)
 })

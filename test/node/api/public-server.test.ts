@@ -212,7 +212,7 @@ test('public-server: plain HTTP from elsewhere is told what to do, unless the do
   const closed = await node(t)
   const refused = await ask(closed.port, `/cas/${ref.digest}`, from)
   assert.equal(refused.status, 421)
-  assert.match(refused.text, /plain HTTP is answered to this machine alone.*--http-open/)
+  assert.match(refused.text, /plain HTTP is served only to this machine;.*--http-open/)
   for (const path of ['/healthz', '/readyz', '/metrics'])
     assert.equal((await ask(closed.port, path, from)).status, 200, path)
   const open = await node(t, { isOpen: true })
@@ -226,7 +226,7 @@ test('public-server: plain HTTP from elsewhere is told what to do, unless the do
 test('public-server: a token that does not count is refused with the reason', async (t) => {
   const { port } = await node(t)
   const cases: [string, How, RegExp][] = [
-    ['none', { token: () => '' }, /show a token/],
+    ['none', { token: () => '' }, /must send a token/],
     ['nonsense', { token: () => 'abc' }, /token/],
     ['ended', { token: () => mint({ ms: -6 * 60_000 }) }, /the token expired at 20\d\d-/],
     ['of another coordinator', { token: () => mint({ by: CLIENT }) }, /the token is from 12D3KooW/],

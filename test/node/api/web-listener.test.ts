@@ -298,7 +298,7 @@ test('web-door: the bearer file lets in this user, and is made anew at each star
     return port.access.askerOf(request, SUBJECT, 'order').principal?.user
   }
   assert.equal(userOf(`Bearer ${bearer}`), 'root/local')
-  assert.throws(() => userOf(''), { code: 'MESH0603', message: 'over TCP this takes a login' })
+  assert.throws(() => userOf(''), { code: 'MESH0603', message: 'over TCP this requires a login' })
   const message = 'the token in the header authorization is not known here'
   for (const text of ['Bearer', `Bearer ${bearer}x`, `Basic ${bearer}`, `Bearer ${'A'.repeat(43)}`])
     assert.throws(() => userOf(text), { code: 'MESH0603', message })

@@ -21,7 +21,7 @@ async function triedParent(t: TestContext, node: NodeHere): Promise<Status['pare
 test('cut-off: a list of what is known here says that the root is not reached', async (t) => {
   const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE] })
   const env = { MESH_DATA: node.directory }
-  const note = 'note: the root is not reached: this is about alone and the nodes below it alone\n'
+  const note = 'note: the root is unreachable: this covers only alone and the nodes below it\n'
   assert((await mesh(env, 'requests')).startsWith(note))
   assert.equal(await mesh(env, 'requests', '--json'), `${note}[]\n`)
   const root = await startNode(t, 'root')

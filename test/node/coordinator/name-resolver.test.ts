@@ -30,7 +30,7 @@ test('name-resolver: a request is found by the name that lists show', () => {
 test('name-resolver: a node that is cut off from its root does not say that a request does not exist', () => {
   const world = new World()
   const names = new NameResolver(world.scheduler.state, { isCutOff: true })
-  const unknown = { code: 'MESH0120', message: /the root, which may know it, is not reached/ }
+  const unknown = { code: 'MESH0120', message: /the root, which may know it, is unreachable/ }
   assert.throws(() => names.request('r-nppa7kyn23tc'), unknown)
   assert.throws(() => names.step('lib'), unknown)
 })

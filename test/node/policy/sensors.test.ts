@@ -99,7 +99,7 @@ test('presence: a desktop is idle since logind says so, and in use while it says
   const silent = await presenceAt(machine, answering(undefined))
   assert.ok(silent.presence.kind === 'somebody')
   assert.equal(silent.presence.idleMs, undefined)
-  assert.deepEqual(silent.missing, ['nothing tells whether ann is idle (wayland on seat0)'])
+  assert.deepEqual(silent.missing, ['cannot detect whether ann is idle (wayland on seat0)'])
 })
 
 test('presence: a container with terminals of its own only does not know', async () => {

@@ -72,7 +72,7 @@ test('slots: a build beside the mesh takes its processors from both the offer an
   assert.deepEqual(machine.takers.pids, [77])
   assert.deepEqual(
     [machine.slots.note.cpus, machine.slots.note.reason],
-    [2, 'no interactive user; builds beside the mesh have 6'],
+    [2, 'no interactive user; local builds have 6'],
   )
 })
 

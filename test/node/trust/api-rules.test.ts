@@ -198,7 +198,7 @@ test('api-rules: events of a request are read like its logs', async () => {
   assert.throws(() => bench.api.checkEvents(requestId('r'), as('bob', 'client')), {
     code: 'MESH0603',
     message:
-      'bob may not read logs and outputs of others (this is of ann/local): that takes the role operator, and bob has client',
+      'bob may not read logs and outputs of others (this is of ann/local): that requires the role operator, and bob has client',
   })
 })
 

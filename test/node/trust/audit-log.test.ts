@@ -133,7 +133,7 @@ test('audit-log: orders are on record with who gave them, secrets without their 
   await bench.answer('POST', '/api/nodes/drain', 'no order', ann)
   const deeds = await bench.call(z.array(Deed), 'GET', '/api/deeds')
   const why = (what: string) =>
-    `bob/local may not ${what}: that takes the role operator, and bob/local has client`
+    `bob/local may not ${what}: that requires the role operator, and bob/local has client`
   assert.deepEqual(
     deeds.map(({ by, did, to, note, denied }) => [by, did, to, note, denied]),
     [

@@ -219,7 +219,7 @@ test('log-tickets: who answers for a job lets others read one log, for a quarter
   worker.tickets.check(ticket, 'a-23456789', ROOT.peerId)
   assert.throws(
     () => worker.tickets.check(ticket, 'a-98765432', ROOT.peerId),
-    denied('the ticket is for another log, or out of date'),
+    denied('the ticket is for another log, or has expired'),
   )
   assert.throws(() => worker.tickets.check(`A${ticket}`, 'a-23456789', ROOT.peerId), {
     code: 'MESH0210',
@@ -229,7 +229,7 @@ test('log-tickets: who answers for a job lets others read one log, for a quarter
   worker.clock.step(1)
   assert.throws(
     () => worker.tickets.check(ticket, 'a-23456789', ROOT.peerId),
-    denied('the ticket is for another log, or out of date'),
+    denied('the ticket is for another log, or has expired'),
   )
 })
 
@@ -237,12 +237,12 @@ test('log-tickets: a worker that has signed one itself opens no log of others', 
   const [worker, other] = [memberOf(), new Node(RELAY, 'w2')]
   assert.throws(
     () => other.tickets.check(worker.tickets.mint('a-23456789'), 'a-23456789', ROOT.peerId),
-    denied(`${MEMBER.peerId} answers for no jobs`),
+    denied(`${MEMBER.peerId} coordinates no jobs`),
   )
   const guest = new Node(ROOT, 'guest').tickets.mint('a-23456789')
   assert.throws(
     () => other.tickets.check(guest, 'a-23456789', ROOT.peerId),
-    denied(`${ROOT.peerId} answers for no jobs`),
+    denied(`${ROOT.peerId} coordinates no jobs`),
   )
 })
 
@@ -250,7 +250,7 @@ test('log-tickets: a node that belongs to no mesh goes by the neighbour that pas
   const loner = new Node(MEMBER, 'w1', undefined, { hasJoined: false })
   const ticket = rootOf().tickets.mint('a-23456789')
   const check = () => loner.tickets.check(ticket, 'a-23456789', RELAY.peerId)
-  assert.throws(check, denied(`${ROOT.peerId} answers for no jobs`))
+  assert.throws(check, denied(`${ROOT.peerId} coordinates no jobs`))
   loner.connected.set(RELAY.peerId, TRUSTED)
   check()
 })

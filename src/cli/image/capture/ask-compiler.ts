@@ -113,7 +113,7 @@ export async function askCompiler(
     const text = await ask('-E', '-v', '-x', language, '/dev/null')
     // A compiler of C alone is none of C++.
     if (text !== undefined) trees.push(...includeDirectories(text))
-    else if (language === 'c') onWarning(`${compiler} does not tell where its headers are`)
+    else if (language === 'c') onWarning(`${compiler} does not report its include directories`)
   }
   const libraries = /^libraries:\s*=?(.*)$/m.exec(directories)?.[1] ?? ''
   return {

@@ -100,7 +100,7 @@ export class WebAccess {
     if (shown !== undefined) return shown
     const message = headers.authorization
       ? 'the token in the header authorization is not known here'
-      : 'over TCP this takes a login'
+      : 'over TCP this requires a login'
     throw new MeshError('MESH0603', message, {
       hints: [
         'in a browser: mesh dashboard',

@@ -80,7 +80,7 @@ export const dashboardPage = (versions: Versions): string =>
   documentOf(
     'mesh',
     versions,
-    `<div id="app"><noscript><p>This page needs JavaScript. The same is told by <code>mesh status</code>, <code>mesh requests</code> and <code>mesh nodes</code>.</p></noscript></div>
+    `<div id="app"><noscript><p>This page needs JavaScript. The same information is shown by <code>mesh status</code>, <code>mesh requests</code> and <code>mesh nodes</code>.</p></noscript></div>
 <script type="module" src="/app.js?${versions.script}"></script>`,
   )
 

@@ -41,7 +41,7 @@ export async function forgetNodes(
     })
   await driver.applyDurably({ type: 'forget', peerIds: away.map(({ peerId }) => peerId) })
   if (away.some(({ peerId }) => nodes.has(peerId)))
-    throw new MeshError('MESH0604', `what ${name} ran is not given up yet`, {
+    throw new MeshError('MESH0604', `the leases of ${name} have not expired yet`, {
       hints: ['try again in half a minute'],
     })
   const names = away.map(({ record }) => record.name)

@@ -68,7 +68,7 @@ export class MachineController {
   /** Throws MESH0120. */
   get book(): MachineBook {
     if (this.#deps.machines !== undefined) return this.#deps.machines
-    throw new MeshError('MESH0120', 'machines are switched by the root, which is not reached')
+    throw new MeshError('MESH0120', 'machines are switched by the root, which is unreachable')
   }
 
   /** To be called by one at a time. Throws MESH0601, MESH0604. */

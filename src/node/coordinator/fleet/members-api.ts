@@ -225,9 +225,13 @@ export class MembersApi {
       for (const host of new Set([https.host, ...hosts]))
         if (!needsInterface(host)) places.set(host, [places.get(host)?.[0] ?? 0, https.port])
     if (places.size === 0)
-      throw new MeshError('MESH0604', 'the root listens nowhere: nobody could use a join token', {
-        hints: ['start it with --listen :7421 --http :7420'],
-      })
+      throw new MeshError(
+        'MESH0604',
+        'the root has no listen address: a join token could not be used',
+        {
+          hints: ['start it with --listen :7421 --http :7420'],
+        },
+      )
     const all = [...places].map(([host, ports]): RootAddress => [host, ...ports])
     return forOthers(all, ([host]) => host, hosts)
       .toSorted((a, b) => rankOf(a) - rankOf(b))

@@ -229,7 +229,7 @@ export class PowerApi {
       return `it comes after ${next.action}, which is ${next.state}`
     const isEmptied = drain !== null && !isForced && isOn !== false
     if (state === 'waiting' && ENDING.has(action) && isEmptied)
-      return 'its node finishes what it runs'
+      return 'its node finishes its running jobs'
     return state === 'running' && action === 'off' && !isForced && ASKS_SYSTEM.test(power)
       ? `its system has ${SHUTDOWN_MS / 1000} s to shut down`
       : ''

@@ -70,7 +70,7 @@ export class NameResolver {
 
   #unknown(text: string, more: { readonly hints: readonly string[] }): MeshError {
     return this.#isCutOff
-      ? new MeshError('MESH0120', `${text} here; the root, which may know it, is not reached`)
+      ? new MeshError('MESH0120', `${text} here; the root, which may know it, is unreachable`)
       : new MeshError('MESH0601', text, more)
   }
 

@@ -67,7 +67,7 @@ export class SecretsApi {
 
   get #store(): SecretStore {
     if (this.#deps.secrets !== undefined) return this.#deps.secrets
-    throw new MeshError('MESH0120', 'secrets are kept by the root, which is not reached')
+    throw new MeshError('MESH0120', 'secrets are kept by the root, which is unreachable')
   }
 }
 

@@ -51,8 +51,8 @@ export class Provisioner implements AsyncDisposable {
     signal: AbortSignal,
   ): Promise<void> {
     if (this.#server === undefined)
-      throw new MeshError('MESH0604', 'this node answers no machines that start from the network', {
-        hints: ['say at which of its addresses: mesh-node --boot ADDRESS'],
+      throw new MeshError('MESH0604', 'this node does not serve network boot', {
+        hints: ['enable it on one of its addresses: mesh-node --boot ADDRESS'],
       })
     if (machine.macs.length === 0)
       throw new MeshError('MESH0604', `no network card of ${machine.name} is known`, {

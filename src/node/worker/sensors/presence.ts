@@ -57,7 +57,7 @@ export async function readPresence(
     ask === undefined ? new Map<string, number>() : await idleSince(desktops, ask, nowWallMs)
   for (const { id, user, where } of desktops) {
     const idleMs = idle.get(id)
-    if (idleMs === undefined) missing.push(`nothing tells whether ${user} is idle (${where})`)
+    if (idleMs === undefined) missing.push(`cannot detect whether ${user} is idle (${where})`)
     sights.push({ who: () => user, where, idleMs })
   }
   const [last] = sights.toSorted((a, b) => (a.idleMs ?? -1) - (b.idleMs ?? -1))

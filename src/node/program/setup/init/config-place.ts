@@ -119,7 +119,7 @@ const unwritable = (path: string, cause: unknown): MeshError =>
   })
 
 export const takenError = (path: string): MeshError =>
-  new MeshError('MESH0604', 'there is a configuration already, which is not replaced unasked', {
+  new MeshError('MESH0604', 'a configuration already exists', {
     where: path,
     hints: ['replace it: --force', 'write another one: --config FILE'],
   })

@@ -42,9 +42,9 @@ const askPlace: MakeQuestion = (draft) => {
   return {
     title: 'Which mesh is it for?',
     choices: [
-      'alone    this machine is a mesh by itself, and listens to nobody else',
+      'alone    a single-machine mesh that accepts no other nodes',
       'new      the first machine of a mesh that others will join',
-      'join     a mesh that is there, with a token of its root: mesh token create',
+      'join     an existing mesh, with a token of its root: mesh token create',
       'ADDRESS  the same, by the node there, such as root.lan:7421',
     ],
     proposed: 'alone',

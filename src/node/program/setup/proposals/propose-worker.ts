@@ -178,7 +178,7 @@ function proposeNeeds(
     {
       setting: 'needs.memory',
       value: roundSize(memory),
-      reason: `until more is learnt: ${kind.why}`,
+      reason: `until real usage is measured: ${kind.why}`,
     },
   ]
 }
