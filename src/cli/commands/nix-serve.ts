@@ -39,7 +39,7 @@ export async function nixServe(context: Context, args: Arguments): Promise<numbe
   context.stdin.destroy()
   await sending
   if (!isAtEnd)
-    throw new MeshError('MESH0101', 'the mesh daemon closed the connection', {
+    throw new MeshError('MESH0101', 'the mesh daemon has hung up', {
       hints: ['unless it has said why, see mesh status, and run the same command again'],
     })
   return EXIT.ok

@@ -164,10 +164,7 @@ test('nix: a client is told why its build waits, and that the daemon has gone', 
   const building = buildBy(nix, node.file.socket, 'slow.nix')
   await desk.untilJob('slow', 'building')
   await node.kill()
-  assert.match(
-    (await building).stderr,
-    /^mesh-serve: the mesh daemon closed the connection: .*mesh status/m,
-  )
+  assert.match((await building).stderr, /^mesh-serve: the mesh daemon has hung up: .*mesh status/m)
 })
 
 /** Processes with such a command line that use this daemon. */
