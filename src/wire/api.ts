@@ -38,6 +38,11 @@ export const Submission = z.object({
   traceparent: Traceparent.optional(),
   /** The results of derivations with `run.cache = false` and no credentials replace the cached ones. */
   replacesCached: z.boolean().optional(),
+  /**
+   * The derivations join the open request with this id, which is created if there is none. The answer is the view of the
+   * request that took them. An older coordinator ignores the field and makes an ordinary request.
+   */
+  partOf: RequestId.optional(),
 })
 export type Submission = z.infer<typeof Submission>
 
@@ -237,11 +242,26 @@ export const RequestView = z.object({
   why: z.object({ class: WaitClass, text: z.string(), brief: z.string().optional() }).optional(),
   /** Held by hand: none of its jobs is started until it is released. */
   held: HeldView.optional(),
+  /** Only for a request that is submitted in parts: whether it still takes more. */
+  isOpen: z.boolean().optional(),
 })
 export type RequestView = z.infer<typeof RequestView>
 
 /** The value of the header `Prefer` (RFC 7240) that asks for the events of a request without those of its jobs. */
 export const PREFER_BRIEF = 'return=minimal'
+
+/** How one job of an open request ended. A cancelled job has neither outputs nor a failure. */
+export const JobResult = z.object({
+  name: z.string(),
+  job: z.string(),
+  cached: z.boolean(),
+  /** The node that built it, and how long the builder ran; null and 0 for a cache hit. */
+  node: z.string().nullable(),
+  buildMs: count,
+  outputs: z.record(z.string(), EntryJson).optional(),
+  failure: Failure.optional(),
+})
+export type JobResult = z.infer<typeof JobResult>
 
 /** One stream of facts about a request, for the progress display, `--progress=json` and the dashboard. */
 export const Event = z.discriminatedUnion('type', [
@@ -257,6 +277,8 @@ export const Event = z.discriminatedUnion('type', [
     /** After `lost` nothing is heard of the request until the root is `back`, however long that takes. */
     root: z.enum(['lost', 'back']).optional(),
   }),
+  /** Jobs of an open request that have ended. Only streams without events of jobs have it. */
+  z.object({ type: z.literal('results'), at: iso, results: z.array(JobResult) }),
   /** The last one of a stream. */
   z.object({ type: z.literal('end'), at: iso, request: RequestView }),
 ])

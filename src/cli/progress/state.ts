@@ -54,6 +54,8 @@ export class ProgressState {
         return [...this.#applyRequest(event.request), ...this.#failures([...this.#untold.keys()])]
       case 'job':
         return this.#applyJob(event.job)
+      case 'results':
+        return []
       case 'notice':
         if (event.root === undefined) return this.#notice(event.text)
         // The root may be lost more than once.
