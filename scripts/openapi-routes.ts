@@ -130,7 +130,7 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'PUT /api/requests/{id}': post('Submit a graph', 'Submission', 'RequestView', {
       needs: 'submit',
       description:
-        'The client chooses the full id: `r-` and 6 to 32 lower-case letters or digits. Submitting the same id again returns the same request.',
+        'The client chooses the full id: `r-` and 6 to 32 lower-case letters or digits. Submitting the same id again returns the same request. With `partOf` the graph is a part of an open request, and the response is that request.',
     }),
     'POST /api/dry-run': post('Show what a graph would build', 'Submission', 'DryRun'),
     'GET /api/requests': get('List requests, newest first', 'RequestView[]', {
@@ -140,7 +140,8 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
       }),
     }),
     'GET /api/requests/{id}': get('Get a request', 'RequestView', {
-      description: 'Outputs and failure messages are empty for a caller who may not read them.',
+      description:
+        'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures.',
       query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
     }),
     'GET /api/requests/{id}/graph': get('Get the submitted graph', 'Graph'),
@@ -154,10 +155,21 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     }),
     'GET /api/requests/{id}/events': get('Follow a request until it ends', 'Event lines', {
       headers: z.object({
-        Prefer: z.literal(PREFER_BRIEF).optional().describe('Omit the events of jobs.'),
+        Prefer: z
+          .literal(PREFER_BRIEF)
+          .optional()
+          .describe(
+            'Omit the events of jobs. A request in parts has `results` events instead, and no outputs in `end`.',
+          ),
       }),
     }),
     ...actions('request', 'RequestView'),
+    'GET /api/requests/{id}/report': get('Get the last report of a build', 'BuildReport'),
+    'POST /api/requests/{id}/report': post(
+      'Keep an open request open, or close it',
+      'ReportOrder',
+      'RequestView',
+    ),
     'POST /api/requests/{id}/leave': post(
       'Report that the client will not download the outputs',
       undefined,

@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { Totals } from '../src/node/api/status.ts'
 import { Invitation } from '../src/node/api/web/access.ts'
 import * as api from '../src/wire/api.ts'
+import { BuildReport, ReportOrder } from '../src/wire/build-report.ts'
 import { Audits, JobDiff } from '../src/wire/comparisons.ts'
 import { Deed } from '../src/wire/deeds.ts'
 import { GraphJson } from '../src/wire/derivation.ts'
@@ -32,6 +33,8 @@ const SCHEMAS = {
   AttemptView: api.AttemptView,
   JobView: api.JobView,
   RequestView: api.RequestView,
+  BuildReport,
+  ReportOrder,
   Event: api.Event,
   NodeView: api.NodeView,
   Status: api.Status,

@@ -73,6 +73,7 @@ import { Parent } from './tree/parent.ts'
 import { Report } from './tree/report.ts'
 import { RoomAbove } from './plan/room-above.ts'
 import { Freshness } from './work/freshness.ts'
+import { OpenRequests } from './work/open-requests.ts'
 
 export interface SchedulerOptions {
   /** Peer id of the owner's own node. */
@@ -146,6 +147,7 @@ export function makeParts(options: SchedulerOptions) {
   const divergences = new Divergences(ledger)
   const pins = new Pins(ledger, { stores, divergences, steps })
   const requests = new Requests(ledger, stores)
+  const openRequests = new OpenRequests(ledger, requests)
   const poison = new Poison(ledger, requests)
   const learning = new Learning(ledger, criticalPaths)
   const attempts = new Attempts(ledger, { learning, poison, quarantine, occupancy, requests })
@@ -198,6 +200,7 @@ export function makeParts(options: SchedulerOptions) {
     steps,
     criticalPaths,
     requests,
+    openRequests,
     reach,
   })
 
@@ -231,6 +234,7 @@ export function makeParts(options: SchedulerOptions) {
     drains,
     copies,
     requests,
+    openRequests,
   })
   const reservations = new Reservations(ledger, { queues, scores, profiles, forecast })
   const holding = new Holding(ledger, { profiles, forecast })
@@ -346,6 +350,7 @@ export function makeParts(options: SchedulerOptions) {
     divergences,
     pins,
     requests,
+    openRequests,
     poison,
     learning,
     attempts,

@@ -174,8 +174,8 @@ export class Scheduler {
       if (request.state !== 'active') continue
       request.rootBytesBefore = moment.ownBlobBytes
       for (const step of request.steps.values()) parts.steps.open(step)
-      if (request.unsettledCount + request.failedCount + request.cancelledCount === 0)
-        parts.copies.resume(request)
+      const isMade = request.unsettledCount + request.failedCount + request.cancelledCount === 0
+      if (isMade && request.inParts?.isOpen !== true) parts.copies.resume(request)
       else ledger.marks.requests.add(request)
     }
     parts.settling.settle()
@@ -237,6 +237,9 @@ export class Scheduler {
         return
       case 'cancel':
         submissions.cancel(event.request)
+        return
+      case 'report':
+        this.#parts.openRequests.report(event.request, event)
         return
       case 'detachable':
         submissions.detachable(event.request)

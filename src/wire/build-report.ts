@@ -50,3 +50,5 @@ export type ReportOrder = z.infer<typeof ReportOrder>
 
 /** An open request closes when it has no unfinished job and its client has sent nothing for this long. */
 export const OPEN_IDLE_MS = 60_000
+/** After this long without a part or a report it closes although it has unfinished jobs. */
+export const OPEN_SILENT_MS = 5 * 60_000

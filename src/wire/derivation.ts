@@ -201,7 +201,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
 }
 
 /** Derivation in messages. */
-const DerivationWire = derivationSchema(DigestBytes, EntryWire)
+export const DerivationWire = derivationSchema(DigestBytes, EntryWire)
 /** Derivation in JSON. */
 const DerivationJson = derivationSchema(DigestHex, EntryJson)
 export type Derivation = z.infer<typeof DerivationWire>

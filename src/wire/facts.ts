@@ -6,6 +6,7 @@
  */
 import * as z from 'zod'
 import { Failure, Priority, WaitLimitMs } from './api.ts'
+import { BuildReport } from './build-report.ts'
 import { decodeObject, encodeObject } from './codec/cbor.ts'
 import { BlobRefWire, DigestBytes, sha256, type Digest } from './digest.ts'
 import { NamedImage } from './images.ts'
@@ -75,6 +76,8 @@ export const RequestWire = z.object({
   traceparent: Traceparent.optional(),
   /** As in a `Submission`. Its user does not sign it: older nodes drop the field, and would then refuse the signature. */
   replacesCached: z.boolean().optional(),
+  /** As in a `Submission`, and unsigned for the same reason. */
+  partOf: RequestId.optional(),
   /** The owner's own request to build a finished job again elsewhere; whose result this is compared with. */
   audits: z.object({ job: JobId, vote: VoteWire }).optional(),
   submittedAtWall: wallMs,
@@ -166,7 +169,20 @@ export const LEARNT_ITEMS_MAX = 256
 export const Fact = z.discriminatedUnion('type', [
   /** The node was started: the time of that in ms, or the last epoch plus one if that is more. */
   z.object({ type: z.literal('epoch'), epoch: count }),
-  z.object({ type: z.literal('accepted'), request: RequestWire }),
+  /** With `part`, the id of its first part, the request is open: it takes further parts until it is closed. */
+  z.object({ type: z.literal('accepted'), request: RequestWire, part: RequestId.optional() }),
+  /** A further part of an open request. `graph` has the derivations that are new, and is absent if none is. */
+  z.object({
+    type: z.literal('added'),
+    request: RequestId,
+    part: RequestId,
+    graph: z
+      .object({
+        derivations: GraphWire.shape.derivations,
+        wanted: z.array(DerivationName).max(DERIVATIONS_MAX),
+      })
+      .optional(),
+  }),
   /** No further byte is needed from the submitter. */
   z.object({ type: z.literal('detachable'), request: RequestId }),
   /** The client takes no copy after all. */
@@ -294,6 +310,8 @@ export const Fact = z.discriminatedUnion('type', [
     rootBytes: count,
     /** Copies of what was asked for at its end; left out where it is not known. */
     replicas: count.optional(),
+    /** Of a request that was open: the last report of its client. */
+    report: BuildReport.optional(),
     atWall: wallMs,
   }),
   z.object({ type: z.literal('evicted'), request: RequestId }),

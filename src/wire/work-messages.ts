@@ -647,7 +647,7 @@ export const ApiAnswer = z.object({
     .max(512)
     .regex(/^[ -~]*$/)
     .optional(),
-  /** With the end of a request: where its outputs are, which its follower fetches next. Left out where they are many. */
+  /** With results, or the end of a request: where the outputs are, which its follower fetches next. Left out where they are many. */
   places: BlobLocations.optional(),
 })
 export type ApiAnswer = z.infer<typeof ApiAnswer>

@@ -222,6 +222,13 @@ async function callRequests(client: CheckingClient): Promise<void> {
   }
   await client.call('POST /api/requests/{id}/lost', { id: failed, query: { derivation: 'a' } })
   await client.call('POST /api/requests/{id}/leave', { id: built })
+
+  const open = 'r-55555555'
+  await submit('r-66666666', { ...submissionOf('true', ['absent']), partOf: open })
+  const counts = { localHit: 1, remoteHit: 0, remote: 0, local: 0, failed: 0 }
+  const report = { counts, misses: [], local: [], slowest: [], failed: [] }
+  await client.call('POST /api/requests/{id}/report', { id: open, body: { report, isLast: true } })
+  await client.call('GET /api/requests/{id}/report', { id: open })
 }
 
 async function callBlobs(client: CheckingClient, from: object): Promise<void> {

@@ -129,6 +129,8 @@ export interface RequestOptions {
   readonly user?: string
   readonly submittedAtWall?: number
   readonly waitLimitMs?: number
+  /** The name of the open request that it is a part of. */
+  readonly partOf?: string
 }
 
 export function requestWire(
@@ -151,6 +153,7 @@ export function requestWire(
     noWait: options.noWait ?? false,
     takesCopy: options.takesCopy ?? false,
     ...(options.waitLimitMs === undefined ? {} : { waitLimitMs: options.waitLimitMs }),
+    ...(options.partOf === undefined ? {} : { partOf: requestId(options.partOf) }),
     submittedAtWall: options.submittedAtWall ?? 1_000_000,
   }
 }

@@ -151,7 +151,7 @@ export class World {
   }
 
   request(name: string): Request {
-    const request = this.scheduler.state.requests.get(requestId(name))
+    const request = this.scheduler.state.requestOrPart(requestId(name))
     assert(request !== undefined, `request ${name} is known`)
     return request
   }

@@ -4,8 +4,10 @@ import type { Fact } from '../../src/wire/facts.ts'
 import type { Userland } from '../../src/wire/environment.ts'
 import { isPrivate } from '../../src/scheduler/state/credentials.ts'
 import {
+  isAhead,
   isLive,
   runnerOf,
+  type InParts,
   type Job,
   type Request,
   type Step,
@@ -26,6 +28,8 @@ export class DurableIndex {
 
   add(fact: Fact): void {
     if (fact.type === 'accepted') this.accepted.add(fact.request.id)
+    if ((fact.type === 'accepted' || fact.type === 'added') && fact.part !== undefined)
+      this.accepted.add(fact.part)
     if (fact.type === 'granted') this.granted.add(fact.attempt)
     if (fact.type === 'ended') this.ended.add(fact.attempt)
     if (fact.type === 'adopted') this.ended.delete(fact.attempt)
@@ -113,8 +117,15 @@ export class StoringWatch {
   /** After every event. */
   look(scheduler: Scheduler): void {
     const nowMs = this.#sim.clock.nowMs()
-    for (const { wire, state, unsettledCount, failedCount } of scheduler.state.requests.values()) {
-      if (unsettledCount > 0 || failedCount > 0) this.#sinceMs.delete(wire.id)
+    for (const {
+      wire,
+      state,
+      unsettledCount,
+      failedCount,
+      inParts,
+    } of scheduler.state.requests.values()) {
+      if (unsettledCount > 0 || failedCount > 0 || inParts?.isOpen === true)
+        this.#sinceMs.delete(wire.id)
       else if (!this.#sinceMs.has(wire.id)) this.#sinceMs.set(wire.id, nowMs)
       else if (state === 'active')
         this.#sim.check(
@@ -127,6 +138,7 @@ export class StoringWatch {
   onClosed(scheduler: Scheduler, fact: Extract<Fact, { type: 'closed' }>): void {
     const request = scheduler.state.requests.get(fact.request)
     if (fact.state !== 'done' || request === undefined) return
+    if (request.inParts !== undefined && fact.replicas === undefined) return
     const digests = wantedBlobs(request)
     const copies = digests.map(
       (digest) =>
@@ -261,12 +273,27 @@ export function checkHistory(sim: Simulation, facts: readonly Fact[]): void {
   }
 }
 
-/** A request never has results of two userlands of one system. */
+/** The counts that a request in parts keeps are those of its steps. */
+export function checkTally(sim: Simulation, request: Request, { sums, unfinished }: InParts): void {
+  const steps = [...request.steps.values()]
+  const countOf = (is: (step: Step) => boolean): number => steps.filter(is).length
+  const kept = [sums.built, sums.cached, sums.failed, sums.cancelled, unfinished.size].join()
+  const counted = [
+    countOf(({ phase, cached }) => phase === 'done' && !cached),
+    countOf(({ phase, cached }) => phase === 'done' && cached),
+    countOf(({ phase }) => phase === 'failed'),
+    countOf(({ phase }) => phase === 'cancelled' || phase === 'skipped'),
+    countOf(isAhead),
+  ].join()
+  sim.check(kept === counted, `${request.wire.id} keeps the counts ${kept}, and has ${counted}`)
+}
+
+/** A request never has results of two userlands of one system, except in independent steps. */
 export function checkUserlands(sim: Simulation, request: Request): void {
   const seen = new Map<string, Userland>()
   for (const step of request.steps.values()) {
     const made =
-      step.phase === 'done' && step.action !== undefined
+      step.phase === 'done' && step.action !== undefined && !step.isIndependent
         ? sim.userlands.get(step.action)
         : undefined
     if (made === undefined || made.userland === null) continue
@@ -326,6 +353,7 @@ function durableState(scheduler: Scheduler): Record<string, string> {
       notices,
       unsettledCount,
       failedCount,
+      request.inParts && [request.inParts.isOpen, request.inParts.partIds, request.inParts.sums],
     ])
     for (const step of request.steps.values())
       lines[step.id] = stable([

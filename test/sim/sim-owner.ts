@@ -389,6 +389,8 @@ function factSubject(fact: Fact): string {
       return String(fact.epoch)
     case 'accepted':
       return fact.request.id
+    case 'added':
+      return `${fact.request} ${fact.part}`
     case 'granted':
       return `${fact.attempt} of ${fact.job} on ${fact.node.name}`
     case 'raised':

@@ -52,6 +52,11 @@ test('simulation: nobody waits longer for a node than their request allows', () 
   new Simulation({ seed: 85, nodeCount: 6, isHasty: true }).run()
 })
 
+test('simulation: all invariants hold where requests are submitted in parts', () => {
+  runSeeds(5_000, 12, { nodeCount: 6, isInParts: true })
+  runSeeds(5_100, 3, { nodeCount: 4, isInParts: true, isCompared: true, isEncoded: true })
+})
+
 test('simulation: seeds that once broke an invariant do so no more', () => {
   for (const seed of REGRESSIONS) new Simulation({ seed, nodeCount: 6 }).run()
   // A stored result was refused for lack of programs that no node for the job has.

@@ -17,6 +17,7 @@ import {
   checkHistory,
   checkReplay,
   checkSecrets,
+  checkTally,
   checkUserlands,
   wantedBlobs,
   isQuiet,
@@ -29,9 +30,11 @@ import {
   makeEqualMachines,
   makeMachines,
   makePlans,
+  partsOf,
   otherEnvironment,
   type Plan,
 } from './workload.ts'
+import type { RequestWire } from '../../src/wire/facts.ts'
 
 /** Requests come, and things go wrong, until then. */
 const ROUGH_MS = 60_000
@@ -54,6 +57,8 @@ export interface SimOptions {
   readonly isCompared?: boolean
   /** Many requests wait for a node for some seconds, or not at all. */
   readonly isHasty?: boolean
+  /** Half of the requests are submitted in parts. */
+  readonly isInParts?: boolean
 }
 
 export interface SimReport {
@@ -73,6 +78,8 @@ export class BrokenInvariant extends Error {}
 
 interface Client {
   readonly plan: Plan
+  /** What it has not had accepted yet, in order: the request, or its parts. */
+  readonly unsent: RequestWire[]
   isAccepted: boolean
   hasCancelled: boolean
 }
@@ -128,7 +135,12 @@ export class Simulation {
       isCompared: this.isCompared,
       isHasty: options.isHasty === true,
     })
-    this.#clients = plans.map((plan) => ({ plan, isAccepted: false, hasCancelled: false }))
+    this.#clients = plans.map((plan, at) => ({
+      plan,
+      unsent: options.isInParts === true && at % 2 === 0 ? partsOf(plan.wire) : [plan.wire],
+      isAccepted: false,
+      hasCancelled: false,
+    }))
     for (const { wire } of plans)
       for (const { name } of wire.graph.derivations)
         this.places.addEverywhere(sha(`source of ${name}`))
@@ -231,15 +243,16 @@ export class Simulation {
 
   // ---- clients
 
-  #submit(client: Client): void {
+  #submit(client: Client, wire = client.unsent[0]): void {
     const { dice, clock } = this
-    const { wire, cancelAtMs } = client.plan
+    const { cancelAtMs } = client.plan
+    if (wire === undefined) return
     clock.setTimer(dice.between(1, 60), () => {
       const { owner } = this
       owner?.submit(wire, () => {
         clock.setTimer(dice.between(1, 60), () => {
           // An answer that is under way when the owner dies is lost with its connection.
-          if (owner.isAlive) client.isAccepted = true
+          if (owner.isAlive && client.unsent[0] === wire) this.#accepted(client)
         })
       })
     })
@@ -248,8 +261,26 @@ export class Simulation {
       clock.setTimer(cancelAtMs - clock.nowMs(), () => this.#cancel(client))
     }
     clock.setTimer(dice.between(1_000, 5_000), () => {
-      if (!client.isAccepted || dice.chance(0.1)) this.#submit(client)
+      if (client.unsent[0] === wire || dice.chance(0.1)) this.#submit(client, wire)
     })
+  }
+
+  #accepted(client: Client): void {
+    const isPart = client.unsent.shift()?.partOf !== undefined
+    client.isAccepted = client.unsent.length === 0
+    if (!client.isAccepted)
+      this.clock.setTimer(this.dice.between(1, 2_000), () => this.#submit(client))
+    else if (isPart) this.#reportUntilClosed(client)
+  }
+
+  /** The last report is sent when all jobs have ended. */
+  #reportUntilClosed(client: Client): void {
+    const { id } = client.plan.wire
+    const request = this.owner?.scheduler.state.requests.get(id)
+    // The close may still be lost in a crash, and the request then closes by itself.
+    if (request?.inParts?.isOpen === false) return
+    this.owner?.apply({ type: 'report', request: id, isLast: request?.unsettledCount === 0 })
+    this.clock.setTimer(3_000, () => this.#reportUntilClosed(client))
   }
 
   /** Again and again, until it is seen to have an effect. */
@@ -434,6 +465,7 @@ export class Simulation {
     const steps = [...request.steps.values()]
     const phases = steps.map((step) => `${step.derivation.name} ${step.phase}`).join(', ')
     checkUserlands(this, request)
+    if (request.inParts !== undefined) checkTally(this, request, request.inParts)
     checkSecrets(this, request)
     switch (request.state) {
       case 'active':
@@ -443,6 +475,10 @@ export class Simulation {
         this.check(client.hasCancelled, `${id} is cancelled, and nobody cancelled it`)
         return
       case 'done':
+        this.check(
+          steps.length === client.plan.wire.graph.derivations.length,
+          `${id} lacks a part: ${phases}`,
+        )
         this.check(
           steps.every((step) => step.phase === 'done' && step.outputs !== undefined),
           `${id} is done: ${phases}`,
@@ -528,7 +564,8 @@ export class Simulation {
   /** A request that is done and not on two stores, though there are two and its outputs are still somewhere. */
   #unrepaired(): string | undefined {
     return this.#done.find((request) => {
-      const { takesCopy } = request
+      const { takesCopy, replicasAtEnd, inParts } = request
+      if (inParts !== undefined && replicasAtEnd === undefined) return false
       const possible = Math.min(2, this.storeIds.length + Number(takesCopy))
       const replicas = this.owner?.scheduler.replicasOf(request) ?? 0
       return replicas < possible && !this.#isLost(request)

@@ -1,11 +1,12 @@
 /** Random machines, graphs and requests. What differs between two requests is what differs in practice: a changed source, other needs, other limits. */
-import type { Derivation, RunLimits } from '../../src/wire/derivation.ts'
+import { dependenciesOf, type Derivation, type RunLimits } from '../../src/wire/derivation.ts'
 import type { Environment } from '../../src/wire/environment.ts'
 import type { RequestWire } from '../../src/wire/facts.ts'
 import {
   derivation,
   environment,
   GIB,
+  requestId,
   requestWire,
   type EnvironmentOptions,
 } from '../scheduler/samples.ts'
@@ -195,4 +196,20 @@ function makeSecrets(dice: Dice): Pick<RunLimits, 'credentials' | 'cache'> {
     credentials: dice.pick([['token'], ['token'], ['token', 'key']]),
     ...(dice.chance(0.4) ? { cache: true } : {}),
   }
+}
+
+/** The request as parts of an open one: each has one derivation with all that it needs, so that parts overlap. */
+export function partsOf(wire: RequestWire): RequestWire[] {
+  const { derivations } = wire.graph
+  return derivations.map(({ name }) => {
+    const needed = new Set([name])
+    for (const one of derivations.toReversed())
+      if (needed.has(one.name)) for (const other of dependenciesOf(one)) needed.add(other)
+    const graph = {
+      ...wire.graph,
+      derivations: derivations.filter((one) => needed.has(one.name)),
+      wanted: [name],
+    }
+    return { ...wire, id: requestId(`${wire.id} ${name}`), partOf: wire.id, graph }
+  })
 }

@@ -26,6 +26,7 @@ export function requestFrom(
     ...(submission.waitLimitMs === undefined ? {} : { waitLimitMs: submission.waitLimitMs }),
     ...(submission.traceparent === undefined ? {} : { traceparent: submission.traceparent }),
     ...(submission.replacesCached === true ? { replacesCached: true } : {}),
+    ...(submission.partOf === undefined ? {} : { partOf: submission.partOf }),
     submittedAtWall: by.wallMs,
   }
 }

@@ -37,6 +37,7 @@ import type { Blobs } from '../blobs/blobs.ts'
 import { Children } from './children/children.ts'
 import { EphemeralMembers } from './fleet/ephemeral-members.ts'
 import { eventsOf, linesOf } from './driver/event-feed.ts'
+import { resultsOf } from './driver/result-feed.ts'
 import { openJournal, type Journal } from './journal/journal.ts'
 import { ImageApi } from './fleet/image-api.ts'
 import { ImageController } from './blobs/image-controller.ts'
@@ -218,8 +219,8 @@ class LocalCoordinator implements Coordinator {
       askers: this.#askers,
       self,
       policy: () => this.#rules.policy,
-      onAccepted: (request) => {
-        this.#locator.addSources(request)
+      onAccepted: (request, submitted) => {
+        this.#locator.addSources(submitted)
         // A client that waits for the outputs is still there when most requests have ended: the next beat sees to the others.
         if (!request.takesCopy) this.#sourceCopies.make(request)
       },
@@ -363,12 +364,12 @@ class LocalCoordinator implements Coordinator {
     return this.driver.scheduler.state.requests.size
   }
   ownsRequest(id: string): boolean {
-    return this.driver.scheduler.state.requests.has(id)
+    return this.driver.scheduler.state.requestOrPart(id) !== undefined
   }
   /** Whether an id, or the beginning of one, is of a request or job that this node answers for. */
   knows(id: string): boolean {
     const { requests, steps } = this.driver.scheduler.state
-    if (requests.has(id) || steps.has(id)) return true
+    if (this.ownsRequest(id) || steps.has(id)) return true
     if (requests.size === 0 || !/^[rj]-[a-z0-9]{3,}$/.test(id)) return false
     const ids = id.startsWith('r-') ? requests.keys() : steps.keys()
     for (const known of ids) if (known.startsWith(id)) return true
@@ -407,7 +408,7 @@ class LocalCoordinator implements Coordinator {
     return this.driver.scheduler.state.epoch
   }
 
-  submit(request: RequestWire): Promise<undefined> {
+  submit(request: RequestWire): Promise<string | undefined> {
     return this.#submissions.submit(request)
   }
   handOver(request: RequestWire, from: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
@@ -432,29 +433,30 @@ class LocalCoordinator implements Coordinator {
   async *events(
     request: string,
     by: Caller,
-    { signal, isBrief = false }: Watching,
+    { signal, isBrief = false, via, onPlaces }: Watching,
   ): AsyncIterable<string> {
     const { clock, self, members } = this.#deps
     const subject = subjectOfEvents(request)
     const principal = members.principals.judge(by, subject, 'question')
     this.#api.checkEvents(request, principal)
     const both = AbortSignal.any([signal, this.#lifetime.signal])
-    const events = eventsOf(
-      {
-        driver: this.driver,
-        clock,
-        ownerName: self().name,
-        turn: () => (by.proof === undefined ? Promise.resolve() : this.#askers.turn(principal)),
-      },
-      this.#api.findRequest(request),
-      { signal: both, isBrief },
-    )
-    for await (const gathered of events) yield linesOf(gathered)
-  }
-
-  outputPlaces(id: string, asker: string): BlobLocations | undefined {
-    const request = this.driver.scheduler.state.requests.get(id)
-    return request && this.#locator.outputPlaces(request, asker)
+    const deps = {
+      driver: this.driver,
+      clock,
+      ownerName: self().name,
+      turn: () => (by.proof === undefined ? Promise.resolve() : this.#askers.turn(principal)),
+    }
+    const found = this.#api.findRequest(request)
+    const events =
+      isBrief && found.inParts !== undefined
+        ? resultsOf(deps, found, found.inParts, both)
+        : eventsOf(deps, found, { signal: both, isBrief })
+    for await (const gathered of events) {
+      const last = gathered.at(-1)
+      const places = last && via !== undefined ? this.#locator.outputPlaces(last, via) : undefined
+      if (places !== undefined) onPlaces?.(places)
+      yield linesOf(gathered)
+    }
   }
 
   locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
@@ -550,7 +552,7 @@ class LocalCoordinator implements Coordinator {
     )
     this.#deps.blobs.index.reached(self.peerId)
     for (const request of this.driver.scheduler.state.requests.values())
-      this.#locator.addSources(request)
+      this.#locator.addSources(request.wire)
     this.#locator.addOutputs(this.#wantedSteps())
     this.#sourceCopies.makeAll()
   }

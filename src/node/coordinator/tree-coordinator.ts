@@ -257,6 +257,8 @@ class TreeCoordinator implements Coordinator {
     if (this.#local.ownsRequest(request.id)) return true
     // The root alone has them.
     if (usesSecrets(request)) return false
+    // Its client follows the open request here.
+    if (request.partOf !== undefined && this.#local.ownsRequest(request.partOf)) return true
     if (this.#uplink.link() !== undefined || !this.#isHead) return false
     if (this.#uplink.isTop) return true
     const { driver } = this.#local
@@ -269,9 +271,11 @@ class TreeCoordinator implements Coordinator {
   async handOver(asked: RequestWire, from: Passed): Promise<OwnerAnswer> {
     const { signal, hops, via } = from
     if (this.#answersFor(asked)) return this.#local.handOver(asked, from)
-    const { proof } = asked
-    const request =
-      proof === undefined ? asked : { ...asked, proof: this.#deps.principals.passOn(proof, via) }
+    const { proof, partOf } = asked
+    const request = { ...asked }
+    if (proof !== undefined) request.proof = this.#deps.principals.passOn(proof, via)
+    // A request above with the id of one here could not be followed.
+    if (partOf !== undefined && this.#local.ownsRequest(partOf)) request.partOf = asked.id
     return this.#link().call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
   }
 
@@ -280,9 +284,7 @@ class TreeCoordinator implements Coordinator {
     const subject = subjectOfRequest(asked)
     const proof = this.#deps.principals.prove(by, subject, REQUEST_MS)
     const request = { ...asked, proof }
-    if (!this.#answersFor(request)) return this.#outgoing.send(request)
-    await this.#local.submit(request)
-    return undefined
+    return this.#answersFor(request) ? this.#local.submit(request) : this.#outgoing.send(request)
   }
 
   /** Those above hear what was built here while they were away, and the other way round. Never throws. */
@@ -458,8 +460,11 @@ class TreeCoordinator implements Coordinator {
         )) {
           if (status !== 200)
             throw new MeshError('MESH0601', `request ${id} is not known to the root`)
-          if (places !== undefined) this.#deps.blobs.index.told(places)
           for (const notice of absence.ends()) yield linesOf([notice])
+          if (places !== undefined) {
+            this.#deps.blobs.index.told(places)
+            from.onPlaces?.(places)
+          }
           // Passed on as it came: whoever reads it parses it.
           yield body
           if (holdsEnd(body)) return
@@ -477,10 +482,6 @@ class TreeCoordinator implements Coordinator {
   }
 
   // ---- blobs and results
-
-  outputPlaces(request: string, asker: string): BlobLocations | undefined {
-    return this.#local.outputPlaces(request, asker)
-  }
 
   /** The index is at the root; while that is not reached, what hangs below this node knows of itself. */
   async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {

@@ -24,6 +24,7 @@ import {
   runsOf,
   type Attempt,
   type Hold,
+  type InParts,
   type Request,
   type Step,
   type WaitReason,
@@ -37,6 +38,9 @@ import { pauseReasonOf } from './pause.ts'
 import type { Readable } from './readable.ts'
 import { iso, slotsMark } from './slots-mark.ts'
 import type { StandingView } from './standing-view.ts'
+
+/** Failures that the view of a request in parts lists. */
+const FAILURES_IN_PARTS_MAX = 20
 
 function attemptView(attempt: Attempt): AttemptView {
   const [arch = '', platform = ''] = attempt.system.split('-')
@@ -87,11 +91,19 @@ export function jobState(step: Step): JobState {
   }
 }
 
+const isRunning = ({ phase, job }: Step): boolean =>
+  phase === 'open' && job?.attempts.some(isLive) === true
+
 /** A request waits until an attempt of it runs or has built something. */
-export function requestState({ state, steps }: Request): RequestState {
+export function requestState({ state, steps, inParts }: Request): RequestState {
   if (state !== 'active') return state
-  const hasBegun = (step: Step): boolean =>
-    step.phase === 'done' ? !step.cached : ['leased', 'running'].includes(jobState(step))
+  if (inParts !== undefined) {
+    const { sums, unfinished } = inParts
+    const isWaiting =
+      sums.built === 0 && unfinished.size > 0 && !unfinished.values().some(isRunning)
+    return isWaiting ? 'waiting' : 'running'
+  }
+  const hasBegun = (step: Step): boolean => (step.phase === 'done' ? !step.cached : isRunning(step))
   return [...steps.values()].some(hasBegun) ? 'running' : 'waiting'
 }
 
@@ -158,14 +170,51 @@ export function jobView(scheduler: Readable, step: Step, moment: Moment): JobVie
   }
 }
 
-/** `ownerName` is this node; the times are by its clock. */
-export function requestView(
+/** The outputs of the derivations that were asked for, as far as they are known. */
+export function outputsOf({ wire, steps }: Request): RequestView['outputs'] {
+  const outputs: Record<string, Record<string, Entry>> = {}
+  for (const name of wire.graph.wanted) {
+    const step = steps.get(name)
+    if (step?.phase === 'done' && step.outputs !== undefined) outputs[name] = step.outputs
+  }
+  return outputs
+}
+
+type Progress = Pick<
+  RequestView,
+  'counts' | 'outputs' | 'serialMs' | 'ranLocally' | 'failures' | 'replicas' | 'isOpen' | 'why'
+>
+
+/** O(unfinished steps), so without outputs. */
+function progressInParts(
   scheduler: Readable,
   request: Request,
-  ownerName: string,
-  moment: Moment,
-): RequestView {
-  const replicas = scheduler.replicasOf(request)
+  inParts: InParts,
+  nowMs: number,
+): Progress {
+  const { unfinished, failed, sums, isOpen } = inParts
+  const { serialMs, ranLocally, ...ended } = sums
+  let running = 0
+  let queued: Step | undefined
+  for (const step of unfinished)
+    if (isRunning(step)) running += 1
+    else if (step.job?.phase === 'waiting') queued ??= step
+  const why = running > 0 || queued === undefined ? undefined : reasonOf(scheduler, queued, nowMs)
+  return {
+    counts: { total: request.steps.size, ...ended, running, waiting: unfinished.size - running },
+    outputs: {},
+    serialMs,
+    ranLocally,
+    failures: [...failed.values().take(FAILURES_IN_PARTS_MAX)].flatMap(
+      ({ failure }) => failure ?? [],
+    ),
+    replicas: null,
+    isOpen,
+    ...(why === undefined ? {} : { why }),
+  }
+}
+
+function progressOfWhole(scheduler: Readable, request: Request): Progress {
   const counts = {
     total: request.steps.size,
     built: 0,
@@ -180,7 +229,6 @@ export function requestView(
   let serialMs = 0
   let ranLocally = 0
   const failures = []
-  const outputs: Record<string, Record<string, Entry>> = {}
   for (const step of request.steps.values()) {
     switch (jobState(step)) {
       case 'done': {
@@ -208,10 +256,22 @@ export function requestView(
     }
     if (step.failure !== undefined) failures.push(step.failure)
   }
-  for (const name of request.wire.graph.wanted) {
-    const step = request.steps.get(name)
-    if (step?.phase === 'done' && step.outputs !== undefined) outputs[name] = step.outputs
-  }
+  const isBad = request.state === 'failed' || request.state === 'cancelled'
+  const replicas = isBad ? null : (scheduler.replicasOf(request) ?? null)
+  return { counts, outputs: outputsOf(request), serialMs, ranLocally, failures, replicas }
+}
+
+/** `ownerName` is this node; the times are by its clock. The view of a request in parts has no outputs. */
+export function requestView(
+  scheduler: Readable,
+  request: Request,
+  ownerName: string,
+  moment: Moment,
+): RequestView {
+  const { counts, outputs, serialMs, ranLocally, failures, replicas, ...ofParts } =
+    request.inParts === undefined
+      ? progressOfWhole(scheduler, request)
+      : progressInParts(scheduler, request, request.inParts, moment.nowMs)
   const isActive = request.state === 'active'
   const rootBytes = isActive
     ? Math.max(0, moment.ownBlobBytes - request.rootBytesBefore)
@@ -238,10 +298,11 @@ export function requestView(
     ranLocally,
     failures,
     exit: exitOf(request),
-    replicas: ['failed', 'cancelled'].includes(request.state) ? null : (replicas ?? null),
+    replicas,
     notices: [...request.notices],
     priority: request.boost ?? request.wire.priority,
     ...heldView(request.hold),
+    ...ofParts,
   }
 }
 
@@ -249,8 +310,12 @@ export function requestView(
 function exitOf(request: Request): number {
   if (request.state === 'cancelled') return EXIT.cancelled
   if (request.state !== 'failed') return EXIT.ok
+  const { inParts, steps } = request
+  if ((inParts?.report?.counts.failed ?? 0) > 0) return EXIT.buildFailed
+  // Its client went silent.
+  if (inParts?.failed.size === 0) return EXIT.temporary
   const exits: number[] = []
-  for (const step of request.steps.values()) {
+  for (const step of inParts?.failed ?? steps.values()) {
     const code = step.failure?.code
     if (code !== undefined) exits.push(isErrorCode(code) ? ERRORS[code].exit : EXIT.temporary)
   }
@@ -328,10 +393,7 @@ export function totals(scheduler: Readable): {
   const jobs = { waiting: 0, running: 0 }
   for (const open of scheduler.state.openJobs.values())
     for (const job of open) jobs[job.attempts.some(isLive) ? 'running' : 'waiting'] += 1
-  let activeRequests = 0
-  for (const request of scheduler.state.requests.values())
-    if (request.state === 'active') activeRequests += 1
-  return { nodes, cpus, jobs, activeRequests }
+  return { nodes, cpus, jobs, activeRequests: scheduler.state.active.size }
 }
 
 /** The reason of a step that is not done and does not run; undefined for all others. */

@@ -23,8 +23,12 @@ type Declared = ReadonlyMap<string, readonly string[]>
 
 const known = new WeakMap<Request, Declared>()
 
-/** Programs that derivations of the request declare and that they use from the host's userland of the system. */
+/**
+ * Programs that derivations of the request declare and that they use from the host's userland of the system. None for a
+ * request in parts, whose later derivations are not known.
+ */
 export function programsOf(request: Request, system: string): readonly string[] {
+  if (request.inParts !== undefined) return []
   let declared = known.get(request)
   if (declared === undefined) {
     declared = declaredIn(request)
@@ -51,19 +55,19 @@ function declaredIn({ steps }: Request): Declared {
 const isBoxed = (derivation: Derivation): boolean =>
   placesOf(derivation).length > 0 && placesOf(derivation).every(({ image }) => image)
 
-/** Programs that jobs of the request look for on their nodes; at most as many as nodes can be asked for at a time. */
-export function soughtBy({ steps }: Request): readonly string[] {
+/** Programs that jobs of the steps look for on their nodes; at most as many as nodes can be asked for at a time. */
+export function soughtBy(steps: Iterable<Step>): readonly string[] {
   const programs = new Set<string>()
-  for (const { derivation } of steps.values())
+  for (const { derivation } of steps)
     if (derivation.fetch === undefined && !isBoxed(derivation))
       for (const tool of [...derivation.tools, ...toolsOf(derivation)]) programs.add(tool)
   return [...programs].slice(0, ASKED_MAX)
 }
 
-/** The searches in directories of their own that derivations of the request name. */
-export function searchesIn({ steps }: Request): ToolSearch[] {
+/** The searches in directories of their own that derivations of the steps name. */
+export function searchesIn(steps: Iterable<Step>): ToolSearch[] {
   const searches = new Map<string, ToolSearch>()
-  for (const { derivation } of steps.values())
+  for (const { derivation } of steps)
     for (const search of searchesOf(derivation))
       searches.set(`${search.name} ${search.path}`, search)
   return [...searches.values()]

@@ -4,7 +4,7 @@
  */
 import { sameLists } from '../../base/same-lists.ts'
 import type { Derivation } from '../../wire/derivation.ts'
-import type { Step } from '../state/model.ts'
+import { bindingsOfStep, type Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { isEqualUserland } from './userlands.ts'
 
@@ -33,9 +33,9 @@ export class RecentRequirements {
   /** The requirement of a job that only this step waits for. */
   of(step: Step): Requirement {
     if (!isUsual(step)) return this.#make(step)
-    const { derivation, request } = step
+    const { derivation } = step
     for (const recent of this.#all)
-      if (asksTheSame(derivation, recent) && hasBindings(recent.requirement, request.bindings))
+      if (asksTheSame(derivation, recent) && hasBindings(recent.requirement, bindingsOfStep(step)))
         return recent.requirement
     const requirement = this.#make(step)
     const { builder, system, hosts, sealed, tools, needs } = derivation

@@ -8,7 +8,7 @@ import { mergeUserlands } from './userlands.ts'
 import { RecentRequirements } from './recent-requirements.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
-import type { Step } from '../state/model.ts'
+import { bindingsOfStep, type Step } from '../state/model.ts'
 import { declaredOf, toolsOf } from './tools.ts'
 
 const recent = new RecentRequirements((step) => requirementOfAll([step]))
@@ -35,7 +35,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     diskBytes = Math.max(diskBytes, needs.diskBytes)
     for (const feature of needs.features) features.add(feature)
     if (step.derivation.builder === BUILTIN_FETCH) continue
-    for (const [system, userland] of step.request.bindings)
+    for (const [system, userland] of bindingsOfStep(step))
       bindings.set(system, mergeUserlands(bindings.get(system), userland))
   }
   if (first === undefined) throw new Error('a job that is matched has a waiter')

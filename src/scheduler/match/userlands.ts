@@ -9,7 +9,7 @@ import {
 } from '../../wire/environment.ts'
 import { BUILTIN_FETCH } from '../../wire/derivation.ts'
 import { sha256, type Digest } from '../../wire/digest.ts'
-import type { Step } from '../state/model.ts'
+import { bindingsOfStep, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 
@@ -24,8 +24,8 @@ export function mergeUserlands(a: Userland | undefined, b: Userland): Userland {
 /** Whether two steps of one key may wait for one run: the userlands that their requests are bound to may be mixed. */
 export function mayShareRun(a: Step, b: Step): boolean {
   if (a.derivation.builder === BUILTIN_FETCH) return true
-  for (const [system, userland] of a.request.bindings)
-    if (!fitsBinding(userland, b.request.bindings.get(system))) return false
+  for (const [system, userland] of bindingsOfStep(a))
+    if (!fitsBinding(userland, bindingsOfStep(b).get(system))) return false
   return true
 }
 
@@ -106,7 +106,7 @@ export function fitsBinding(userland: Userland | null, bound: Userland | undefin
 
 /** Whether something made with `userland` for `system` may be mixed into the step's request. */
 export function fitsStep(userland: Userland | null, system: string, step: Step): boolean {
-  return fitsBinding(userland, step.request.bindings.get(system))
+  return fitsBinding(userland, bindingsOfStep(step).get(system))
 }
 
 /** The userland that a job's fingerprint and its requests' binding are made from; null for fetches, and in an image, which the job names itself. */

@@ -103,7 +103,8 @@ export class Copies {
     const names = [...step.stores.values()]
     if (request.takesCopy) names.push('the client')
     const kept = `kept by ${names.length === 0 ? 'no store node' : names.join(', ')}`
-    if (this.#parts.stores.copiesOf(step) >= COPIES_WANTED) return kept
+    const isCopied = request.inParts === undefined || request.replicasAtEnd !== undefined
+    if (!isCopied || this.#parts.stores.copiesOf(step) >= COPIES_WANTED) return kept
     const care = this.#storing.get(request) ?? this.#repairs.get(request)
     const problem = care === undefined || care.problem === '' ? '' : `; ${care.problem}`
     return this.#storing.has(request)
@@ -175,7 +176,7 @@ export class Copies {
 
   /** Has the request looked after if it is done and has too few copies. What was tried before counts. */
   repair(request: Request, before?: Care): void {
-    // An old journal does not say where the outputs are.
+    // An old journal does not say where the outputs are, and those of an open request are not copied.
     if (request.state !== 'done' || request.replicasAtEnd === undefined) return
     if (this.#repairs.has(request) || this.#lacking(request).length === 0) return
     const { failed, problem } = before ?? { failed: new Map<string, Failed>(), problem: '' }

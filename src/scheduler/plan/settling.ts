@@ -3,8 +3,8 @@
  * that follow from that.
  *
  * **Invariant:** afterwards each node is in the state that its report and the orders for it give, each waiting job
- * stands in its queue or has a reason not to, and each request whose steps have all ended is closed or waits for
- * copies.
+ * stands in its queue or has a reason not to, and each request whose steps have all ended is closed, waits for
+ * copies or is open.
  */
 import type { Ledger } from '../state/ledger.ts'
 import type { Attempts } from '../work/attempts.ts'
@@ -16,6 +16,7 @@ import type { Copies } from './copies.ts'
 import type { Requests } from '../work/requests.ts'
 import { isLive, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
+import type { OpenRequests } from '../work/open-requests.ts'
 
 interface Parts {
   readonly attempts: Attempts
@@ -25,6 +26,7 @@ interface Parts {
   readonly drains: Drains
   readonly copies: Copies
   readonly requests: Requests
+  readonly openRequests: OpenRequests
 }
 
 export class Settling {
@@ -88,7 +90,9 @@ export class Settling {
 
   /** Closes the request if all its steps have ended, or if a failure ends it. */
   #end(request: Request): void {
-    const { copies, requests } = this.#parts
+    const { copies, requests, openRequests } = this.#parts
+    if (request.inParts !== undefined) openRequests.look(request)
+    if (request.inParts?.isOpen === true) return
     if (request.state !== 'active') {
       copies.repair(request)
       return

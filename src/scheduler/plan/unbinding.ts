@@ -12,7 +12,7 @@ import type { Queues } from '../queue/queue.ts'
 import type { Builders } from '../queue/builders.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { JobClass } from '../queue/classes.ts'
-import { isLive, type Job, type Request, type Step } from '../state/model.ts'
+import { bindingsOfStep, isLive, type Job, type Request, type Step } from '../state/model.ts'
 import { stepsToTryAgain } from '../state/try-again.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
 import { requirementOf, withoutBindings } from '../match/requirements.ts'
@@ -114,7 +114,7 @@ export class Unbinding {
   /** Whether the next sweep unbinds all waiters of the job, so that nodes with another userland can run it. */
   isEnding(job: Job, waiters: Iterable<Step> = job.waiters): boolean {
     const { queues, builders } = this.#parts
-    const steps = [...waiters].filter(({ request }) => request.bindings.size > 0)
+    const steps = [...waiters].filter((step) => bindingsOfStep(step).size > 0)
     if (steps.length === 0 || !steps.every((step) => this.#isLoose(step))) return false
     const home = queues.of(job) ?? {
       requirement: queues.requirementOf(job),
@@ -182,9 +182,10 @@ export class Unbinding {
  * do not count.
  */
 function holdsUserland(
-  { derivation, outputs, rebuild, phase, job }: Step,
+  { derivation, outputs, rebuild, phase, job, isIndependent }: Step,
   system: string,
 ): boolean {
+  if (isIndependent) return false
   const isGetting =
     phase === 'open' && job !== undefined && (job.votes.length > 0 || job.attempts.some(isLive))
   const hasSome = isGetting || (outputs !== undefined && !rebuild)

@@ -41,6 +41,11 @@ export class CriticalPaths {
     this.#measure(request)
   }
 
+  /** The same for the steps that a part adds. */
+  added(request: Request, steps: readonly Step[]): void {
+    this.#measure(request, steps)
+  }
+
   /** A run of the step took `durationMs` at speed 1, where `expectedMs` had been expected. */
   ended(step: Step, durationMs: number, expectedMs: number): void {
     const ratio = durationMs / Math.max(1, expectedMs)
@@ -72,13 +77,13 @@ export class CriticalPaths {
   }
 
   /** Returns the steps that changed much. */
-  #measure(request: Request): Step[] {
+  #measure(request: Request, steps: readonly Step[] = stepsOf(request)): Step[] {
     const { estimates } = this.#ledger.state
     const changed: Step[] = []
     let cpuMs = 0
     let count = 0
     this.#lastMs.set(request, this.#ledger.moment.nowMs)
-    for (const step of topological([...request.steps.values()]).toReversed()) {
+    for (const step of topological(steps).toReversed()) {
       let afterMs = 0
       for (const dependent of step.dependents) afterMs = Math.max(afterMs, dependent.criticalMs)
       const own = isAhead(step) ? estimates.of(step.derivation) : undefined
@@ -94,6 +99,10 @@ export class CriticalPaths {
     return changed
   }
 }
+
+const stepsOf = ({ inParts, steps }: Request): Step[] => [
+  ...(inParts?.unfinished ?? steps.values()),
+]
 
 function differs(a: number, b: number): boolean {
   return a > b * CHANGE_FACTOR || b > a * CHANGE_FACTOR

@@ -22,8 +22,15 @@ const TOOLS_MAX = 64
 
 /** The needs of a request from the userland of one system. */
 interface Needs {
-  readonly tools: readonly string[]
-  readonly requirements: readonly Requirement[]
+  readonly tools: Set<string>
+  /** By the values that they are made from. */
+  readonly requirements: Map<string, Requirement>
+}
+
+/** The needs of the first `stepCount` steps of a request, by system. An open request gets more steps. */
+interface Gathered {
+  stepCount: number
+  readonly bySystem: Map<string, Needs>
 }
 
 interface Offer {
@@ -43,11 +50,11 @@ interface Choice {
 
 export class UserlandChoice {
   readonly #profiles: Profiles
-  readonly #needs = new WeakMap<Request, ReadonlyMap<string, Needs>>()
-  /** The choices for a request, by system, at one version of the nodes. */
+  readonly #needs = new WeakMap<Request, Gathered>()
+  /** The choices for a request, by system, at one version of the nodes and one number of steps. */
   readonly #found = new WeakMap<
     Request,
-    { readonly version: number; readonly choices: Map<string, Choice> }
+    { readonly version: number; readonly size: number; readonly choices: Map<string, Choice> }
   >()
 
   constructor(profiles: Profiles) {
@@ -71,7 +78,8 @@ export class UserlandChoice {
     const system = requirement.hosts.length === 1 ? requirement.hosts[0] : undefined
     if (system === undefined || requirement.isFetch) return requirement
     if (requirement.bindings.has(system) || requirement.places.length > 0) return requirement
-    for (const { request } of waiters) {
+    for (const { request, isIndependent } of waiters) {
+      if (isIndependent) continue
       const {
         able: [best],
         isNarrow,
@@ -87,8 +95,9 @@ export class UserlandChoice {
     this.#profiles.catchUp()
     const { version } = this.#profiles
     let found = this.#found.get(request)
-    if (found?.version !== version) {
-      found = { version, choices: new Map() }
+    const { size } = request.steps
+    if (found?.version !== version || found.size !== size) {
+      found = { version, size, choices: new Map() }
       this.#found.set(request, found)
     }
     const choice = found.choices.get(system) ?? this.#judge(request, system)
@@ -99,12 +108,13 @@ export class UserlandChoice {
   #judge(request: Request, system: string): Choice {
     const needs = this.#needsOf(request).get(system)
     if (needs === undefined) return { able: [], isNarrow: false }
+    const tools = [...needs.tools].toSorted()
     const offers = new Map<string, Offer>()
     const byProfile: { profile: Profile; environment: Environment; offer: Offer }[] = []
     for (const profile of this.#profiles.all) {
       for (const environment of anySeatOf(profile)?.node.environments ?? []) {
         if (environment.system !== system || environment.isolation === 'image') continue
-        const userland = userlandWith(environment, needs.tools)
+        const userland = userlandWith(environment, tools)
         const key = JSON.stringify(userland)
         const offer = offers.get(key) ?? { userland, cpus: 0, metCount: 0 }
         offers.set(key, offer)
@@ -112,7 +122,7 @@ export class UserlandChoice {
       }
     }
     let count = 0
-    for (const requirement of needs.requirements) {
+    for (const requirement of needs.requirements.values()) {
       const able = new Set<Offer>()
       for (const { profile, environment, offer } of byProfile)
         if (!able.has(offer) && this.#isMet(requirement, profile, environment)) able.add(offer)
@@ -144,37 +154,33 @@ export class UserlandChoice {
   }
 
   #needsOf(request: Request): ReadonlyMap<string, Needs> {
-    const known = this.#needs.get(request)
-    if (known !== undefined) return known
-    const tools = new Map<string, Set<string>>()
-    const requirements = new Map<string, Map<string, Requirement>>()
-    for (const step of request.steps.values()) {
-      const { derivation } = step
+    const gathered = this.#needs.get(request) ?? {
+      stepCount: 0,
+      bySystem: new Map<string, Needs>(),
+    }
+    this.#needs.set(request, gathered)
+    const { bySystem } = gathered
+    for (const derivation of request.wire.graph.derivations.slice(gathered.stepCount)) {
+      const step = request.steps.get(derivation.name)
+      if (step === undefined || step.isIndependent) continue
       const [system, other] = hostsOf(derivation)
       if (system === undefined || other !== undefined || derivation.builder === BUILTIN_FETCH)
         continue
       if (imageFor(derivation, { system, machine: system }).length > 0) continue
-      const toolsHere = tools.get(system) ?? new Set()
-      tools.set(system, toolsHere)
+      const needs: Needs = bySystem.get(system) ?? { tools: new Set(), requirements: new Map() }
+      bySystem.set(system, needs)
+      const { tools: toolsHere, requirements: here } = needs
       const own = toolsOf(derivation)
       for (const tool of [...derivation.tools, ...own])
         if (toolsHere.size < TOOLS_MAX) toolsHere.add(tool)
-      const here = requirements.get(system) ?? new Map<string, Requirement>()
-      requirements.set(system, here)
       // Most derivations of a request need the same: the requirement is made once for them.
       const { cpus, memoryBytes, diskBytes, features } = derivation.needs
       const key = `${cpus.min} ${memoryBytes} ${diskBytes} ${features.join()} ${derivation.sealed} ${derivation.tools.join()} ${own.join()}`
       if (here.size < REQUIREMENTS_MAX && !here.has(key))
         here.set(key, withoutBindings(requirementOf([step])))
     }
-    const needs = new Map(
-      [...requirements].map(([system, all]) => [
-        system,
-        { tools: [...(tools.get(system) ?? [])].toSorted(), requirements: [...all.values()] },
-      ]),
-    )
-    this.#needs.set(request, needs)
-    return needs
+    gathered.stepCount = request.steps.size
+    return bySystem
   }
 }
 

@@ -1,6 +1,6 @@
 /** What a fact has changed of requests, for all who have to look at that again. */
 import type { Fact } from '../../wire/facts.ts'
-import type { Job, Request, Step } from './model.ts'
+import { unfinishedOf, type Job, type Request, type Step } from './model.ts'
 import type { State } from './state.ts'
 
 interface Change {
@@ -18,6 +18,11 @@ export function changeBy(fact: Fact, state: State): Change {
   switch (fact.type) {
     case 'accepted':
       return { ...NOTHING, request: state.requests.get(fact.request.id) }
+    case 'added': {
+      const request = state.requests.get(fact.request)
+      const steps = fact.graph?.derivations.flatMap(({ name }) => request?.steps.get(name) ?? [])
+      return { request, steps: steps ?? [], jobs: [] }
+    }
     case 'detachable':
     case 'left':
     case 'noticed':
@@ -86,7 +91,7 @@ function changeOfJob(job: Job | undefined): Change {
 /** Jobs that stand in a queue, which hangs on the userlands of their requests. */
 function queuedJobsOf(request: Request | undefined): Job[] {
   const jobs: Job[] = []
-  for (const { phase, job } of request?.steps.values() ?? [])
+  for (const { phase, job } of request === undefined ? [] : unfinishedOf(request))
     if (phase === 'open' && job?.phase === 'waiting' && job.queue !== undefined) jobs.push(job)
   return jobs
 }

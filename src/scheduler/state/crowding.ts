@@ -2,6 +2,7 @@
  * How much unfinished work an owner accepts, in all and from one member, so that no member keeps the others out. The
  * weight of a request is the memory that it takes of the owner, in derivations of the usual size.
  */
+import type { BuildReport } from '../../wire/build-report.ts'
 import { inputsOf, type Derivation, type Graph } from '../../wire/derivation.ts'
 import type { Request } from './model.ts'
 
@@ -20,8 +21,12 @@ const LEAST_BYTES = 300
 /** A digest with its name and size. */
 const INPUT_BYTES = 200
 
-export function weightOf({ derivations }: Graph): number {
+export function weightOf({ derivations }: Pick<Graph, 'derivations'>): number {
   return derivations.reduce((sum, derivation) => sum + weightOfOne(derivation), 0)
+}
+
+export function weightOfReport(report: BuildReport): number {
+  return Math.floor(JSON.stringify(report).length / USUAL_BYTES)
 }
 
 /** The approximate size in a journal. */

@@ -41,6 +41,8 @@ const RESERVE_FACTOR = 1.2
 /** Characters of a recipe that its key looks at; two that differ only beyond share their estimates. */
 const RECIPE_CHARS_MAX = 64 * 1024
 const NAME_CHARS_MAX = 128
+/** What `derivedId` appends to keep the names of an open request apart. It changes with every edit of a source. */
+const UNIQUE_ENDING = /-[2-9a-hjkmnp-tv-z]{10}$/
 
 export interface Outcome {
   readonly kind: OutcomeKind
@@ -202,7 +204,7 @@ export class Estimates {
   #keysOf(derivation: Derivation, isEmulated: boolean): Keys {
     let keys = this.#keys.get(derivation)
     if (keys === undefined) {
-      const name = `n ${derivation.name.slice(0, NAME_CHARS_MAX)}`
+      const name = `n ${derivation.name.replace(UNIQUE_ENDING, '').slice(0, NAME_CHARS_MAX)}`
       const exact = `x ${reducedKey(derivation)} ${name}`
       keys = { native: unasked(exact, name), emulated: undefined }
       this.#keys.set(derivation, keys)

@@ -2,6 +2,7 @@
  * The input and output of the scheduler: events, effects, and the desired state of a node.
  */
 import type { EncodedAction } from '../../wire/action.ts'
+import type { ReportOrder } from '../../wire/build-report.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Fact, NodeRef, RequestWire } from '../../wire/facts.ts'
 import type { ActionResult, SignedResult } from '../../wire/result.ts'
@@ -41,6 +42,8 @@ export interface Answers {
 export type Event =
   | { type: 'submit'; request: RequestWire }
   | { type: 'cancel'; request: string }
+  /** The client of an open request is still there, or with `isLast` has ended. */
+  | ({ type: 'report'; request: string } & ReportOrder)
   | { type: 'detachable'; request: string }
   /** The client does not wait for the outputs any more: it takes no copy of them. */
   | { type: 'left'; request: string }

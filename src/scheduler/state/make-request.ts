@@ -1,10 +1,12 @@
 /** A request as its graph makes it: steps that know each other, before anything has happened to them. */
 import assert from 'node:assert/strict'
 import { derivedId } from '../../base/random.ts'
-import { dependenciesOf } from '../../wire/derivation.ts'
+import { dependenciesOf, type Graph } from '../../wire/derivation.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import { weightOf } from './crowding.ts'
 import type { Request, Step } from './model.ts'
+import { makeInParts, tally } from './tally.ts'
+import { votesWantedBy } from './votes.ts'
 
 /** Shared: there may be very many steps. */
 const NOBODY_YET: readonly never[] = []
@@ -14,11 +16,16 @@ function stepId(request: string, derivation: string): string {
   return derivedId('j', `${request}/${derivation}`)
 }
 
-/** Dependencies before dependents. The graph has no circle: it was checked before it was accepted. */
+/**
+ * Dependencies before dependents; only those among `steps` count. The graph has no circle: it was checked before it was
+ * accepted.
+ */
 export function topological(steps: readonly Step[]): Step[] {
   const ordered: Step[] = []
-  const missing = new Map(steps.map((step) => [step, step.dependencies.length]))
-  const ready = steps.filter((step) => step.dependencies.length === 0)
+  const missing = new Map(steps.map((step) => [step, 0]))
+  for (const step of steps)
+    missing.set(step, step.dependencies.filter((one) => missing.has(one)).length)
+  const ready = steps.filter((step) => missing.get(step) === 0)
   for (let step = ready.pop(); step !== undefined; step = ready.pop()) {
     ordered.push(step)
     for (const dependent of step.dependents) {
@@ -33,14 +40,26 @@ export function topological(steps: readonly Step[]): Step[] {
 
 /** A request whose steps are linked and have their heights. Its graph was checked before. */
 export function makeRequest(wire: RequestWire, seq: number): Request {
-  const steps = new Map<string, Step>()
-  const request: Request = {
+  const request = withoutSteps(wire, seq, undefined)
+  addSteps(request, wire.graph)
+  return request
+}
+
+/** An open request without a part. It gets a graph of its own, which grows. */
+export function makeOpenRequest(wire: RequestWire, seq: number): Request {
+  const graph = { ...wire.graph, derivations: [], wanted: [] }
+  return withoutSteps({ ...wire, graph, keepGoing: true }, seq, makeInParts())
+}
+
+function withoutSteps(wire: RequestWire, seq: number, inParts: Request['inParts']): Request {
+  return {
     wire,
+    inParts,
     seq,
-    steps,
-    weight: weightOf(wire.graph),
+    steps: new Map(),
+    weight: 0,
     state: 'active',
-    unsettledCount: wire.graph.derivations.length,
+    unsettledCount: 0,
     failedCount: 0,
     cancelledCount: 0,
     boost: undefined,
@@ -57,16 +76,23 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
     replicasAtEnd: undefined,
     notices: [],
   }
-  const wanted = new Set(wire.graph.wanted)
-  for (const [index, derivation] of wire.graph.derivations.entries()) {
-    steps.set(derivation.name, {
+}
+
+/** Returns the new steps. The request has no derivation of their names. */
+export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'wanted'>): Step[] {
+  const { wire, steps, inParts } = request
+  const wanted = new Set(graph.wanted)
+  const added: Step[] = []
+  for (const derivation of graph.derivations) {
+    const step: Step = {
       id: stepId(wire.id, derivation.name),
       request,
       derivation,
-      index,
+      index: steps.size,
       isWanted: wanted.has(derivation.name),
       dependents: [],
       dependencies: [],
+      isIndependent: false,
       height: 0,
       criticalMs: 0,
       joinedMs: 0,
@@ -93,9 +119,17 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
       boost: undefined,
       hold: undefined,
       slots: undefined,
-    })
+    }
+    steps.set(derivation.name, step)
+    added.push(step)
+    if (inParts === undefined) continue
+    tally(inParts, step)
+    wire.graph.derivations.push(derivation)
+    if (step.isWanted) wire.graph.wanted.push(derivation.name)
   }
-  for (const step of steps.values()) {
+  request.weight += weightOf(graph)
+  request.unsettledCount += added.length
+  for (const step of added) {
     for (const name of dependenciesOf(step.derivation)) {
       const dependency = steps.get(name)
       assert(dependency !== undefined, 'graphs are checked before they are accepted')
@@ -103,10 +137,14 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
       dependency.dependents.push(step)
     }
   }
-  for (const step of topological([...steps.values()]).toReversed())
+  if (inParts !== undefined)
+    for (const step of added)
+      step.isIndependent =
+        step.dependencies.length + step.dependents.length === 0 && votesWantedBy(step) <= 1
+  for (const step of topological(added).toReversed())
     step.height =
       1 + step.dependents.reduce((height, dependent) => Math.max(height, dependent.height), 0)
-  return request
+  return added
 }
 
 /** A build that is compared with an earlier one uses its userland. */

@@ -4,6 +4,7 @@
  */
 import type { EncodedAction } from '../../wire/action.ts'
 import type { AttemptState, Failure, WaitClass } from '../../wire/api.ts'
+import type { BuildReport } from '../../wire/build-report.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { Derivation, ResolvedDerivation } from '../../wire/derivation.ts'
 import type { Isolation, Userland } from '../../wire/environment.ts'
@@ -61,6 +62,11 @@ export interface Step {
   /** Steps that take an output of this one. */
   readonly dependents: Step[]
   readonly dependencies: Step[]
+  /**
+   * A step of a request in parts that came without dependencies and dependents, and is not compared. Like a request of its
+   * own, it may use any userland. Set once.
+   */
+  isIndependent: boolean
   /** Steps on the longest way from here to a wanted output: what holds up most goes first. */
   height: number
   /** Volatile: estimated ms from its start to the end of its graph, on machines of speed 1. */
@@ -104,13 +110,40 @@ export interface Step {
   slots: Slots | undefined
 }
 
+/** How a step ended, as the counts of its request have it. Each end of a step is another object. */
+export interface Ending {
+  readonly kind: 'built' | 'cached' | 'failed' | 'cancelled'
+  /** The attempt that built it. */
+  readonly attempt: Attempt | undefined
+}
+
+/**
+ * The additional state of a request that is submitted in parts. Its counts are kept up to date (tally.ts), because every
+ * part is answered with them.
+ */
+export interface InParts {
+  /** It takes further parts. Once closed it never opens again, not even for a retry. */
+  isOpen: boolean
+  readonly partIds: string[]
+  /** Volatile while the request is open. */
+  report: BuildReport | undefined
+  /** Steps that are blocked or open. */
+  readonly unfinished: Set<Step>
+  readonly endings: Map<Step, Ending>
+  readonly failed: Set<Step>
+  readonly sums: Record<Ending['kind'] | 'serialMs' | 'ranLocally', number>
+}
+
 export interface Request {
+  /** The graph of a request in parts has the derivations of all parts. */
   readonly wire: RequestWire
+  /** Undefined for a request that was submitted whole. */
+  readonly inParts: InParts | undefined
   /** Order of acceptance. */
   readonly seq: number
-  readonly steps: ReadonlyMap<string, Step>
+  readonly steps: Map<string, Step>
   /** The memory that the steps take, in derivations of the usual size: see crowding.ts. */
-  readonly weight: number
+  weight: number
   state: 'active' | 'done' | 'failed' | 'cancelled'
   /** Steps that are blocked or open. */
   unsettledCount: number
@@ -343,6 +376,18 @@ export function isLive(attempt: Attempt): boolean {
 /** Whether the step has not ended. */
 export function isAhead({ phase }: Pick<Step, 'phase'>): boolean {
   return phase === 'blocked' || phase === 'open'
+}
+
+/** The steps that have not ended. For a request in parts this does not depend on how many have. */
+export function unfinishedOf({ inParts, steps }: Request): IteratorObject<Step> {
+  return inParts?.unfinished.values() ?? steps.values().filter(isAhead)
+}
+
+const UNBOUND: ReadonlyMap<string, Userland> = new Map()
+
+/** By system: the userland that the step has to be built with. */
+export function bindingsOfStep({ isIndependent, request }: Step): ReadonlyMap<string, Userland> {
+  return isIndependent ? UNBOUND : request.bindings
 }
 
 /** Jobs of all its runs, the oldest first. */

@@ -6,12 +6,13 @@
  */
 import assert from 'node:assert/strict'
 import type { Built, Fact, NodeRef, RequestWire, VoteWire } from '../../wire/facts.ts'
+import { weightOfReport } from './crowding.ts'
 import { isMade } from './distrusted-steps.ts'
 import { Estimates } from './estimates.ts'
 import { Images } from './images.ts'
 import { learnFrom, restore, type LearntState } from './learnt.ts'
 import { makeAttempt, makeJob } from './make-job.ts'
-import { makeRequest } from './make-request.ts'
+import { addSteps, makeOpenRequest, makeRequest } from './make-request.ts'
 import {
   isAhead,
   isLive,
@@ -25,7 +26,7 @@ import {
 } from './model.ts'
 import { NodeFacts } from './node-facts.ts'
 import { resolveStep } from './resolved.ts'
-import { setPhase, Tables } from './tables.ts'
+import { isHopeless, setPhase, Tables, type History } from './tables.ts'
 import { stepsToTryAgain } from './try-again.ts'
 import { UsageTable } from './usage.ts'
 import { Comparisons, hasVoted, votesWantedBy } from './votes.ts'
@@ -41,6 +42,7 @@ export class State implements LearntState {
   readonly usage: UsageTable
   readonly #tables = new Tables()
   readonly requests: ReadonlyMap<string, Request> = this.#tables.requests
+  readonly active: ReadonlySet<Request> = this.#tables.active
   readonly steps: ReadonlyMap<string, Step> = this.#tables.steps
   readonly jobs: ReadonlyMap<string, Job> = this.#tables.jobs
   readonly attempts: ReadonlyMap<string, Attempt> = this.#tables.attempts
@@ -66,7 +68,18 @@ export class State implements LearntState {
   }
 
   get finishedWeight(): number {
-    return this.#tables.finishedWeight
+    const { whole, inParts } = this.#tables.histories
+    return whole.weight + inParts.weight
+  }
+
+  /** The finished requests that share their limits with this one. */
+  historyOf(request: Request): Readonly<History> {
+    return this.#tables.historyOf(request)
+  }
+
+  /** The request that has the id, or that took the part with the id. */
+  requestOrPart(id: string): Request | undefined {
+    return this.requests.get(id) ?? this.#tables.parts.get(id)
   }
 
   evolve(fact: Fact): void {
@@ -83,7 +96,10 @@ export class State implements LearntState {
         this.epochSeq = this.factSeq
         return
       case 'accepted':
-        this.#accept(fact.request)
+        this.#accept(fact.request, fact.part)
+        return
+      case 'added':
+        this.#add(fact)
         return
       case 'image-set':
       case 'image-removed':
@@ -162,11 +178,27 @@ export class State implements LearntState {
     }
   }
 
-  #accept(wire: RequestWire): void {
+  #accept(wire: RequestWire, part: string | undefined): void {
     if (this.requests.has(wire.id)) return
-    const request = makeRequest(wire, (this.#requestSeq += 1))
+    const make = part === undefined ? makeRequest : makeOpenRequest
+    const request = make(wire, (this.#requestSeq += 1))
     this.#tables.requests.set(wire.id, request)
+    this.#tables.active.add(request)
     for (const step of request.steps.values()) this.#tables.steps.set(step.id, step)
+    if (part !== undefined) this.#add({ request: wire.id, part, graph: wire.graph })
+  }
+
+  #add({ request: id, part, graph }: Omit<Extract<Fact, { type: 'added' }>, 'type'>): void {
+    const request = this.requests.get(id)
+    if (request?.inParts === undefined) return
+    request.inParts.partIds.push(part)
+    this.#tables.parts.set(part, request)
+    if (graph === undefined) return
+    for (const step of addSteps(request, graph)) {
+      this.#tables.steps.set(step.id, step)
+      // It may need a derivation that an earlier part had too.
+      if (step.phase === 'blocked' && isHopeless(step)) this.#tables.block(step)
+    }
   }
 
   #changeRequest(
@@ -198,6 +230,11 @@ export class State implements LearntState {
         request.endedAtWall = fact.atWall
         request.rootBytes = fact.rootBytes
         request.replicasAtEnd = fact.replicas
+        if (request.inParts?.isOpen === true) {
+          request.inParts.isOpen = false
+          request.inParts.report = fact.report
+          if (fact.report !== undefined) request.weight += weightOfReport(fact.report)
+        }
         for (const step of request.steps.values())
           if (isAhead(step)) this.#tables.settle(step, 'cancelled')
         this.#tables.finish(request)

@@ -11,10 +11,20 @@ import {
   type Request,
   type Step,
 } from './model.ts'
+import { tally } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
+
+/** Finished requests of one kind, the one that ended first comes first; and their weight. */
+export interface History {
+  readonly requests: Set<Request>
+  weight: number
+}
 
 export class Tables {
   readonly requests = new Map<string, Request>()
+  readonly active = new Set<Request>()
+  /** By the id of a part: the request that took it. */
+  readonly parts = new Map<string, Request>()
   readonly steps = new Map<string, Step>()
   readonly jobs = new Map<string, Job>()
   readonly attempts = new Map<string, Attempt>()
@@ -24,8 +34,11 @@ export class Tables {
   readonly openJobs = new Map<string, Set<Job>>()
   /** Requests that are not active; the one that ended first comes first. */
   readonly finished = new Set<Request>()
-  /** The weight of the finished requests. */
-  finishedWeight = 0
+  /** The same by kind: each kind has its own limits. */
+  readonly histories: Readonly<Record<'whole' | 'inParts', History>> = {
+    whole: { requests: new Set(), weight: 0 },
+    inParts: { requests: new Set(), weight: 0 },
+  }
   /** Attempts that were forgotten so far. */
   forgottenCount = 0
 
@@ -53,8 +66,21 @@ export class Tables {
 
   /** The request is not active any more. */
   finish(request: Request): void {
+    const history = this.historyOf(request)
+    this.active.delete(request)
     this.finished.add(request)
-    this.finishedWeight += request.weight
+    history.requests.add(request)
+    history.weight += request.weight
+  }
+
+  historyOf({ inParts }: Request): History {
+    return this.histories[inParts === undefined ? 'whole' : 'inParts']
+  }
+
+  #leaveHistory(request: Request): void {
+    const history = this.historyOf(request)
+    this.finished.delete(request)
+    if (history.requests.delete(request)) history.weight -= request.weight
   }
 
   /** The steps wait for their inputs as if nothing had been; a request that had ended goes on. */
@@ -124,7 +150,8 @@ export class Tables {
 
   unfinish(request: Request): void {
     request.state = 'active'
-    if (this.finished.delete(request)) this.finishedWeight -= request.weight
+    this.active.add(request)
+    this.#leaveHistory(request)
   }
 
   /** Closes a job without waiters and live attempts. This follows from other facts, so it is no fact itself. */
@@ -150,7 +177,9 @@ export class Tables {
     const request = this.requests.get(id)
     if (request === undefined) return
     this.requests.delete(id)
-    if (this.finished.delete(request)) this.finishedWeight -= request.weight
+    this.active.delete(request)
+    this.#leaveHistory(request)
+    for (const part of request.inParts?.partIds ?? []) this.parts.delete(part)
     for (const step of request.steps.values()) {
       this.steps.delete(step.id)
       for (const job of runsOf(step)) {
@@ -170,10 +199,11 @@ export function setPhase(step: Step, phase: Step['phase']): void {
   request.failedCount += Number(phase === 'failed') - Number(step.phase === 'failed')
   request.cancelledCount += Number(phase === 'cancelled') - Number(step.phase === 'cancelled')
   step.phase = phase
+  if (request.inParts !== undefined) tally(request.inParts, step)
 }
 
 /** Something that it needs will not come. */
-function isHopeless({ dependencies }: Step): boolean {
+export function isHopeless({ dependencies }: Step): boolean {
   return dependencies.some(
     ({ phase }) => phase === 'failed' || phase === 'skipped' || phase === 'cancelled',
   )

@@ -40,6 +40,7 @@ function hasEndedBadly({ phase }: Step): boolean {
 }
 
 function isOfUserland(step: Step): boolean {
+  if (step.isIndependent) return false
   if (hasEndedBadly(step)) return true
   return step.derivation.builder !== BUILTIN_FETCH && step.phase !== 'blocked'
 }

@@ -16,7 +16,8 @@ export function bind(
   userland: Userland | null,
 ): void {
   if (userland === null) return
-  for (const { request } of steps) {
+  for (const { request, isIndependent } of steps) {
+    if (isIndependent) continue
     const bound = request.bindings.get(system)
     if (bound !== undefined && sameUserland(userland, bound) === true) continue
     assert(fitsBinding(userland, bound), `${request.wire.id} is bound to another userland`)

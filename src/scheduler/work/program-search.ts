@@ -9,7 +9,7 @@ import { toolOf, type Environment } from '../../wire/environment.ts'
 import { ToolName } from '../../wire/names.ts'
 import type { AttemptOutcome, FinishedAttempt } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
-import { isLive, runnerOf, type Attempt, type Request } from '../state/model.ts'
+import { isLive, runnerOf, type Attempt, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { ASKED_MAX, searchesIn, soughtBy } from '../match/programs.ts'
 
@@ -40,8 +40,8 @@ export class ProgramSearch {
     { readonly program: string; readonly finished: FinishedAttempt; readonly untilMs: number }
   >()
 
-  /** Accepted requests whose steps are not open yet, and until when they wait for answers. */
-  readonly #preparing = new Map<Request, number>()
+  /** The steps of accepted requests and parts that are not open yet, and until when they wait for answers. */
+  readonly #preparing = new Map<readonly Step[], number>()
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
@@ -49,7 +49,7 @@ export class ProgramSearch {
 
   recover(): void {
     for (const request of this.#ledger.state.requests.values())
-      if (request.state === 'active') this.#ledger.searches.add(searchesIn(request))
+      if (request.state === 'active') this.#ledger.searches.add(searchesIn(request.steps.values()))
   }
 
   /** Programs that nodes should look for now. */
@@ -80,21 +80,21 @@ export class ProgramSearch {
     return true
   }
 
-  /** Asks the nodes for the programs that the new request declares; `takeReady` gives it when they are known. */
-  prepare(request: Request): void {
-    this.#ledger.searches.add(searchesIn(request))
-    const programs = soughtBy(request)
-    this.#preparing.set(request, this.#ledger.moment.nowMs + ANSWER_MS)
+  /** Asks the nodes for the programs that new steps declare; `takeReady` gives the steps when those are known. */
+  prepare(steps: readonly Step[]): void {
+    this.#ledger.searches.add(searchesIn(steps))
+    const programs = soughtBy(steps)
+    this.#preparing.set(steps, this.#ledger.moment.nowMs + ANSWER_MS)
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)
   }
 
-  /** Requests that were prepared and whose steps can be opened now: the nodes have answered, or have had their time. */
-  takeReady(): Request[] {
-    const ready: Request[] = []
-    for (const [request, untilMs] of this.#preparing) {
-      if (this.#ledger.moment.nowMs < untilMs && !this.isKnown(soughtBy(request))) continue
-      this.#preparing.delete(request)
-      ready.push(request)
+  /** Steps that were prepared and can be opened now: the nodes have answered, or have had their time. */
+  takeReady(): (readonly Step[])[] {
+    const ready: (readonly Step[])[] = []
+    for (const [steps, untilMs] of this.#preparing) {
+      if (this.#ledger.moment.nowMs < untilMs && !this.isKnown(soughtBy(steps))) continue
+      this.#preparing.delete(steps)
+      ready.push(steps)
     }
     return ready
   }

@@ -7,6 +7,9 @@ import type { Request, Step } from '../state/model.ts'
 /** Finished requests, and the weight of their steps, that are kept for `mesh jobs`; the oldest request goes first. */
 const FINISHED_REQUESTS_MAX = 10_000
 export const FINISHED_STEPS_MAX = 10_000
+/** The same for requests in parts. They are counted apart, so that builds push no other request out of the history. */
+export const FINISHED_IN_PARTS_MAX = 1_000
+export const FINISHED_STEPS_IN_PARTS_MAX = 40_000
 
 export class Requests {
   readonly #ledger: Ledger
@@ -18,28 +21,32 @@ export class Requests {
   }
 
   close(request: Request, state: 'done' | 'failed' | 'cancelled'): void {
-    const replicas = state === 'done' ? this.#stores.fewestCopiesOf(request) : undefined
+    const isOpen = request.inParts?.isOpen === true
+    // The client of an open request has taken each output, and no copies are made.
+    const replicas = state === 'done' && !isOpen ? this.#stores.fewestCopiesOf(request) : undefined
+    const report = isOpen ? request.inParts?.report : undefined
     this.#ledger.fact({
       type: 'closed',
       request: request.wire.id,
       state,
       rootBytes: Math.max(0, this.#ledger.moment.ownBlobBytes - request.rootBytesBefore),
       ...(replicas === undefined ? {} : { replicas }),
+      ...(report === undefined ? {} : { report }),
       atWall: this.#ledger.moment.wallMs,
     })
-    this.#evict()
+    this.#evict(request)
   }
 
-  /** Forgets finished requests beyond the limits, but never the request that ended last. */
-  #evict(): void {
-    const { state } = this.#ledger
-    for (const request of state.finished) {
-      const { size } = state.finished
-      if (
-        size <= 1 ||
-        (size <= FINISHED_REQUESTS_MAX && state.finishedWeight <= FINISHED_STEPS_MAX)
-      )
-        return
+  /** Forgets finished requests of the same kind as `last` beyond the limits, but never `last` itself. */
+  #evict(last: Request): void {
+    const history = this.#ledger.state.historyOf(last)
+    const [countMax, weightMax] =
+      last.inParts === undefined
+        ? [FINISHED_REQUESTS_MAX, FINISHED_STEPS_MAX]
+        : [FINISHED_IN_PARTS_MAX, FINISHED_STEPS_IN_PARTS_MAX]
+    for (const request of history.requests) {
+      const { size } = history.requests
+      if (size <= 1 || (size <= countMax && history.weight <= weightMax)) return
       this.#ledger.fact({ type: 'evicted', request: request.wire.id })
     }
   }

@@ -9,7 +9,7 @@ import type { Lookups } from '../queue/lookups.ts'
 import type { Builders } from '../queue/builders.ts'
 import type { Queues } from '../queue/queue.ts'
 import { mayUseRun, takesStored } from '../state/credentials.ts'
-import { isLive, REWINDS_MAX, runsOf, type Job, type Step } from '../state/model.ts'
+import { bindingsOfStep, isLive, REWINDS_MAX, runsOf, type Job, type Step } from '../state/model.ts'
 import { programsOf } from '../match/programs.ts'
 import { resolveStep } from '../state/resolved.ts'
 import { isAudit, isAuditJob } from '../state/votes.ts'
@@ -125,7 +125,7 @@ export class Steps {
       )
     return job.attempts.filter(isLive).every(({ userland, system }) => {
       if (userland === null) return true
-      const isBound = step.request.bindings.has(system)
+      const isBound = bindingsOfStep(step).has(system)
       return isBound
         ? fitsStep(userland, system, step) && this.isServed(step, system, userland)
         : this.#suits(step, system, userland)
@@ -145,7 +145,7 @@ export class Steps {
   /** Whether a machine is there for the rest of the step's request once something made with `userland` is mixed into it. */
   isServed(step: Step, system: string, userland: Userland | null): boolean {
     if (userland === null) return true
-    const bound = step.request.bindings.get(system)
+    const bound = bindingsOfStep(step).get(system)
     const merged = mergeUserlands(bound, userland)
     // A request that has this userland already gains nothing by a run of its own.
     if (bound !== undefined && countOf(merged) === countOf(bound)) return true
@@ -175,7 +175,7 @@ export class Steps {
         [...bindings].some(
           ([system, one]) =>
             // A request that has its userland already gains nothing by a run of its own.
-            !step.request.bindings.has(system) && !userlands.suits(step.request, system, one),
+            !bindingsOfStep(step).has(system) && !userlands.suits(step.request, system, one),
         ),
     )
   }

@@ -9,12 +9,16 @@ import type { Reach } from '../queue/reach.ts'
 import { whyFull } from '../state/crowding.ts'
 import { makeRequest } from '../state/make-request.ts'
 import { soughtBy } from '../match/programs.ts'
+import { destinationOf, PARTS_MAX } from '../state/destination.ts'
+import type { Request } from '../state/model.ts'
+import type { OpenRequests } from './open-requests.ts'
 
 interface Parts {
   readonly programSearch: ProgramSearch
   readonly steps: Steps
   readonly criticalPaths: CriticalPaths
   readonly requests: Requests
+  readonly openRequests: OpenRequests
   readonly reach: Reach
 }
 
@@ -29,7 +33,7 @@ export class Submissions {
 
   /** Why one more, such as this, does not fit; undefined where it does. */
   whyFull(wire: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
-    return whyFull(this.#ledger.state.requests.values(), wire)
+    return whyFull(this.#ledger.state.active, wire)
   }
 
   /**
@@ -39,20 +43,45 @@ export class Submissions {
   couldBuild(wire: RequestWire): boolean {
     const request = makeRequest(wire, 0)
     const steps = [...request.steps.values()]
-    if (!this.#parts.programSearch.isKnown(soughtBy(request))) return false
+    if (!this.#parts.programSearch.isKnown(soughtBy(steps))) return false
     return steps.every((step) => this.#parts.steps.isPossible([step]))
   }
 
   submit(wire: RequestWire): void {
-    if (this.#ledger.state.requests.has(wire.id)) return
+    const { state } = this.#ledger
+    if (state.requestOrPart(wire.id) !== undefined) return
     // Only the owner itself audits.
-    const { audits: _audits, ...asked } = wire
-    this.#ledger.fact({ type: 'accepted', request: asked })
+    const { audits: _audits, partOf, ...asked } = wire
+    if (partOf === undefined) {
+      this.#accept(asked)
+      return
+    }
+    const to = destinationOf(state, asked, partOf)
+    if (to.kind === 'new') this.#accept({ ...asked, id: to.id }, wire.id)
+    else if (to.kind === 'open') this.#add(to.request, wire.id, to.graph)
+    // A client that has not heard the answer asks for the part by its id.
+    else if ((to.request.inParts?.partIds.length ?? 0) < PARTS_MAX)
+      this.#ledger.fact({ type: 'added', request: to.request.wire.id, part: wire.id })
+  }
+
+  #accept(wire: RequestWire, part?: string): void {
+    this.#ledger.fact({ type: 'accepted', request: wire, ...(part === undefined ? {} : { part }) })
     const request = this.#ledger.state.requests.get(wire.id)
     if (request === undefined) return
     request.rootBytesBefore = this.#ledger.moment.ownBlobBytes
+    if (part !== undefined) this.#parts.openRequests.heard(request)
     this.#parts.criticalPaths.begun(request)
-    this.#parts.programSearch.prepare(request)
+    this.#parts.programSearch.prepare([...request.steps.values()])
+  }
+
+  #add(request: Request, part: string, { derivations, wanted }: RequestWire['graph']): void {
+    const graph = derivations.length === 0 ? {} : { graph: { derivations, wanted } }
+    this.#ledger.fact({ type: 'added', request: request.wire.id, part, ...graph })
+    this.#parts.openRequests.heard(request)
+    const steps = derivations.flatMap(({ name }) => request.steps.get(name) ?? [])
+    if (steps.length === 0) return
+    this.#parts.criticalPaths.added(request, steps)
+    this.#parts.programSearch.prepare(steps)
   }
 
   cancel(id: string): void {
@@ -76,7 +105,7 @@ export class Submissions {
 
   /** Opens the steps of requests once it is known which nodes have the programs that they declare. */
   resume(): void {
-    for (const request of this.#parts.programSearch.takeReady())
-      for (const step of request.steps.values()) this.#parts.steps.open(step)
+    for (const steps of this.#parts.programSearch.takeReady())
+      for (const step of steps) this.#parts.steps.open(step)
   }
 }

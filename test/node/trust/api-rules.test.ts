@@ -45,11 +45,13 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'GET requests/ID/outlook',
     'GET requests/ID/graph',
     'GET requests/ID/events',
+    'GET requests/ID/report',
     'GET jobs/ID/diff',
     'GET jobs/ID/shell-target',
     'GET jobs/ID/log-target',
   ],
   steer: [
+    'POST requests/ID/report',
     'POST requests/ID/leave',
     'POST requests/ID/lost',
     'POST requests/ID/boost',

@@ -198,12 +198,14 @@ export function* neededEntries(state: State): Generator<Entry> {
     for (const jobs of state.openJobs.values())
       for (const { phase, resolved } of jobs)
         if ((phase === 'leased') === isRunning) yield* entriesOf(resolved)
-  for (const { state: requestState, steps } of state.requests.values())
-    if (requestState === 'active')
-      for (const { outputs } of steps.values()) yield* Object.values(outputs ?? {})
+  for (const { steps, inParts } of state.active) {
+    // The client of a request in parts takes each output at once.
+    const needed = inParts?.unfinished.values().flatMap(({ dependencies }) => dependencies)
+    for (const { outputs } of needed ?? steps.values()) yield* Object.values(outputs ?? {})
+  }
   for (const { digest, size } of state.images.list()) yield { kind: 'dir', digest, size }
-  for (const { state: requestState, steps } of [...state.finished].toReversed())
-    if (requestState === 'done')
+  for (const { state: requestState, steps, inParts } of [...state.finished].toReversed())
+    if (requestState === 'done' && inParts === undefined)
       for (const { isWanted, outputs, stores } of steps.values())
         if (isWanted && stores.size < 2) yield* Object.values(outputs ?? {})
   for (const { votes } of [...state.comparisons.divergences.values()].toReversed())

@@ -21,11 +21,14 @@ import { blobOf, type Entry } from '../../../wire/tree.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations, type Question } from '../../../wire/work-messages.ts'
 import { carry, type CallCarrier } from './carry.ts'
+import type { Event } from '../../../wire/api.ts'
+import type { RequestWire } from '../../../wire/facts.ts'
 
 /** Store nodes that are named for a blob nobody is known to have. */
 const GUESSES_MAX = 8
-/** Blobs of an ended request whose places are told unasked. */
+/** Blobs whose places are told unasked: with the end of a request, and with one event of results. */
 const OUTPUTS_TOLD_MAX = 16
+const RESULTS_TOLD_MAX = 1_024
 /** Between two times at which they are added again: before what was concluded of them ends. */
 const OUTPUTS_MS = ANNOUNCED_MS / 2
 /** Peers named in one message. */
@@ -92,12 +95,12 @@ export class LocalBlobIndex {
     )
   }
 
-  /** The sources of a request are at the node that was asked. */
-  addSources(request: Request): void {
+  /** The sources of a request or part are at the node that was asked. */
+  addSources(request: Pick<RequestWire, 'graph' | 'entry'>): void {
     const sources = sourcesOf(request).flatMap((entry) => blobOf(entry) ?? [])
     this.#addAll(
       sources.map(({ digest }) => digest),
-      request.wire.entry.peerId,
+      request.entry.peerId,
     )
   }
 
@@ -264,14 +267,20 @@ export class LocalBlobIndex {
     }
   }
 
-  /** Undefined where the outputs are many, or travel in parts: whoever wants those joins others that fetch them. */
-  outputPlaces(request: Request, asker: string): BlobLocations | undefined {
-    const wanted = request.wire.graph.wanted.map((name) => request.steps.get(name)?.outputs ?? {})
-    const blobs = wanted.flatMap((outputs) =>
-      Object.values(outputs).flatMap((entry) => blobOf(entry) ?? []),
-    )
-    if (blobs.length > OUTPUTS_TOLD_MAX || blobs.some(({ size }) => isChunked(size)))
-      return undefined
+  /**
+   * Who has the outputs that the event names. Undefined where they are many. Blobs that travel in parts are left out:
+   * whoever wants those joins others that fetch them.
+   */
+  outputPlaces(event: Event, asker: string): BlobLocations | undefined {
+    if (event.type !== 'end' && event.type !== 'results') return undefined
+    const [wanted, countMax] =
+      event.type === 'end'
+        ? [Object.values(event.request.outputs), OUTPUTS_TOLD_MAX]
+        : [event.results.map(({ outputs = {} }) => outputs), RESULTS_TOLD_MAX]
+    const blobs = wanted
+      .flatMap((outputs) => Object.values(outputs).flatMap((entry) => blobOf(entry) ?? []))
+      .filter(({ size }) => !isChunked(size))
+    if (blobs.length === 0 || blobs.length > countMax) return undefined
     const named = new NamedPeers()
     const providers = blobs.flatMap(({ digest }): [Digest, number[]][] => {
       const others = this.#reachableOf(digest).filter(({ peerId }) => peerId !== asker)
@@ -329,7 +338,7 @@ export class LocalBlobIndex {
    * false when no store node could get them now.
    */
   async makeDetachable(request: Request, signal: AbortSignal): Promise<boolean> {
-    const sources = sourcesOf(request)
+    const sources = sourcesOf(request.wire)
     const entry = request.wire.entry.peerId
     const from = this.#recordOf(entry)
     if (sources.length === 0 || from?.roles.includes('store') === true) return true
@@ -361,9 +370,9 @@ class NamedPeers {
 }
 
 /** What the submitter alone has at first: the entries that the graph names, without duplicates. */
-export function sourcesOf(request: Request): Entry[] {
+export function sourcesOf({ graph }: Pick<RequestWire, 'graph'>): Entry[] {
   const sources = new Map<Digest, Entry>()
-  for (const { derivation } of request.steps.values())
+  for (const derivation of graph.derivations)
     for (const input of inputsOf(derivation)) {
       if (input.kind !== 'entry') continue
       const blob = blobOf(input.entry)

@@ -30,7 +30,7 @@ export interface SaveDeps extends Pick<
 export function* wantedEntries(state: State): Generator<Entry> {
   yield* neededEntries(state)
   for (const request of state.requests.values())
-    if (request.state === 'active') yield* sourcesOf(request)
+    if (request.state === 'active') yield* sourcesOf(request.wire)
   for (const step of state.steps.values()) {
     if (step.phase === 'done') yield* entriesOf(step)
     for (const { attempts } of runsOf(step))

@@ -21,13 +21,15 @@ export class SourceCopies {
   }
 
   makeAll(): void {
-    for (const request of this.#deps.driver.scheduler.state.requests.values()) this.make(request)
+    for (const request of this.#deps.driver.scheduler.state.active) this.make(request)
   }
 
   make(request: Request): void {
     const { log, driver, locator, signal } = this.#deps
     const { id } = request.wire
     if (request.state !== 'active' || request.detachable || this.#underWay.has(id)) return
+    // Its client stays until the end, and workers get each source when they need it.
+    if (request.inParts !== undefined) return
     this.#underWay.add(id)
     void locator
       .makeDetachable(request, signal)

@@ -28,7 +28,6 @@ import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import type { ParentStatus } from '../../links/parents.ts'
 import type { ChildCall } from '../../trust/link-rules.ts'
 import type { Caller } from '../../trust/principals.ts'
-import { holdsEnd } from '../driver/event-feed.ts'
 
 /** Hops that a question may take up the tree: beyond it two nodes name each other as parents. */
 const HOPS_MAX = 16
@@ -57,6 +56,8 @@ export interface Passed {
 export interface Watching extends Passed {
   /** The events of the request's jobs are left out. */
   readonly isBrief?: boolean | undefined
+  /** Called before lines that name outputs, with the nodes that have them. */
+  readonly onPlaces?: (places: BlobLocations) => void
 }
 
 /** A member and its present certificate. */
@@ -77,8 +78,6 @@ export interface Coordinator extends AsyncDisposable {
   answer(call: ApiCall): Promise<ApiAnswer>
   /** Lines of JSON, each an Event; the last one is its `end`. */
   events(request: string, by: Caller, from: Watching): AsyncIterable<string>
-  /** For children that follow a request which has ended: who has its outputs. Undefined where that is to be asked for. */
-  outputPlaces(request: string, asker: string): BlobLocations | undefined
   /** For children: who has what. */
   locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations>
   /** For children: takes in what they have. Throws MESH0603 where no index is kept. */
@@ -146,13 +145,12 @@ export function answerChild(coordinator: Coordinator): AnswerChild {
           .offer(call.results, peerId)
           .then(() => encodeObject(DoneSchema, { ok: true, bytes: 0, message: '' }))
       case 'events':
-        return encodeEvents(
+        return encodeEvents((onPlaces) =>
           coordinator.events(
             call.request,
             { proof: call.proof, via: peerId },
-            { via: peerId, hops: nextHop(call.hops), signal, isBrief: call.isBrief },
+            { via: peerId, hops: nextHop(call.hops), signal, isBrief: call.isBrief, onPlaces },
           ),
-          () => coordinator.outputPlaces(call.request, peerId),
         )
       case 'certify':
         return coordinator
@@ -163,13 +161,16 @@ export function answerChild(coordinator: Coordinator): AnswerChild {
 }
 
 async function* encodeEvents(
-  lines: AsyncIterable<string>,
-  outputPlaces: () => BlobLocations | undefined,
+  linesOf: (onPlaces: (places: BlobLocations) => void) => AsyncIterable<string>,
 ): AsyncIterable<Uint8Array<ArrayBuffer>> {
+  let told: Pick<ApiAnswer, 'places'> = {}
+  const lines = linesOf((places) => {
+    told = { places }
+  })
   for await (const body of lines) {
-    const places = holdsEnd(body) ? outputPlaces() : undefined
-    const told = places === undefined ? {} : { places }
-    yield encodeObject(ApiAnswerSchema, { status: 200, body, ...told })
+    const answer = encodeObject(ApiAnswerSchema, { status: 200, body, ...told })
+    told = {}
+    yield answer
   }
 }
 

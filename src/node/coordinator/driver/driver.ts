@@ -18,10 +18,11 @@ import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { SyncMessage } from '../../../wire/work-messages.ts'
 import { madeUntilWall } from '../../../scheduler/state/built-by.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
+import { checkNames, destinationOf } from '../../../scheduler/state/destination.ts'
 import { History } from './history.ts'
 import { JobTally } from './job-tally.ts'
 import { snapshotOf } from '../../../scheduler/state/learnt.ts'
-import type { Attempt, Request, Step } from '../../../scheduler/state/model.ts'
+import type { Attempt, Ending, Request, Step } from '../../../scheduler/state/model.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type { Ask, Copy, Desired, Effect, Event, Moment } from '../../../scheduler/state/events.ts'
 import type { ProvidersOf } from '../../../scheduler/queue/reach.ts'
@@ -49,6 +50,8 @@ export interface NodePort {
 export interface Watcher {
   /** The step looks different now. */
   onStep(step: Step): void
+  /** The step of a request in parts has ended, and that is on disk. May be repeated. */
+  onEnded?(step: Step, ending: Ending): void
   onRequest(): void
 }
 
@@ -106,6 +109,8 @@ interface Batch {
   readonly effects: Effect[]
   readonly facts: Fact[]
   readonly commits: Commit[]
+  /** Steps of requests in parts that these facts end. */
+  readonly endings: (readonly [Step, Ending])[]
   /** Countersigns the commits that were not handed in late. */
   readonly countersigning: Countersigning
   /** Resolved once the facts of the batch are on disk. */
@@ -114,7 +119,7 @@ interface Batch {
 
 function newBatch(signer: Signer): Batch {
   const countersigning = new Countersigning(signer)
-  return { effects: [], facts: [], commits: [], countersigning, waiting: [] }
+  return { effects: [], facts: [], commits: [], endings: [], countersigning, waiting: [] }
 }
 
 export class Driver {
@@ -199,16 +204,29 @@ export class Driver {
     return { nowMs: clock.nowMs(), wallMs: clock.wallMs(), ownBlobBytes: ownBlobBytes() }
   }
 
-  /** Accepts the request; resolves when that is durable. Throws MESH0202-0211 or MESH0303. */
-  async submit(request: RequestWire): Promise<void> {
-    if (!this.scheduler.state.requests.has(request.id)) {
-      checkGraph(request.graph)
-      if (this.#isStopped) throw new MeshError('MESH0108', 'this node is stopping')
-      const why = this.scheduler.whyFull(request)
-      if (why !== undefined) throw new MeshError('MESH0303', why)
-    }
-    this.apply({ type: 'submit', request })
+  /**
+   * Accepts the request or part; resolves when that is durable, with the request that has it. Throws MESH0202-0211,
+   * MESH0303 or MESH0604.
+   */
+  async submit(wire: RequestWire): Promise<Request | undefined> {
+    const { state } = this.scheduler
+    if (state.requestOrPart(wire.id) === undefined) this.#check(wire)
+    this.apply({ type: 'submit', request: wire })
+    // A cancelled request remembers only so many parts.
+    const request = state.requestOrPart(wire.id) ?? state.requestOrPart(wire.partOf ?? '')
     await this.synced()
+    return request
+  }
+
+  #check(wire: RequestWire): void {
+    checkGraph(wire.graph)
+    if (this.#isStopped) throw new MeshError('MESH0108', 'this node is stopping')
+    const { user, partOf } = wire
+    const to = partOf === undefined ? undefined : destinationOf(this.scheduler.state, wire, partOf)
+    if (to?.kind === 'cancelled') return
+    if (to?.kind === 'open') checkNames(to.request, wire.graph)
+    const why = this.scheduler.whyFull({ user, graph: to?.kind === 'open' ? to.graph : wire.graph })
+    if (why !== undefined) throw new MeshError('MESH0303', why)
   }
 
   apply(event: Event): void {
@@ -325,6 +343,9 @@ export class Driver {
       } else if (effect.type === 'commit') {
         batch.commits.push(effect)
         if (!this.#isLate(effect)) batch.countersigning.add(effect)
+      } else if (effect.type === 'step') {
+        const ending = effect.step.request.inParts?.endings.get(effect.step)
+        if (ending !== undefined) batch.endings.push([effect.step, ending])
       }
     }
     this.#arm()
@@ -354,6 +375,9 @@ export class Driver {
       if (compact !== undefined) void this.#compactMeanwhile(compact)
       this.#syncedSeq = seq
       for (const resolve of batch.waiting) resolve()
+      for (const [step, ending] of batch.endings)
+        for (const watcher of this.#watchers.get(step.request.wire.id) ?? [])
+          watcher.onEnded?.(step, ending)
       this.#release(batch.effects)
     }
     this.#isFlushing = false

@@ -1,8 +1,8 @@
 /** The event stream of one request for one watcher: the current state, then changes until the request ends. */
 import { hash } from 'node:crypto'
 import type { Clock } from '../../../base/clock.ts'
-import type { Request, Step } from '../../../scheduler/state/model.ts'
-import { jobView, requestView } from '../../../scheduler/explain/views.ts'
+import { unfinishedOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import { jobView, outputsOf, requestView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api.ts'
 import type { Driver } from './driver.ts'
 
@@ -23,7 +23,7 @@ const fingerprintOf = (view: JobView | RequestView): number =>
 
 /** Jobs that may change without an event of their own, since it is the nodes that change. */
 function restlessOf(request: Request): Step[] {
-  const open = [...request.steps.values()].filter(({ phase }) => phase === 'open')
+  const open = [...unfinishedOf(request)].filter(({ phase }) => phase === 'open')
   return ['waiting', 'leased'].flatMap((phase) =>
     open.filter(({ job }) => job?.phase === phase).slice(0, REASONS_MAX),
   )
@@ -108,7 +108,10 @@ class Told {
       events.push({
         type: 'end',
         at,
-        request: requestView(this.#driver.scheduler, request, this.#ownerName, moment),
+        request: {
+          ...requestView(this.#driver.scheduler, request, this.#ownerName, moment),
+          outputs: outputsOf(request),
+        },
       })
     return events
   }
@@ -119,15 +122,17 @@ class Told {
   }
 }
 
+export interface FeedDeps {
+  readonly driver: Driver
+  readonly clock: Clock
+  readonly ownerName: string
+  /** Resolves when there is time for this watcher; what changes meanwhile is told together. */
+  readonly turn: () => Promise<void>
+}
+
 /** What changed, gathered; ends after `end`, or when the signal aborts. `isBrief` leaves out the jobs. */
 export async function* eventsOf(
-  deps: {
-    readonly driver: Driver
-    readonly clock: Clock
-    readonly ownerName: string
-    /** Resolves when there is time for this watcher; what changes meanwhile is told together. */
-    readonly turn: () => Promise<void>
-  },
+  deps: FeedDeps,
   request: Request,
   { signal, isBrief }: { readonly signal: AbortSignal; readonly isBrief: boolean },
 ): AsyncIterable<readonly Event[]> {

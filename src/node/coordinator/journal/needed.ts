@@ -41,7 +41,6 @@ function isNeeded(fact: Fact, state: Known): boolean {
     case 'adopted':
     case 'ended':
       return state.attempts.has(fact.attempt)
-    case 'evicted':
     // It is written anew, from all that the journal told.
     case 'learnt':
       return false
@@ -75,7 +74,10 @@ function isNeeded(fact: Fact, state: Known): boolean {
     case 'reopened':
     case 'distrusted':
     case 'noticed':
+    case 'added':
     case 'closed':
+    // An id may be used again, and the records of both requests are then kept.
+    case 'evicted':
       return state.requests.has(fact.request)
   }
 }

@@ -45,7 +45,11 @@ const NODES_NAMED_MAX = 20
 /** Programs that derivations of the graph look for on their nodes. */
 export function programsIn(graph: Graph): Extract<Event, { type: 'programs' }> {
   const request = makeRequest({ ...NOBODY, graph }, 0)
-  return { type: 'programs', names: soughtBy(request), searches: searchesIn(request) }
+  return {
+    type: 'programs',
+    names: soughtBy(request.steps.values()),
+    searches: searchesIn(request.steps.values()),
+  }
 }
 
 /** Whether a derivation that is not done matches no node. Quick beside `outlookOf`, which also looks for stored results. */

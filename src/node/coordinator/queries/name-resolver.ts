@@ -24,10 +24,10 @@ export class NameResolver {
     return options.ofAudits ? all : all.filter(({ wire }) => wire.audits === undefined)
   }
 
-  /** By id or unique prefix, or the newest of that name. Throws MESH0601, MESH0602. */
+  /** By id, unique prefix or the id of a part, or the newest of that name. Throws MESH0601, MESH0602. */
   request(id: string): Request {
     const { requests } = this.#state
-    const exact = requests.get(id)
+    const exact = this.#state.requestOrPart(id)
     if (exact !== undefined) return exact
     const found = [...requests.values()].filter((request) => isPrefix(id, request.wire.id, 'r-'))
     if (found.length > 0) return onlyOne(id, found, (request) => request.wire.id)

@@ -6,12 +6,13 @@ import type { Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'
-import { jobView, requestView, totals } from '../../../scheduler/explain/views.ts'
+import { jobView, outputsOf, requestView, totals } from '../../../scheduler/explain/views.ts'
 import { type CacheStamp, Submission, type JobView, type RequestView } from '../../../wire/api.ts'
 import type { ActionCache } from '../../../store/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
 import type { BuiltObjects } from '../blobs/built-objects.ts'
+import { ReportOrder, type BuildReport } from '../../../wire/build-report.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { DeedQuery } from '../../../wire/deeds.ts'
 import { Doubt, type Doubted } from '../../../wire/doubt.ts'
@@ -208,8 +209,10 @@ const ROUTES: readonly Route[] = [
     needs: 'look',
     answer(parts, { id, query, call }) {
       const request = parts.names.request(id)
-      if (query.get('outputs') === '1') parts.rules.checkRead(request.wire.id, call.principal)
-      return parts.rules.seen(viewOf(parts, request), call.principal)
+      const view = viewOf(parts, request)
+      if (query.get('outputs') !== '1') return parts.rules.seen(view, call.principal)
+      parts.rules.checkRead(request.wire.id, call.principal)
+      return { ...view, outputs: outputsOf(request) }
     },
   },
   {
@@ -227,6 +230,28 @@ const ROUTES: readonly Route[] = [
     answer: ({ names }, { id }) => names.request(id).wire.graph,
   },
   { name: 'GET requests/ID/events', needs: 'read' },
+  {
+    name: 'GET requests/ID/report',
+    needs: 'read',
+    answer({ names }, { id }): BuildReport {
+      const { wire, inParts } = names.request(id)
+      if (inParts?.report !== undefined) return inParts.report
+      throw new MeshError('MESH0601', `request ${wire.id} has no report`)
+    },
+  },
+  {
+    name: 'POST requests/ID/report',
+    needs: 'steer',
+    async answer(parts, { id, call }) {
+      const request = parts.names.request(id)
+      const order = parseWith(ReportOrder, bodyOf(call), 'report')
+      if (request.inParts === undefined)
+        throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
+      parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
+      if (order.isLast) await parts.driver.synced()
+      return parts.rules.seen(viewOf(parts, request), call.principal)
+    },
+  },
   {
     name: 'POST requests/ID/leave',
     needs: 'steer',

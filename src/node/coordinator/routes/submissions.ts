@@ -2,6 +2,7 @@
 import { plural } from '../../../base/units.ts'
 import { requestView } from '../../../scheduler/explain/views.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
+import type { RequestView } from '../../../wire/api.ts'
 import { subjectOfRequest, type RequestWire } from '../../../wire/facts.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { may } from '../../../wire/trust/roles.ts'
@@ -23,7 +24,8 @@ interface SubmissionsDeps {
   readonly askers: Callers
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
-  readonly onAccepted: (request: Request) => void
+  /** `submitted` is the request itself, or the part that it took. */
+  readonly onAccepted: (request: Request, submitted: RequestWire) => void
 }
 
 const deedOf = (by: string, { id, graph }: RequestWire) => ({
@@ -40,32 +42,43 @@ export class Submissions {
     this.#deps = deps
   }
 
-  /** The caller knows that its user may. */
-  async submit({ proof: _proof, ...asked }: RequestWire): Promise<undefined> {
+  /** The caller knows that its user may. Returns the answer to a part, as JSON. */
+  async submit(wire: RequestWire): Promise<string | undefined> {
+    const request = await this.#accept(wire)
+    return request?.inParts === undefined ? undefined : JSON.stringify(this.#viewOf(request))
+  }
+
+  /** Throws MESH0603 for who may not submit. */
+  async handOver(wire: RequestWire, { via }: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
+    const request = await this.#accept(via === undefined ? wire : await this.#judged(wire, via))
+    const { name, peerId } = this.#deps.self()
+    if (request === undefined) return { name, peerId }
+    return coordinatorAnswer({ name, peerId }, this.#viewOf(request))
+  }
+
+  async #accept({ proof: _proof, ...asked }: RequestWire): Promise<Request | undefined> {
     const { driver, members, policy, onAccepted } = this.#deps
     const { secrets, audit } = members
     const deed = deedOf(asked.user, asked)
     const isNew = !this.#isKnown(asked.id)
-    await withRefusals(audit, deed, () =>
+    const request = await withRefusals(audit, deed, () =>
       driver.submit(underPolicy(secrets?.admit(asked) ?? asked, policy())),
     )
-    if (isNew) await audit.add(deed)
-    const accepted = driver.scheduler.state.requests.get(asked.id)
-    if (accepted !== undefined) onAccepted(accepted)
-    return undefined
+    if (request === undefined) return undefined
+    const { wire, inParts } = request
+    // The audit log has one line for a request, however many parts it has.
+    if (isNew && (inParts === undefined || inParts.partIds[0] === asked.id))
+      await audit.add({ ...deed, to: wire.id })
+    if (inParts === undefined) onAccepted(request, wire)
+    else if (isNew) onAccepted(request, asked)
+    return request
   }
 
-  /** Throws MESH0603 for who may not submit. */
-  async handOver(request: RequestWire, { via }: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
-    await this.submit(via === undefined ? request : await this.#judged(request, via))
+  /** The answer to a part has no failures: they come with the results, and have long logs. */
+  #viewOf(request: Request): RequestView {
     const { driver, self } = this.#deps
-    const { name, peerId } = self()
-    const accepted = driver.scheduler.state.requests.get(request.id)
-    if (accepted === undefined) return { name, peerId }
-    return coordinatorAnswer(
-      { name, peerId },
-      requestView(driver.scheduler, accepted, name, driver.moment()),
-    )
+    const view = requestView(driver.scheduler, request, self().name, driver.moment())
+    return request.inParts === undefined ? view : { ...view, failures: [] }
   }
 
   /** With the user who has signed it. */
@@ -84,6 +97,6 @@ export class Submissions {
   }
 
   #isKnown(id: string): boolean {
-    return this.#deps.driver.scheduler.state.requests.has(id)
+    return this.#deps.driver.scheduler.state.requestOrPart(id) !== undefined
   }
 }

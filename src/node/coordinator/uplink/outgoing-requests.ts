@@ -31,7 +31,7 @@ interface OutgoingDeps {
   readonly outbox: Outbox
   /** This node's own coordinator, which takes a request when the node is cut off. */
   readonly local: {
-    submit(request: RequestWire): Promise<undefined>
+    submit(request: RequestWire): Promise<unknown>
     ownsRequest(id: string): boolean
   }
   /** Whether this node answers for the request now. */
@@ -205,7 +205,9 @@ export class OutgoingRequests implements AsyncDisposable {
       try {
         if (isReached()) this.#offered.add(request.id)
         const owner = await handOver(request, { via: undefined, hops: 0, signal: limit.signal })
-        log.info({ request: request.id, owner: owner.name }, 'request was handed over')
+        // A build has thousands of parts.
+        const level = request.partOf === undefined ? 'info' : 'debug'
+        log[level]({ request: request.id, owner: owner.name }, 'request was handed over')
         shown = owner.request
         if (this.#withdrawn.has(request.id)) {
           await this.settleOffered()
@@ -239,6 +241,6 @@ export class OutgoingRequests implements AsyncDisposable {
 export function isRefusal(error: unknown): error is MeshError {
   return (
     error instanceof MeshError &&
-    ['MESH0210', 'MESH0211', 'MESH0601', 'MESH0602', 'MESH0603'].includes(error.code)
+    ['MESH0210', 'MESH0211', 'MESH0601', 'MESH0602', 'MESH0603', 'MESH0604'].includes(error.code)
   )
 }

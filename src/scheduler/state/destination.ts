@@ -1,0 +1,54 @@
+/** Which request takes a part. Pure; nothing is changed here. */
+import { MeshError } from '../../base/errors.ts'
+import { encodeObject } from '../../wire/codec/cbor.ts'
+import {
+  DERIVATIONS_MAX,
+  DerivationWire,
+  type Derivation,
+  type Graph,
+} from '../../wire/derivation.ts'
+import type { RequestWire } from '../../wire/facts.ts'
+import type { Request } from './model.ts'
+import type { State } from './state.ts'
+
+/** Parts of one request, those without a new derivation included. */
+export const PARTS_MAX = DERIVATIONS_MAX
+
+export type Destination =
+  | { readonly kind: 'new'; readonly id: string }
+  /** `graph` has only the derivations that the request lacks. */
+  | { readonly kind: 'open'; readonly request: Request; readonly graph: Graph }
+  /** Nothing is added. */
+  | { readonly kind: 'cancelled'; readonly request: Request }
+
+/** O(derivations of the part). */
+export function destinationOf(state: State, part: RequestWire, partOf: string): Destination {
+  const request = state.requestOrPart(partOf)
+  if (request === undefined) return { kind: 'new', id: partOf }
+  const { wire, inParts, steps } = request
+  const isOwn = wire.user === part.user && wire.entry.peerId === part.entry.peerId
+  const own = { kind: 'new', id: part.id } as const
+  if (inParts === undefined || !isOwn) return own
+  if (request.state === 'cancelled') return { kind: 'cancelled', request }
+  const derivations = part.graph.derivations.filter(({ name }) => !steps.has(name))
+  const hasRoom =
+    steps.size + derivations.length <= DERIVATIONS_MAX && inParts.partIds.length < PARTS_MAX
+  if (!inParts.isOpen || !hasRoom) return own
+  const wanted = [...new Set(part.graph.wanted)].filter((name) => !steps.has(name))
+  return { kind: 'open', request, graph: { ...part.graph, derivations, wanted } }
+}
+
+/** Throws MESH0604 if the request has another derivation under one of the names of the part. */
+export function checkNames({ wire, steps }: Request, part: Graph): void {
+  for (const derivation of part.derivations) {
+    const known = steps.get(derivation.name)?.derivation
+    if (known !== undefined && !isSame(known, derivation))
+      throw new MeshError(
+        'MESH0604',
+        `request ${wire.id} has a different derivation with the name "${derivation.name}"`,
+      )
+  }
+}
+
+const isSame = (a: Derivation, b: Derivation): boolean =>
+  Buffer.compare(encodeObject(DerivationWire, a), encodeObject(DerivationWire, b)) === 0

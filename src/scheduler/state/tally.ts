@@ -1,0 +1,47 @@
+/** Keeps the counts of a request in parts up to date, in O(1) for each change of a step. */
+import { isAhead, runnerOf, type Ending, type InParts, type Step } from './model.ts'
+
+export function makeInParts(): InParts {
+  return {
+    isOpen: true,
+    partIds: [],
+    report: undefined,
+    unfinished: new Set(),
+    endings: new Map(),
+    failed: new Set(),
+    sums: { built: 0, cached: 0, failed: 0, cancelled: 0, serialMs: 0, ranLocally: 0 },
+  }
+}
+
+/** To be called for a new step, and after each change of a step's phase. */
+export function tally(inParts: InParts, step: Step): void {
+  const before = inParts.endings.get(step)
+  if (before !== undefined) {
+    count(inParts, step, before, -1)
+    inParts.endings.delete(step)
+    inParts.failed.delete(step)
+  }
+  if (isAhead(step)) {
+    inParts.unfinished.add(step)
+    return
+  }
+  const ending = endingOf(step)
+  count(inParts, step, ending, 1)
+  inParts.unfinished.delete(step)
+  inParts.endings.set(step, ending)
+  if (ending.kind === 'failed') inParts.failed.add(step)
+}
+
+function endingOf({ phase, cached, job }: Step): Ending {
+  if (phase !== 'done')
+    return { kind: phase === 'failed' ? 'failed' : 'cancelled', attempt: undefined }
+  if (cached) return { kind: 'cached', attempt: undefined }
+  return { kind: 'built', attempt: job?.attempts.findLast(({ state }) => state === 'done') }
+}
+
+function count({ sums }: InParts, step: Step, { kind, attempt }: Ending, sign: 1 | -1): void {
+  sums[kind] += sign
+  if (attempt === undefined) return
+  sums.serialMs += sign * (attempt.usage?.wallMs ?? 0)
+  if (runnerOf(attempt).peerId === step.request.wire.entry.peerId) sums.ranLocally += sign
+}

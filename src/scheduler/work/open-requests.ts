@@ -1,0 +1,86 @@
+/** When an open request closes: with the last report of its client, or when the client has been silent. */
+import { Deadlines } from '../../base/indexed-heap.ts'
+import { formatDuration } from '../../base/units.ts'
+import { OPEN_IDLE_MS, OPEN_SILENT_MS, type ReportOrder } from '../../wire/build-report.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { Request } from '../state/model.ts'
+import type { Requests } from './requests.ts'
+
+interface Activity {
+  /** When the last part or report came. */
+  readonly heardMs: number
+  /** Since when the request has had neither a message nor an unfinished job; undefined while it has such a job. */
+  idleSinceMs: number | undefined
+}
+
+export class OpenRequests {
+  readonly #ledger: Ledger
+  readonly #requests: Requests
+  readonly #activities = new WeakMap<Request, Activity>()
+  readonly #deadlines = new Deadlines<Request>()
+
+  constructor(ledger: Ledger, requests: Requests) {
+    this.#ledger = ledger
+    this.#requests = requests
+  }
+
+  get nextDeadlineMs(): number {
+    return this.#deadlines.nextMs
+  }
+
+  /** After a restart each client gets its full time again. */
+  recover(): void {
+    for (const request of this.#ledger.state.active)
+      if (request.inParts?.isOpen === true) this.heard(request)
+  }
+
+  /** The client has sent a part or a report. */
+  heard(request: Request): void {
+    this.#activities.set(request, { heardMs: this.#ledger.moment.nowMs, idleSinceMs: undefined })
+    this.#ledger.marks.requests.add(request)
+  }
+
+  report(id: string, { report, isLast }: ReportOrder): void {
+    const request = this.#ledger.state.requests.get(id)
+    if (request?.inParts?.isOpen !== true) return
+    request.inParts.report = report ?? request.inParts.report
+    if (isLast) this.#close(request)
+    else this.heard(request)
+  }
+
+  /** To be called when a request in parts has changed. */
+  look(request: Request): void {
+    const activity = this.#activities.get(request)
+    if (activity === undefined || request.inParts?.isOpen !== true) {
+      this.#deadlines.delete(request)
+      return
+    }
+    if (request.unsettledCount > 0) {
+      activity.idleSinceMs = undefined
+      this.#deadlines.set(request, activity.heardMs + OPEN_SILENT_MS)
+      return
+    }
+    activity.idleSinceMs ??= this.#ledger.moment.nowMs
+    this.#deadlines.set(request, activity.idleSinceMs + OPEN_IDLE_MS)
+  }
+
+  tick(): void {
+    for (const request of this.#deadlines.takeDue(this.#ledger.moment.nowMs)) {
+      if (request.inParts?.isOpen !== true) continue
+      if (request.unsettledCount === 0) {
+        this.#close(request)
+        continue
+      }
+      const silence = formatDuration(OPEN_SILENT_MS)
+      this.#ledger.notice(request, `its client sent nothing for ${silence}; its jobs were stopped`)
+      // Not `cancelled`: a client that was only suspended may go on in a new request.
+      this.#requests.close(request, 'failed')
+    }
+  }
+
+  /** The report decides, because a job that failed here may have succeeded on the client's machine. */
+  #close(request: Request): void {
+    const failedCount = request.inParts?.report?.counts.failed ?? request.failedCount
+    this.#requests.close(request, failedCount > 0 ? 'failed' : 'done')
+  }
+}

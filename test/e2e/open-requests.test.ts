@@ -1,0 +1,145 @@
+/** A request in parts through real daemons, from a developer's machine that no other node can dial. */
+import assert from 'node:assert/strict'
+import { test, type TestContext } from 'node:test'
+import type { Client } from '../../src/cli/client/client.ts'
+import { collectBytes } from '../../src/io/async/collect-bytes.ts'
+import { BatchAnswer, RequestView, Status, type Event, type JobResult } from '../../src/wire/api.ts'
+import { BuildReport } from '../../src/wire/build-report.ts'
+import type { Derivation } from '../../src/wire/derivation.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { systemOfKernel } from '../../src/build/probe/systems.ts'
+import { ownClient } from '../node/nodes-here.ts'
+import { derivation, requestId, requestWire } from '../scheduler/samples.ts'
+import { freePort, openMesh, tcp, until, type Daemon, type Mesh } from './meshes.ts'
+
+const BUILD = requestId('build')
+
+function job(
+  name: string,
+  script: string,
+  options: Parameters<typeof derivation>[1] = {},
+): Derivation {
+  return {
+    ...derivation(name, { args: ['-c', script], system: systemOfKernel(), ...options }),
+    sealed: false,
+  }
+}
+
+function put(client: Client, name: string, ...derivations: Derivation[]): Promise<RequestView> {
+  const { graph } = requestWire('make', derivations)
+  const body = { graph, partOf: BUILD, takesCopy: true }
+  return client.send(RequestView, 'PUT', `/api/requests/${requestId(name)}`, body)
+}
+
+/** Reads a brief stream as far as it is asked to. */
+function follow(t: TestContext, client: Client) {
+  const events = client.events(BUILD, t.signal, () => undefined, { isBrief: true })
+  const iterator = events[Symbol.asyncIterator]()
+  const results = new Map<string, JobResult>()
+  const next = async (): Promise<Event> => {
+    const read = await iterator.next()
+    assert(read.done !== true, 'the stream goes on')
+    if (read.value.type === 'results')
+      for (const one of read.value.results) results.set(one.name, one)
+    return read.value
+  }
+  return {
+    async result(name: string): Promise<JobResult> {
+      for (;;) {
+        const found = results.get(name)
+        if (found !== undefined) return found
+        await next()
+      }
+    },
+    async end(): Promise<RequestView> {
+      for (;;) {
+        const event = await next()
+        if (event.type === 'end') return event.request
+      }
+    },
+  }
+}
+
+async function startBelow(t: TestContext, mesh: Mesh, root: Daemon): Promise<Client> {
+  const below = { listen: 'none', parents: [root] }
+  const [dev] = await Promise.all([
+    mesh.start({ name: 'dev', role: 'client', ...below }),
+    mesh.start({ name: 'w1', role: 'worker', args: ['--isolation', 'host'], ...below }),
+  ])
+  await mesh.desk(dev).untilReady('w1')
+  return ownClient(t, { ready: dev.file })
+}
+
+test('open request: each part gets its sources to the worker and its result back, and the last report closes it', async (t) => {
+  await using mesh = await openMesh(t)
+  const client = await startBelow(t, mesh, await mesh.start({ name: 'root', role: 'root,store' }))
+  const first = await put(
+    client,
+    'first',
+    job('bad', 'echo no; exit 3'),
+    job('after', 'true', { after: ['bad'] }),
+  )
+  assert.deepEqual([first.id, first.isOpen, first.accepted], [BUILD, true, 'owned'])
+  const stream = follow(t, client)
+  assert.equal((await stream.result('bad')).failure?.logTail, 'no\n')
+  const { outputs, failure } = await stream.result('after')
+  assert.deepEqual([outputs, failure], [undefined, undefined])
+
+  for (const name of ['one', 'two']) {
+    const body = Buffer.from(name)
+    await client.json(BatchAnswer, `/cas/${sha256(body)}`, {
+      method: 'PUT',
+      body,
+      contentType: 'application/octet-stream',
+    })
+    const view = await put(client, name, job(name, 'tr a-z A-Z < $in0 > $out', { sources: [name] }))
+    assert.deepEqual([view.id, view.outputs, view.failures], [BUILD, {}, []])
+    const result = await stream.result(name)
+    const out = result.outputs?.['out']
+    assert(out?.kind === 'file', JSON.stringify(result))
+    const text = Buffer.from(await collectBytes(client.blob(out), 100)).toString()
+    assert.deepEqual([text, result.node, result.cached], [name.toUpperCase(), 'w1', false])
+  }
+  await assert.rejects(put(client, 'clash', job('one', 'false')), { code: 'MESH0604' })
+  assert.equal((await client.json(RequestView, `/api/requests/${requestId('two')}`)).id, BUILD)
+
+  const counts = { localHit: 5, remoteHit: 0, remote: 2, local: 1, failed: 0 }
+  const report = { counts, misses: [], local: [], slowest: [], failed: [] }
+  const path = `/api/requests/${BUILD}/report`
+  await client.send(RequestView, 'POST', path, { report, isLast: true })
+  const end = await stream.end()
+  assert.deepEqual([end.state, end.isOpen, end.outputs], ['done', false, {}])
+  assert.deepEqual(await client.json(BuildReport, path), report)
+  assert.deepEqual(
+    (await client.json(RequestView.array(), '/api/requests')).map(({ id }) => id),
+    [BUILD],
+  )
+  const whole = await client.json(RequestView, `/api/requests/${BUILD}?outputs=1`)
+  assert.deepEqual(Object.keys(whole.outputs), ['one', 'two'])
+  assert.equal((await follow(t, client).result('two')).node, 'w1', 'a late stream has all results')
+})
+
+test('open request: it goes on after a restart of the root, and one cancel ends all parts', async (t) => {
+  await using mesh = await openMesh(t)
+  const options = { name: 'root', role: 'root,store', listen: tcp(await freePort()) }
+  const root = await mesh.start(options)
+  const client = await startBelow(t, mesh, root)
+  await put(client, 'first', job('early', 'echo early > $out'))
+  const stream = follow(t, client)
+  await stream.result('early')
+  await root.stop()
+  await mesh.start(options)
+  await until(
+    'the root',
+    async () => (await client.json(Status, '/api/status')).root.connected || undefined,
+  )
+  assert.equal((await put(client, 'second', job('late', 'echo late > $out'))).counts.total, 2)
+  assert.notEqual((await stream.result('late')).outputs, undefined)
+
+  await put(client, 'third', job('long', 'sleep 600'))
+  await client.send(RequestView, 'POST', `/api/requests/${requestId('first')}/cancel`)
+  assert.equal((await stream.result('long')).outputs, undefined)
+  assert.equal((await stream.end()).state, 'cancelled')
+  const { id, state, isOpen, counts } = await put(client, 'fourth', job('never', 'true'))
+  assert.deepEqual([id, state, isOpen, counts.total], [BUILD, 'cancelled', false, 3])
+})

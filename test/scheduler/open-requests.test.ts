@@ -1,0 +1,248 @@
+/** Requests that stay open while parts are added: which request takes a part, when it closes, and its history. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { EXIT } from '../../src/base/errors.ts'
+import { derivedId } from '../../src/base/random.ts'
+import { requestView } from '../../src/scheduler/explain/views.ts'
+import { checkNames } from '../../src/scheduler/state/destination.ts'
+import { Estimates } from '../../src/scheduler/state/estimates.ts'
+import type { Request } from '../../src/scheduler/state/model.ts'
+import { FINISHED_IN_PARTS_MAX } from '../../src/scheduler/work/requests.ts'
+import type { RequestView } from '../../src/wire/api.ts'
+import { OPEN_IDLE_MS, OPEN_SILENT_MS, type BuildReport } from '../../src/wire/build-report.ts'
+import { DERIVATIONS_MAX, type Derivation } from '../../src/wire/derivation.ts'
+import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
+import { derivation, environment, requestId, requestWire, type RequestOptions } from './samples.ts'
+import { World } from './world.ts'
+
+const job = (name: string): Derivation => derivation(name, { args: [name] })
+
+/** A part `name` of the request `build`, with one job of the same name. */
+const part = (world: World, name: string, options: RequestOptions = {}): Request =>
+  world.submit(name, [job(name)], { partOf: 'build', ...options })
+
+const viewOf = (world: World, name = 'build'): RequestView =>
+  requestView(world.scheduler, world.request(name), 'root', world.moment)
+
+function report(world: World, isLast: boolean, failedCount?: number, name = 'build'): void {
+  const counts = { localHit: 3, remoteHit: 0, remote: 1, local: 0, failed: failedCount ?? 0 }
+  const whole: BuildReport = { counts, misses: [], local: [], slowest: [], failed: [] }
+  const order = failedCount === undefined ? { isLast } : { isLast, report: whole }
+  world.apply({ type: 'report', request: requestId(name), ...order })
+}
+
+test('open request: parts join one request, which outlives its jobs and their failures', () => {
+  const world = new World()
+  const node = world.node('n1', { roles: ['worker', 'store'] })
+  world.node('s2', { roles: ['store'], environments: [] })
+  const request = part(world, 'a')
+  node.take()
+  node.fail(node.grantOf('a').attempt.id)
+  assert.equal(part(world, 'b'), request)
+  world.buildAll()
+  part(world, 'c')
+  node.take()
+  const { id, state, isOpen, counts, outputs, failures } = viewOf(world)
+  assert.deepEqual([id, state, isOpen, outputs], [requestId('build'), 'running', true, {}])
+  assert.deepEqual(counts, {
+    total: 3,
+    built: 1,
+    cached: 0,
+    failed: 1,
+    cancelled: 0,
+    running: 1,
+    waiting: 0,
+  })
+  assert.deepEqual(
+    failures.map(({ name }) => name),
+    ['a'],
+  )
+
+  report(world, true, 0)
+  const closed = viewOf(world)
+  assert.deepEqual(
+    [closed.state, closed.isOpen, closed.exit, closed.notices],
+    ['done', false, 0, []],
+  )
+  world.pass(5_000)
+  assert.deepEqual([node.names, world.copies], [[], []], 'nothing runs, and nothing is copied')
+  assert.equal(world.scheduler.state.requests.size, 1)
+})
+
+test('open request: a repeated part or derivation adds nothing, and another one of the same name is refused', () => {
+  const world = new World()
+  const request = part(world, 'a')
+  const { length } = world.facts
+  part(world, 'a')
+  assert.equal(world.facts.length, length)
+  world.submit('again', [job('a'), derivation('b', { after: ['a'] })], { partOf: 'build' })
+  world.node('n1')
+  world.buildAll()
+  assert.deepEqual([viewOf(world).counts.built, world.grantCount], [2, 2])
+  checkNames(request, requestWire('x', [job('a')]).graph)
+  const other = requestWire('x', [derivation('a', { args: ['other'] })]).graph
+  assert.throws(() => checkNames(request, other), { code: 'MESH0604' })
+})
+
+test("open request: a part gets a request of its own if the named one is closed, whole or somebody else's", () => {
+  const world = new World()
+  const takerOf = (name: string, options: RequestOptions = {}): unknown[] => {
+    const { wire, inParts } = part(world, name, options)
+    return [wire.id, inParts?.isOpen]
+  }
+  part(world, 'a')
+  world.submit('whole', [job('w')])
+  assert.deepEqual(takerOf('b', { user: 'eve' }), [requestId('b'), true])
+  assert.deepEqual(takerOf('c', { partOf: 'whole' }), [requestId('c'), true])
+  const elsewhere = requestWire('d', [job('d')], { partOf: 'build' })
+  world.apply({
+    type: 'submit',
+    request: { ...elsewhere, entry: { peerId: world.node('n').peerId, name: 'n' } },
+  })
+  assert.equal(world.request('d').wire.id, requestId('d'))
+  report(world, true)
+  assert.deepEqual(takerOf('e'), [requestId('e'), true])
+  assert.equal(world.request('build').steps.size, 1)
+})
+
+test('open request: a full one takes no further derivation', () => {
+  const world = new World()
+  world.isAnswering = false
+  const many = Array.from({ length: DERIVATIONS_MAX - 1 }, (_, at) => job(`j${at}`))
+  const request = world.submit('many', many, { partOf: 'build' })
+  assert.equal(part(world, 'last'), request)
+  assert.equal(part(world, 'over').wire.id, requestId('over'))
+})
+
+test('open request: a cancelled one answers for later parts, and adds nothing', () => {
+  const world = new World()
+  const request = part(world, 'a')
+  world.cancel('build')
+  assert.equal(part(world, 'b'), request)
+  report(world, true, 0)
+  const { state, isOpen, counts } = viewOf(world, 'b')
+  assert.deepEqual([state, isOpen, counts.total], ['cancelled', false, 1])
+})
+
+test('open request: the report decides how it ends, else its jobs; only the last report is durable', () => {
+  const world = new World()
+  const node = world.node('n1')
+  part(world, 'a')
+  report(world, false, 1)
+  world.restart()
+  assert.deepEqual([viewOf(world).isOpen, world.request('a').inParts?.report], [true, undefined])
+  report(world, false, 2)
+  report(world, true)
+  world.restart()
+  assert.deepEqual([viewOf(world).state, viewOf(world).exit], ['failed', EXIT.buildFailed])
+  assert.equal(world.request('build').inParts?.report?.counts.failed, 2)
+
+  node.restart()
+  part(world, 'b', { partOf: 'unreported' })
+  node.take()
+  node.fail(node.grantOf('b').attempt.id)
+  report(world, true, undefined, 'unreported')
+  assert.equal(viewOf(world, 'b').state, 'failed')
+})
+
+test('open request: it closes when it has been idle, counted from the last job, report or restart', () => {
+  const world = new World()
+  world.node('n1')
+  const isOpenAfter = (ms: number): boolean | undefined => {
+    world.pass(ms)
+    return viewOf(world).isOpen
+  }
+  part(world, 'a')
+  assert(isOpenAfter(2 * OPEN_IDLE_MS))
+  world.buildAll()
+  assert(isOpenAfter(OPEN_IDLE_MS - 1_000))
+  report(world, false)
+  assert(isOpenAfter(OPEN_IDLE_MS - 1_000))
+  world.restart()
+  assert(isOpenAfter(OPEN_IDLE_MS - 1_000))
+  assert.deepEqual([isOpenAfter(2_000), viewOf(world).state], [false, 'done'])
+})
+
+test('open request: the jobs of a silent client are stopped', () => {
+  const world = new World()
+  const node = world.node('n1')
+  part(world, 'a')
+  world.pass(OPEN_SILENT_MS - 1_000)
+  assert.deepEqual(node.names, ['a'])
+  world.pass(5_000)
+  assert.deepEqual(
+    [node.names, viewOf(world).state, viewOf(world).exit],
+    [[], 'failed', EXIT.temporary],
+  )
+})
+
+test('open request: its view says why nothing runs', () => {
+  const world = new World()
+  const node = world.node('n1', { cpus: 1 })
+  world.submit('first', [job('first')])
+  part(world, 'a')
+  node.take()
+  assert.deepEqual([viewOf(world).state, viewOf(world).why?.class], ['waiting', 'busy'])
+  node.build()
+  assert.deepEqual([viewOf(world).state, viewOf(world).why], ['running', undefined])
+})
+
+test('open request: independent jobs run on nodes of different userlands', () => {
+  const world = new World()
+  const nodes = ['a', 'b'].map((base) =>
+    world.node(base, { cpus: 1, environments: [environment({ base })] }),
+  )
+  part(world, 'a')
+  part(world, 'b')
+  for (const node of nodes) node.take()
+  assert.deepEqual(nodes.flatMap(({ names }) => names).toSorted(), ['a', 'b'])
+})
+
+test('open request: jobs that depend on each other keep to one userland, and bind no independent job', () => {
+  const world = new World()
+  const first = world.node('n1', { cpus: 1, environments: [environment({ base: 'a' })] })
+  world.submit('a', [job('a'), job('b'), derivation('link', { after: ['a', 'b'] })], {
+    partOf: 'build',
+  })
+  const second = world.node('n2', { environments: [environment({ base: 'b' })] })
+  part(world, 'alone')
+  for (const node of [first, second]) node.take()
+  assert.deepEqual([first.names, second.names], [['a'], ['alone']])
+})
+
+test('open request: finished ones push only each other out of the history', () => {
+  const world = new World()
+  world.submit('detached', [job('d')])
+  world.cancel('detached')
+  const heavy = derivation('heavy', { args: ['x'.repeat(50_000)] })
+  for (let at = 0; at <= FINISHED_IN_PARTS_MAX; at++) {
+    world.submit(`part-${at}`, [heavy], { partOf: `build-${at}` })
+    report(world, true, 0, `build-${at}`)
+  }
+  const isKept = (name: string): boolean =>
+    world.scheduler.state.requestOrPart(requestId(name)) !== undefined
+  assert.deepEqual(['detached', 'build-0', 'part-0', 'part-1'].map(isKept), [
+    true,
+    false,
+    false,
+    true,
+  ])
+
+  // The id of a forgotten request is used again, and the journal is compacted.
+  part(world, 'late', { partOf: 'build-0' })
+  part(world, 'later', { partOf: 'build-0' })
+  world.facts.splice(0, Infinity, ...world.facts.filter(neededNow(world.scheduler.state)))
+  world.syncedSeq = world.facts.length
+  world.restart()
+  assert.deepEqual([...world.request('later').steps.keys()], ['late', 'later'])
+  assert(viewOf(world, 'build-0').isOpen)
+})
+
+test('estimates: what is learnt of a job holds for the same name with another unique ending', () => {
+  const estimates = new Estimates()
+  const outcome = { kind: 'done', memoryBytes: 0, diskBytes: 0, cpuShare: 1 } as const
+  estimates.learn([job(derivedId('slow.o', 'before', 10))], { ...outcome, durationMs: 9_000 })
+  const { durationMs, sampleCount } = estimates.of(job(derivedId('slow.o', 'edited', 10)))
+  assert.deepEqual([durationMs, sampleCount], [9_000, 1])
+  assert.equal(estimates.of(job(derivedId('other.o', 'edited', 10))).sampleCount, 0)
+})
