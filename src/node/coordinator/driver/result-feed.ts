@@ -1,0 +1,114 @@
+/** The brief event stream of a request in parts: the results of its jobs, those so far and then each new one. */
+import { jobState, requestView } from '../../../scheduler/explain/views.ts'
+import { runnerOf, type Ending, type InParts, type Request, type Step } from '../../../scheduler/state/model.ts'
+import type { Event, JobResult } from '../../../wire/api.ts'
+import type { FeedDeps } from './event-feed.ts'
+
+/** Results within this time after a message travel together. A build tool waits for each of them. */
+const GATHER_MS = 4
+const REQUEST_MS = 1_000
+const RESULTS_PER_EVENT_MAX = 256
+
+function resultOf(step: Step, { kind, attempt }: Ending): JobResult {
+  const { outputs, failure } = step
+  return {
+    name: step.derivation.name,
+    job: step.id,
+    cached: kind === 'cached',
+    node: attempt === undefined ? (failure?.node ?? null) : runnerOf(attempt).name,
+    buildMs: attempt?.usage?.wallMs ?? 0,
+    ...(jobState(step) === 'done' && outputs !== undefined ? { outputs } : {}),
+    ...(failure === undefined ? {} : { failure }),
+  }
+}
+
+/** The steps that end with a failed one, at any distance. They have no event of their own. */
+function skippedAfter(failed: Step): Set<Step> {
+  const found = new Set(failed.dependents)
+  // A set gives also what is added while it is walked through.
+  for (const step of found) for (const dependent of step.dependents) found.add(dependent)
+  return found
+}
+
+/** Ends after `end`, or when the signal aborts. A job that is built again has another result. */
+export async function* resultsOf(
+  { driver, clock, ownerName, turn }: FeedDeps,
+  request: Request,
+  { endings }: InParts,
+  signal: AbortSignal,
+): AsyncIterable<readonly Event[]> {
+  const untold = new Map(endings)
+  const told = new WeakSet<Ending>()
+  let wake: (() => void) | undefined
+  const onNews = (): void => wake?.()
+  const pause = async (ms: number, isWoken: boolean): Promise<void> => {
+    const { promise, resolve } = Promise.withResolvers<void>()
+    const timer = clock.setTimer(ms, resolve)
+    wake = isWoken ? resolve : undefined
+    await promise
+    timer.cancel()
+  }
+  using _ = driver.watch(request.wire.id, {
+    onStep: () => undefined,
+    onEnded(step, ending) {
+      untold.set(step, ending)
+      if (ending.kind === 'failed')
+        for (const skipped of skippedAfter(step)) {
+          const end = endings.get(skipped)
+          if (end !== undefined) untold.set(skipped, end)
+        }
+      onNews()
+    },
+    onRequest() {
+      if (request.state !== 'active') onNews()
+    },
+  })
+  signal.addEventListener('abort', onNews, { once: true })
+  let requestAtMs = Number.NEGATIVE_INFINITY
+  let requestText = ''
+  let noticeCount = 0
+  try {
+    // The blob index learns where outputs are when their results are written.
+    await driver.synced()
+    while (!signal.aborted) {
+      await turn()
+      const hasEnded = request.state !== 'active'
+      // A client may rely on the end that it is told.
+      if (hasEnded) await driver.synced()
+      const moment = driver.moment()
+      const at = new Date(moment.wallMs).toISOString()
+      const isDue = hasEnded || moment.nowMs >= requestAtMs + REQUEST_MS
+      const view = isDue ? requestView(driver.scheduler, request, ownerName, moment) : undefined
+      const events: Event[] = []
+      if (view !== undefined) {
+        const counts = { ...view, failures: [] }
+        const text = JSON.stringify({ ...counts, wallMs: 0 })
+        if (text !== requestText) events.push({ type: 'request', at, request: counts })
+        requestText = text
+        requestAtMs = moment.nowMs
+      }
+      for (const text of request.notices.slice(noticeCount)) events.push({ type: 'notice', at, text })
+      noticeCount = request.notices.length
+      const results: JobResult[] = []
+      for (const [step, ending] of untold) {
+        if (endings.get(step) !== ending || told.has(ending)) continue
+        told.add(ending)
+        results.push(resultOf(step, ending))
+      }
+      untold.clear()
+      if (events.length > 0) yield events
+      for (let from = 0; from < results.length; from += RESULTS_PER_EVENT_MAX)
+        yield [{ type: 'results', at, results: results.slice(from, from + RESULTS_PER_EVENT_MAX) }]
+      if (hasEnded && view !== undefined) {
+        yield [{ type: 'end', at, request: view }]
+        return
+      }
+      if (untold.size === 0 && request.state === 'active' && !signal.aborted)
+        await pause(requestAtMs + REQUEST_MS - clock.nowMs(), true)
+      const gatherMs = moment.nowMs + GATHER_MS - clock.nowMs()
+      if (results.length > 0 && gatherMs > 0) await pause(gatherMs, false)
+    }
+  } finally {
+    signal.removeEventListener('abort', onNews)
+  }
+}
