@@ -66,7 +66,18 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
   web: { folders: ['views', 'wire', 'base'], packages: ['preact', 'preact/*', 'uplot'] },
   cli: {
-    folders: ['nix', 'install', 'files', 'formats', 'io', 'jobserver', 'views', 'wire', 'base'],
+    folders: [
+      'nix',
+      'install',
+      'proc',
+      'files',
+      'formats',
+      'io',
+      'jobserver',
+      'views',
+      'wire',
+      'base',
+    ],
     packages: ['node:*', 'zod', 'undici', 'smol-toml', 'uqr'],
   },
 }
@@ -101,6 +112,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'routes',
     'uplink',
   ],
+  'cli/compile': ['command', 'inputs', 'job', 'build'],
   io: ['async', 'fs', 'net', 'process'],
   cli: [
     'text',

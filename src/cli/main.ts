@@ -21,6 +21,7 @@ function makeContext(argv: readonly string[]): Context {
     random: systemRandom(),
     env: process.env,
     cwd: workingDirectory(),
+    pid: process.pid,
     stdout: makeOutput(process.stdout, argv),
     stderr: makeOutput(process.stderr, argv),
     // Touching it costs time; few commands do.
@@ -37,7 +38,8 @@ function makeContext(argv: readonly string[]): Context {
         },
       }
     },
-    async become(words) {
+    async become(words, held) {
+      using _ = held
       const { runCommand } = await import('./jobserver/command-process.ts')
       const hasTerminal = process.stdout.isTTY || process.stderr.isTTY
       const { env } = process

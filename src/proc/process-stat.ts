@@ -7,6 +7,8 @@ export const TICKS_PER_SECOND = 100
 
 export interface ProcessStat {
   readonly pid: number
+  /** The first 15 bytes of the name of its program. */
+  readonly name: string
   /** `R` for running or ready to run, `Z` for a process that its parent has not waited for. */
   readonly state: string
   readonly parent: number
@@ -51,6 +53,7 @@ function parseStat(pid: number, text: string): ProcessStat {
   const at = (field: number): number => Number(fields[field - 4] ?? 0)
   return {
     pid,
+    name: text.slice(text.indexOf('(') + 1, text.lastIndexOf(')')),
     state,
     parent: at(4),
     group: at(5),

@@ -40,7 +40,7 @@ test('cc: no source waits for machines that are drained', { skip: lacks('gcc') }
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   place.write('a.c', `int a;\n${LONG}`)
   const { code, stderr } = await place.start('cc', 'gcc', '-c', 'a.c').ended
-  assert.match(stderr, /^mesh cc: compiled here: no machine that has the compiler takes work now; /)
+  assert.match(stderr, /^mesh cc: compiled here: no worker takes jobs now; /)
   assert.equal(code, 0)
   assert.deepEqual(
     [...daemon.requests.values()].map(({ view }) => view.state),
@@ -48,71 +48,38 @@ test('cc: no source waits for machines that are drained', { skip: lacks('gcc') }
   )
 })
 
-test('cc: what the assembler reads is a file of this machine', { skip: lacks('gcc') }, async () => {
-  await using daemon = await FakeDaemon.start()
-  using place = new Workplace({ MESH_SOCKET: daemon.socket })
-  place.write('blob', 'of this machine')
-  place.write('a.c', `__asm__(".data; .incbin \\"blob\\"");\n${LONG}`)
-  const { code, stderr } = await place.start('cc', 'gcc', '-c', 'a.c').ended
-  assert.deepEqual([code, stderr, daemon.submission], [0, '', undefined])
-  assert(readFileSync(join(place.directory, 'a.o')).includes('of this machine'))
-})
-
 test(
   'cc: scripts that try the compiler see nothing of the mesh',
   { skip: lacks('gcc') },
   async () => {
-    await using daemon = await FakeDaemon.start()
-    daemon.hold = { class: 'drain', text: 'w1: a new disk' }
-    using place = new Workplace({ MESH_SOCKET: daemon.socket })
+    using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
     place.write('try.c', 'int a;\n')
-    const small = await place.start('cc', 'gcc', '-c', 'try.c').ended
-    assert.deepEqual([small.code, small.stderr, daemon.submission], [0, '', undefined])
-    // It may have headers that take long.
-    place.write('large.h', 'extern int a;\n'.repeat(10_000))
-    place.write('try.c', '#include "large.h"\n')
-    const large = await place.start('cc', 'gcc', '-c', 'try.c').ended
-    assert.deepEqual([large.code, large.stderr, daemon.requests.size], [0, '', 1])
+    const { code, stderr } = await place.start('cc', 'gcc', '-c', 'try.c').ended
+    assert.deepEqual([code, stderr], [0, ''])
   },
 )
 
-test(
-  'cc: sources without modules are for the mesh, whatever cmake says of modules',
-  { skip: lacks('g++') },
-  async () => {
-    await using daemon = await FakeDaemon.start()
-    using place = new Workplace({ MESH_SOCKET: daemon.socket })
-    place.write('a.cc', `int a;\n${LONG}`)
-    const compile = async (...words: readonly string[]) => {
-      const { code, stderr } = await place.start('cc', 'g++', '-std=c++20', ...words, '-c', 'a.cc')
-        .ended
-      assert.deepEqual([code, stderr], [0, ''])
-      return daemon.requests.size
-    }
-    place.write('a.modmap', '$root .\n')
-    assert.equal(await compile('-fmodules-ts', '-fmodule-mapper=a.modmap', '-x', 'c++'), 1)
-    place.write('a.modmap', '')
-    assert.equal(await compile('-DN=1', '@a.modmap'), 2)
-    place.write('a.modmap', '-DN=2\n')
-    assert.equal(await compile('@a.modmap'), 2)
-  },
-)
-
-test('cc: a cache behind it is told to come first', { skip: lacks('gcc') }, async () => {
-  using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
-  place.write('a.c', `int a;\n${LONG}`)
-  const ccache = place.write('ccache', '#!/bin/sh\nexec "$@"\n', 0o755)
+test('cc: a cache behind it is left out', { skip: lacks('gcc') }, async () => {
+  using place = new Workplace({ MESH_CC_LOCAL: '1' })
+  place.write('a.c', 'int a;\n')
+  const ccache = place.write('ccache', '#!/bin/sh\nexit 9\n', 0o755)
   const { code, stderr } = await place.start('cc', ccache, 'gcc', '-c', 'a.c').ended
-  assert.match(stderr, /^mesh cc: compiled here: .*\/ccache has to come first, /)
-  assert.equal(code, 0)
+  assert.deepEqual([code, stderr], [0, ''])
   assert(existsSync(join(place.directory, 'a.o')))
+})
+
+test('cc: a setting that cannot be read is named', async () => {
+  using place = new Workplace({ MESH_CC_CACHE_SIZE: 'much' })
+  const { code, stderr } = await place.mesh('cc', 'gcc', '-c', 'a.c')
+  assert.equal(code, 2)
+  assert.match(stderr, /MESH_CC_CACHE_SIZE=much: expected a size such as 5GiB/)
 })
 
 test(
   'cc: where nothing can be added, the compiler writes into the object that is there',
   { skip: lacks('gcc') },
   async (t) => {
-    using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
+    using place = new Workplace({ MESH_CC_LOCAL: '1' })
     // Root may write everywhere otherwise.
     if (process.geteuid?.() === 0)
       place.launcher = ['setpriv', '--bounding-set=-dac_override,-dac_read_search']

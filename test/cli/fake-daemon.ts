@@ -445,8 +445,11 @@ export class FakeDaemon implements AsyncDisposable {
     const started = Date.now()
     if (this.hold !== undefined) {
       for (const job of request.jobs) job.view = { ...job.view, why: this.hold }
+      const { view } = request
+      request.view = { ...view, why: this.hold }
       tell(request)
       await new Promise<void>((done) => (this.#wake = done))
+      if (!request.ended) request.view = { ...request.view, why: view.why }
     }
     for (const [at, derivation] of graph.derivations.entries()) {
       const job = request.jobs[at]

@@ -19,6 +19,7 @@ import { lacks } from '../support/needs.ts'
 import { MESH } from '../support/programs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
+import { warmPidIn } from '../support/warm-process.ts'
 
 const GRAPH = `mesh = 1
 [derivation.hello]
@@ -26,24 +27,18 @@ builder = "/bin/sh"
 args = ["-c", "echo world > $out"]
 `
 
-/** A shorter one would be a trial of the compiler, which stays here. */
+/** The compile of a shorter one never says that it ran locally. */
 const SOURCE = `int a;\n${'\n'.repeat(1024)}`
 let daemon: FakeDaemon
 let place: Workplace
 let pid = 0
 
 /** The warm process of this workplace, or of another runtime directory. */
-const warmPid = (home = runtime()): number | undefined =>
-  readdirSync('/proc')
-    .map(Number)
-    .find((one) => {
-      try {
-        const words = readFileSync(`/proc/${one}/cmdline`, 'utf8').split('\0')
-        return words.some((word) => word.startsWith(join(home, 'mesh')))
-      } catch {
-        return false // it has ended
-      }
-    })
+const warmPid = (home = runtime()): number | undefined => warmPidIn(home)
+const isSubmitted = (object: string): boolean =>
+  [...daemon.requests.values()].some(({ jobs }) =>
+    jobs.some(({ view }) => view.name.startsWith(`${object}-`)),
+  )
 const runtime = (): string => join(realpathSync(place.directory), 'run')
 const sockets = (): string[] =>
   readdirSync(join(runtime(), 'mesh')).filter((name) => /^[0-9a-f]{16}$/.test(name))
@@ -152,7 +147,7 @@ test(
     try {
       await place.start('version').ended
       const { child, ended } = place.start('cc', 'gcc', '-c', 'a.c')
-      await until('the source to be submitted', () => daemon.submission?.graph.name === 'a.o')
+      await until('the source to be submitted', () => isSubmitted('a.o'))
       assert.match(readlinkSync(`/proc/${child.pid}/exe`), /mesh-client/)
       daemon.release()
       assert.equal((await ended).code, 0)
@@ -244,11 +239,13 @@ test('warm: a directory that others can write is not used', { skip }, async () =
 
 /** Makes each question for the nodes of the mesh throw later, where no command catches it. */
 const FAULT = `import http from 'node:http'
+import { syncBuiltinESMExports } from 'node:module'
 const { request } = http
 http.request = (options, ...others) => {
   if (String(options.path).startsWith('/api/nodes')) setImmediate(() => { throw new Error('a fault') })
   return request(options, ...others)
 }
+syncBuiltinESMExports()
 `
 
 test('warm: an error that a command does not catch ends that command alone', { skip }, async () => {
@@ -294,12 +291,11 @@ test(
       assert.equal(code, 0)
       return stderr
     }
-    assert.match(
-      await compile('one.o'),
-      /^mesh cc: compiled here: no machine that has the compiler/,
-    )
+    assert.match(await compile('one.o'), /^mesh cc: compiled here: no worker takes jobs now/)
     assert.deepEqual([await compile('two.o'), await compile('three.o')], ['', ''])
     daemon.release()
+    // A build leaves the mesh alone for some seconds after such a reason; one with other settings does not.
+    place.env['MESH_CC_CACHE_SIZE'] = '0'
     for (const name of ['four.o', 'five.o']) {
       const body = { code: 'MESH0211', detail: 'the source is too large' }
       daemon.problem = { status: 413, body }
@@ -319,7 +315,7 @@ test(
     await until('it waits', () => stderr.includes('no node has it'))
     place.write('a.c', SOURCE)
     const compile = place.start('cc', 'gcc', '-c', 'a.c', '-o', 'killed.o')
-    await until('the source to be submitted', () => daemon.submission?.graph.name === 'killed.o')
+    await until('the source to be submitted', () => isSubmitted('killed.o'))
     assert.notEqual(pid, 0)
     process.kill(pid, 'SIGKILL')
     pid = 0

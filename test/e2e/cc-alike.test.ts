@@ -1,15 +1,15 @@
 /**
- * Commands for which preprocessing here and compiling there is not what the compiler does. Behind `mesh cc` each leaves
- * the files that the compiler alone leaves, byte for byte; where it was compiled does not matter.
+ * Behind `mesh cc`, each of these commands prints what the compiler alone prints, and leaves the same files, byte for byte.
+ * It does so again from the cache. Each case also says whether the mesh compiles it.
  */
 import assert from 'node:assert/strict'
-import { execFile } from 'node:child_process'
-import { globSync, mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { sha256 } from '../../src/wire/digest.ts'
 import { lacks } from '../support/needs.ts'
-import { MESH } from '../support/programs.ts'
+import { withWarmProcess } from '../support/warm-process.ts'
+import { lastBuild, succeeds } from './compiles.ts'
 import { openMesh, type Desk } from './meshes.ts'
 
 type Compiler = 'gcc' | 'clang'
@@ -18,6 +18,8 @@ interface Case {
   readonly name: string
   /** Both where absent. */
   readonly only?: Compiler
+  /** Only this machine can compile it. */
+  readonly isLocal?: true | Compiler
   /** The text of `a.c`. */
   readonly source: string
   /** For bash. `$WRAP` is `mesh cc` or nothing, and `$CC` the compiler. */
@@ -27,6 +29,18 @@ interface Case {
 const PLAIN = 'int twice(int a) { return 2 * a; }'
 const ENUM = 'enum e { A }; int size = sizeof(enum e);'
 const PARALLEL = 'void f(void);\nvoid g(void) {\n#pragma omp parallel\nf();\n}'
+const WARNS = `#warning odd
+#define LOST(x) do { int lost = (x); } while (0)
+int odd(int a) {
+  switch (a) {
+    case 1: a++; /* fall through */
+    case 2: LOST(a);
+  }
+  if (a)
+    a++;
+    a++;
+  return a;
+}`
 const IF_X = '#ifdef X\nint with_x;\n#else\nint without_x;\n#endif'
 const ifDefined = (macro: string): string => IF_X.replace('X', macro)
 const compile = (options = ''): string => `$WRAP $CC ${options} -c a.c`
@@ -94,11 +108,13 @@ const CASES: readonly Case[] = [
 
   {
     name: 'a compiled wrapper, by its path',
+    isLocal: true,
     source: ENUM,
     command: `${WRAPPER}$WRAP bin/$CC -c a.c`,
   },
   {
     name: 'a compiled wrapper, on PATH',
+    isLocal: true,
     only: 'gcc',
     source: ENUM,
     command: `${WRAPPER}PATH=$PWD/bin:$PATH ${compile()}`,
@@ -112,18 +128,21 @@ const CASES: readonly Case[] = [
   },
   {
     name: 'CCC_OVERRIDE_OPTIONS',
+    isLocal: true,
     only: 'clang',
     source: ENUM,
     command: `CCC_OVERRIDE_OPTIONS='# +-fshort-enums' ${compile()}`,
   },
   {
     name: 'another assembler on PATH',
+    isLocal: true,
     only: 'gcc',
     source: PLAIN,
     command: `${ASSEMBLER}PATH=$PWD/bin:$PATH ${compile()}`,
   },
   {
     name: 'another assembler in COMPILER_PATH',
+    isLocal: true,
     only: 'gcc',
     source: PLAIN,
     command: `${ASSEMBLER}COMPILER_PATH=$PWD/bin ${compile()}`,
@@ -131,32 +150,38 @@ const CASES: readonly Case[] = [
 
   {
     name: 'a source on stdin',
+    isLocal: true,
     source: PLAIN,
     command: '$WRAP $CC -x c -c /dev/stdin -o a.o < a.c',
   },
   {
     name: 'a link to stdin',
+    isLocal: true,
     only: 'gcc',
     source: PLAIN,
     command: 'ln -s /dev/stdin b.c; $WRAP $CC -c b.c < a.c; rm b.c',
   },
   {
     name: 'a source on another descriptor',
+    isLocal: true,
     source: PLAIN,
     command: '$WRAP $CC -x c -c <(cat a.c) -o a.o',
   },
   {
     name: 'a source in a named pipe',
+    isLocal: true,
     source: PLAIN,
     command: 'mkfifo b.c; cat a.c > b.c & $WRAP $CC -c b.c',
   },
   {
     name: 'a header on stdin, by an option',
+    isLocal: true,
     source: IF_X,
     command: `echo '#define X' | ${compile('-include /dev/stdin')}`,
   },
   {
     name: 'a header on stdin, by the source',
+    isLocal: true,
     source: `#include "/dev/stdin"\n${IF_X}`,
     command: `echo '#define X' | ${compile()}`,
   },
@@ -188,46 +213,164 @@ const CASES: readonly Case[] = [
     source: PLAIN,
     command: compile('-O2 -foptimization-record-file=r.yaml'),
   },
+  {
+    name: '-gsplit-dwarf',
+    only: 'gcc',
+    source: PLAIN,
+    command: `mkdir o; ${compile('-g -gsplit-dwarf -o o/b.o')}`,
+  },
+  { name: '-fstack-usage', source: PLAIN, command: compile('-fstack-usage') },
+  { name: '-flto', source: PLAIN, command: compile('-O2 -g -flto -frandom-seed=1') },
+  { name: 'a sanitizer', source: PLAIN, command: compile('-g -fsanitize=address,undefined') },
+  {
+    name: 'a list that an option names',
+    only: 'clang',
+    source: PLAIN,
+    command: `echo fun:twice > list; ${compile('-fsanitize=undefined -fsanitize-ignorelist=list')}`,
+  },
+  { name: '-march=native', isLocal: true, source: PLAIN, command: compile('-march=native') },
+  { name: '-Wp,-MD', source: `#include <stdio.h>\n${PLAIN}`, command: compile('-Wp,-MD,.a.o.d') },
+  {
+    name: 'a response file',
+    source: IF_X,
+    command: `echo "-DX '-DY=a b'" > options; ${compile('@options')}`,
+  },
+  { name: 'C++', source: '#include <map>\nstd::map<int, int> m;', command: compile('-g -x c++') },
+  {
+    name: 'assembler',
+    source: '#include "b.h"\n.data\n.long N',
+    command: `echo '#define N 3' > b.h; cp a.c b.S; $WRAP $CC -c b.S`,
+  },
+  {
+    name: 'assembler with debug information',
+    isLocal: 'clang',
+    source: '.text\nnop',
+    command: 'cp a.c b.S; $WRAP $CC -g -c b.S',
+  },
+
+  { name: 'warnings', source: WARNS, command: compile('-Wall -Wextra -O2') },
+  { name: 'warnings in the C locale', source: WARNS, command: `LC_ALL=C ${compile('-Wall')}` },
+  {
+    name: 'warnings in colour',
+    source: WARNS,
+    command: compile('-Wall -fdiagnostics-color=always'),
+  },
+  { name: '-Werror without a warning', source: PLAIN, command: compile('-Wall -Werror') },
+  {
+    name: '-Werror',
+    isLocal: true,
+    source: WARNS,
+    command: `touch none.o; ${compile('-Wall -Werror')} || echo $?`,
+  },
+  {
+    name: 'an object that is a link',
+    isLocal: true,
+    source: PLAIN,
+    command: `ln -s b.o a.o; ${compile()}`,
+  },
+  {
+    name: 'an object that is a directory',
+    isLocal: true,
+    source: PLAIN,
+    command: `touch none.o; mkdir a.o; ${compile()} || echo $?`,
+  },
+  {
+    name: 'an object in no directory',
+    isLocal: true,
+    source: PLAIN,
+    command: `touch none.o; ${compile('-o none/a.o')} 2>/dev/null || echo $?`,
+  },
+
+  {
+    name: '.incbin',
+    source: String.raw`__asm__(".data; .incbin \"blob\"");`,
+    command: `echo bytes > blob; ${compile()}`,
+  },
+  {
+    name: '.incbin by a macro',
+    source: String.raw`#define BIN(name) __asm__(".data; .incbin \"" #name "\"");` + '\nBIN(blob)',
+    command: `echo bytes > blob; ${compile()}`,
+  },
+  {
+    name: 'a working directory behind a link',
+    source: PLAIN,
+    command: `mkdir d; ln -s d link; cd link; $WRAP $CC -g -c ../a.c`,
+  },
+  {
+    name: 'CPATH',
+    source: `#include <b.h>\n${IF_X}`,
+    command: `mkdir i; echo '#define X' > i/b.h; CPATH=i ${compile('-MD')}`,
+  },
+  {
+    name: 'a precompiled header',
+    isLocal: 'clang',
+    source: IF_X,
+    command: `echo '#define X' > b.h; [ -e ../made.gch ] || $CC -x c-header b.h -o ../made.gch; cp ../made.gch b.h.gch; ${compile('-include b.h')}`,
+  },
+  {
+    name: 'two equal headers with #pragma once',
+    isLocal: true,
+    source: '#include "b.h"\n#include "c.h"',
+    command: `printf '#pragma once\\n#warning read\\n' | tee b.h > c.h; touch -d 2001-01-01 b.h; ${compile()}`,
+  },
+  { name: '__DATE__', isLocal: true, source: 'char date[] = __DATE__;', command: compile() },
+  {
+    name: '__TIME__ in a macro that is not used',
+    source: `#define NOW __TIME__\n${PLAIN}`,
+    command: compile(),
+  },
+  {
+    name: 'SOURCE_DATE_EPOCH',
+    only: 'gcc',
+    source: 'char now[] = __DATE__ __TIME__;',
+    command: `SOURCE_DATE_EPOCH=1000000000 ${compile()}`,
+  },
+  {
+    name: '__TIMESTAMP__',
+    isLocal: true,
+    source: 'char changed[] = __TIMESTAMP__;',
+    command: `touch -d 2001-01-01 a.c; ${compile()}`,
+  },
+  {
+    name: 'a module map without modules',
+    only: 'gcc',
+    source: PLAIN,
+    command: `echo '$root .' > a.modmap; ${compile('-x c++ -std=c++20 -fmodules-ts -fmodule-mapper=a.modmap')}`,
+  },
 ]
 
-/** Scripts try compilers with small sources, and those are treated in a way of their own. */
-const LONG = `/* ${'a'.repeat(1024)} */\n`
-
-/** The digests of the files that the command leaves. It runs in the same directory each time, which objects may name. */
-async function leftBy(
-  desk: Desk,
-  { source, command }: Case,
-  env: { CC: Compiler; WRAP: string },
-): Promise<Record<string, string>> {
+/** What the command prints, and the digests of the files that it leaves. It runs in the same directory each time. */
+async function leftBy(desk: Desk, { source, command }: Case, env: { CC: Compiler; WRAP: string }) {
   const cwd = join(desk.directory, 'case')
   rmSync(cwd, { recursive: true, force: true })
-  mkdirSync(cwd)
-  writeFileSync(join(cwd, 'a.c'), `${source}\n${LONG}`)
-  await new Promise((resolve, reject) => {
-    const options = { cwd, env: { ...desk.env, ...env }, timeout: 60_000 }
-    execFile('bash', ['-e', '-c', command], options, (error) =>
-      error === null ? resolve(undefined) : reject(error),
-    )
-  })
-  const files = globSync('*', { cwd }).filter((name) => statSync(join(cwd, name)).isFile())
+  desk.write('case/a.c', `${source}\n`)
+  const said = await succeeds(desk, `set -e; cd case; ${command}`, env)
+  const files = readdirSync(cwd, { recursive: true, withFileTypes: true })
+    .filter((entry) => entry.isFile())
+    .map((entry) => join(entry.parentPath, entry.name))
   assert(files.some((name) => name.endsWith('.o')))
-  return Object.fromEntries(files.map((name) => [name, sha256(readFileSync(join(cwd, name)))]))
+  return { ...said, ...Object.fromEntries(files.map((path) => [path, sha256(readFileSync(path))])) }
 }
 
 for (const CC of ['gcc', 'clang'] as const)
   test(
     `cc: ${CC} leaves the same files as without the mesh`,
-    { skip: lacks('bash', 'gcc', CC), timeout: 300_000 },
+    { skip: lacks('bash', 'gcc', 'g++', CC), timeout: 600_000 },
     async (t) => {
       await using mesh = await openMesh(t)
       const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
       await desk.untilReady('one')
-      for (const one of CASES.filter(({ only = CC }) => only === CC))
+      using _ = withWarmProcess(desk)
+      for (const [at, one] of CASES.filter(({ only = CC }) => only === CC).entries())
         await t.test(`cc: ${CC}, ${one.name}`, async () => {
+          desk.env['MESH_CC_CACHE'] = join(desk.directory, `cache${at}`)
           const alone = await leftBy(desk, one, { CC, WRAP: '' })
-          assert.deepEqual(await leftBy(desk, one, { CC, WRAP: `${MESH} cc` }), alone)
+          for (const _ of ['miss', 'hit'])
+            assert.deepEqual(await leftBy(desk, one, { CC, WRAP: 'mesh cc' }), alone)
+          const build = await lastBuild(desk)
+          const { remote, remoteHit, localHit } = build.counts
+          if (one.isLocal === true || one.isLocal === CC) assert.equal(remote + remoteHit, 0)
+          else assert.deepEqual([remote + remoteHit, localHit], [1, 1], JSON.stringify(build))
         })
-      // Compiling everything here would pass all of the above.
-      assert((await desk.jobs()).some(({ state }) => state === 'done'))
     },
   )

@@ -1,189 +1,208 @@
-/** A compiler whose work the mesh does, in a build with make that knows nothing of it. */
+/** Builds with make that know nothing of the mesh: their objects, their caches, and what happens when the mesh fails. */
 import assert from 'node:assert/strict'
-import { execFile } from 'node:child_process'
-import { readFileSync, rmSync } from 'node:fs'
+import { existsSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
-import { test } from 'node:test'
-import { z } from 'zod'
-import { RequestView } from '../../src/wire/api.ts'
+import { test, type TestContext } from 'node:test'
+import { until } from '../../scripts/cluster.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
-import { MESH } from '../support/programs.ts'
+import { PROGRAMS } from '../support/programs.ts'
+import { withWarmProcess } from '../support/warm-process.ts'
+import { lastBuild, outcomesOf, shell, succeeds } from './compiles.ts'
 import { openMesh, startPair, type Desk } from './meshes.ts'
 
-/** Sources of a few lines are compiled here. */
+const skip = lacks('bash', 'gcc', 'make')
+/** The compile of a shorter source never says that it ran locally: it may be a trial of a script. */
 const LONG = `/* ${'a'.repeat(1024)} */\n`
 const FILES = {
   Makefile: `program: a.o out/b.o
 	$(CC) $^ -o $@
 a.o: a.c
-	$(CC) -O1 -Wall -Iinc -MMD -c $<
+	$(CC) $(CFLAGS) -O1 -Wall -Iinc -MMD -c $<
 out/b.o: b.c
-	mkdir -p out; $(CC) -g -O1 -Iinc -MMD -c $< -o $@
+	mkdir -p out; $(CC) $(CFLAGS) -O1 -Iinc -MMD -c $< -o $@
+clean:
+	rm -rf program a.o a.d out
 -include a.d out/b.d
 `,
   'a.c': `#include "n.h"\n#include <stdio.h>\nint b(void);\nint main(void) { int unused; printf("%d\\n", N + b()); }\n${LONG}`,
-  'b.c': `#include "n.h"\nstatic const int n = N;\nint b(void) { return n; }\n${LONG}`,
+  'b.c': `static const int n = 21;\nint b(void) { return n; }\n${LONG}`,
   'inc/n.h': '#define N 21\n',
 }
+const MADE = 'cksum a.o a.d out/b.o out/b.d program'
 
-/** Their warnings need the source, its macros or its comments, or come late in a compile. */
-const ODD = {
-  'odd.c': `#warning odd
-#define LOST(x) do { int lost = (x); } while (0)
-int odd(int a) {
-  switch (a) {
-    case 1: a++; /* fall through */
-    case 2: LOST(a);
-  }
-  return a;
-}
-static int unused(void) { return 1; }
-${LONG}`,
-  'late.c': `#include <stdio.h>
-void late(char *to) { char b[2]; sprintf(b, "%d", 1234); puts(b); }
-${LONG}`,
-  'lost.c': `#include <stddef.h>\nint lost(void) { return NULL; }\n${LONG}`,
-  'quoted.c': `#define QUOTED(x) #x
-const char *quoted(int a) {
-  switch (a) {
-    case 1: a++; /* fall through */
-    case 2: return QUOTED(a /* no part */ b);
-  }
-  return 0;
-}
-${LONG}`,
-  'silent.c': `int silent;\n${LONG}`,
-}
-/** Commands, and what is there before each. */
-const ALIKE: readonly (readonly [command: string, before?: string])[] = [
-  ['$CC -Wall -Wextra -c odd.c'],
-  ['$CC -Wall -fdiagnostics-color=always -c odd.c'],
-  ['$CC -Wall -O2 -c late.c'],
-  ['$CC -Wall -Werror -c odd.c'],
-  ['$CC -Werror -c lost.c'],
-  ['$CC -Wextra -Werror -c quoted.c'],
-  ['$CC -Werror=implicit-fallthrough -c quoted.c'],
-  ['$CC -c silent.c -o ./silent.c'],
-  ['$CC -MMD -MP -c odd.c -o a.b.o'],
-  ['$CC -c silent.c -o link.o', 'ln -s object link.o'],
-  ['$CC -c silent.c -o none/silent.o'],
-  ['$CC -c silent.c', 'mkdir silent.o'],
-]
-
-const OTHER = `#include <stdio.h>
-#include <string.h>
-#include <unistd.h>
-int main(int count, char **words) {
-  if (count > 1 && !strcmp(words[1], "--version")) return puts("gcc (Other 1) 1.0") < 0;
-  words[0] = "/usr/bin/gcc";
-  return execv(words[0], words);
-}
-`
-
-interface Ended {
-  readonly code: number | string
-  readonly stdout: string
-  readonly stderr: string
+function writeProject(desk: Desk, directory: string): void {
+  for (const [path, text] of Object.entries(FILES)) desk.write(`${directory}/${path}`, text)
 }
 
-/** A command of somebody who has `mesh` and a compiler. */
-function shell(desk: Desk, command: string, env: Readonly<Record<string, string>> = {}) {
-  const options = { cwd: desk.directory, env: { ...process.env, ...desk.env, ...env } }
-  return new Promise<Ended>((resolve) => {
-    execFile('/bin/sh', ['-c', command], options, (error, stdout, stderr) =>
-      resolve({ code: error?.code ?? 0, stdout, stderr }),
-    )
-  })
-}
-
-/** What a command says, and what is in its directory then. */
-async function leftBy(desk: Desk, compiler: string, [command, before = '']: (typeof ALIKE)[0]) {
-  await shell(
-    desk,
-    `rm -rf odd; mkdir odd; cp ${Object.keys(ODD).join(' ')} odd; cd odd; ${before}`,
-  )
-  const { code, stderr } = await shell(desk, `cd odd; ${command}`, { CC: compiler })
-  const files = await shell(desk, 'cd odd; ls -l --time-style=+; cksum *')
-  return { command, code, stderr, files: files.stdout }
+async function openFarm(t: TestContext) {
+  await using stack = new AsyncDisposableStack()
+  const mesh = stack.use(await openMesh(t))
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const { desk } = await startPair(mesh, root, { isSealed: true })
+  desk.env['MESH_CC_LOCAL_CPUS'] = '0'
+  const warm = stack.use(withWarmProcess(desk))
+  const kept = stack.move()
+  return { root, desk, warm, [Symbol.asyncDispose]: () => kept.disposeAsync() }
 }
 
 test(
-  'cc: make builds on the mesh what it would have built here',
-  { skip: lacks('gcc', 'make'), timeout: 120_000 },
+  'cc: mesh make builds what make builds, and says why each miss was one',
+  { skip, timeout: 180_000 },
   async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root' })
-    const { desk } = await startPair(mesh, root, { isSealed: true })
-    for (const [path, text] of Object.entries(FILES)) desk.write(path, text)
-    const made = ['a.o', 'a.d', 'out/b.o', 'out/b.d', 'program']
-    const bytesOf = () => made.map((path) => readFileSync(join(desk.directory, path)))
-    const requests = async () => (await desk.ask(z.array(RequestView), '/api/requests')) ?? []
+    await using farm = await openFarm(t)
+    const { desk } = farm
+    writeProject(desk, 'p')
+    const here = await succeeds(desk, `cd p; make -s; ${MADE}; make -s clean`)
+    const built = await succeeds(desk, `cd p; mesh make -s; ${MADE}`)
+    assert.equal(built.stdout, here.stdout)
+    assert.match(here.stderr, /a\.c:4:22: warning: unused variable ‘unused’/)
+    assert(built.stderr.startsWith(here.stderr), built.stderr)
+    assert.match(built.stderr, /^p: make: 2 compiles.*\n +compiled on the mesh +█+ +2 100%$/m)
 
-    assert.equal((await shell(desk, 'make CC=gcc')).code, 0)
-    const expected = bytesOf()
-    for (const path of made) rmSync(join(desk.directory, path))
-    const onMesh = `make -j2 CC='${MESH} cc gcc'`
-    const built = await shell(desk, onMesh)
-    assert.equal(built.code, 0, built.stderr)
-    assert.match(built.stderr, /a\.c:4:22: warning: unused variable/)
-    for (const [at, bytes] of bytesOf().entries())
-      assert(bytes.equals(expected[at] ?? bytes), made[at])
-    const states = (await requests()).map(({ name, state }) => `${name} ${state}`)
-    assert.deepEqual(states.toSorted(), ['a.o done', 'b.o done'])
-
-    // Make knows which headers each object was made of.
-    desk.write('inc/n.h', '#define N 4\n')
-    const again = await shell(desk, `${onMesh} && ./program`)
-    assert.equal(again.stdout.split('\n').at(-2), '8', again.stderr)
-    assert.equal((await requests()).length, 4)
-
-    desk.write('a.c', `int main(void) { return nothing; }\n${LONG}`)
-    const [wrong, here] = await Promise.all([
-      shell(desk, `${MESH} cc gcc -c a.c`),
-      shell(desk, 'gcc -c a.c'),
+    const reasonsAfter = async (command: string) => {
+      await succeeds(desk, `cd p; ${command}`)
+      return (await lastBuild(desk)).misses.map(({ reason, files }) => [reason, files.toSorted()])
+    }
+    desk.write('p/inc/n.h', '#define N 4\n')
+    assert.deepEqual(await reasonsAfter('mesh make'), [['inc/n.h changed', ['a.c']]])
+    assert.equal((await succeeds(desk, 'p/program')).stdout, '25\n')
+    desk.write('p/n.h', '#define N 5\n')
+    assert.deepEqual(await reasonsAfter('rm a.o; mesh make'), [['n.h appeared', ['a.c']]])
+    assert.equal((await succeeds(desk, 'p/program')).stdout, '26\n')
+    assert.deepEqual(await reasonsAfter('mesh make -B CFLAGS=-DX'), [
+      ['options changed: -DX added', ['a.c', 'b.c']],
     ])
-    assert.deepEqual(wrong, here)
-    assert.equal(wrong.code, 1)
 
-    for (const [path, text] of Object.entries(ODD)) desk.write(path, text)
-    for (const row of ALIKE)
-      assert.deepEqual(await leftBy(desk, `${MESH} cc gcc`, row), await leftBy(desk, 'gcc', row))
+    // A hit needs neither the root nor the daemon.
+    const again = await succeeds(
+      desk,
+      `cd p; make -s clean; make -s CC='mesh cc '$(command -v cc)`,
+      { MESH_SOCKET: '/nonexistent' },
+    )
+    assert.equal(again.stderr, here.stderr)
+    assert.deepEqual(outcomesOf(await lastBuild(desk)), { localHit: 2 })
+  },
+)
 
-    // A compiler that has another place here, and two that are not those of the worker.
-    desk.write('own/gcc', '#!/bin/sh\nexec /usr/bin/gcc -DOWN "$@"\n', 0o755)
-    desk.write('other.c', OTHER)
-    assert.equal((await shell(desk, 'mkdir bin; gcc other.c -o bin/gcc')).code, 0)
-    const near = await shell(desk, `ln -s /usr/bin/gcc .; ${MESH} cc ./gcc -c silent.c`)
-    assert.deepEqual([near.code, near.stderr], [0, ''])
-    assert.equal((await requests())[0]?.state, 'done')
-    const own = await shell(desk, `${MESH} cc own/gcc -c silent.c`)
-    assert.equal(own.code, 0)
-    assert.match(own.stderr, /^mesh cc: compiled here: own\/gcc is a script, .*\n$/)
-    const PATH = `${desk.directory}/bin:${process.env['PATH']}`
-    const other = await shell(desk, `rm out/b.o; ${MESH} cc gcc -Iinc -c b.c -o out/b.o`, { PATH })
-    assert.equal(other.code, 0)
-    assert.match(other.stderr, /compiled here: the mesh has another compiler/)
-    assert.notEqual(readFileSync(join(desk.directory, 'out/b.o')).length, 0)
+test(
+  'cc: another user in another directory gets the result where the object would be equal',
+  { skip, timeout: 180_000 },
+  async (t) => {
+    await using farm = await openFarm(t)
+    const { desk } = farm
+    const far = `${'long-'.repeat(6)}name/q`
+    for (const directory of ['p', far]) writeProject(desk, directory)
+    for (const [options, isShared] of [
+      ['-O2 -c a.c -Iinc', true],
+      ['-g -c a.c -Iinc', false],
+      ['-g -fdebug-prefix-map=$PWD=. -c a.c -Iinc', true],
+      ['-c $PWD/a.c -I$PWD/inc', false],
+      ['-g -ffile-prefix-map=$PWD=. -c $PWD/a.c -I$PWD/inc -o $PWD/a.o', true],
+      ['-c ../${PWD##*/}/a.c -Iinc', false],
+    ] as const) {
+      const outcomes = []
+      for (const [user, directory] of ['p', far].entries()) {
+        const env = { MESH_CC_CACHE: join(desk.directory, `cache${user}`), MESH_CC_FALLBACK: '0' }
+        const resultOf = (launcher: string) =>
+          succeeds(
+            desk,
+            `cd ${directory}; rm -f a.[od]; ${launcher} gcc -Wall -MD -MP ${options}; cksum a.o; cat a.d`,
+            env,
+          )
+        const before = await lastBuild(desk, env).then(
+          ({ counts }) => counts.remoteHit,
+          () => 0,
+        )
+        assert.deepEqual(await resultOf('mesh cc'), await resultOf(''), options)
+        outcomes.push((await lastBuild(desk, env)).counts.remoteHit > before)
+      }
+      assert.deepEqual(outcomes, [false, isShared], options)
+    }
+  },
+)
 
-    // What the preprocessor says is told once.
-    desk.write('odd.c', `#warning odd\nint odd;\n${LONG}`)
-    const odd = await shell(desk, `${MESH} cc gcc -c odd.c`, { PATH })
-    assert.equal(odd.stderr.match(/warning: #warning odd/g)?.length, 1, odd.stderr)
+test(
+  'cc: any -j queues, and nothing runs locally because of load',
+  { skip, timeout: 300_000 },
+  async (t) => {
+    await using farm = await openFarm(t)
+    const { desk } = farm
+    const names = Array.from({ length: 300 }, (_, at) => `s${at}`)
+    for (const name of names) desk.write(`p/${name}.c`, `int ${name};\n`)
+    desk.write('p/Makefile', `all: ${names.map((name) => `${name}.o`).join(' ')}\n`)
+    await succeeds(desk, 'mesh version; mesh version')
+    await until('the resident process', async () => farm.warm.pid())
+    const { stderr } = await succeeds(desk, `cd p; make -s -j500 CC='mesh cc gcc'`)
+    assert.equal(stderr, '')
+    assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 300 })
+    assert.equal(readdirSync(join(desk.directory, 'p')).length, 601)
+  },
+)
+
+test(
+  'cc: a failing source, a lost root and the two switches',
+  { skip, timeout: 180_000 },
+  async (t) => {
+    await using farm = await openFarm(t)
+    const { desk, root } = farm
+    desk.write('bad.c', `int main(void) { return nothing; }\n${LONG}`)
+    const here = await shell(desk, 'gcc -c bad.c')
+    assert.equal(here.code, 1)
+    assert.deepEqual(await shell(desk, 'mesh cc gcc -c bad.c'), here)
+    const strict = await shell(desk, 'mesh cc gcc -c bad.c', { MESH_CC_FALLBACK: '0' })
+    assert.equal(strict.code, 1)
+    assert(strict.stderr.startsWith(here.stderr.trimEnd()), strict.stderr)
+    assert.match(strict.stderr, /^mesh cc: exit 1.*mesh logs j-\w+\n$/m)
+
+    desk.write('a.c', `int a = N;\n${LONG}`)
+    const jobCount = (await desk.jobs()).length
+    const local = await succeeds(desk, 'mesh cc gcc -DN=1 -c a.c', { MESH_CC_LOCAL: '1' })
+    assert.deepEqual([local.stderr, (await desk.jobs()).length], ['', jobCount])
 
     await root.stop()
-    const cutOff = await shell(desk, `${MESH} cc gcc -Iinc -c b.c`)
-    assert.deepEqual(
-      [cutOff.code, cutOff.stderr],
-      [0, 'mesh cc: compiled here: the root cannot be reached\n'],
-    )
-
-    const alone = await shell(desk, `${MESH} cc gcc -Iinc -c b.c`, { MESH_SOCKET: '/nonexistent' })
-    assert.deepEqual(
-      [alone.code, alone.stderr],
-      [
-        0,
-        'mesh cc: compiled here: the mesh daemon is not running on this machine (start it: mesh-node)\n',
-      ],
+    const cutOff = await succeeds(desk, 'rm a.o; mesh cc gcc -DN=2 -c a.c')
+    assert.equal(cutOff.stderr, 'mesh cc: compiled here: the root cannot be reached\n')
+    const refused = await shell(desk, 'rm a.o; mesh cc gcc -DN=3 -c a.c', { MESH_CC_FALLBACK: '0' })
+    assert.match(refused.stderr, /MESH0120.*the root cannot be reached/s)
+    assert.notEqual(refused.code, 0)
+    assert(!existsSync(join(desk.directory, 'a.o')))
+    // What was compiled locally is cached too.
+    assert.equal(
+      (await succeeds(desk, 'mesh cc gcc -DN=2 -c a.c', { MESH_CC_FALLBACK: '0' })).stderr,
+      '',
     )
   },
 )
+
+for (const released of ['root', 'worker'] as const)
+  test(
+    `cc: a ${released} of the released version takes part`,
+    { skip, timeout: 180_000 },
+    async (t) => {
+      await using mesh = await openMesh(t)
+      const programsOf = async (role: string) =>
+        role === released ? await releasedPrograms() : PROGRAMS
+      const root = await mesh.start({
+        name: 'root',
+        role: 'root',
+        programs: await programsOf('root'),
+      })
+      await mesh.start({
+        name: 'w1',
+        role: 'worker,store',
+        parents: [root],
+        programs: await programsOf('worker'),
+      })
+      const desk = mesh.desk(await mesh.start({ name: 'dev', role: 'client', parents: [root] }))
+      await desk.untilReady('w1')
+      using _ = withWarmProcess(desk)
+      writeProject(desk, 'p')
+      const here = await succeeds(desk, `cd p; make -s CFLAGS=-g; ${MADE}; make -s clean`)
+      const built = await succeeds(desk, `cd p; make -s -j2 CFLAGS=-g CC='mesh cc cc'; ${MADE}`, {
+        MESH_CC_FALLBACK: '0',
+      })
+      assert.deepEqual(built, here)
+      assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 2 })
+    },
+  )

@@ -83,6 +83,7 @@ export function contextOf(env: Context['env'] = {}): Context & { readonly printe
     random: systemRandom(),
     env,
     cwd: '/',
+    pid: process.pid,
     stdout: output,
     stderr: output,
     stdin: process.stdin,

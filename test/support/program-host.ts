@@ -111,6 +111,7 @@ async function run({ argv, env, cwd }: ClientLine): Promise<Printed> {
     random: systemRandom(),
     env,
     cwd,
+    pid: process.pid,
     stdout: outputTo(stdout),
     stderr: outputTo(stderr),
     // Read only where a command asks for it; it is empty.

@@ -183,27 +183,72 @@ export const COMMANDS: readonly CommandSpec[] = [
     load: async () => (await import('../commands/run.ts')).run,
   },
   {
-    name: 'cc',
-    operands: 'COMPILER [ARG]...',
+    name: 'make',
+    process: 'always',
+    operands: '[MAKE ARG]...',
+    operandsMin: 0,
+    operandsMax: Infinity,
+    takesAll: true,
+    sentence: 'Run make with its C and C++ compiles on the mesh: short for mesh with -- make.',
+    examples: [
+      ['mesh make', 'with as many jobs as fit the mesh'],
+      ['mesh make -C build -k check', 'all arguments go to make; options of mesh come before make'],
+    ],
+    options: [],
+    exit: 'That of make.',
+    load: async () => (await import('../commands/with.ts')).make,
+  },
+  {
+    name: 'with',
+    process: 'always',
+    operands: '-- CMD [ARG]...',
     operandsMin: 1,
     operandsMax: Infinity,
     isCommand: true,
-    sentence:
-      'Compile on the mesh: put it before gcc or clang in a build with make, ninja or cmake.',
+    sentence: 'Run a build with its C and C++ compiles on the mesh, and print a summary.',
     examples: [
-      ['make -j16 CC="mesh cc gcc" CXX="mesh cc g++"', 'as many jobs as the mesh has processors'],
-      ['cmake -DCMAKE_C_COMPILER_LAUNCHER="mesh;cc" .', 'the same for C++: CMAKE_CXX_…'],
+      [
+        'mesh with -- cmake -B build -G Ninja',
+        'cmake and meson record the compiler: configure this way too',
+      ],
+      ['mesh with -- ninja -C build', 'with as many jobs as fit the mesh'],
     ],
     options: [
+      {
+        name: 'jobs',
+        short: 'j',
+        value: 'N',
+        text: 'jobs at once (default: twice the CPUs of the mesh, plus the local ones)',
+      },
+    ],
+    exit: "CMD's own.",
+    load: async () => (await import('../commands/with.ts')).withMesh,
+  },
+  {
+    name: 'cc',
+    operands: 'COMPILER [ARG]...',
+    operandsMin: 0,
+    operandsMax: Infinity,
+    isCommand: true,
+    sentence: 'Run one compile of gcc or clang on the mesh, or take its result from a cache.',
+    examples: [
+      ['make -j16 CC="mesh cc gcc" CXX="mesh cc g++"', 'or simply: mesh make'],
+      ['cmake -DCMAKE_C_COMPILER_LAUNCHER="mesh;cc" .', 'the same for C++: CMAKE_CXX_…'],
+      ['MESH_CC_LOCAL=1 make', 'use only this machine and its cache'],
+      ['MESH_CC_FALLBACK=0 make', 'fail where the mesh fails, instead of compiling here'],
+    ],
+    options: [
+      { name: 'stats', text: 'show the last build: cache hits, reasons for misses, slowest files' },
+      { name: 'clear', text: 'empty the local cache' },
       {
         name: 'image',
         value: 'NAME',
         completes: 'IMAGE',
         repeatable: true,
-        text: 'with the compiler of this image; see mesh image capture',
+        text: 'add the files of this image, for a compiler that is a wrapper',
       },
     ],
-    exit: "COMPILER's own: it runs here where the mesh cannot do it.",
+    exit: "COMPILER's own: it runs here where the mesh cannot run it.",
     load: async () => (await import('../commands/cc.ts')).cc,
   },
   {
@@ -1098,7 +1143,10 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
 
 /** How the overview groups the commands. */
 export const GROUPS: readonly (readonly [title: string, names: readonly string[]])[] = [
-  ['Build', ['submit', 'wait', 'run', 'cc', 'jobserver', 'nix-serve', 'cancel', 'graph']],
+  [
+    'Build',
+    ['submit', 'wait', 'run', 'make', 'with', 'cc', 'jobserver', 'nix-serve', 'cancel', 'graph'],
+  ],
   [
     'Inspect',
     [

@@ -71,7 +71,9 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
     throw new MeshError('MESH0002', `there is no command ${JSON.stringify(name)}`, {
       hints: await hintsFor(name),
     })
-  const args = readArguments(spec, [...argv.slice(0, at), ...argv.slice(at + 1)])
+  const rest = argv.slice(at + 1)
+  const isVerbatim = spec.takesAll === true && !/^(?:-h|--help)$/.test(rest.join(' '))
+  const args = readArguments(spec, [...argv.slice(0, at), ...(isVerbatim ? ['--'] : []), ...rest])
   if (args.flag('help')) {
     await printFolded(context.stdout, helpOf(spec))
     return EXIT.ok
@@ -91,12 +93,12 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
 }
 
 async function hintsFor(name: string): Promise<string[]> {
-  const { isCompiler } = await import('../compile/compilation.ts')
+  const { isCompiler } = await import('../compile/command/compile-command.ts')
   // Build tools that take the first word of CC for a program beside the compiler keep this in their logs.
   if (isCompiler(name))
     return [
       `mesh cc ${name} has the mesh compile`,
-      'for a tool that wants one program as its compiler, make a script of it: docs/compilers.md',
+      'for a tool that wants one program as its compiler, use mesh with -- COMMAND: docs/compilers.md',
     ]
   const names = COMMANDS.map((command) => command.name)
   const [close] = nearest(name, names)

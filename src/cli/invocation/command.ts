@@ -28,6 +28,8 @@ export interface CommandSpec {
   readonly operandsMax: number
   /** The first operand is a command, and what follows it belongs to that, without `--` between them. */
   readonly isCommand?: true
+  /** All words after the name are operands, also those that look like options, except `--help` alone. */
+  readonly takesAll?: true
   /** One sentence. */
   readonly sentence: string
   readonly examples: readonly (readonly [command: string, text: string])[]

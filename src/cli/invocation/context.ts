@@ -21,6 +21,8 @@ export interface Context {
   readonly random: Random
   readonly env: Readonly<Record<string, string | undefined>>
   readonly cwd: string
+  /** The process that the user started. It differs from `process.pid` in the resident process. */
+  readonly pid: number
   readonly stdout: Output
   readonly stderr: Output
   /** Standard input. */
@@ -36,9 +38,9 @@ export interface Context {
   readonly gone?: AbortSignal
   /**
    * Runs a program in the place of this command, with its terminal, its signals and its streams. Gives the exit code,
-   * unless the process has become that program.
+   * unless the process has become that program. `held` is disposed of when the program has ended.
    */
-  become(words: readonly string[]): Promise<number>
+  become(words: readonly string[], held?: Disposable): Promise<number>
   /** Ends the process at once. */
   leave(code: number): never
 }

@@ -8,7 +8,12 @@ import type { Upload } from './upload.ts'
 export type Folder = Map<string, Entry | Folder>
 
 /** The entry of the whole directory. Throws MESH0210 for one that no tree holds; `path` names it. */
-export function encodeFolder(upload: Upload, folder: Folder, path = '.', depth = 0): Entry {
+export function encodeFolder(
+  upload: Upload,
+  folder: Folder,
+  path = '.',
+  depth = 0,
+): Extract<Entry, { kind: 'dir' }> {
   if (depth >= TREE_DEPTH_MAX) throw tooLarge(path, `a depth of ${depth + 1}`, TREE_DEPTH_MAX)
   if (folder.size > TREE_ENTRIES_MAX)
     throw tooLarge(path, `${folder.size} entries`, TREE_ENTRIES_MAX)

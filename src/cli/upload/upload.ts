@@ -84,6 +84,10 @@ export class Upload {
     })
   }
 
+  get blobs(): readonly IngestedBlob[] {
+    return [...this.#blobs.values()]
+  }
+
   /** A blob that was ingested here, for reading it back. */
   find(digest: Digest): IngestedBlob | undefined {
     return this.#blobs.get(digest)
@@ -91,7 +95,7 @@ export class Upload {
 
   /** Sends what the daemon lacks; says so when it may last. */
   async send(client: Client, onNotice: (text: string) => void = () => undefined): Promise<void> {
-    const blobs = [...this.#blobs.values()]
+    const { blobs } = this
     for (let at = 0; at < blobs.length; at += QUESTION_BLOBS_MAX) {
       const asked = blobs.slice(at, at + QUESTION_BLOBS_MAX).map(({ ref }) => ref)
       const missing = await client.send(Digests, 'POST', '/api/blobs/missing', asked)

@@ -11,9 +11,9 @@
  * umask and some variables. All of that is in the name of the socket.
  *
  * A frame is a type (1 byte), a length (u32, as this machine has it) and its bytes. To the server: `R` the command, as
- * words that end in NUL: terminals, size, directory, number of arguments, arguments, environment; `I` a signal; `W` the
+ * words that end in NUL: terminals and pid, size, directory, number of arguments, arguments, environment; `I` a signal; `W` the
  * size of the terminal. From it: `A` it has begun; `N` it needs a process of its own; `L` it is this program, as words
- * that end in NUL, to be run here; `1` and `2` output; `X` its exit status; `K` the signal that would have ended it.
+ * that end in NUL, to be run here; `H` the same, and the program keeps the socket open while it runs; `1` and `2` output; `X` its exit status; `K` the signal that would have ended it.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -283,7 +283,7 @@ static void send_command(void)
 	size_of_terminal(terminal, sizeof terminal);
 	int count = 0;
 	while (node[2 + count] != NULL) count++;
-	snprintf(numbers, sizeof numbers, "%d %d %d", isatty(0), isatty(1), isatty(2));
+	snprintf(numbers, sizeof numbers, "%d %d %d %d", isatty(0), isatty(1), isatty(2), (int)getpid());
 	char total[16];
 	snprintf(total, sizeof total, "%d", count);
 	const char *const first[] = {numbers, terminal, directory, total, NULL};
@@ -410,6 +410,11 @@ static void relay(const sigset_t *waiting)
 		}
 		memcpy(&size, head + 1, sizeof size);
 		if (head[0] == 'N' || (head[0] == 'L' && take_program(size, waiting))) return;
+		if (head[0] == 'H' && take_program(size, waiting)) {
+			fcntl(server, F_SETFD, 0);
+			server = -1;
+			return;
+		}
 		has_begun = 1;
 		while (size > 0) {
 			size_t part = size < sizeof bytes ? size : sizeof bytes;

@@ -21,6 +21,7 @@ interface Call {
   readonly argv: readonly string[]
   readonly env: Readonly<Record<string, string>>
   readonly cwd: string
+  readonly pid: number
   readonly isTty: readonly [stdin: boolean, stdout: boolean, stderr: boolean]
 }
 
@@ -108,13 +109,14 @@ export class WarmCommand {
     }
   }
 
-  #contextOf({ argv, env, cwd, isTty: [, out, err] }: Call): Context {
+  #contextOf({ argv, env, cwd, pid, isTty: [, out, err] }: Call): Context {
     const clock = systemClock()
     return {
       clock,
       random: systemRandom(),
       env,
       cwd,
+      pid,
       stdout: this.#outputOf('1', { argv, env, isTty: out }),
       stderr: this.#outputOf('2', { argv, env, isTty: err }),
       // Nothing is there to read: whoever reads it has a process of his own.
@@ -127,8 +129,17 @@ export class WarmCommand {
         this.#interrupts.add(listener)
         return { [Symbol.dispose]: () => this.#interrupts.delete(listener) }
       },
-      become: (words) => {
-        this.#end('L', Buffer.from(words.map((word) => `${word}\0`).join('')))
+      become: (words, held) => {
+        const program = Buffer.from(words.map((word) => `${word}\0`).join(''))
+        if (held === undefined || this.#socket.closed) {
+          held?.[Symbol.dispose]()
+          this.#end('L', program)
+        } else {
+          // The program inherits the socket, which closes when the program ends.
+          this.#socket.once('close', () => held[Symbol.dispose]())
+          this.#send('H', program)
+          this.abandon()
+        }
         throw new Left('the caller runs it')
       },
       leave: (code) => {
@@ -181,7 +192,7 @@ function readCall(body: Buffer, size: { columns: number; rows: number }): Call {
     .toString()
     .split('\0')
     .slice(0, -1)
-  const [stdin, stdout, stderr] = terminals.split(' ').map((word) => word === '1')
+  const [stdin, stdout, stderr, pid = 0] = terminals.split(' ').map(Number)
   readSize(window, size)
   const argc = Number(count)
   return {
@@ -193,7 +204,8 @@ function readCall(body: Buffer, size: { columns: number; rows: number }): Call {
       }),
     ),
     cwd,
-    isTty: [stdin === true, stdout === true, stderr === true],
+    pid,
+    isTty: [stdin === 1, stdout === 1, stderr === 1],
   }
 }
 

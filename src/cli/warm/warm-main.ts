@@ -13,7 +13,7 @@ import { Left, running, WarmCommand } from './warm-command.ts'
 
 const IDLE_MS = 5 * 60_000
 /** More at once have processes of their own. */
-const COMMANDS_MAX = 256
+const COMMANDS_MAX = 4_096
 
 const [, , path = ''] = process.argv
 const clock = systemClock()

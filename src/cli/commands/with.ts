@@ -1,0 +1,88 @@
+/** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
+import { resolve } from 'node:path'
+import { messageOf } from '../../base/errors.ts'
+import { liveStatOf } from '../../proc/process-stat.ts'
+import { RequestView, Status } from '../../wire/api.ts'
+import type { ReportOrder } from '../../wire/build-report.ts'
+import { openClient } from '../client/client.ts'
+import { BuildLog, type BuildStats } from '../compile/build/build-log.ts'
+import { BUILD_VARIABLE, identityOfLeader } from '../compile/build/identity.ts'
+import { jobCountFor, withJobCount } from '../compile/job-count.ts'
+import { makeLaunchers } from '../compile/launchers.ts'
+import { settingsOf } from '../compile/command/settings.ts'
+import { statsLines, totalOf } from '../compile/stats.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { runCommand } from '../jobserver/command-process.ts'
+
+const SUMMARY_ROWS_MAX = 3
+/** Options of `mesh` that choose a daemon, and the variables that say the same to each compile. */
+const ROUTES = { node: 'MESH_NODE', socket: 'MESH_SOCKET', data: 'MESH_DATA' } as const
+
+export const make = (context: Context, args: Arguments): Promise<number> =>
+  withMesh(context, args.withOperands(['make', ...args.operands]))
+
+export async function withMesh(context: Context, args: Arguments): Promise<number> {
+  const { stdout, stderr, cwd, pid } = context
+  const settings = settingsOf(context.env)
+  const jobs =
+    args.parsed(
+      'jobs',
+      (text) => (/^[1-9]\d*$/.test(text) ? Number(text) : undefined),
+      'a number above 0',
+    ) ?? jobCountFor(settings.isLocal ? 0 : await meshCpus(context, args, settings.hasFallback))
+  const launchers = makeLaunchers(context, settings.directory)
+  const { words, env } = withJobCount(args.operands, context.env, jobs)
+  const { code, problem } = await runCommand({
+    words,
+    cwd,
+    env: { ...env, ...routeOf(context, args), ...launchers, [BUILD_VARIABLE]: String(pid) },
+    hasTerminal: stdout.isTty || stderr.isTty,
+  })
+  if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
+  const { id } = identityOfLeader(liveStatOf(pid) ?? { pid, startTicks: 0 })
+  const stats = new BuildLog(settings.directory, id).stats()
+  await close(context, args, stats)
+  if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats })
+  else if (totalOf(stats) > 0) {
+    const options = { style: stderr.style, width: stderr.columns() }
+    await printLines(stderr, ['', ...statsLines(stats, options, SUMMARY_ROWS_MAX)])
+  }
+  return code
+}
+
+/** A mesh that cannot be asked has no CPUs: the build still runs, from the cache and on this machine. */
+async function meshCpus(context: Context, args: Arguments, hasFallback: boolean): Promise<number> {
+  try {
+    using client = await openClient(context, args)
+    return (await client.json(Status, '/api/status')).cpus.total
+  } catch (error) {
+    if (!hasFallback) throw error
+    await context.stderr.write(`mesh: the build runs on this machine: ${messageOf(error)}\n`)
+    return 0
+  }
+}
+
+/** Compiles run in other directories, so a path becomes absolute. */
+function routeOf({ cwd, env }: Context, args: Arguments): Record<string, string | undefined> {
+  const isGiven = Object.keys(ROUTES).some((option) => args.flag(option))
+  return Object.fromEntries(
+    Object.entries(ROUTES).map(([option, variable]) => {
+      const value = isGiven ? args.text(option) : env[variable]
+      return [variable, value && option !== 'node' ? resolve(cwd, value) : value]
+    }),
+  )
+}
+
+/** The request ends with the command, and not only when the root finds it idle. */
+async function close(context: Context, args: Arguments, report: BuildStats): Promise<void> {
+  const id = report.requests.at(-1)
+  if (id === undefined) return
+  try {
+    using client = await openClient(context, args, { patienceMs: 0 })
+    const order: ReportOrder = { report, isLast: true }
+    await client.send(RequestView, 'POST', `/api/requests/${id}/report`, order)
+  } catch {
+    // The root closes the request by itself. The build's own exit status is what counts.
+  }
+}

@@ -1,0 +1,242 @@
+/** One build as this process serves it: its connection, its open request, and the report that it sends. */
+import type { Timer } from '../../../base/clock.ts'
+import { hasCode, MeshError } from '../../../base/errors.ts'
+import { checkedBytes } from '../../../files/checked-bytes.ts'
+import { collectBytes } from '../../../io/async/collect-bytes.ts'
+import { Status, type JobResult } from '../../../wire/api.ts'
+import { OPEN_IDLE_MS } from '../../../wire/build-report.ts'
+import type { Entry } from '../../../wire/tree.ts'
+import { openClient, type Client } from '../../client/client.ts'
+import { imageOf } from '../../image/name-image.ts'
+import type { Arguments } from '../../invocation/command.ts'
+import type { Context } from '../../invocation/context.ts'
+import { commandLinesOf } from '../inputs/toolchain.ts'
+import type { Derivations } from '../job/derivation.ts'
+import type { Plan } from '../job/plan.ts'
+import { decodeResult } from '../job/result.ts'
+import type { Settings } from '../command/settings.ts'
+import { BuildLog } from './build-log.ts'
+import { Dispatcher, type Placement } from './dispatcher.ts'
+import { isOver, type Identity } from './identity.ts'
+import type { LocalCpus } from './local-cpus.ts'
+import { OpenRequest } from './open-request.ts'
+
+const TICK_MS = 500
+/** How often the report is sent while compiles end. */
+const REPORT_MS = 3_000
+const STATUS_MS = 30_000
+/** Compiles that no build tool started count as one build until they pause for this long. */
+const LOOSE_IDLE_MS = 10_000
+/** A build tool that compiles nothing for this long, such as `make run`, has its request closed. */
+const TOOL_IDLE_MS = 4 * 60_000
+/** After an error of the mesh as a whole, compiles do not try it for this long. */
+const DOWN_MS = 5_000
+/** Errors of the daemon, the root, the membership and the pool of workers. */
+const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
+const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
+
+export const concernsAll = (error: unknown): boolean =>
+  error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
+
+/** A job that the mesh has ended; `bytes` is its result unless it failed. */
+export interface Ended extends JobResult {
+  readonly bytes: Buffer | undefined
+}
+
+interface Deps {
+  readonly context: Context
+  readonly args: Arguments
+  readonly settings: Settings
+  readonly cpus: LocalCpus
+  readonly derivations: Derivations
+  readonly onEnd: () => void
+}
+
+interface Connection {
+  readonly client: Client
+  readonly request: OpenRequest
+}
+
+export class Build {
+  readonly log: BuildLog
+  readonly #deps: Deps
+  readonly #identity: Identity
+  readonly #dispatcher: Dispatcher<Ended>
+  /** By name: the jobs that compare the compiler of a worker with the local one. */
+  readonly #checks = new Map<string, Promise<void>>()
+  readonly #images = new Map<string, Promise<Entry>>()
+  #connecting: Promise<Connection> | undefined
+  #connection: Connection | undefined
+  #status: Status | undefined
+  /** The mesh had no cached result for the last job. While it has them, no local CPU is spent. */
+  #isCompiling = false
+  #down: { readonly error: unknown; readonly untilMs: number } | undefined
+  #timer: Timer
+  #activeCount = 0
+  #activeAtMs: number
+  #reportedAtMs: number
+  #statusAtMs = Number.NEGATIVE_INFINITY
+
+  constructor(deps: Deps, identity: Identity) {
+    const { context, settings, cpus } = deps
+    this.#deps = deps
+    this.#identity = identity
+    this.log = new BuildLog(settings.directory, identity.id)
+    this.log.begin(identity.name)
+    this.#dispatcher = new Dispatcher(
+      cpus,
+      () => {
+        const isCrowded = this.#connection?.request.isCrowded === true
+        // A local daemon that is a worker already gives the mesh this machine's CPUs.
+        const isWorker =
+          this.#connection?.client.isHere === true &&
+          this.#status?.roles.includes('worker') !== false
+        const mayHelp = (this.#isCompiling || isCrowded) && !isWorker
+        return {
+          cpus: this.#status?.cpus.total,
+          idleCpusMax: mayHelp ? settings.idleCpusMax : 0,
+          isCrowded,
+        }
+      },
+      () => void this.#connection?.request.cancel(new Error('the compile was interrupted')),
+    )
+    this.#activeAtMs = this.#reportedAtMs = context.clock.nowMs()
+    this.#timer = context.clock.setTimer(TICK_MS, () => this.#tick())
+  }
+
+  /** Keeps the build open while one compile runs. */
+  enter(): Disposable {
+    this.#activeCount += 1
+    return {
+      [Symbol.dispose]: () => {
+        this.#activeCount -= 1
+        this.#activeAtMs = this.#deps.context.clock.nowMs()
+      },
+    }
+  }
+
+  /** A name means one image for the whole build. */
+  image(name: string): Promise<Entry> {
+    const image =
+      this.#images.get(name) ??
+      this.#connect().then(async ({ client }): Promise<Entry> => {
+        const { digest, size } = await imageOf(client, name)
+        return { kind: 'dir', digest, size }
+      })
+    this.#images.set(name, image)
+    return image
+  }
+
+  /** Throws MESH0304 once the build is cancelled, and whatever keeps the mesh from running the job. */
+  place(plan: Plan, signal: AbortSignal): Promise<Placement<Ended>> {
+    return this.#dispatcher.place(async () => {
+      const { clock } = this.#deps.context
+      if (this.#down !== undefined && clock.nowMs() < this.#down.untilMs) throw this.#down.error
+      try {
+        const [, ended] = await Promise.all([this.#check(plan), this.#run(plan.job, plan.object)])
+        this.#isCompiling = !ended.cached
+        return ended
+      } catch (error) {
+        if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
+          this.#down = { error, untilMs: Infinity }
+        else if (concernsAll(error)) this.#down = { error, untilMs: clock.nowMs() + DOWN_MS }
+        throw error
+      }
+    }, signal)
+  }
+
+  /** Ends this process's part in the build. The request is closed unless other processes may still add to it. */
+  async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
+    this.#timer.cancel()
+    this.#deps.onEnd()
+    const connection = await this.#connecting?.catch(() => undefined)
+    if (connection === undefined) return
+    await connection.request.report({ report: this.log.stats(), isLast })
+    connection.request.leave(new Error('the build has ended'))
+    connection.client[Symbol.dispose]()
+  }
+
+  async #run(job: Plan['job'], name: string): Promise<Ended> {
+    const { client, request } = await this.#connect()
+    const result = await request.run(this.#deps.derivations.of(job, name))
+    const { failure } = result
+    if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
+      throw new MeshError('MESH0301', failure.message)
+    const out = result.outputs?.['out']
+    if (out?.kind !== 'file') return { ...result, bytes: undefined }
+    const bytes = await collectBytes(checkedBytes(client.blob(out), out), RESULT_BYTES_MAX)
+    return { ...result, bytes: Buffer.from(bytes.buffer) }
+  }
+
+  /** A driver looks at the machine in ways that it does not report. So once it has to plan the same commands on a worker. */
+  #check({ checkJob, toolchain, command }: Plan): Promise<void> {
+    const key = JSON.stringify([checkJob.words, checkJob.cwd, checkJob.layers.at(-1)?.text])
+    let check = this.#checks.get(key)
+    if (check === undefined) {
+      check = this.#run(checkJob, `check-${command.program.split('/').at(-1)}`).then(
+        ({ bytes, failure, job }) => {
+          const printed = bytes && decodeResult(bytes)?.stderr.toString()
+          if (printed !== undefined && commandLinesOf(printed) === toolchain.check.expected) return
+          const why = failure === undefined ? '' : `: ${failure.message}; see mesh logs ${job}`
+          throw new MeshError(
+            'MESH0406',
+            `${command.program} does not work on a worker as it does here${why}`,
+          )
+        },
+        (error: unknown) => {
+          this.#checks.delete(key)
+          throw error
+        },
+      )
+      this.#checks.set(key, check)
+    }
+    return check
+  }
+
+  #connect(): Promise<Connection> {
+    const { context, args } = this.#deps
+    return (this.#connecting ??= openClient(context, args).then(
+      (client) => {
+        const request = new OpenRequest(client, this.#identity, (id) =>
+          this.log.add({ request: id }),
+        )
+        this.#connection = { client, request }
+        return this.#connection
+      },
+      (error: unknown) => {
+        this.#connecting = undefined
+        throw error
+      },
+    ))
+  }
+
+  #tick(): void {
+    const { clock } = this.#deps.context
+    const nowMs = clock.nowMs()
+    const idleMsMax = this.#identity.isBuildTool ? TOOL_IDLE_MS : LOOSE_IDLE_MS
+    if (
+      this.#activeCount === 0 &&
+      (isOver(this.#identity) || nowMs - this.#activeAtMs > idleMsMax)
+    ) {
+      void this.end({ isLast: true })
+      return
+    }
+    this.#timer = clock.setTimer(TICK_MS, () => this.#tick())
+    if (this.#connection === undefined) return
+    const { client, request } = this.#connection
+    const hasNews = this.#activeAtMs > this.#reportedAtMs
+    if (nowMs - this.#reportedAtMs >= (hasNews ? REPORT_MS : OPEN_IDLE_MS / 3)) {
+      this.#reportedAtMs = nowMs
+      void request.report({ ...(hasNews ? { report: this.log.stats() } : {}), isLast: false })
+    }
+    if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
+      this.#statusAtMs = nowMs
+      client.json(Status, '/api/status').then(
+        (status) => (this.#status = status),
+        // The jobs report what is wrong with the daemon.
+        () => undefined,
+      )
+    }
+    this.#dispatcher.dispatch()
+  }
+}

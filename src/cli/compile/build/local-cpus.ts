@@ -1,0 +1,59 @@
+/** Bounds the compiles that run on this machine, for all builds of one process. */
+import { readFileSync } from 'node:fs'
+import { availableParallelism } from 'node:os'
+
+export class LocalCpus {
+  readonly #total: number
+  readonly #runnable: () => number
+  readonly #waiting = new Set<() => void>()
+  #used = 0
+
+  constructor({ total = availableParallelism(), runnable = otherRunnableThreads } = {}) {
+    this.#total = total
+    this.#runnable = runnable
+  }
+
+  /** For a compile that has to run here: waits for its turn. */
+  async acquire(signal?: AbortSignal): Promise<Disposable> {
+    signal?.throwIfAborted()
+    if (this.#used < this.#total) return this.#take()
+    const { promise, resolve, reject } = Promise.withResolvers<Disposable>()
+    const leave = (): void => {
+      this.#waiting.delete(turn)
+      reject(signal?.reason)
+    }
+    const turn = (): void => {
+      signal?.removeEventListener('abort', leave)
+      resolve(this.#take())
+    }
+    this.#waiting.add(turn)
+    signal?.addEventListener('abort', leave, { once: true })
+    return await promise
+  }
+
+  /** For a compile that the mesh could also run: only a CPU that nothing else uses now. */
+  acquireIdle(usedMax: number): Disposable | undefined {
+    const isIdle = this.#used < Math.min(usedMax, this.#total) && this.#runnable() < this.#total
+    return isIdle ? this.#take() : undefined
+  }
+
+  #take(): Disposable {
+    this.#used += 1
+    let isReleased = false
+    return {
+      [Symbol.dispose]: () => {
+        if (isReleased) return
+        isReleased = true
+        this.#used -= 1
+        const [turn] = this.#waiting
+        if (turn === undefined) return
+        this.#waiting.delete(turn)
+        turn()
+      },
+    }
+  }
+}
+
+/** The fourth field of /proc/loadavg begins with the threads that run or are ready to, including the reader. */
+const otherRunnableThreads = (): number =>
+  Number.parseInt(readFileSync('/proc/loadavg', 'latin1').split(' ')[3] ?? '', 10) - 1

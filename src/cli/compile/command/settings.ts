@@ -1,0 +1,77 @@
+/** The variables that steer `mesh cc`. */
+import { availableParallelism, userInfo } from 'node:os'
+import { join } from 'node:path'
+import { MeshError } from '../../../base/errors.ts'
+import { parseSize } from '../../../base/units.ts'
+import type { Context } from '../../invocation/context.ts'
+
+const CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
+const CPUS = availableParallelism()
+
+export interface Settings {
+  /** Nothing is sent to the mesh. */
+  readonly isLocal: boolean
+  /** A compile that fails on the mesh, or that the mesh cannot take, runs here. */
+  readonly hasFallback: boolean
+  /** The most idle CPUs of this machine that compile beside the mesh. */
+  readonly idleCpusMax: number
+  readonly directory: string
+  readonly bytesMax: number
+}
+
+/** Throws MESH0002. */
+export function settingsOf(env: Context['env']): Settings {
+  const read = <T>(
+    name: string,
+    parse: (text: string) => T | undefined,
+    expected: string,
+  ): T | undefined => {
+    const text = env[name] ?? ''
+    const value = text === '' ? undefined : parse(text.trim())
+    if (text === '' || value !== undefined) return value
+    throw new MeshError('MESH0002', `${name}=${text}: expected ${expected}`)
+  }
+  const hasFallback = read('MESH_CC_FALLBACK', parseSwitch, '0 or 1') ?? true
+  const isLocal = read('MESH_CC_LOCAL', parseSwitch, '0 or 1') ?? false
+  const cpus = read(
+    'MESH_CC_LOCAL_CPUS',
+    (text) => (/^\d+$/.test(text) ? Number(text) : undefined),
+    'a number of CPUs',
+  )
+  return {
+    isLocal,
+    hasFallback: hasFallback || isLocal,
+    // One CPU is left for make, the links and this process.
+    idleCpusMax: hasFallback ? Math.min(CPUS, cpus ?? CPUS - 1) : 0,
+    directory: cacheDirectoryOf(env),
+    bytesMax:
+      read(
+        'MESH_CC_CACHE_SIZE',
+        (text) => (text === '0' ? 0 : parseSize(text)),
+        'a size such as 5GiB',
+      ) ?? CACHE_BYTES_DEFAULT,
+  }
+}
+
+function parseSwitch(text: string): boolean | undefined {
+  if (/^(?:1|true|yes|on)$/i.test(text)) return true
+  return /^(?:0|false|no|off)$/i.test(text) ? false : undefined
+}
+
+function cacheDirectoryOf(env: Context['env']): string {
+  const { MESH_CC_CACHE = '', XDG_CACHE_HOME = '', HOME = '' } = env
+  if (MESH_CC_CACHE.startsWith('/')) return MESH_CC_CACHE
+  if (MESH_CC_CACHE !== '')
+    throw new MeshError('MESH0002', `MESH_CC_CACHE=${MESH_CC_CACHE}: expected an absolute path`)
+  if (XDG_CACHE_HOME.startsWith('/')) return join(XDG_CACHE_HOME, 'mesh/cc')
+  return join(HOME.startsWith('/') ? HOME : homeOfUser(), '.cache/mesh/cc')
+}
+
+function homeOfUser(): string {
+  try {
+    return userInfo().homedir
+  } catch {
+    // A user of a container may have no entry in /etc/passwd. Such a user has no cache.
+    return '/nonexistent'
+  }
+}

@@ -1,0 +1,238 @@
+/**
+ * One compile: from the local cache, else on the mesh or an idle local CPU, else with the local compiler as it was called.
+ * The state that compiles share lives as long as the process, which for an installed mesh is the resident one.
+ */
+import { statSync } from 'node:fs'
+import { relative, resolve } from 'node:path'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { Arguments } from '../invocation/command.ts'
+import type { Context } from '../invocation/context.ts'
+import { Build, concernsAll, type Ended } from './build/build.ts'
+import type { Compile } from './build/build-log.ts'
+import { identityOf, type Identity } from './build/identity.ts'
+import { LocalCpus } from './build/local-cpus.ts'
+import { LocalOnly } from './command/local-only.ts'
+import { runCompiler } from './command/run-compiler.ts'
+import { deliver, NotRelocatable, print, resultOfLocal } from './job/deliver.ts'
+import { Derivations } from './job/derivation.ts'
+import { LocalCache } from './job/local-cache.ts'
+import { missReason } from './job/miss-reason.ts'
+import { Planner, type Asked, type Plan } from './job/plan.ts'
+import { decodeResult, encodeResult } from './job/result.ts'
+import { settingsOf, type Settings } from './command/settings.ts'
+
+const EXIT_INTERRUPTED = 130
+/** Scripts try a compiler with sources of a few lines, and some take whatever it prints for a failure. */
+const TRIAL_BYTES_MAX = 1024
+/** Variables and options that choose a daemon. */
+const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
+const ROUTE_OPTIONS = ['node', 'socket', 'data']
+
+const cpus = new LocalCpus()
+const derivations = new Derivations()
+const builds = new Map<string, Build>()
+let planner: Planner | undefined
+
+type Call = Pick<Asked, 'command' | 'words' | 'responseFiles'>
+
+/** Resolves to the compiler's exit status. */
+export async function compile(context: Context, args: Arguments, call: Call): Promise<number> {
+  const settings = settingsOf(context.env)
+  const identity = identityOf(context)
+  const build = buildOf(context, args, { settings, identity })
+  using _ = build.enter()
+  const isResident = context.gone !== undefined
+  const interrupted = new AbortController()
+  // The resident process learns of an interrupt from the end of its caller.
+  const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
+  const signal = context.gone ?? interrupted.signal
+  const run = new Run({ ...call, context, settings, build, signal })
+  try {
+    return await run.untilDone(args.all('image'))
+  } catch (error) {
+    if (interrupted.signal.aborted) return EXIT_INTERRUPTED
+    if (!signal.aborted) run.record({ outcome: 'failed' })
+    throw error
+  } finally {
+    listening?.[Symbol.dispose]()
+    if (!isResident) await build.end({ isLast: !identity.isBuildTool })
+  }
+}
+
+function buildOf(
+  context: Context,
+  args: Arguments,
+  { settings, identity }: { readonly settings: Settings; readonly identity: Identity },
+): Build {
+  const route = [
+    ...ROUTE_VARIABLES.map((name) => context.env[name]),
+    ...ROUTE_OPTIONS.map((name) => args.text(name)),
+  ]
+  const key = JSON.stringify([identity.id, settings, route])
+  let build = builds.get(key)
+  if (build === undefined) {
+    // The build outlives the command that began it.
+    const lasting: Context = Object.create(context, { gone: { value: undefined } })
+    const onEnd = (): void => void builds.delete(key)
+    build = new Build({ context: lasting, args, settings, cpus, derivations, onEnd }, identity)
+    builds.set(key, build)
+  }
+  return build
+}
+
+interface RunDeps extends Call {
+  readonly context: Context
+  readonly settings: Settings
+  readonly build: Build
+  readonly signal: AbortSignal
+}
+
+class Run {
+  readonly #deps: RunDeps
+  readonly #cache: LocalCache
+  #miss: string | undefined
+
+  constructor(deps: RunDeps) {
+    this.#deps = deps
+    this.#cache = new LocalCache(deps.context, deps.settings)
+  }
+
+  async untilDone(imageNames: readonly string[]): Promise<number> {
+    const { context, build, settings, signal } = this.#deps
+    try {
+      const images = settings.isLocal
+        ? []
+        : await Promise.all(imageNames.map((name) => build.image(name)))
+      const asked = { ...this.#deps, images, cache: this.#cache }
+      const planning = (planner ??= new Planner(context.clock))
+      const attempt = async (mayRelocate: boolean): Promise<number> => {
+        const replan = (): Promise<Plan> => planning.plan(asked, { mayRelocate })
+        return await this.#run(await replan(), replan)
+      }
+      return await attempt(true).catch((error: unknown) => {
+        if (error instanceof NotRelocatable) return attempt(false)
+        throw error
+      })
+    } catch (error) {
+      signal.throwIfAborted()
+      if (!(error instanceof LocalOnly)) await this.#allowFallback(error)
+      return await this.#become(reasonOf(error))
+    }
+  }
+
+  async #run(plan: Plan, replan: () => Promise<Plan>): Promise<number> {
+    const { context, build, settings, signal } = this.#deps
+    const cached = this.#cache.get('result', plan.key)
+    const hit = cached && decodeResult(cached)
+    if (hit !== undefined) {
+      await deliver(context, plan, hit)
+      return this.record({ outcome: 'localHit' })
+    }
+    this.#miss ??= missReason(this.#cache, plan)
+    const here = async (reason: string, cpu?: Disposable): Promise<number> => {
+      using _ = cpu ?? (await cpus.acquire(signal))
+      return await this.#runHere(plan, { reason, replan })
+    }
+    const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
+    if (reason !== undefined) return await here(reason)
+    let placement
+    try {
+      placement = await build.place(plan, signal)
+    } catch (error) {
+      signal.throwIfAborted()
+      await this.#allowFallback(error)
+      return await here(reasonOf(error))
+    }
+    if (placement.where === 'here') return await here('a CPU was idle', placement.cpu)
+    return await this.#take(plan, placement.result)
+  }
+
+  async #take(plan: Plan, ended: Ended): Promise<number> {
+    const { context, settings } = this.#deps
+    const { bytes, failure, cached, node, buildMs, job } = ended
+    const result = bytes && decodeResult(bytes)
+    if (bytes !== undefined && result !== undefined) {
+      this.#cache.set('result', plan.key, bytes)
+      await deliver(context, plan, result)
+      if (cached) this.#miss = undefined
+      return this.record(
+        cached
+          ? { outcome: 'remoteHit' }
+          : { outcome: 'remote', ms: buildMs, node: node ?? 'mesh' },
+      )
+    }
+    if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
+    // A header that was not sent is an error too, so only the local compiler can tell that the source is at fault.
+    if (settings.hasFallback) return await this.#runAgain(plan, failure.message)
+    await print(context, plan, { stdout: Buffer.alloc(0), stderr: Buffer.from(failure.logTail) })
+    await context.stderr.write(`mesh cc: ${failure.message}; the whole log: mesh logs ${job}\n`)
+    return this.record({ outcome: 'failed' }, Number(/^exit (\d+)/.exec(failure.message)?.[1] ?? 1))
+  }
+
+  async #runAgain(plan: Plan, message: string): Promise<number> {
+    using _ = await cpus.acquire(this.#deps.signal)
+    return await this.#runHere(plan, { reason: `it failed on the mesh: ${message}` })
+  }
+
+  /** With `replan`, the result is cached if the inputs are still the same afterwards. */
+  async #runHere(
+    plan: Plan,
+    { reason, replan }: { readonly reason: string; readonly replan?: () => Promise<Plan> },
+  ): Promise<number> {
+    const { context, signal } = this.#deps
+    if (plan.command.colour === 'recorded' && context.stderr.isTty) throw new LocalOnly(reason)
+    const startMs = context.clock.nowMs()
+    const startWallMs = context.clock.wallMs()
+    const printed = await runCompiler(
+      { cwd: context.cwd, env: context.env, gone: signal },
+      plan.localWords,
+    )
+    signal.throwIfAborted()
+    if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
+    const ms = context.clock.nowMs() - startMs
+    const result =
+      printed.code === 0 && replan !== undefined ? resultOfLocal(plan, printed) : undefined
+    if (result !== undefined) {
+      const after = await replan?.().catch(() => undefined)
+      if (after?.key === plan.key && after.changedAtMs <= startWallMs)
+        this.#cache.set('result', plan.key, encodeResult(result))
+    }
+    await print(context, plan, printed)
+    if (printed.code !== 0) return this.record({ outcome: 'failed' }, printed.code)
+    return this.record({ outcome: 'local', ms, local: reason })
+  }
+
+  /** The compiler takes the place of the command, with its streams and descriptors. */
+  async #become(reason: string): Promise<number> {
+    const { context, words, signal } = this.#deps
+    const cpu = await cpus.acquire(signal)
+    this.record({ outcome: 'local', local: reason })
+    return await context.become(words, cpu)
+  }
+
+  /** Throws the error where no fallback is allowed. Otherwise tells the user. */
+  async #allowFallback(error: unknown): Promise<void> {
+    const { context, settings, command } = this.#deps
+    if (!settings.hasFallback || hasCode(error, 'MESH0304')) throw error
+    const size = statSync(resolve(context.cwd, command.source), { throwIfNoEntry: false })?.size
+    const isTrial = !context.stderr.isTty && (size ?? 0) < TRIAL_BYTES_MAX
+    const line = reasonOf(error)
+    const isShared = concernsAll(error) || hasCode(error, 'MESH0406')
+    if (!isTrial && (!isShared || context.isDue?.(line) !== false))
+      await context.stderr.write(`mesh cc: compiled here: ${line}\n`)
+  }
+
+  record(how: Omit<Compile, 'file' | 'miss'>, code = 0): number {
+    const { build, command, context } = this.#deps
+    const path = resolve(context.cwd, command.source)
+    const near = relative(context.cwd, path)
+    build.log.add({ file: near.length < path.length ? near : path, ...how, miss: this.#miss })
+    return code
+  }
+}
+
+function reasonOf(error: unknown): string {
+  const [reason = ''] = messageOf(error).split('\n')
+  const [hint] = error instanceof MeshError ? error.hints : []
+  return hint === undefined ? reason : `${reason} (${hint})`
+}

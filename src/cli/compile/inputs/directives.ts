@@ -1,0 +1,141 @@
+/**
+ * Reads the preprocessor directives of a source without evaluating them. Conditions and comments are ignored, so the result
+ * may name more files than the compiler opens, but never fewer. Pure.
+ */
+
+/** A file name with its delimiters: `"a.h"` or `<b.h>`. */
+export type HeaderName = string
+
+export interface Macro {
+  /** Undefined for an object-like macro. */
+  readonly parameters: readonly string[] | undefined
+  readonly body: string
+}
+
+/** A use of `__has_include`, or of a macro that wraps it. */
+export interface Test {
+  /** Undefined where no parenthesis follows the name. */
+  readonly argument: string | undefined
+  /** The macro in whose body it stands. */
+  readonly within: (Macro & { readonly name: string }) | undefined
+}
+
+const GAP = String.raw`(?:[ \t\f\v\0]|/\*[^]*?\*/)*`
+/** The rest of the line is only looked at: what seems to open a comment there may be part of a string. */
+const DIRECTIVE = new RegExp(
+  String.raw`(?:^|\*/)[ \t\f\v\0]*(?:#|%:)${GAP}(include_next|include|import|embed|define|if|elif)\b${GAP}(?=((?:"[^"\r\n]*"|/\*[^]*?\*/|[^\r\n])*))`,
+  'gm',
+)
+const SPLICE = /\\[ \t]*(?:\r\n?|\n)/g
+const COMMENT = /("[^"\r\n]*"|<[^>\s*]*>)|\/\*[^]*?\*\/|\/\/.*/g
+const LITERAL = /^(?:"[^"]+"|<[^>]+>)/
+const DEFINITION = /^([\w$]+)(?:\(([^)]*)\))?(.*)$/
+/** `.incbin` and `.include` of the assembler, also within a string of C. */
+const ASSEMBLER_INPUT = /\.inc(?:bin\b|lude(?=\s*\\?"))(?:(?:\s|\\t)*\\?"([^"\\\s]+)\\?")?/gi
+const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
+/** Trigraphs for `#` and `\`, which only some language standards have. */
+const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
+
+export const literalIn = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
+
+/** The names of the files that the assembler reads; undefined stands for one that is not a plain string. */
+export const assemblerInputsIn = (text: string): (string | undefined)[] =>
+  [...text.matchAll(ASSEMBLER_INPUT)].map(([, name]) => name)
+
+export class Directives {
+  readonly includes: HeaderName[] = []
+  /** What follows each `#include` that names no file itself. */
+  readonly computed: string[] = []
+  readonly assemblerInputs: string[] = []
+  /** Only the preprocessor can tell what the file reads, or whether it uses the date. */
+  readonly needsPreprocessor: boolean
+  readonly mentionsClock: boolean
+  /** The compiler compares modification times for this file. */
+  readonly dependsOnTimes: boolean
+  /** The compiler skips this file if it has included one that it takes for the same. */
+  readonly isOnce: boolean
+  readonly hasImport: boolean = false
+  /** One line for each `#define`, and for each condition after `?`. */
+  readonly #lines: string
+  readonly #macros = new Map<string, readonly Macro[]>()
+  readonly #tests = new Map<string, readonly Test[]>()
+
+  /** `source` is the file as Latin-1, and so are all names that come from it. */
+  constructor(source: string) {
+    const text = source.replace(/^\u00EF\u00BB\u00BF/, '').replaceAll(SPLICE, '')
+    const lines = ['']
+    for (const [, directive, rest = ''] of text.matchAll(DIRECTIVE)) {
+      const literal = literalIn(rest)
+      if (directive === 'import') this.hasImport = true
+      if (directive === 'define') lines.push(withoutComments(rest))
+      else if (directive === 'if' || directive === 'elif') lines.push(`? ${withoutComments(rest)}`)
+      else if (literal === undefined) this.computed.push(copyOf(withoutComments(rest)))
+      else this.includes.push(copyOf(literal))
+    }
+    this.#lines = lines.join('\n')
+    const inputs = assemblerInputsIn(text)
+    for (const name of inputs) if (name !== undefined) this.assemblerInputs.push(copyOf(name))
+    this.mentionsClock = CLOCK_MACRO.test(text)
+    this.needsPreprocessor = inputs.includes(undefined) || TRIGRAPH.test(text)
+    this.dependsOnTimes = /\bGCC\s+dependency\s+\\?["<]/.test(text)
+    this.isOnce = /pragma[\s("]+once\b/i.test(text)
+  }
+
+  /** All definitions of a macro in this file. */
+  macros(name: string): readonly Macro[] {
+    let macros = this.#macros.get(name)
+    if (macros === undefined) {
+      macros = this.#linesWith(`\n${name}`).flatMap((line) => {
+        const macro = macroOf(line)
+        return macro?.name === name ? [macro] : []
+      })
+      this.#macros.set(name, macros)
+    }
+    return macros
+  }
+
+  /** The uses of `name` in conditions and macro bodies, except those by `defined`. */
+  tests(name: string): readonly Test[] {
+    let tests = this.#tests.get(name)
+    if (tests === undefined) {
+      tests = this.#linesWith(name).flatMap((line) => testsIn(line, name))
+      this.#tests.set(name, tests)
+    }
+    return tests
+  }
+
+  #linesWith(text: string): string[] {
+    const all = this.#lines
+    const lines: string[] = []
+    for (let at = all.indexOf(text); at >= 0;) {
+      const end = all.indexOf('\n', at + 1)
+      lines.push(all.slice(all.lastIndexOf('\n', at) + 1, end < 0 ? undefined : end))
+      at = end < 0 ? -1 : all.indexOf(text, end)
+    }
+    return lines
+  }
+}
+
+const withoutComments = (text: string): string =>
+  text.replaceAll(COMMENT, (_all, kept?: string) => kept ?? ' ').trim()
+
+/** A part of a string keeps the whole string in memory; a copy does not. */
+const copyOf = (text: string): string => Buffer.from(text, 'latin1').toString('latin1')
+
+function macroOf(line: string): Test['within'] {
+  const [, name, parameters, body = ''] = DEFINITION.exec(line) ?? []
+  if (name === undefined) return undefined
+  return { name, parameters: parameters?.split(',').map((one) => one.trim()), body: body.trim() }
+}
+
+function testsIn(line: string, name: string): Test[] {
+  const within = macroOf(line)
+  const use = new RegExp(
+    String.raw`(?<!\bdefined[\s(]*)(?<![\w$])${name.replaceAll('$', '\\$')}(?![\w$])(?:\s*\(\s*("[^"]*"|<[^>]*>|[^)]*))?`,
+    'g',
+  )
+  return [...(within?.body ?? line).matchAll(use)].map(([, argument]) => ({
+    argument: argument?.trim(),
+    within,
+  }))
+}

@@ -1,0 +1,242 @@
+/**
+ * What this process remembers of the file system: for each file its identity, digest and directives, and for each directory
+ * the names that it lacks. After `refresh`, each entry is compared with the disk again before its first use.
+ */
+import { lstatSync, readFileSync, readlinkSync, type Stats } from 'node:fs'
+import type { Clock } from '../../../base/clock.ts'
+import { hasCode } from '../../../base/errors.ts'
+import { nextTurn } from '../../../io/async/map-limited.ts'
+import { sha256, type Digest } from '../../../wire/digest.ts'
+import { LocalOnly } from '../command/local-only.ts'
+import { Directives } from './directives.ts'
+
+/**
+ * A file may change again within one tick of the file system's clock and keep its identity. So what was read less than this
+ * after a change is read again at the next use. The coarsest file systems count in steps of two seconds.
+ */
+const TICK_MS = 2_100
+/** As the kernel does. */
+const LINKS_MAX = 40
+/** Entries and absent names together; beyond it the index starts over. */
+const ENTRIES_MAX = 2_000_000
+/** A larger file keeps its compile local. */
+const FILE_BYTES_MAX = 1024 * 1024 * 1024
+/** A larger file is taken for data, such as a precompiled header, unless it is included. */
+const SOURCE_BYTES_MAX = 256 * 1024 * 1024
+/** Paths that mean something else to each process. */
+const OF_PROCESS = /^\/(?:dev|proc|sys)\/(?!shm(?:\/|$))/
+
+export class FileNode {
+  /** Without symbolic links, except for the last segment. Empty for the root directory. */
+  readonly path: string
+  readonly parent: FileNode
+  readonly name: string
+  kind: 'dir' | 'file' | 'link' | 'other' = 'dir'
+  size = 0
+  isExecutable = false
+  /** Device and inode. */
+  inode = ''
+  changedAtMs = 0
+  modifiedAtMs = 0
+  /** The `refresh` after which the entry was compared last. */
+  epoch = 0
+  /** The entry changed so shortly before it was read that its identity proves nothing. */
+  isRacy = true
+  children: Map<string, FileNode> | undefined
+  absent: Set<string> | undefined
+  target: string | undefined
+  digest: Digest | undefined
+  parsed: { readonly digest: Digest; readonly directives: Directives } | undefined
+
+  constructor(parent: FileNode | undefined, name: string) {
+    this.parent = parent ?? this
+    this.name = name
+    this.path = parent === undefined ? '' : `${parent.path}/${name}`
+  }
+}
+
+/** The end of a path: the file or directory, and the directory in which the last name of the path was looked up. */
+export interface Reached {
+  readonly node: FileNode
+  readonly directory: FileNode
+}
+
+/** Keeps the digests of large files between processes. */
+export interface DigestStore {
+  get(identity: string): Digest | undefined
+  set(identity: string, digest: Digest): void
+}
+/** A smaller file is hashed in less time than its digest is looked up. */
+const STORED_BYTES_MIN = 512 * 1024
+
+export class FileIndex {
+  readonly #clock: Clock
+  #root = new FileNode(undefined, '')
+  #epoch = 1
+  #entryCount = 0
+  #refreshing: Promise<void> | undefined
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  get root(): FileNode {
+    return this.#root
+  }
+
+  /** Changes with each `refresh`. */
+  get epoch(): number {
+    return this.#epoch
+  }
+
+  /** After this, the index shows every change that was made before the call. Callers of one turn share the work. */
+  refresh(): Promise<void> {
+    return (this.#refreshing ??= nextTurn().then(() => {
+      this.#refreshing = undefined
+      this.#epoch += 1
+      if (this.#entryCount <= ENTRIES_MAX) return
+      this.#root = new FileNode(undefined, '')
+      this.#entryCount = 0
+    }))
+  }
+
+  /**
+   * Follows a path as the kernel does. `passed` gets what another machine needs to follow it too: the links, and the
+   * directories that `..` leaves. Throws LocalOnly.
+   */
+  walk(from: FileNode, path: string, passed?: FileNode[]): Reached | undefined {
+    return this.#walk(from, path, passed, { links: 0 })
+  }
+
+  #walk(
+    from: FileNode,
+    path: string,
+    passed: FileNode[] | undefined,
+    followed: { links: number },
+  ): Reached | undefined {
+    let node = path.startsWith('/') ? this.#root : from
+    let directory = node
+    for (const name of path.split('/')) {
+      if (node.kind !== 'dir') return undefined
+      if (name === '' || name === '.') continue
+      directory = node
+      if (name === '..') passed?.push(node)
+      const next = name === '..' ? node.parent : this.#child(node, name)
+      if (next === undefined) return undefined
+      if (next.kind === 'link') {
+        if ((followed.links += 1) > LINKS_MAX) return undefined
+        passed?.push(next)
+        const target = this.#walk(node, (next.target ??= targetOf(next)), passed, followed)
+        if (target === undefined) return undefined
+        node = target.node
+      } else node = next
+    }
+    return { node, directory }
+  }
+
+  /** Whether the directory is known to lack this name: a quick way past most directories of a search path. */
+  lacks(directory: FileNode, name: string): boolean {
+    return directory.epoch === this.#epoch && directory.absent?.has(name) === true
+  }
+
+  #child(directory: FileNode, name: string): FileNode | undefined {
+    // Only the root directory is not reached through its parent.
+    if (directory.epoch !== this.#epoch) this.#update(directory, lstatSync(directory.path || '/'))
+    if (directory.absent?.has(name) === true) return undefined
+    let node = directory.children?.get(name)
+    if (node?.epoch === this.#epoch) return node
+    const path = node?.path ?? `${directory.path}/${name}`
+    if (OF_PROCESS.test(path)) throw new LocalOnly(`it reads ${path}`)
+    const stat = statOf(path)
+    if (stat === undefined) {
+      directory.children?.delete(name)
+      ;(directory.absent ??= new Set()).add(name)
+      this.#entryCount += 1
+      return undefined
+    }
+    if (node === undefined) {
+      node = new FileNode(directory, name)
+      ;(directory.children ??= new Map()).set(name, node)
+      this.#entryCount += 1
+    }
+    this.#update(node, stat)
+    return node
+  }
+
+  #update(node: FileNode, stat: Stats): void {
+    node.epoch = this.#epoch
+    const inode = `${stat.dev}:${stat.ino}`
+    const isSame =
+      stat.ctimeMs === node.changedAtMs &&
+      stat.mtimeMs === node.modifiedAtMs &&
+      stat.size === node.size &&
+      inode === node.inode
+    if (isSame && !node.isRacy) return
+    node.kind = kindOf(stat)
+    node.inode = inode
+    node.size = stat.size
+    node.isExecutable = (stat.mode & 0o111) !== 0
+    node.changedAtMs = stat.ctimeMs
+    node.modifiedAtMs = stat.mtimeMs
+    node.isRacy = this.#clock.wallMs() - stat.ctimeMs < TICK_MS
+    this.#entryCount -= node.absent?.size ?? 0
+    node.absent = undefined
+    node.target = undefined
+    node.digest = undefined
+  }
+
+  /** Throws LocalOnly. */
+  digestOf(node: FileNode, stored: DigestStore): Digest {
+    if (node.digest !== undefined) return node.digest
+    if (node.isRacy || node.size < STORED_BYTES_MIN) return (node.digest = sha256(read(node)))
+    const identity = [node.path, node.inode, node.size, node.changedAtMs, node.modifiedAtMs].join()
+    node.digest = stored.get(identity)
+    if (node.digest === undefined) stored.set(identity, (node.digest = sha256(read(node))))
+    return node.digest
+  }
+
+  /** Throws LocalOnly. */
+  directivesOf(node: FileNode): Directives {
+    if (node.parsed !== undefined && node.parsed.digest === node.digest)
+      return node.parsed.directives
+    const bytes = read(node, SOURCE_BYTES_MAX)
+    const digest = (node.digest = sha256(bytes))
+    if (node.parsed?.digest !== digest)
+      node.parsed = { digest, directives: new Directives(bytes.toString('latin1')) }
+    return node.parsed.directives
+  }
+}
+
+function kindOf(stat: Stats): FileNode['kind'] {
+  if (stat.isFile()) return 'file'
+  if (stat.isDirectory()) return 'dir'
+  return stat.isSymbolicLink() ? 'link' : 'other'
+}
+
+function statOf(path: string): Stats | undefined {
+  try {
+    return lstatSync(path, { throwIfNoEntry: false })
+  } catch (error) {
+    if (hasCode(error, 'ENOTDIR', 'ENAMETOOLONG', 'ERR_INVALID_ARG_VALUE')) return undefined
+    throw new LocalOnly(`${path} cannot be read`, { cause: error })
+  }
+}
+
+function targetOf({ path }: FileNode): string {
+  const target = readlinkSync(path)
+  if (target.includes('\uFFFD')) throw new LocalOnly(`the target of ${path} is not UTF-8`)
+  return target
+}
+
+function read({ path, kind, size }: FileNode, bytesMax = FILE_BYTES_MAX): Buffer {
+  if (kind !== 'file') throw new LocalOnly(`${path} is not a regular file`)
+  if (size > bytesMax) throw new LocalOnly(`${path} has more than ${bytesMax} bytes`)
+  let bytes: Buffer
+  try {
+    bytes = readFileSync(path)
+  } catch (error) {
+    throw new LocalOnly(`${path} cannot be read`, { cause: error })
+  }
+  if (bytes.byteLength !== size) throw new LocalOnly(`${path} changed while it was read`)
+  return bytes
+}

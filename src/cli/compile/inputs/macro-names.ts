@@ -1,0 +1,69 @@
+/**
+ * Header names that depend on macros: `#include NAME`, and the arguments of `__has_include`. Every definition of a macro
+ * in any of the files counts, whatever condition it stands in. Pure.
+ */
+import { literalIn, type Directives, type HeaderName } from './directives.ts'
+
+const BUILT_IN_TESTS = ['__has_include', '__has_include_next', '__has_embed']
+const IDENTIFIER = /^[A-Za-z_$][\w$]*$/
+
+/** The names that `text` may expand to; undefined where that takes a real preprocessor. */
+export function namesOf(
+  text: string,
+  files: readonly Directives[],
+  seen = new Set<string>(),
+): HeaderName[] | undefined {
+  const macrosOf = (name: string): ReturnType<Directives['macros']> =>
+    files.flatMap((file) => file.macros(name))
+  const literal = literalIn(text)
+  if (literal !== undefined) {
+    // Between angle brackets that come from a macro, other macros are expanded.
+    const words = literal.startsWith('<') ? (literal.match(/[A-Za-z_$][\w$]*/g) ?? []) : []
+    return words.some((word) => macrosOf(word).length > 0) ? undefined : [literal]
+  }
+  if (text === '' || seen.has(text)) return []
+  // A macro that no file defines leaves no file name: the line is not reached, or is an error.
+  const [first = ''] = /^[\w$]*/.exec(text) ?? []
+  const isBuiltIn = /^__\w+__$/.test(first)
+  if (first !== '' && !isBuiltIn && macrosOf(first).length === 0) return []
+  if (!IDENTIFIER.test(text) || isBuiltIn) return undefined
+  seen.add(text)
+  const names: HeaderName[] = []
+  for (const { parameters, body } of macrosOf(text)) {
+    const some = parameters === undefined ? namesOf(body, files, seen) : []
+    if (some === undefined) return undefined
+    names.push(...some)
+  }
+  return names
+}
+
+export interface Tested {
+  /** Index of the file whose condition names it; undefined in a macro, which may be expanded in any file. */
+  readonly file: number | undefined
+  readonly name: HeaderName
+}
+
+/** The files whose existence is tested. A string is an argument that cannot be worked out. */
+export function testedNames(files: readonly Directives[]): Tested[] | string {
+  const tested: Tested[] = []
+  // The set grows while it is read: a macro may wrap another wrapper.
+  const tests = new Set(BUILT_IN_TESTS)
+  for (const test of tests)
+    for (const [at, file] of files.entries())
+      for (const { argument, within } of file.tests(test)) {
+        const [parameter, ...more] = within?.parameters ?? []
+        if (argument === undefined || (argument === parameter && more.length === 0)) {
+          if (within !== undefined) tests.add(within.name)
+          continue
+        }
+        const literal = literalIn(argument)
+        const words = argument.match(/[\w$]+/g) ?? []
+        const usesParameter = words.some((word) => within?.parameters?.includes(word) === true)
+        const isDirect =
+          literal !== undefined && within === undefined && BUILT_IN_TESTS.includes(test)
+        const names = isDirect ? [literal] : usesParameter ? undefined : namesOf(argument, files)
+        if (names === undefined) return `${test}(${argument})`
+        for (const name of names) tested.push({ file: within === undefined ? at : undefined, name })
+      }
+  return tested
+}

@@ -1,0 +1,160 @@
+/**
+ * Asks a compiler what it consists of: the programs that its driver runs, their libraries, and where it looks for headers.
+ * A worker gets exactly these files, at the same paths.
+ */
+import { realpathSync } from 'node:fs'
+import { dirname, join, resolve } from 'node:path'
+import { readElf } from '../../../formats/elf.ts'
+import { findOnPath } from '../../../io/fs/find-program.ts'
+import { namesIn } from '../../../io/fs/names-in.ts'
+import type { Context } from '../../invocation/context.ts'
+import type { CompileCommand } from '../command/compile-command.ts'
+import { LocalOnly } from '../command/local-only.ts'
+import { runCompiler } from '../command/run-compiler.ts'
+import type { BuiltIns } from './find-inputs.ts'
+import { programFiles } from './program-files.ts'
+
+/** The variables that add directories to the search path, which the compiler then lists among its own. */
+export const SEARCH_VARIABLES = ['CPATH', 'C_INCLUDE_PATH', 'CPLUS_INCLUDE_PATH']
+/** What the script of a job runs besides the compiler. */
+const SCRIPT_PROGRAMS = ['cat', 'cp', 'wc']
+const SCRIPT_PATH = '/usr/bin:/bin'
+const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
+/** Its error shows the language and the quotation marks of messages. */
+const FAULTY_SOURCE = 'int a = b;\n'
+
+export interface Toolchain extends BuiltIns {
+  /** Files and directories to send, as the programs name them. */
+  readonly paths: readonly string[]
+  /** Directories whose entries decide what the driver does. */
+  readonly watched: readonly string[]
+  /** The variables of a job. */
+  readonly env: Readonly<Record<string, string>>
+  /** The program or one of its passes runs another one, and may read files or variables that nobody knows of. */
+  readonly isWrapper: boolean
+  /** Whether a job prints the same words as the compiler here, which may be translated. */
+  readonly hasSameMessages: boolean
+  readonly knowsSourceDateEpoch: boolean
+  /** A command that makes the driver print what it would run, and the line that it prints here. */
+  readonly check: { readonly words: readonly string[]; readonly expected: string }
+}
+
+type Where = Pick<Context, 'cwd' | 'env'>
+
+/** `found` is the path of the command's program. Throws LocalOnly. */
+export async function askToolchain(
+  { cwd, env }: Where,
+  command: CompileCommand,
+  found: string,
+): Promise<Toolchain> {
+  const { program, toolchainOptions, language } = command
+  const driver = [program, ...toolchainOptions]
+  const ask = async (words: readonly string[]): Promise<string> => {
+    const printed = await runCompiler({ cwd, env: { ...env, LC_ALL: 'C' } }, words)
+    if (printed?.code !== 0) throw new LocalOnly(`${program} does not say what it consists of`)
+    return `${printed.stdout.toString()}${printed.stderr.toString()}`
+  }
+  const empty = ['-x', language, '/dev/null', '-o', '/dev/null']
+  const checkWords = [...driver, '-###', '-S', ...empty]
+  const [verbose, planned, faulty] = await Promise.all([
+    ask([...driver, '-v', '-c', ...empty]),
+    ask(checkWords),
+    runCompiler({ cwd, env }, [...driver, '-fsyntax-only', '-x', 'c', '-'], FAULTY_SOURCE),
+  ])
+  const isClang = /clang version \d/.test(verbose)
+  const major = Number(/^(?:gcc|.*clang) version (\d+)/m.exec(verbose)?.[1])
+  const [, searchList] =
+    /^#include "\.\.\." search starts here:$([^]*?)^End of search/m.exec(verbose) ?? []
+  if (searchList === undefined || Number.isNaN(major))
+    throw new LocalOnly(`${program} is neither gcc nor clang`)
+  const matches = (pattern: RegExp, text = verbose): string[] =>
+    [...text.matchAll(pattern)].map(([, match = '']) => match)
+
+  const path = env['PATH'] ?? SCRIPT_PATH
+  const locate = (name: string): string => {
+    const located = name.includes('/') ? resolve(cwd, name) : findOnPath(name, path)
+    if (located === undefined) throw new LocalOnly(`${program} runs ${name}, which is not in PATH`)
+    return located
+  }
+  const passes = matches(/^ "?([^\s"(]+)"? +-/gm, verbose.replace(searchList, ''))
+  if (!isClang && splitsDwarf(command))
+    passes.push((await ask([...driver, '-print-prog-name=objcopy'])).trim())
+  const [realDriver = program] = isClang ? passes : matches(/^COLLECT_GCC=(.*)$/gm)
+  const compilers = [found, ...[realDriver, ...passes].map(locate)]
+  const tools = SCRIPT_PROGRAMS.map((name) => findOnPath(name, SCRIPT_PATH) ?? `/bin/${name}`)
+  const programs = programFiles(
+    [...compilers, '/bin/sh', ...tools, ...pluginsOf(command, cwd)],
+    env,
+  )
+
+  const [installation] = matches(/^Selected GCC installation: (.*)$/gm)
+  const shared = matches(/ -resource-dir "?([^\s"]+)/g).map((one) => join(one, 'share'))
+  const quotation = /error: (?:use of undeclared identifier )?(['‘])b['’]/.exec(
+    faulty?.stderr.toString() ?? '',
+  )?.[1]
+  const isUtf8 = quotation === '‘'
+  const hasLocale = isUtf8 && namesIn(UTF8_LOCALE).length > 0
+  const directories = new Set(compilers.map((one) => dirname(one)))
+  const expected = commandLinesOf(planned)
+  return {
+    isClang,
+    searchDirectories: [
+      ...matches(/^ (.+)$/gm, searchList),
+      ...matches(/^ignoring (?:nonexistent|duplicate) directory "(.*)"$/gm),
+    ],
+    forced: ['stdc-predef.h', ...matches(/ "?-i(?:nclude|macros)"? "?([^\s"]+)/g, expected)],
+    // The predefined macros without underscores are the ones that can spoil a header name.
+    defines: ['linux=1', 'unix=1', 'i386=1', ...matches(/ "?-D"? ?"?([^\s"]+)/g, expected)],
+    paths: [
+      ...programs.paths,
+      ...matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
+      // clang recognises an installation of gcc by this file, and has the ignore lists of its sanitizers in `share`.
+      ...(installation === undefined ? [] : [`${installation}/crtbegin.o`]),
+      ...matches(/^Candidate multilib: (.*);/gm).map((one) => `${installation}/${one}/crtbegin.o`),
+      ...shared.flatMap((one) => namesIn(one).map((name) => join(one, name))),
+      ...(hasLocale ? localeFiles() : []),
+    ],
+    watched: installation === undefined ? [] : [`${installation}/..`],
+    env: {
+      PATH: [
+        ...new Set([
+          ...path.split(':').filter((one) => directories.has(resolve(cwd, one))),
+          ...SCRIPT_PATH.split(':'),
+        ]),
+      ].join(':'),
+      LC_ALL: hasLocale ? 'C.UTF-8' : 'C',
+      ...programs.env,
+      ...Object.fromEntries(
+        SEARCH_VARIABLES.flatMap((name) => (env[name] === undefined ? [] : [[name, env[name]]])),
+      ),
+    },
+    isWrapper:
+      compilers.some((one) => readElf(one) === undefined) ||
+      realpathSync(found) !== realpathSync(locate(realDriver)),
+    hasSameMessages: quotation !== undefined && isUtf8 === hasLocale,
+    knowsSourceDateEpoch: major >= (isClang ? 16 : 7),
+    check: { words: checkWords, expected },
+  }
+}
+
+export const splitsDwarf = ({ options }: CompileCommand): boolean =>
+  options.some((option) => option.startsWith('-gsplit-dwarf'))
+
+export const pluginsOf = ({ options }: CompileCommand, cwd: string): string[] =>
+  options.flatMap((option) => {
+    const [, plugin] = /^-f(?:pass-)?plugin=(.+)$/s.exec(option) ?? []
+    if (plugin === undefined) return []
+    if (!plugin.includes('/')) throw new LocalOnly(`${option} names no path`)
+    return [resolve(cwd, plugin)]
+  })
+
+/** The commands in the output of `-###`, without the options that name the working directory. */
+export const commandLinesOf = (printed: string): string =>
+  (printed.match(/^ .*/gm) ?? [])
+    .join('\n')
+    .replaceAll(/ "-f\w+-compilation-dir(?:=|" ")[^"]*"/g, '')
+
+const localeFiles = (): string[] =>
+  namesIn(UTF8_LOCALE).map((name) =>
+    join(UTF8_LOCALE, name, name === 'LC_MESSAGES' ? 'SYS_LC_MESSAGES' : ''),
+  )

@@ -1,0 +1,121 @@
+/** The toolchains that this process has asked about, each for as long as none of its files changes. */
+import { basename, dirname } from 'node:path'
+import type { Clock } from '../../../base/clock.ts'
+import { remember } from '../../../base/oldest.ts'
+import { findProgram } from '../../../io/fs/find-program.ts'
+import type { Context } from '../../invocation/context.ts'
+import type { CompileCommand } from '../command/compile-command.ts'
+import { LocalOnly } from '../command/local-only.ts'
+import type { FileIndex, FileNode } from './file-index.ts'
+import {
+  askToolchain,
+  pluginsOf,
+  SEARCH_VARIABLES,
+  splitsDwarf,
+  type Toolchain,
+} from './toolchain.ts'
+
+const KNOWN_MAX = 64
+/** A driver also reacts to files that do not exist yet, such as a new `specs`, so it is asked again after this time. */
+const FRESH_MS = 60_000
+const VARIABLES = [
+  ...['PATH', 'LD_LIBRARY_PATH', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
+  ...SEARCH_VARIABLES,
+]
+
+interface Known {
+  readonly toolchain: Promise<Toolchain>
+  readonly atMs: number
+  /** The identities of its files when it was first used. */
+  stamp?: string
+}
+
+export class Toolchains {
+  readonly #clock: Clock
+  readonly #index: FileIndex
+  readonly #known = new Map<string, Known>()
+
+  constructor(clock: Clock, index: FileIndex) {
+    this.#clock = clock
+    this.#index = index
+  }
+
+  /** Throws LocalOnly. */
+  async of(context: Pick<Context, 'cwd' | 'env'>, command: CompileCommand): Promise<Toolchain> {
+    const { cwd, env } = context
+    const { program, language, toolchainOptions } = command
+    const path = env['PATH'] ?? '/usr/bin:/bin'
+    const key = JSON.stringify([
+      [program, language, toolchainOptions, splitsDwarf(command), pluginsOf(command, cwd)],
+      [usesCwd(command, path) && cwd, VARIABLES.map((name) => env[name])],
+    ])
+    let known = this.#known.get(key)
+    if (known !== undefined && this.#clock.nowMs() - known.atMs < FRESH_MS) {
+      const toolchain = await known.toolchain
+      const stamp = this.#stampOf(toolchain, { cwd, path })
+      if (stamp === (known.stamp ??= stamp)) return toolchain
+    }
+    const toolchain = askToolchain({ cwd, env }, command, locate(program, { path, cwd }))
+    known = { toolchain, atMs: this.#clock.nowMs() }
+    remember(this.#known, key, known, KNOWN_MAX)
+    known.stamp = this.#stampOf(await toolchain, { cwd, path })
+    return await toolchain
+  }
+
+  /** The files of a toolchain, with the links and directories on the way to them. */
+  nodesOf({ paths, searchDirectories }: Toolchain, cwd: string): Set<FileNode> {
+    const passed: FileNode[] = []
+    for (const path of [...paths, ...searchDirectories.filter((one) => one.startsWith('/'))]) {
+      const way: FileNode[] = []
+      const node = this.#walk(cwd, path, way)
+      if (node !== undefined) passed.push(...way, node)
+    }
+    return new Set(passed)
+  }
+
+  /** Covers programs of the same names in all directories of PATH: a new one may hide the one that was found. */
+  #stampOf({ paths, watched }: Toolchain, { cwd, path }: { cwd: string; path: string }): string {
+    const directories = path.split(':')
+    const names = paths.flatMap((one) =>
+      directories.includes(dirname(one)) ? [basename(one)] : [],
+    )
+    const rivals = [...new Set(names)].flatMap((name) =>
+      directories.map((directory) => `${directory || '.'}/${name}`),
+    )
+    return [...paths, ...watched, ...rivals]
+      .map((one) => {
+        try {
+          const node = this.#walk(cwd, one)
+          return node === undefined ? '' : `${node.inode}:${node.changedAtMs}`
+        } catch (error) {
+          // PATH may have directories that this user cannot enter.
+          if (error instanceof LocalOnly) return ''
+          throw error
+        }
+      })
+      .join()
+  }
+
+  #walk(cwd: string, path: string, passed?: FileNode[]): FileNode | undefined {
+    const absolute = path.startsWith('/') ? path : `${cwd}/${path}`
+    return this.#index.walk(this.#index.root, absolute, passed)?.node
+  }
+}
+
+function locate(program: string, where: { readonly path: string; readonly cwd: string }): string {
+  try {
+    return findProgram(program, where)
+  } catch (error) {
+    throw new LocalOnly(`${program} cannot be run`, { cause: error })
+  }
+}
+
+/** Whether the working directory decides which programs or which system headers a command gets. */
+export function usesCwd({ program, toolchainOptions }: CompileCommand, path: string): boolean {
+  const isRelative = (word: string, at: number): boolean =>
+    /^--(?:sysroot|gcc-[\w-]+)=(?!\/)|^-isysroot[^/]/.test(word) ||
+    ((toolchainOptions[at - 1] ?? '').endsWith('sysroot') && !word.startsWith('/'))
+  return (
+    /^(?!\/).*\//.test(program) || /(?:^|:)(?!\/)/.test(path) || toolchainOptions.some(isRelative)
+  )
+}

@@ -1,0 +1,63 @@
+/** Replaces a directory in a dependency file, and breaks its lines where the compiler would have broken them. Pure. */
+
+type Wrap = (targets: readonly string[], files: readonly string[]) => string
+
+/** gcc starts a new line before a name that would pass this column. */
+const GCC_COLUMNS = 72
+const CLANG_COLUMNS = 75
+
+const likeGcc: Wrap = (targets, files) => {
+  let text = ''
+  let column = 0
+  const add = (name: string): void => {
+    if (column > 0 && column + name.length > GCC_COLUMNS) {
+      text += ' \\\n'
+      column = 0
+    }
+    const word = text === '' ? name : ` ${name}`
+    text += word
+    column += word.length
+  }
+  for (const name of targets) add(name)
+  text += ':'
+  column += 1
+  for (const name of files) add(name)
+  return text
+}
+
+const likeClang: Wrap = (targets, files) => {
+  let text = ''
+  let column = 0
+  for (const name of targets) {
+    const breaks = column > 0 && column + name.length + 2 > CLANG_COLUMNS
+    text += (breaks ? ' \\\n  ' : column > 0 ? ' ' : '') + name
+    column = breaks ? name.length + 2 : column + name.length + (column > 0 ? 1 : 0)
+  }
+  text += ':'
+  column += 1
+  for (const name of files) {
+    if (column + name.length + 3 > CLANG_COLUMNS) {
+      text += ' \\\n '
+      column = 2
+    }
+    text += ` ${name}`
+    column += name.length + 1
+  }
+  return text
+}
+
+/** `text` is Latin-1. Undefined where it is not laid out as this compiler is known to do it. */
+export function moveDependencies(
+  text: string,
+  { from, to, isClang }: { readonly from: string; readonly to: string; readonly isClang: boolean },
+): string | undefined {
+  const wrap = isClang ? likeClang : likeGcc
+  const [rule = ''] = /^(?:\\\n|[^\n])*/.exec(text) ?? []
+  const [targets = [], files = []] = rule
+    .replaceAll('\\\n', ' ')
+    .split(': ')
+    .map((part) => part.trim().split(/ +/))
+  if (/\\[^\n]/.test(rule) || wrap(targets, files) !== rule) return undefined
+  const move = (name: string): string => name.replaceAll(from, to)
+  return wrap(targets.map(move), files.map(move)) + move(text.slice(rule.length))
+}

@@ -1,0 +1,273 @@
+/** Turns a command into a job: finds its toolchain and its inputs, and computes the key of its result. */
+import { lstatSync } from 'node:fs'
+import { dirname, resolve } from 'node:path'
+import type { Clock } from '../../../base/clock.ts'
+import { sha256, type Digest } from '../../../wire/digest.ts'
+import type { Entry } from '../../../wire/tree.ts'
+import type { Context } from '../../invocation/context.ts'
+import type { CompileCommand } from '../command/compile-command.ts'
+import { LocalOnly } from '../command/local-only.ts'
+import { textOf } from '../command/response-files.ts'
+import { Answer, askPreprocessor } from '../inputs/ask-preprocessor.ts'
+import { FileIndex, type FileNode } from '../inputs/file-index.ts'
+import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
+import type { Toolchain } from '../inputs/toolchain.ts'
+import { Toolchains, usesCwd } from '../inputs/toolchains.ts'
+import { layerOf, type Job, type Layer, type Placed } from './derivation.ts'
+import type { LocalCache } from './local-cache.ts'
+import { isInside, relocated, relocationOf, SHARED_BASE, type Relocation } from './relocation.ts'
+
+/** Variables by which gcc and clang run other programs, take further options or write further files. */
+const STEERING = [
+  ...['COMPILER_PATH', 'GCC_EXEC_PREFIX', 'GCC_COMPARE_DEBUG', 'GCC_EXTRA_DIAGNOSTIC_OUTPUT'],
+  ...['DEPENDENCIES_OUTPUT', 'SUNPRO_DEPENDENCIES', 'CCC_OVERRIDE_OPTIONS', 'CL', 'SDKROOT'],
+  ...['CC_PRINT_OPTIONS', 'CC_PRINT_HEADERS', 'CC_PRINT_PROC_STAT', 'CC_LOG_DIAGNOSTICS'],
+]
+/** A sandbox has directories of its own at these paths. */
+const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-\w+)(?:\/|$)/
+/** A module map of cmake for a source that neither makes nor imports a module. */
+const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
+
+export interface Asked {
+  readonly context: Context
+  readonly command: CompileCommand
+  /** The command line as it was given, with its response files. */
+  readonly words: readonly string[]
+  readonly responseFiles: readonly string[]
+  readonly images: readonly Entry[]
+  readonly cache: LocalCache
+}
+
+export interface Plan {
+  readonly command: CompileCommand
+  readonly toolchain: Toolchain
+  readonly job: Job
+  /** Makes the driver print what it would run, on a worker. */
+  readonly checkJob: Job
+  /** The command for this machine that prints what the job prints. */
+  readonly localWords: readonly string[]
+  /** The job prints colours that the command did not ask for. */
+  readonly addsColour: boolean
+  readonly relocation: Relocation | undefined
+  /** Real absolute paths. */
+  readonly cwd: string
+  readonly object: string
+  readonly dependencyFile: string | undefined
+  /** Why only this machine can run it. Its result is cached all the same. */
+  readonly localReason: string | undefined
+  readonly key: Digest
+  /** When the input that changed last did so. */
+  readonly changedAtMs: number
+}
+
+export class Planner {
+  readonly #clock: Clock
+  readonly #index: FileIndex
+  readonly #toolchains: Toolchains
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+    this.#index = new FileIndex(clock)
+    this.#toolchains = new Toolchains(clock, this.#index)
+  }
+
+  /** Throws LocalOnly. */
+  async plan(asked: Asked, { mayRelocate } = { mayRelocate: true }): Promise<Plan> {
+    const { context, command, cache } = asked
+    checkCommand(asked)
+    await this.#index.refresh()
+    const toolchain = await this.#toolchains.of(context, command)
+    if (toolchain.isWrapper && asked.images.length === 0)
+      throw new LocalOnly(
+        `${command.program} is or runs a wrapper, which may add options: name the compiler itself`,
+      )
+    if (toolchain.isClang && command.language === 'assembler-with-cpp' && command.hasDebugInfo)
+      throw new LocalOnly('clang records its temporary directory in assembled debug information')
+    const planWith = (answer?: Answer): { plan: Plan; inputs: Inputs } =>
+      this.#planWith(asked, { toolchain, answer, mayRelocate })
+    const { plan, inputs } = planWith()
+    if (!inputs.isUnsure && !inputs.mentionsClock) return plan
+
+    // An earlier answer holds as long as it leads to the same files.
+    const answerKey = sha256(`${plan.key} ${context.cwd}`)
+    const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
+    const earlier = Answer.safeParse(JSON.parse(text)).data
+    const again = earlier && planWith(earlier).plan
+    if (again !== undefined && again.key === keyThen) return again
+    const askedAtMs = this.#clock.wallMs()
+    const answer = await askPreprocessor(context, command)
+    await this.#index.refresh()
+    const sure = planWith(answer).plan
+    if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
+    cache.set('answer', answerKey, Buffer.from(`${sure.key}\n${JSON.stringify(answer)}`))
+    return sure
+  }
+
+  #planWith(
+    asked: Asked,
+    how: { toolchain: Toolchain; answer: Answer | undefined; mayRelocate: boolean },
+  ): { plan: Plan; inputs: Inputs } {
+    const { context, command, words, responseFiles, images, cache } = asked
+    const { toolchain, answer } = how
+    const cwd = command.hasDebugInfo || !command.isPlain ? this.#spelledCwd(context) : context.cwd
+    const written = [command.object, command.dependencyFile ?? command.object]
+    const outputDirectories = [
+      ...written.map((path) => dirname(path)),
+      ...(command.isPlain ? [] : ['.', ...command.values.map((path) => dirname(path))]),
+    ]
+    const inputs = findInputs(this.#index, {
+      command,
+      builtIns: toolchain,
+      cwd,
+      data: [...responseFiles, ...command.values],
+      outputDirectories,
+      reported: answer,
+    })
+    const realOf = (path: string): string | undefined => {
+      const node = this.#index.walk(inputs.cwd, path)?.node
+      return node?.kind === 'dir' ? node.path : undefined
+    }
+    const [object = '', dependencyFile] = written.map((path) => {
+      const directory = realOf(dirname(path))
+      if (directory === undefined) throw new LocalOnly(`the directory of ${path} does not exist`)
+      return `${directory}/${path.slice(path.lastIndexOf('/') + 1)}`
+    })
+    if (inputs.nodes.values().some(({ path }) => path === object || path === dependencyFile))
+      throw new LocalOnly('an output is also an input')
+
+    const toolchainNodes = this.#toolchains.nodesOf(toolchain, context.cwd)
+    const isTied = usesCwd(command, toolchain.env['PATH'] ?? '')
+    const relocation =
+      how.mayRelocate && !isTied && responseFiles.length === 0
+        ? relocationOf({ command, words, inputs, toolchainNodes, isClang: toolchain.isClang })
+        : undefined
+    const layer = (nodes: Iterable<FileNode>): Layer =>
+      layerOf([...nodes].map((node) => this.#place(node, { relocation, cache })))
+    const { system = [], project = [] } = Object.groupBy(inputs.nodes, ({ path }) =>
+      isOfSystem(path, inputs, relocation) ? 'system' : 'project',
+    )
+    const toolchainLayer = layer(toolchainNodes)
+    const addsColour = command.colour === 'addable'
+    const localWords = addsColour ? [...words, '-fdiagnostics-color=always'] : words
+    const clock = clockOf(context, toolchain, answer, this.#clock)
+    const colours = context.env['GCC_COLORS']
+    const job: Job = {
+      words: localWords.map((word) =>
+        relocation === undefined ? word : word.replace(relocation.base, SHARED_BASE),
+      ),
+      cwd: relocated(cwd, relocation),
+      env: {
+        ...toolchain.env,
+        ...clock.env,
+        ...(colours === undefined ? {} : { GCC_COLORS: colours }),
+      },
+      outputDirectories: [...new Set(outputDirectories.flatMap((path) => realOf(path) ?? []))].map(
+        (path) => relocated(path, relocation) || '/',
+      ),
+      layers: [layer(project), layer(system), toolchainLayer],
+      images,
+    }
+    const described = JSON.stringify({ ...job, layers: [clock.date, toolchain.check.expected] })
+    const plan: Plan = {
+      command,
+      toolchain,
+      job,
+      checkJob: {
+        words: toolchain.check.words,
+        cwd: isTied ? context.cwd : '/',
+        env: { ...toolchain.env, LC_ALL: 'C' },
+        outputDirectories: [],
+        layers: [layerOf(isTied ? [{ path: context.cwd, kind: 'dir' }] : []), toolchainLayer],
+        images,
+      },
+      localWords,
+      addsColour,
+      relocation,
+      cwd: inputs.cwd.path,
+      object,
+      dependencyFile: command.dependencyFile && dependencyFile,
+      localReason: clock.date === undefined ? sandboxClashOf(job) : 'it uses __DATE__',
+      changedAtMs: [...inputs.nodes].reduce(
+        (last, node) => (node.kind === 'dir' ? last : Math.max(last, node.changedAtMs)),
+        0,
+      ),
+      key: sha256([described, ...job.layers.map(({ text }) => text)].join('\n')),
+    }
+    return { plan, inputs }
+  }
+
+  /** A compiler records `$PWD` where that is a name of its working directory. */
+  #spelledCwd({ cwd, env }: Context): string {
+    const { PWD = cwd } = env
+    const isSame = PWD.startsWith('/') && this.#index.walk(this.#index.root, PWD)?.node.path === cwd
+    if (!isSame || PWD === cwd) return cwd
+    // The shell of the job would tidy such a name.
+    if (PWD !== resolve(PWD)) throw new LocalOnly(`PWD is ${PWD}, which is not a plain path`)
+    return PWD
+  }
+
+  #place(
+    node: FileNode,
+    { relocation, cache }: { relocation: Relocation | undefined; cache: LocalCache },
+  ): Placed {
+    const path = relocated(node.path, relocation)
+    if (node.kind === 'dir') return { path, kind: 'dir' }
+    if (node.kind === 'link') return { path, kind: 'link', target: node.target ?? '' }
+    const digest = this.#index.digestOf(node, cache.digests)
+    return {
+      path,
+      kind: 'file',
+      digest,
+      size: node.size,
+      executable: node.isExecutable,
+      from: node.path,
+    }
+  }
+}
+
+/** Throws LocalOnly. */
+function checkCommand({ context: { cwd, env }, command }: Asked): void {
+  const { localOption, options, object, dependencyFile = object } = command
+  if (localOption !== undefined) throw new LocalOnly(`it has the option ${localOption}`)
+  const variable = STEERING.find((name) => (env[name] ?? '') !== '')
+  if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
+  if (options.includes('-fmodules-ts')) {
+    const map = options.findLast((option) => option.startsWith('-fmodule-mapper='))?.split('=')[1]
+    const text = map === undefined ? undefined : textOf(resolve(cwd, map))
+    if (text === undefined || !NO_MODULES.test(text)) throw new LocalOnly('it uses modules')
+  }
+  // A compiler writes through a link, and reports a directory as an error.
+  for (const path of [object, dependencyFile])
+    if (lstatSync(resolve(cwd, path), { throwIfNoEntry: false })?.isFile() === false)
+      throw new LocalOnly(`${path} is not a regular file`)
+  if (/[\n\uFFFD]/.test(cwd + object + dependencyFile))
+    throw new LocalOnly('a path has a line break or is not UTF-8')
+}
+
+const isOfSystem = (path: string, inputs: Inputs, relocation: Relocation | undefined): boolean =>
+  (relocation === undefined || !isInside(path, relocation.base)) &&
+  inputs.systemDirectories.some((directory) => isInside(path, directory.path))
+
+function sandboxClashOf({ layers }: Job): string | undefined {
+  for (const { entries } of layers) {
+    const clash = entries.find(({ path }) => OF_SANDBOX.test(path) && !isInside(path, SHARED_BASE))
+    if (clash !== undefined) return `a sandbox has its own ${OF_SANDBOX.exec(clash.path)?.[0]}`
+  }
+  return undefined
+}
+
+/** As ccache has it: a result with the date is valid for one day, and one with the time is never used again. */
+function clockOf(
+  { env }: Context,
+  { knowsSourceDateEpoch }: Toolchain,
+  answer: Answer | undefined,
+  clock: Clock,
+): { readonly env?: Readonly<Record<string, string>>; readonly date?: string } {
+  const macros = answer?.clockMacros ?? []
+  if (macros.length === 0) return {}
+  const epoch = env['SOURCE_DATE_EPOCH']
+  if (macros.includes('__TIMESTAMP__')) throw new LocalOnly('it uses __TIMESTAMP__')
+  if (epoch !== undefined && knowsSourceDateEpoch) return { env: { SOURCE_DATE_EPOCH: epoch } }
+  if (macros.includes('__TIME__')) throw new LocalOnly('it uses __TIME__')
+  return { date: `${new Date(clock.wallMs()).toDateString()} ${epoch}` }
+}

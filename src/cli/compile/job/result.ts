@@ -1,0 +1,39 @@
+/**
+ * The result of a successful compile, and its form as one blob: the output of `wc -c` for all files, an empty line, and the
+ * files one after the other. A shell can write that with two programs, and one blob is fetched in one request. Pure.
+ */
+
+export interface Result {
+  readonly stdout: Buffer
+  readonly stderr: Buffer
+  /** By their paths as the job named them. */
+  readonly files: ReadonlyMap<string, Buffer>
+}
+
+export const STDOUT = '/build/work/stdout'
+export const STDERR = '/build/work/stderr'
+
+export function encodeResult({ stdout, stderr, files }: Result): Buffer {
+  const all = [[STDOUT, stdout] as const, [STDERR, stderr] as const, ...files]
+  const total = all.reduce((sum, [, bytes]) => sum + bytes.byteLength, 0)
+  const lines = [...all.map(([path, bytes]) => `${bytes.byteLength} ${path}`), `${total} total`]
+  return Buffer.concat([Buffer.from(`${lines.join('\n')}\n\n`), ...all.map(([, bytes]) => bytes)])
+}
+
+/** Undefined for bytes of another form. */
+export function decodeResult(bytes: Buffer): Result | undefined {
+  const headEnd = bytes.indexOf('\n\n')
+  if (headEnd < 0) return undefined
+  const files = new Map<string, Buffer>()
+  let at = headEnd + 2
+  for (const line of bytes.toString('utf8', 0, headEnd).split('\n').slice(0, -1)) {
+    const [, size, path] = /^ *(\d+) (.+)$/.exec(line) ?? []
+    if (path === undefined) return undefined
+    files.set(path, bytes.subarray(at, (at += Number(size))))
+  }
+  const [stdout, stderr] = [files.get(STDOUT), files.get(STDERR)]
+  if (at !== bytes.byteLength || stdout === undefined || stderr === undefined) return undefined
+  files.delete(STDOUT)
+  files.delete(STDERR)
+  return { stdout, stderr, files }
+}

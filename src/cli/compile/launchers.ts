@@ -1,0 +1,68 @@
+/**
+ * The launchers that `mesh with` puts first in PATH: one script for each compiler, with the compiler's name. cmake records
+ * their paths, so they stay in the cache directory and also work outside of `mesh with`.
+ */
+import {
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  writeFileSync,
+} from 'node:fs'
+import { basename, join } from 'node:path'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { quote } from '../../base/quote.ts'
+import { derivedId, randomId } from '../../base/random.ts'
+import { findOnPath } from '../../io/fs/find-program.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
+import { namesIn } from '../../io/fs/names-in.ts'
+import type { Context } from '../invocation/context.ts'
+import { isCompiler } from './command/compile-command.ts'
+
+const MESH = join(import.meta.dirname, '../../../bin/mesh')
+/** The native client of an installed mesh, which saves the start of a second shell. */
+const CLIENT = join(import.meta.dirname, `../warm/mesh-client-${process.arch}`)
+const MAIN = join(import.meta.dirname, '../main.js')
+/** Programs that stand in for compilers under their names. */
+const STAND_IN = /^(?:s?ccache|distcc|icecc)/
+
+/** The variables of a build whose compilers are launchers. Throws MESH0503. */
+export function makeLaunchers(context: Context, cacheDirectory: string): Record<string, string> {
+  const { PATH = '/usr/bin:/bin' } = context.env
+  const home = join(cacheDirectory, 'launchers')
+  const directories = PATH.split(':').filter((one) => one.startsWith('/') && !one.startsWith(home))
+  const compilers = new Map<string, string>()
+  for (const directory of directories)
+    for (const name of namesIn(directory).filter((one) => isCompiler(one) && !compilers.has(one))) {
+      const path = findOnPath(name, directory)
+      if (path !== undefined && !STAND_IN.test(basename(realpathSync(path))))
+        compilers.set(name, path)
+    }
+  // Builds with other compilers in PATH get another directory.
+  const directory = join(home, derivedId('path', JSON.stringify([MESH, ...compilers.values()])))
+  try {
+    mkdirSync(directory, { recursive: true, mode: 0o700 })
+    for (const [name, path] of compilers) write(context, join(directory, name), scriptOf(path))
+  } catch (error) {
+    throw new MeshError('MESH0503', `the launchers cannot be written: ${messageOf(error)}`, {
+      where: directory,
+      hints: ['name another directory with MESH_CC_CACHE'],
+    })
+  }
+  // A ccache that the build calls would run the preprocessor here, and take a launcher for the compiler itself.
+  return { PATH: `${directory}:${PATH}`, CCACHE_DISABLE: '1' }
+}
+
+function scriptOf(compiler: string): string {
+  const mesh = existsSync(CLIENT) ? [CLIENT, process.execPath, MAIN] : [MESH]
+  return `#!/bin/sh\nexec ${[...mesh, 'cc', compiler].map(quote).join(' ')} "$@"\n`
+}
+
+/** An unchanged launcher keeps its modification time, which build tools may compare. */
+function write({ random }: Context, path: string, script: string): void {
+  if (ifThere(() => readFileSync(path, 'utf8')) === script) return
+  const draft = `${path}.${randomId(random, 'new')}`
+  writeFileSync(draft, script, { mode: 0o755 })
+  renameSync(draft, path)
+}

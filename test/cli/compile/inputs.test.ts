@@ -1,0 +1,117 @@
+/** The header scanner may name too many files, but never too few; where it cannot know, it says so. */
+import assert from 'node:assert/strict'
+import { mkdirSync, realpathSync, statSync, utimesSync, writeFileSync } from 'node:fs'
+import { dirname, join, relative } from 'node:path'
+import { test } from 'node:test'
+import { systemClock } from '../../../src/base/clock.ts'
+import { readCommand } from '../../../src/cli/compile/command/compile-command.ts'
+import { FileIndex } from '../../../src/cli/compile/inputs/file-index.ts'
+import { findInputs } from '../../../src/cli/compile/inputs/find-inputs.ts'
+import { directoryWith } from '../../support/directory-with.ts'
+
+const BUILT_INS = { isClang: false, searchDirectories: [], forced: [], defines: [] }
+
+function scan(index: FileIndex, cwd: string, options = '') {
+  const command = readCommand(`gcc -c a.c ${options}`.trim().split(' '), cwd)
+  assert(command !== undefined)
+  const search = {
+    command,
+    builtIns: BUILT_INS,
+    cwd,
+    data: [],
+    outputDirectories: [],
+    reported: undefined,
+  }
+  const inputs = findInputs(index, search)
+  const files = [...inputs.nodes].filter(({ kind }) => kind === 'file')
+  return { ...inputs, files, names: files.map(({ path }) => relative(cwd, path)).toSorted() }
+}
+
+function project(texts: Readonly<Record<string, string>>) {
+  const top = realpathSync(directoryWith({}))
+  const write = (path: string, text: string): void => {
+    mkdirSync(dirname(join(top, path)), { recursive: true })
+    writeFileSync(join(top, path), text)
+  }
+  for (const [path, text] of Object.entries(texts)) write(path, text)
+  return { top, write }
+}
+
+for (const [name, source, options = ''] of [
+  ['a digraph', '%:include "b.h"'],
+  ['a byte order mark', '\uFEFF#include "b.h"'],
+  ['carriage returns alone', 'int a;\r#include "b.h"\r'],
+  ['comments in the directive', '/* a\n */ # /* b\n */ include /**/ "b.h" // c'],
+  ['a line splice', '#inc\\\r\nlude \\\n"b.h"'],
+  ['a comment opener in a string', '#define A "/*"\n#include "b.h"\n/* */'],
+  ['a comment opener in a comment', '#define A // /*\n#include "b.h"\n/* */'],
+  ['a dead branch', '#if 0\n#include "b.h"\n#endif'],
+  ['#embed', '#embed "b.h" limit(1)'],
+  ['a chain of macros', '#define A B\n#define B "b.h"\n#include A'],
+  ['a macro of the command line', '#include A', '-DA="b.h"'],
+  ['a macro for the preprocessor', '#include A', '-Wp,-DA="b.h"'],
+  ['__has_include', '#if defined(__has_include) && __has_include ( "b.h" )\n#endif'],
+  ['wrappers of __has_include', '#define A(x) __has_include(x)\n#define B A\n#if B("b.h")\n#endif'],
+  ['a test in a macro', '#define HAS_B __has_include(<b.h>)', '-I.'],
+  ['.incbin', String.raw`asm(".incbin \"b.h\"");`],
+  ['-imacros', '', '-imacros b.h'],
+] as const)
+  test(`cc inputs: ${name}`, () => {
+    const place = project({ 'a.c': source, 'b.h': '', 'other.h': '' })
+    const { names, isUnsure } = scan(new FileIndex(systemClock()), place.top, options)
+    assert.deepEqual([names, isUnsure], [['a.c', 'b.h'], false])
+  })
+
+test('cc inputs: names that take a preprocessor are never guessed', () => {
+  const scanned = (source: string) => {
+    const place = project({ 'a.c': source })
+    return scan(new FileIndex(systemClock()), place.top)
+  }
+  for (const source of [
+    '#define S(x) #x\n#include S(b.h)',
+    '#define D sub\n#define A <D/b.h>\n#include A',
+    '#include __FILE__',
+    '??=include "b.h"',
+    String.raw`asm(".incbin \"" NAME "\"");`,
+  ])
+    assert(scanned(source).isUnsure, source)
+  assert.throws(() => scanned('#define A(x) __has_include(#x)'), /__has_include\(#x\) is computed/)
+  assert.throws(() => scanned('#include "/proc/self/cmdline"'), /it reads \/proc\/self/)
+})
+
+test('cc inputs: an index that trusts what it remembers still sees each change', async () => {
+  const place = project({ 'a.c': '#include <b.h>', 'one/x': '', 'two/b.h': 'int a;' })
+  // An hour later no entry is recent enough to be read again for that reason.
+  const clock = systemClock()
+  const index = new FileIndex({ ...clock, wallMs: () => clock.wallMs() + 3_600_000 })
+  const look = async () => {
+    await index.refresh()
+    return scan(index, place.top, '-Ione -Itwo -Ithree')
+  }
+  const digest = (await look()).files.at(-1)?.digest
+  const path = join(place.top, 'two/b.h')
+  const { atime, mtime, ctimeMs } = statSync(path)
+  while (statSync(path).ctimeMs === ctimeMs) {
+    place.write('two/b.h', 'int b;')
+    utimesSync(path, atime, mtime)
+  }
+  assert.notEqual((await look()).files.at(-1)?.digest, digest)
+  place.write('one/b.h', '')
+  place.write('three/b.h', '')
+  assert.deepEqual((await look()).names, ['a.c', 'one/b.h', 'three/b.h', 'two/b.h'])
+})
+
+test('cc inputs: a file that has just changed is read again, even with the same identity', async () => {
+  const place = project({ 'a.c': 'int a;' })
+  const path = join(place.top, 'a.c')
+  const index = new FileIndex({ ...systemClock(), wallMs: () => statSync(path).ctimeMs })
+  const [node] = scan(index, place.top).files
+  assert(node !== undefined)
+  const { digest } = node
+  place.write('a.c', 'int b;')
+  // A coarse clock of the file system would have given both versions the same times.
+  node.changedAtMs = statSync(path).ctimeMs
+  node.modifiedAtMs = statSync(path).mtimeMs
+  await index.refresh()
+  assert.notEqual(scan(index, place.top).files[0]?.digest, digest)
+})

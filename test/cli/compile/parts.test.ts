@@ -1,0 +1,147 @@
+/** The parts of `mesh cc` that need no mesh: dependency files, the local cache, the dispatcher and the job count. */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { globSync, mkdirSync, realpathSync, truncateSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { systemClock } from '../../../src/base/clock.ts'
+import { systemRandom } from '../../../src/base/random.ts'
+import { Dispatcher } from '../../../src/cli/compile/build/dispatcher.ts'
+import { LocalCpus } from '../../../src/cli/compile/build/local-cpus.ts'
+import { jobCountFor, withJobCount } from '../../../src/cli/compile/job-count.ts'
+import { moveDependencies } from '../../../src/cli/compile/job/dependency-file.ts'
+import { LocalCache } from '../../../src/cli/compile/job/local-cache.ts'
+import { nextTurn } from '../../../src/io/async/map-limited.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+import { directoryWith } from '../../support/directory-with.ts'
+import { lacks } from '../../support/needs.ts'
+
+for (const compiler of ['gcc', 'clang'] as const)
+  test(
+    `cc: a moved dependency file is the one that ${compiler} writes there`,
+    { skip: lacks(compiler) },
+    () => {
+      const top = realpathSync(directoryWith({}))
+      const listIn = (length: number) => {
+        const base = join(top, 'd'.repeat(length))
+        mkdirSync(base)
+        writeFileSync(
+          join(base, 'a.c'),
+          '#include "b.h"\n#include <stdint.h>\n#include "longer.h"\n',
+        )
+        for (const name of ['b.h', 'longer.h']) writeFileSync(join(base, name), `int ${name[0]};`)
+        const words = ['-M', '-MP', '-MT', `${base}/a.o`, '-MT', `${base}/a.d`, `${base}/a.c`]
+        return { base, text: execFileSync(compiler, words, { encoding: 'latin1' }) }
+      }
+      const first = listIn(60)
+      for (let length = 1; length < 24; length += 1) {
+        const { base, text } = listIn(length)
+        const how = { from: first.base, to: base, isClang: compiler === 'clang' }
+        assert.equal(moveDependencies(first.text, how), text)
+      }
+      assert.equal(
+        moveDependencies('a.o: \\\n b.c\n', { from: 'b', to: 'c', isClang: false }),
+        undefined,
+      )
+    },
+  )
+
+test('cc: the local cache drops what is damaged, and keeps what was used last', async () => {
+  const directory = directoryWith({})
+  const clock = systemClock()
+  const deps = {
+    clock: { ...clock, wallMs: () => clock.wallMs() + 60_000 },
+    random: systemRandom(),
+  }
+  const large = new LocalCache(deps, { directory, bytesMax: 2 ** 50 })
+  const keys = Array.from({ length: 50 }, (_, at) => sha256(String(at)))
+  for (const key of keys) large.set('result', key, Buffer.from(key))
+  const used = sha256('0')
+  assert.equal(large.get('result', used)?.toString(), used)
+  const small = new LocalCache(deps, { directory, bytesMax: 10 * 4096 })
+  await small.sweep()
+  assert.equal((await small.usage()).bytes, 8 * 4096)
+  assert.equal(small.get('result', used)?.toString(), used)
+  for (const path of globSync(`${directory}/**/*.result`)) truncateSync(path, 20)
+  assert.equal(small.get('result', used), undefined)
+})
+
+function dispatching(state: { cpus: number; idleCpusMax: number; isCrowded: boolean }) {
+  const sent: PromiseWithResolvers<string>[] = []
+  const here: Disposable[] = []
+  const abandoned: true[] = []
+  const cpus = new LocalCpus({ total: 4, runnable: () => 0 })
+  const dispatcher = new Dispatcher<string>(
+    cpus,
+    () => state,
+    () => abandoned.push(true),
+  )
+  const place = (signal = new AbortController().signal) =>
+    dispatcher
+      .place(() => {
+        const job = Promise.withResolvers<string>()
+        sent.push(job)
+        return job.promise
+      }, signal)
+      .then(
+        (placement) => placement.where === 'here' && here.push(placement.cpu),
+        () => undefined,
+      )
+  return { dispatcher, place, sent, here, abandoned }
+}
+
+test('cc: idle CPUs help only a full mesh, and the rest of a large -j waits in the client', async () => {
+  const { place, sent, here } = dispatching({ cpus: 2, idleCpusMax: 3, isCrowded: false })
+  for (const _ of [1, 2]) void place()
+  await nextTurn()
+  assert.deepEqual([sent.length, here.length], [2, 0])
+  for (let at = 2; at < 500; at += 1) void place()
+  await nextTurn()
+  assert.deepEqual([sent.length, here.length], [64, 3])
+  here[0]?.[Symbol.dispose]()
+  sent[0]?.resolve('done')
+  await nextTurn()
+  assert.deepEqual([sent.length, here.length], [65, 4])
+})
+
+test('cc: idle CPUs take back jobs that wait behind other builds', async () => {
+  const state = { cpus: 8, idleCpusMax: 1, isCrowded: false }
+  const { dispatcher, place, sent, here } = dispatching(state)
+  for (const _ of [1, 2]) void place()
+  state.isCrowded = true
+  dispatcher.dispatch()
+  await nextTurn()
+  assert.deepEqual([sent.length, here.length], [2, 1])
+})
+
+test('cc: the request is cancelled when the last compile is interrupted, not before', async () => {
+  const { place, abandoned } = dispatching({ cpus: 8, idleCpusMax: 0, isCrowded: false })
+  const callers = [new AbortController(), new AbortController()]
+  for (const { signal } of callers) void place(signal)
+  callers[0]?.abort()
+  assert.equal(abandoned.length, 0)
+  callers[1]?.abort()
+  assert.equal(abandoned.length, 1)
+})
+
+test('cc: local compiles wait for a CPU, and an interrupted one gives up its place', async () => {
+  const cpus = new LocalCpus({ total: 1, runnable: () => 0 })
+  const first = await cpus.acquire()
+  const caller = new AbortController()
+  const second = cpus.acquire(caller.signal)
+  let isThirdRunning = false
+  void cpus.acquire().then(() => (isThirdRunning = true))
+  caller.abort(new Error('gone'))
+  await assert.rejects(second, /gone/)
+  assert.equal(isThirdRunning, false)
+  first[Symbol.dispose]()
+  await nextTurn()
+  assert.equal(isThirdRunning, true)
+})
+
+test('mesh with: a job count of the user is kept', () => {
+  assert.deepEqual([jobCountFor(0, 4), jobCountFor(20, 4), jobCountFor(5_000, 4)], [4, 44, 128])
+  assert.equal(withJobCount(['make'], { MAKEFLAGS: '-k' }, 9).env['MAKEFLAGS'], '-k -j9')
+  assert.equal(withJobCount(['make'], { MAKEFLAGS: '-kj3' }, 9).env['MAKEFLAGS'], '-kj3')
+  assert.deepEqual(withJobCount(['ninja', '-j3'], {}, 9).words, ['ninja', '-j9', '-j3'])
+})

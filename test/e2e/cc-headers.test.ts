@@ -1,0 +1,119 @@
+/**
+ * Edits, adds, renames and touches headers at random, and compares each result of `mesh cc` with that of the compiler.
+ * One resident process sees all the changes, many of them within one tick of the file system's clock.
+ * `SEED` and `ROUNDS` choose another run.
+ */
+import assert from 'node:assert/strict'
+import { existsSync, mkdirSync, readFileSync, renameSync, rmSync } from 'node:fs'
+import { statSync, symlinkSync, utimesSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { test } from 'node:test'
+import fc from 'fast-check'
+import { lacks } from '../support/needs.ts'
+import { withWarmProcess } from '../support/warm-process.ts'
+import { lastBuild, shell } from './compiles.ts'
+import { openMesh } from './meshes.ts'
+
+const SEED = Number(process.env['SEED'] ?? 1)
+const ROUNDS = Number(process.env['ROUNDS'] ?? 40)
+const DIRECTORIES = ['src', 'first', 'second', 'system', 'first/sub', 'second/sub']
+const NAMES = ['a.h', 'b.h', 'c.h', 'd.h']
+const OPTIONS =
+  '-MD -MP -Wall -iquote first/sub -Ifirst -Isecond -idirafter system -include always.h'
+
+const name = fc.constantFrom(...NAMES)
+const path = fc.tuple(fc.constantFrom(...DIRECTORIES), name).map((parts) => parts.join('/'))
+/** Each of them works whether or not the header exists, so that a header too few gives another object and no error. */
+const FORMS = [
+  (one: string) => `#if __has_include("${one}")\n#include "${one}"\n#endif`,
+  (one: string) => `#if __has_include(<${one}>)\n#include <${one}>\n#endif`,
+  (one: string) => `#if __has_include(<sub/${one}>)\n#include <sub/${one}>\n#endif`,
+  (one: string) => `#if __has_include("../second/${one}")\n#include "../second/${one}"\n#endif`,
+  (one: string) => `#if __has_include_next(<${one}>)\n#include_next <${one}>\n#endif`,
+  (one: string) => `#if HAS(<${one}>)\nMARK(7)\n#endif`,
+  (one: string) => `#undef N\n#define N "${one}"\n#if __has_include(N)\n#include N\n#endif`,
+  (one: string) => `#if __has_include("${one}")\n#include QUOTED(${one})\n#endif`,
+  (one: string) => `#if __has_include(<${one}>)\n/**/ # /*\n*/ inc\\\nlude <${one}>\n#endif`,
+]
+const lines = fc.array(fc.tuple(fc.constantFrom(...FORMS), name), { maxLength: 3 })
+const change = fc.oneof(
+  {
+    weight: 4,
+    arbitrary: fc.record({ kind: fc.constant('write'), path, lines, value: fc.nat(9) }),
+  },
+  { weight: 2, arbitrary: fc.record({ kind: fc.constant('edit in place'), path }) },
+  fc.record({ kind: fc.constantFrom('remove', 'touch'), path }),
+  fc.record({ kind: fc.constantFrom('rename', 'link'), path, to: path }),
+)
+type Change = typeof change extends fc.Arbitrary<infer T> ? T : never
+
+const ALWAYS = `#define JOIN2(a, b) a##b
+#define JOIN(a, b) JOIN2(a, b)
+#define MARK(value) int JOIN(mark, __COUNTER__) = value;
+#define HAS(name) __has_include(name)
+#define QUOTED(name) #name
+`
+const SOURCE = NAMES.flatMap((one, at) => [FORMS[at % 2]?.(one), FORMS[5]?.(one)]).join('\n')
+
+function apply(top: string, one: Change, guard: string): void {
+  const file = join(top, one.path)
+  if (one.kind === 'write') {
+    const text = one.lines.map(([form, header]) => form(header)).join('\n')
+    rmSync(file, { force: true })
+    writeFileSync(file, `#ifndef ${guard}\n#define ${guard}\nMARK(${one.value})\n${text}\n#endif\n`)
+  } else if (one.kind === 'remove') rmSync(file, { force: true })
+  else if (!existsSync(file)) return
+  else if (one.kind === 'touch') utimesSync(file, new Date(), new Date())
+  else if (one.kind === 'rename') renameSync(file, join(top, one.to))
+  else if (one.kind === 'link') {
+    if (one.to === one.path) return
+    rmSync(join(top, one.to), { force: true })
+    symlinkSync('../'.repeat(dirname(one.to).split('/').length) + one.path, join(top, one.to))
+  } else {
+    // Size, inode and modification time stay as they were.
+    const { atime, mtime } = statSync(file)
+    const edited = readFileSync(file, 'utf8').replace(
+      /MARK\((\d)\)/,
+      (_, value) => `MARK(${(Number(value) + 1) % 10})`,
+    )
+    writeFileSync(file, edited)
+    utimesSync(file, atime, mtime)
+  }
+}
+
+for (const compiler of ['gcc', 'clang'] as const)
+  test(
+    `cc: ${compiler} sees each change of the headers (seed ${SEED})`,
+    { skip: lacks('bash', compiler), timeout: 1_800_000 },
+    async (t) => {
+      await using mesh = await openMesh(t)
+      const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
+      await desk.untilReady('one')
+      using _ = withWarmProcess(desk)
+      const top = join(desk.directory, 'project')
+      for (const directory of DIRECTORIES) mkdirSync(join(top, directory), { recursive: true })
+      writeFileSync(join(top, 'always.h'), ALWAYS)
+      writeFileSync(join(top, 'src/main.c'), `${SOURCE}\nint last;\n`)
+      const resultOf = (launcher: string) =>
+        shell(
+          desk,
+          `cd project; rm -f main.[od]; ${launcher} ${compiler} ${OPTIONS} -c src/main.c; echo $?; cat main.d; cksum main.o`,
+        )
+      const rounds = fc.sample(fc.array(change, { minLength: 1, maxLength: 4 }), {
+        seed: SEED,
+        numRuns: ROUNDS,
+      })
+      const objects = new Set<string>()
+      for (const [round, changes] of rounds.entries()) {
+        for (const [at, one] of changes.entries()) apply(top, one, `GUARD_${round}_${at}`)
+        const onMesh = await resultOf('mesh cc')
+        assert.deepEqual(onMesh, await resultOf(''), `round ${round}`)
+        objects.add(onMesh.stdout)
+      }
+      // The changes mattered, and the mesh did the work: a compile that failed there would be right all the same.
+      assert(objects.size > ROUNDS / 4, `${objects.size} different results`)
+      const { counts, local } = await lastBuild(desk)
+      assert(counts.remote > 0)
+      assert.deepEqual(local, [])
+    },
+  )

@@ -1,0 +1,47 @@
+/** What the tests of `mesh cc` share: a shell at a desk, the statistics of the last build, and a mesh to compile on. */
+import assert from 'node:assert/strict'
+import { execFile } from 'node:child_process'
+import { z } from 'zod'
+import { BuildReport } from '../../src/wire/build-report.ts'
+import type { Workplace } from '../cli/mesh-process.ts'
+import { PROGRAMS } from '../support/programs.ts'
+
+export interface Said {
+  readonly code: number | string
+  readonly stdout: string
+  readonly stderr: string
+}
+
+/** Runs a command line of somebody who has `mesh` in PATH. */
+export function shell(
+  place: Workplace,
+  command: string,
+  env: Readonly<Record<string, string>> = {},
+): Promise<Said> {
+  const PATH = `${PROGRAMS}:${place.env['PATH']}`
+  const options = { cwd: place.directory, env: { ...place.env, PATH, ...env } }
+  return new Promise((resolve) => {
+    execFile('bash', ['-c', command], options, (error, stdout, stderr) =>
+      resolve({ code: error?.code ?? error?.signal ?? 0, stdout, stderr }),
+    )
+  })
+}
+
+/** The same for a command that has to succeed. */
+export async function succeeds(...args: Parameters<typeof shell>): Promise<Said> {
+  const said = await shell(...args)
+  assert.equal(said.code, 0, `${args[1]}\n${said.stderr}`)
+  return said
+}
+
+const Stats = z.object({ build: BuildReport.extend({ requests: z.array(z.string()) }) })
+
+/** Of the build that compiled last. */
+export async function lastBuild(place: Workplace, env: Readonly<Record<string, string>> = {}) {
+  const { stdout } = await succeeds(place, 'mesh cc --stats --json', env)
+  return Stats.parse(JSON.parse(stdout)).build
+}
+
+/** The outcomes that occurred, with their counts. */
+export const outcomesOf = ({ counts }: BuildReport): Record<string, number> =>
+  Object.fromEntries(Object.entries(counts).filter(([, count]) => count > 0))

@@ -1,0 +1,33 @@
+/** The resident process of the client, which a test has to find and to end. */
+import { mkdirSync, readdirSync, readFileSync, realpathSync } from 'node:fs'
+import { join } from 'node:path'
+import type { Workplace } from '../cli/mesh-process.ts'
+
+/** The process whose socket is below this runtime directory. */
+export const warmPidIn = (runtime: string): number | undefined =>
+  readdirSync('/proc')
+    .map(Number)
+    .find((one) => {
+      try {
+        const words = readFileSync(`/proc/${one}/cmdline`, 'utf8').split('\0')
+        return words.some((word) => word.startsWith(join(runtime, 'mesh')))
+      } catch {
+        return false // it has ended
+      }
+    })
+
+/** Lets the commands of a workplace use a resident process, until disposed of. */
+export function withWarmProcess(place: Workplace): Disposable & { pid(): number | undefined } {
+  const runtime = join(realpathSync(place.directory), 'run')
+  mkdirSync(runtime)
+  place.env['XDG_RUNTIME_DIR'] = runtime
+  delete place.env['MESH_WARM']
+  const pid = () => warmPidIn(runtime)
+  return {
+    pid,
+    [Symbol.dispose]() {
+      const found = pid()
+      if (found !== undefined) process.kill(found, 'SIGTERM')
+    },
+  }
+}
