@@ -155,11 +155,10 @@ class Run {
       this.#cache.set('result', plan.key, bytes)
       await deliver(context, plan, result)
       if (cached) this.#miss = undefined
-      return this.record(
-        cached
-          ? { outcome: 'remoteHit' }
-          : { outcome: 'remote', ms: buildMs, node: node ?? 'mesh' },
-      )
+      return this.record({
+        outcome: cached ? 'remoteHit' : 'remote',
+        ...(node === null ? {} : { ms: buildMs, node }),
+      })
     }
     if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
     // A header that was not sent is an error too, so only the local compiler can tell that the source is at fault.

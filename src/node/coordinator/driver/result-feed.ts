@@ -1,6 +1,12 @@
 /** The brief event stream of a request in parts: the results of its jobs, those so far and then each new one. */
 import { jobState, requestView } from '../../../scheduler/explain/views.ts'
-import { runnerOf, type Ending, type InParts, type Request, type Step } from '../../../scheduler/state/model.ts'
+import {
+  runnerOf,
+  type Ending,
+  type InParts,
+  type Request,
+  type Step,
+} from '../../../scheduler/state/model.ts'
 import type { Event, JobResult } from '../../../wire/api.ts'
 import type { FeedDeps } from './event-feed.ts'
 
@@ -87,7 +93,8 @@ export async function* resultsOf(
         requestText = text
         requestAtMs = moment.nowMs
       }
-      for (const text of request.notices.slice(noticeCount)) events.push({ type: 'notice', at, text })
+      for (const text of request.notices.slice(noticeCount))
+        events.push({ type: 'notice', at, text })
       noticeCount = request.notices.length
       const results: JobResult[] = []
       for (const [step, ending] of untold) {
