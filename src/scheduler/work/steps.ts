@@ -175,7 +175,9 @@ export class Steps {
         [...bindings].some(
           ([system, one]) =>
             // A request that has its userland already gains nothing by a run of its own.
-            !bindingsOfStep(step).has(system) && !userlands.suits(step.request, system, one),
+            !step.isIndependent &&
+            !bindingsOfStep(step).has(system) &&
+            !userlands.suits(step.request, system, one),
         ),
     )
   }
@@ -186,6 +188,7 @@ export class Steps {
    */
   #suits(step: Step, system: string, userland: Userland): boolean {
     const { queues, userlands } = this.#parts
+    if (step.isIndependent) return true
     if (!userlands.suits(step.request, system, userland)) return false
     const declared = programsOf(step.request, system)
     if (declared.length === 0) return true
