@@ -144,7 +144,9 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
         'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures.',
       query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
     }),
-    'GET /api/requests/{id}/graph': get('Get the submitted graph', 'Graph'),
+    'GET /api/requests/{id}/graph': get('Get the submitted graph', 'Graph', {
+      query: z.object({ derivation: text('Return only the derivation with this name.') }),
+    }),
     'GET /api/requests/{id}/outlook': get('Show what a request still has to build', 'DryRun', {
       query: z.object({
         if: z

@@ -8,10 +8,13 @@ import type { IndexedObject } from './nix/object-index.ts'
 export interface Requests {
   /** Resolves when the mesh has it. */
   submit(id: string, submission: unknown): Promise<void>
+  /** The same for a part of an open request. The answer is the request that took it. */
+  submitPart(id: string, submission: unknown): Promise<ApiAnswer>
   cancel(id: string): Promise<ApiAnswer>
   /** A question to the API; a POST if it has a body. */
   ask(path: string, body?: string): Promise<ApiAnswer>
-  events(id: string, signal: AbortSignal): AsyncIterable<string>
+  /** `isBrief` leaves out the events of jobs. */
+  events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
   /** Lets all nodes find what was uploaded here. */
   announce(objects: readonly IndexedObject[]): Promise<unknown>

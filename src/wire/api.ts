@@ -260,13 +260,26 @@ export const JobResult = z.object({
   buildMs: count,
   outputs: z.record(z.string(), EntryJson).optional(),
   failure: Failure.optional(),
+  /** The attempt that decided it. */
+  attempt: AttemptView.pick({
+    startedAt: true,
+    endedAt: true,
+    phases: true,
+    exitCode: true,
+  }).optional(),
 })
 export type JobResult = z.infer<typeof JobResult>
 
 /** One stream of facts about a request, for the progress display, `--progress=json` and the dashboard. */
 export const Event = z.discriminatedUnion('type', [
   /** Also the first event of each stream, and sent again when its counts change (at most 10 a second). */
-  z.object({ type: z.literal('request'), at: iso, request: RequestView }),
+  z.object({
+    type: z.literal('request'),
+    at: iso,
+    request: RequestView,
+    /** In a stream with `results`: the names of the running jobs that no earlier event has named. */
+    started: z.array(z.string()).optional(),
+  }),
   /** A job changed its state, phase, node or reason to wait. */
   z.object({ type: z.literal('job'), at: iso, job: JobView }),
   /** Something a person should see once. */

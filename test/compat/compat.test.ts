@@ -8,7 +8,7 @@ import { RELEASED_COMMIT } from '../../scripts/released-commit.ts'
 import { openMesh, submitted, type Daemon } from '../e2e/meshes.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { checkActions, SMALL_LOGS } from '../gateway/reapi/action-cases.ts'
-import { RemoteClient } from '../gateway/reapi/remote-client.ts'
+import { invocationHeaders, RemoteClient } from '../gateway/reapi/remote-client.ts'
 import { releasedPrograms, RELEASES, unpackData } from './released.ts'
 
 const GRAPH = `mesh = 1
@@ -110,3 +110,31 @@ test(
     await checkActions(client)
   },
 )
+
+for (const older of ['root', 'relay'])
+  test(
+    `compat: a released ${older} makes a request of each action of an invocation`,
+    { timeout: 120_000 },
+    async (t) => {
+      await using mesh = await openMesh(t)
+      const versionOf = (name: string) => (name === older ? { programs: released } : {})
+      const root = await mesh.start({ name: 'root', role: 'root,store', ...versionOf('root') })
+      const parent =
+        older === 'root'
+          ? root
+          : await mesh.start({ name: 'relay', role: 'relay', parents: [root], programs: released })
+      const [dev] = await Promise.all([
+        mesh.start({ name: 'dev', role: 'client', parents: [parent] }),
+        mesh.start({ name: 'w1', role: 'worker', parents: [root] }),
+      ])
+      await mesh.desk(dev).untilReady('w1')
+      await using client = new RemoteClient(dev.file.http ?? '', invocationHeaders('old'))
+      const codes = [0, 3, 0, 4]
+      const all = await Promise.all(codes.map((code, at) => client.run(`echo ${at}; exit ${code}`)))
+      assert.deepEqual(
+        all.map(({ exitCode, stdout }) => [exitCode, stdout]),
+        codes.map((code, at) => [code, `${at}\n`]),
+      )
+      assert.equal(new Set(all.map(({ name }) => name.split('/')[0])).size, codes.length)
+    },
+  )

@@ -25,6 +25,9 @@ const LONG_COMMAND = '/build/in/command'
 /** By this variable Please names targets that are programs: where it builds them itself, it makes their files executable. */
 const OF_PROGRAMS = '_BINARY=true'
 
+/** In the key of a job with `do_not_cache`: equal jobs of one request would share a run, which the API forbids. */
+const UNSHARED_VARIABLE = 'mesh_unshared'
+
 /** Clients tell a time limit for tests alone. They see how long other actions take, and what they leave is ended. */
 const TIMEOUT_MS = 24 * 60 * 60_000
 
@@ -134,7 +137,11 @@ export async function derivationOf(
       sealed: true,
       tools: [],
       ...wanted,
-      env: { ...wanted.env, [ACTION_VARIABLE]: `${ref.digest}/${ref.size}` },
+      env: {
+        ...wanted.env,
+        [ACTION_VARIABLE]: `${ref.digest}/${ref.size}`,
+        ...(isCacheable ? {} : { [UNSHARED_VARIABLE]: name }),
+      },
       ...(image === undefined
         ? {}
         : {

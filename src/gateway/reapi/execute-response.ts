@@ -1,9 +1,8 @@
-/** The `ExecuteResponse` of an action whose request has ended. */
+/** The `ExecuteResponse` of an action whose job has ended. */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { plural } from '../../base/units.ts'
-import type { Failure, JobView, RequestView } from '../../wire/api.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import type { Failure } from '../../wire/api.ts'
 import { parseCid, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
@@ -12,6 +11,7 @@ import type { ActionResults, Ended, Wanted } from './action-result.ts'
 import type { Blobs } from './blob-methods.ts'
 import { metadataOf } from './executed-metadata.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
+import type { Ending } from './job-queue.ts'
 import type { Result } from './known-results.ts'
 import {
   anyMessage,
@@ -39,8 +39,10 @@ interface Deps extends ResponseDeps {
 
 interface Finished {
   readonly action: Wanted
-  readonly ended: RequestView
-  readonly job: JobView | undefined
+  readonly ending: Ending
+  /** The name of the operation. */
+  readonly name: string
+  readonly queuedMs: number
 }
 
 interface Outcome extends Omit<Ended, 'metadata'> {
@@ -48,25 +50,28 @@ interface Outcome extends Omit<Ended, 'metadata'> {
   readonly message?: string
 }
 
-/** `result` is the `ActionResult` in the response. Throws for a request that was cancelled. */
+/** `result` is the `ActionResult` in the response. Throws for a job that was cancelled. */
 export async function responseOf(
   deps: Deps,
-  { action, ended, job }: Finished,
+  { action, ending, name, queuedMs }: Finished,
   signal: AbortSignal,
 ): Promise<{ readonly bytes: Uint8Array; readonly result: Result }> {
-  const attempt = decisiveAttempt(job?.attempts ?? [])
+  const { outputs, failure, attempt } = ending
+  // After CANCELLED a client would begin the action anew.
+  if (outputs === undefined && failure === undefined)
+    throw new GrpcError(STATUS.failedPrecondition, `MESH0304: somebody has cancelled ${name}`)
   const outcome: Outcome =
-    ended.state === 'done'
-      ? await succeeded(deps, ended, signal)
-      : { exitCode: attempt?.exitCode ?? 1, ...(await failed(deps, ended, signal)) }
+    failure === undefined
+      ? await succeeded(deps, outputs?.['out'], signal)
+      : { exitCode: attempt?.exitCode ?? 1, ...(await failed(deps, failure, signal)) }
   const { status = STATUS.ok, message = '' } = outcome
   const result = await deps.results.resultOf(action, {
     ...outcome,
-    metadata: metadataOf(ended, attempt),
+    metadata: metadataOf(queuedMs, ending),
   })
   const bytes = encode(
     set(EXECUTE_RESPONSE.result, result.bytes),
-    set(EXECUTE_RESPONSE.isCached, job?.cached === true),
+    set(EXECUTE_RESPONSE.isCached, ending.cached),
     set(EXECUTE_RESPONSE.status, statusMessage(status, status === STATUS.ok ? '' : message)),
     set(EXECUTE_RESPONSE.message, message),
   )
@@ -75,10 +80,9 @@ export async function responseOf(
 
 async function succeeded(
   deps: Deps,
-  { outputs }: RequestView,
+  left: Entry | undefined,
   signal: AbortSignal,
 ): Promise<Outcome> {
-  const [left] = Object.values(outputs).flatMap((made) => Object.values(made))
   if (left?.kind !== 'dir') throw new MeshError('MESH0403', 'the action left no directory')
   await deps.obtainAll([left], signal)
   return { exitCode: 0, left }
@@ -87,15 +91,9 @@ async function succeeded(
 /** A command that failed is an answer; all else is an error, with what the command has printed until then. */
 async function failed(
   deps: Deps,
-  { id, failures: [failure] }: RequestView,
+  failure: Failure,
   signal: AbortSignal,
 ): Promise<Omit<Outcome, 'exitCode'>> {
-  // After CANCELLED a client would begin the action anew.
-  if (failure === undefined)
-    throw new GrpcError(
-      STATUS.failedPrecondition,
-      `MESH0304: somebody has cancelled the request ${id}`,
-    )
   const { code, logTail, job, node } = failure
   if (code === 'MESH0501') deps.roots.forget()
   const kept = await keptOf(deps, failure.kept, signal)

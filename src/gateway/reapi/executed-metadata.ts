@@ -1,11 +1,11 @@
 /** Where and when an action ran, as `ExecutedActionMetadata`: clients tell the times of tests and builds by it. */
-import type { AttemptView, RequestView } from '../../wire/api.ts'
 import { encode, set } from '../grpc/protobuf.ts'
+import type { Ending } from './job-queue.ts'
 import { DURATION, EXECUTED } from './messages.ts'
 
 export function metadataOf(
-  { submittedAt }: Pick<RequestView, 'submittedAt'>,
-  attempt: AttemptView | undefined,
+  queuedMs: number,
+  { node, attempt }: Pick<Ending, 'node' | 'attempt'>,
 ): Uint8Array {
   if (attempt === undefined) return encode()
   const startedMs = Date.parse(attempt.startedAt)
@@ -16,8 +16,8 @@ export function metadataOf(
   // An attempt may have waited at its machine for a processor first.
   const beganMs = readyMs - fetch
   return encode(
-    set(EXECUTED.worker, attempt.node),
-    set(EXECUTED.queued, timestamp(Math.min(beganMs, Date.parse(submittedAt)))),
+    set(EXECUTED.worker, node ?? ''),
+    set(EXECUTED.queued, timestamp(Math.min(beganMs, queuedMs))),
     set(EXECUTED.workerStart, timestamp(beganMs)),
     set(EXECUTED.workerCompleted, timestamp(endedMs)),
     set(EXECUTED.inputFetchStart, timestamp(beganMs)),

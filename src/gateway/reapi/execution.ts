@@ -1,26 +1,31 @@
 /**
- * Actions that clients of the Remote Execution API have run: each is a request of the mesh. A client that loses its
- * connection finds its operation again; one that does not come back ends it.
+ * Actions that clients of the Remote Execution API have run: each is a job of the mesh. A client that loses its connection
+ * finds its operation again; one that does not come back ends it.
+ *
+ * The name of an operation is the id of its request. If the request is that of an invocation, the name is the id of the part,
+ * a slash, and the name of the job.
  */
 import assert from 'node:assert/strict'
 import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { PRIORITY_DEFAULT, RequestView, type JobView } from '../../wire/api.ts'
+import { PRIORITY_DEFAULT, RequestView } from '../../wire/api.ts'
 import { answered } from '../../wire/answered.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/derivation.ts'
 import { ImageView } from '../../wire/images.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
-import { eventsOf, type Requests } from '../requests.ts'
+import type { Requests } from '../requests.ts'
 import { actionOf, derivationOf, type ActionDerivation } from './action-derivation.ts'
 import { ActionResults } from './action-result.ts'
 import { BYTES_AS_LATIN, UNICODE, type ClientText } from './client-text.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
 import { InputRoots } from './input-roots.ts'
+import { Invocations, type Connection, type Invocation } from './invocations.ts'
+import { cancelJob, JobQueue, type Ending, type Job } from './job-queue.ts'
 import { KnownResults, type Result } from './known-results.ts'
 import {
   anyMessage,
@@ -34,7 +39,6 @@ import {
   STAGE,
 } from './messages.ts'
 import { callerOf, type Caller } from './request-metadata.ts'
-import { RootDeadline } from './root-deadline.ts'
 import { ToldBlobs } from './told-blobs.ts'
 
 /** A client hears of its action at least this often: some give up a connection that is silent. */
@@ -60,16 +64,18 @@ export interface Client {
   readonly user: string
   readonly requests: Requests
   readonly headers: Call['headers']
+  readonly connection: Connection
 }
 
 interface Operation {
   readonly speaker: Speaker
-  readonly name: string
+  /** Final once the mesh has the job, and not told before. */
+  name: string
+  readonly caller: Caller
+  readonly invocation: Invocation | undefined
   /** The user of its request. */
   readonly user: string
   readonly action: BlobRef
-  /** Goes on when nobody waits for it. */
-  readonly isDetached: boolean
   stage: (typeof STAGE)[keyof typeof STAGE]
   response: Uint8Array | undefined
   /** Clients that wait for it. */
@@ -78,6 +84,14 @@ interface Operation {
   readonly abort: AbortController
   /** Woken at each change. */
   readonly listeners: Set<() => void>
+}
+
+interface Finished {
+  readonly action: ActionDerivation
+  readonly ending: Ending
+  readonly queuedMs: number
+  /** Whether the job is known to be that of the action. Anybody may submit a derivation that claims to be one. */
+  readonly isDerivedHere: boolean
 }
 
 /** What is known of actions whose clients write text in one way. */
@@ -103,6 +117,7 @@ export class Executions {
   readonly #deps: ExecutionDeps
   readonly #speakers: ReadonlyMap<ClientText, Speaker>
   readonly known: KnownResults
+  readonly #invocations: Invocations
   readonly told = new ToldBlobs()
   readonly #operations = new Map<string, Operation>()
   /** Names of those that have ended, the first one first. */
@@ -117,32 +132,54 @@ export class Executions {
       }),
     )
     this.known = new KnownResults(deps)
+    this.#invocations = new Invocations(deps)
+  }
+
+  /** The `ActionResult` that this node remembers. */
+  async cached(
+    action: Digest,
+    { user, headers, connection }: Client,
+  ): Promise<Uint8Array | undefined> {
+    const caller = callerOf(headers)
+    const invocation = this.#invocations.of(user, caller, connection)
+    const result = await this.known.find(action, { text: caller.text, user })
+    if (result !== undefined) invocation?.countHit()
+    return result
   }
 
   /** Throws RESOURCE_EXHAUSTED. */
-  begin(request: Message, { user, requests, headers }: Client): Operation {
-    const name = randomId(this.#deps.random, 'r')
+  begin(request: Message, { user, requests, headers, connection }: Client): Operation {
+    const { random, clock } = this.#deps
+    const id = randomId(random, 'r')
     const caller = callerOf(headers)
+    const invocation = this.#invocations.of(user, caller, connection)
     return this.#start(
-      { name, user, action: refOf(request.get(EXECUTE.action)), caller },
-      requests,
+      { name: id, user, action: refOf(request.get(EXECUTE.action)), caller, invocation },
       async (operation) => {
+        const queuedMs = clock.wallMs()
         const isFresh = request.get(EXECUTE.skipCacheLookup)
         const action = await this.#derive(operation, requests, {
-          name: caller.derivation,
+          // A request runs a name once, and a client may send an action again.
+          name: invocation === undefined ? caller.derivation : randomId(random, caller.job, 10),
           isFresh,
-          hasDirectories: caller.makesDirectories,
         })
         const { derivation } = action
-        const wanted = [derivation.name]
-        const graph = { v: 1, name: caller.request, derivations: [derivation], wanted }
-        await requests.submit(name, {
-          graph: parseWith(GraphJson, graph, 'the action'),
+        const graph = {
+          v: 1,
+          name: caller.request,
+          derivations: [derivation],
+          wanted: [derivation.name],
+        }
+        parseWith(GraphJson, graph, 'the action')
+        const kind = {
           priority: priorityOf(request),
-          takesCopy: true,
           replacesCached: isFresh && action.isCacheable,
-        })
-        return action
+        }
+        const queue =
+          invocation?.queueFor(requests, kind) ??
+          new JobQueue(this.#deps, requests, { ...kind, id })
+        const ending = await queue.run(this.#jobOf(operation, action), requests)
+        return { action, ending, queuedMs, isDerivedHere: true }
       },
     )
   }
@@ -151,50 +188,55 @@ export class Executions {
    * Also one that this node had before it was started again. The owner of the request decides whether another user may read
    * it. Throws NOT_FOUND and MESH0603.
    */
-  async find(name: string, { user, requests, headers }: Client): Promise<Operation> {
+  async find(name: string, { user, requests, headers, connection }: Client): Promise<Operation> {
     const known = this.#operations.get(name)
     if (known?.user === user) return known
-    const answer = await requests.ask(`${pathOf(name)}/graph`)
+    const { path, job } = placeOf(name)
+    const query = job === undefined ? '' : `?derivation=${encodeURIComponent(job)}`
+    const answer = await requests.ask(`${path}/graph${query}`)
     // After NOT_FOUND a client submits its action anew, and that waits for a root that is not reached.
     const isUnknown = known === undefined && ![200, 403].includes(answer.status)
     const graph = isUnknown ? undefined : parseWith(GraphJson, answered(answer), 'graph')
-    const [derivation] = graph?.derivations ?? []
-    const action = derivation && actionOf(derivation)
-    if (derivation === undefined || action === undefined)
+    const derivation = graph?.derivations.find((one) => job === undefined || one.name === job)
+    const ref = derivation && actionOf(derivation)
+    if (derivation === undefined || ref === undefined)
       throw new GrpcError(STATUS.notFound, `there is no operation ${JSON.stringify(name)}`)
     if (known !== undefined) return known
+    const request = parseWith(RequestView, answered(await requests.ask(path)), 'request')
     const caller = callerOf(headers)
-    const request = parseWith(RequestView, answered(await requests.ask(pathOf(name))), 'request')
+    const isShared =
+      request.isOpen === true && request.user === user && request.name === caller.invocation
+    const invocation = isShared ? this.#invocations.of(user, caller, connection) : undefined
+    if (invocation !== undefined) invocation.isResumed = true
+    const resume = async (operation: Operation): Promise<Finished> => {
+      const isFresh = derivation.run.cache === false
+      const action = await this.#derive(operation, requests, { name: derivation.name, isFresh })
+      const { id, priority = PRIORITY_DEFAULT } = request
+      const kind = { priority, replacesCached: isFresh && action.isCacheable }
+      const shared = invocation?.queueFor(requests, kind, id)
+      const queue =
+        shared?.has(derivation.name) === false
+          ? shared
+          : new JobQueue(this.#deps, requests, { ...kind, id })
+      this.#setStage(operation, STAGE.queued)
+      const ending = await queue.resume(this.#jobOf(operation, action), requests, request)
+      return { action, ending, queuedMs: Date.parse(request.submittedAt), isDerivedHere: false }
+    }
     return (
       this.#operations.get(name) ??
-      this.#start({ name, user: request.user, action, caller }, requests, (operation) =>
-        this.#derive(operation, requests, {
-          name: derivation.name,
-          isFresh: derivation.run.cache === false,
-          hasDirectories: caller.makesDirectories,
-        }),
-      )
+      this.#start({ name, user: request.user, action: ref, caller, invocation }, resume)
     )
   }
 
   #start(
-    {
-      name,
-      user,
-      action,
-      caller,
-    }: Pick<Operation, 'name' | 'user' | 'action'> & { readonly caller: Caller },
-    requests: Requests,
-    submit: (operation: Operation) => Promise<ActionDerivation>,
+    given: Pick<Operation, 'name' | 'user' | 'action' | 'caller' | 'invocation'>,
+    execute: (operation: Operation) => Promise<Finished>,
   ): Operation {
     if (this.#operations.size - this.#ended.size >= OPERATIONS_MAX)
       throw new GrpcError(STATUS.resourceExhausted, `${OPERATIONS_MAX} actions are under way`)
     const operation: Operation = {
-      speaker: this.#speakerOf(caller),
-      name,
-      user,
-      action,
-      isDetached: caller.cancelsByCall,
+      ...given,
+      speaker: this.#speakerOf(given.caller),
       stage: STAGE.unknown,
       response: undefined,
       watchers: 0,
@@ -202,9 +244,34 @@ export class Executions {
       abort: new AbortController(),
       listeners: new Set(),
     }
-    this.#operations.set(name, operation)
-    void this.#run(operation, requests, submit)
+    this.#operations.set(operation.name, operation)
+    void this.#run(operation, execute)
     return operation
+  }
+
+  #jobOf(operation: Operation, { derivation }: ActionDerivation): Job {
+    return {
+      derivation,
+      title: operation.caller.request,
+      signal: operation.abort.signal,
+      onAccepted: (id) => {
+        if (operation.stage !== STAGE.unknown) return
+        this.#operations.delete(operation.name)
+        operation.name = operation.invocation === undefined ? id : `${id}/${derivation.name}`
+        this.#operations.set(operation.name, operation)
+        this.#setStage(operation, STAGE.queued)
+      },
+      onRunning: (isRunning) => {
+        if (operation.stage !== STAGE.unknown)
+          this.#setStage(operation, isRunning ? STAGE.executing : STAGE.queued)
+      },
+    }
+  }
+
+  #setStage(operation: Operation, stage: Operation['stage']): void {
+    if (operation.stage === stage || operation.stage === STAGE.completed) return
+    operation.stage = stage
+    for (const listener of operation.listeners) listener()
   }
 
   #speakerOf({ text }: Caller): Speaker {
@@ -214,12 +281,13 @@ export class Executions {
   }
 
   #derive(
-    { action, speaker }: Operation,
+    { action, speaker, caller }: Operation,
     requests: Requests,
-    options: Omit<Parameters<typeof derivationOf>[2], 'imageNamed'>,
+    options: { readonly name: string; readonly isFresh: boolean },
   ): Promise<ActionDerivation> {
     return derivationOf({ ...this.#deps, roots: speaker.roots }, action, {
       ...options,
+      hasDirectories: caller.makesDirectories,
       imageNamed: (name) => imageNamed(requests, name),
     })
   }
@@ -227,8 +295,10 @@ export class Executions {
   /** Clients that wait for it are told that it was cancelled. Throws as `find` does. */
   async cancel(name: string, client: Client): Promise<void> {
     const { user, abort } = await this.find(name, client)
-    if (user !== client.user) answered(await client.requests.cancel(name))
-    else abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
+    const { id, job } = placeOf(name)
+    if (user === client.user) abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
+    else if (job === undefined) answered(await client.requests.cancel(encodeURIComponent(id)))
+    else await cancelJob(client.requests, id, job)
   }
 
   /** What the operation is now, then what it becomes, up to its end. Only its own user keeps it alive, or ends it by leaving. */
@@ -256,7 +326,7 @@ export class Executions {
         isOwn &&
         --operation.watchers === 0 &&
         operation.response === undefined &&
-        !operation.isDetached
+        !operation.caller.cancelsByCall
       ) {
         const { reason }: { readonly reason: unknown } = signal
         const isGivenUp = reason instanceof GrpcError && reason.status === STATUS.cancelled
@@ -284,61 +354,35 @@ export class Executions {
 
   async #run(
     operation: Operation,
-    requests: Requests,
-    submit: (operation: Operation) => Promise<ActionDerivation>,
+    execute: (operation: Operation) => Promise<Finished>,
   ): Promise<void> {
+    const { speaker, abort, caller, invocation } = operation
+    using _ = invocation?.hold()
     try {
-      const action = await submit(operation)
-      operation.stage = STAGE.queued
-      wake(operation)
-      const { ended, job } = await this.#follow(operation, requests)
-      const { speaker, abort } = operation
+      const finished = await execute(operation)
+      const { action, ending, isDerivedHere } = finished
+      invocation?.count(caller.request, ending)
       const response = await responseOf(
         { ...this.#deps, ...speaker },
-        { action, ended, job },
+        { ...finished, name: operation.name },
         abort.signal,
       )
       this.told.add(response.result.refs)
+      const isDone = isDerivedHere && ending.outputs !== undefined
       // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
-      if (ended.state === 'done' && action.isCacheable && action.derivation.image === undefined)
+      if (isDone && action.isCacheable && action.derivation.image === undefined)
         await this.#remember(operation, action, response.result)
       operation.response = response.bytes
     } catch (error) {
       operation.response = errorResponse(error)
     }
-    operation.stage = STAGE.completed
-    wake(operation)
+    this.#setStage(operation, STAGE.completed)
     this.#ended.add(operation.name)
     for (const name of this.#ended) {
       if (this.#ended.size <= ENDED_MAX) return
       this.#ended.delete(name)
       this.#operations.delete(name)
     }
-  }
-
-  async #follow(
-    operation: Operation,
-    requests: Requests,
-  ): Promise<{ readonly ended: RequestView; readonly job: JobView | undefined }> {
-    const { signal } = operation.abort
-    const cancel = (): void => void requests.cancel(operation.name).catch(() => undefined)
-    // Its client may have left before the mesh had it.
-    if (signal.aborted) cancel()
-    else signal.addEventListener('abort', cancel, { once: true })
-    let job: JobView | undefined
-    using deadline = new RootDeadline(this.#deps.clock, operation.abort)
-    for await (const event of eventsOf(requests.events(operation.name, signal))) {
-      if (event.type === 'end') return { ended: event.request, job }
-      deadline.see(event)
-      if (event.type !== 'job') continue
-      job = event.job
-      const stage = job.state === 'running' ? STAGE.executing : STAGE.queued
-      if (stage === operation.stage) continue
-      operation.stage = stage
-      wake(operation)
-    }
-    signal.throwIfAborted()
-    throw new MeshError('MESH0505', `the events of ${operation.name} ended early`)
   }
 
   async #remember(
@@ -352,10 +396,10 @@ export class Executions {
   }
 }
 
-const pathOf = (name: string): string => `/api/requests/${encodeURIComponent(name)}`
-
-function wake({ listeners }: Operation): void {
-  for (const listener of listeners) listener()
+/** Where the job of an operation is. `job` is undefined if it has a request of its own. */
+function placeOf(name: string): { id: string; path: string; job: string | undefined } {
+  const [id = '', job] = name.split(/\/(.*)/s)
+  return { id, path: `/api/requests/${encodeURIComponent(id)}`, job }
 }
 
 export function operationMessage({ name, action, stage, response }: Operation): Uint8Array {

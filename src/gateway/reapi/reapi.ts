@@ -60,9 +60,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         const { digest } = refOf(
           withSha256(request, GET_ACTION_RESULT).get(GET_ACTION_RESULT.action),
         )
-        const { user } = clientOf(call)
-        const { text } = callerOf(call.headers)
-        const result = await executions.known.find(digest, { text, user })
+        const result = await executions.cached(digest, clientOf(call))
         if (result !== undefined) return result
         // The mesh may have it all the same, which is found out when the action is to run.
         throw new GrpcError(STATUS.notFound, `the action cache has no result for ${digest}`)

@@ -6,19 +6,33 @@ import { textOf, type ClientText } from './client-text.ts'
 import { API } from './messages.ts'
 
 const HEADER = `${API}.requestmetadata-bin`
-const METADATA = { tool: part(1), action: text(2), mnemonic: text(5), target: text(6) }
+const METADATA = {
+  tool: part(1),
+  action: text(2),
+  invocation: text(3),
+  mnemonic: text(5),
+  target: text(6),
+}
 const TOOL = { name: text(1), version: text(2) }
 const LABEL = /^\/\/.*$/s
 const HEADER_CHARS_MAX = 8 * 1024
 const NAME_CHARS_MAX = 256
 /** Names of these tools, to which their users may add something. */
 const BUILDBOX = /^(?:recc|trexe)\b/
+/** Its actions may run for days without a client, and an open request ends when this node is down for minutes. */
+const TREXE = /^trexe\b/
+/** Of a job's name, which has at most 128 characters with its unique ending. */
+const JOB_CHARS_MAX = 116
 
 export interface Caller {
   /** The name of the derivation: `CppCompile`. */
   readonly derivation: string
   /** The name of the request: `//app:main (CppCompile)`. */
   readonly request: string
+  /** How the name of a job begins in the request of an invocation: `app_main.CppCompile`. */
+  readonly job: string
+  /** The name of that request: the tool and its id of the invocation. Undefined if each action gets a request. */
+  readonly invocation: string | undefined
   readonly text: ClientText
   /** Bazel makes the directories that an action is to fill before it runs one, and its rules count on that. */
   readonly makesDirectories: boolean
@@ -27,22 +41,31 @@ export interface Caller {
 }
 
 export function callerOf(headers: IncomingHttpHeaders): Caller {
-  const { tool, version, mnemonic, target } = metadataIn(headers)
+  const { tool, version, mnemonic, target, invocation } = metadataIn(headers)
   const writing = textOf({ tool, version })
   const kind = DerivationName.safeParse(mnemonic).data
   const derivation = kind ?? 'action'
   const label = writing.read(target)
   const request = label === '' ? derivation : kind === undefined ? label : `${label} (${kind})`
+  const place = label.replaceAll(/[^\w.+-]+/g, '_')
+  // The end of a label tells more than its beginning.
+  const job = `${place}.${derivation}`.slice(-JOB_CHARS_MAX).replace(/^[_.-]+/, '')
+  const isGrouped = invocation !== '' && !TREXE.test(tool)
   return {
     derivation,
-    request: request.slice(0, NAME_CHARS_MAX),
+    request: asName(request),
+    job: job || 'action',
+    invocation: isGrouped ? asName(`${tool.slice(0, 64)} ${invocation}`.trim()) : undefined,
     text: writing,
     makesDirectories: tool === 'bazel',
     cancelsByCall: BUILDBOX.test(tool),
   }
 }
 
-const NOTHING = { tool: '', version: '', mnemonic: '', target: '' }
+const asName = (words: string): string =>
+  words.replaceAll('\0', '').slice(0, NAME_CHARS_MAX).toWellFormed()
+
+const NOTHING = { tool: '', version: '', invocation: '', mnemonic: '', target: '' }
 
 /** Clients need not send it, and what they send is no reason to refuse an action. */
 function metadataIn(headers: IncomingHttpHeaders): typeof NOTHING {
@@ -54,6 +77,7 @@ function metadataIn(headers: IncomingHttpHeaders): typeof NOTHING {
     return {
       tool: tool?.get(TOOL.name) ?? '',
       version: tool?.get(TOOL.version) ?? '',
+      invocation: metadata.get(METADATA.invocation),
       mnemonic: metadata.get(METADATA.mnemonic),
       // Please has its label in the place for the name of the action, where others have a digest.
       target:

@@ -123,11 +123,12 @@ interface Asked {
 /** What clients of other protocols need of the mesh, in the name of who asks. */
 export const requestsOf = (backend: ApiBackend, from: Incoming, by: Caller): Requests => ({
   submit: (id, submission) => backend.accept(id, submission, from),
+  submitPart: (id, submission) => backend.submit(id, submission, from),
   cancel: (id) =>
     backend.answer({ verb: 'POST', path: `/api/requests/${id}/cancel`, body: '', by }),
   ask: (path, body) =>
     backend.answer({ verb: body === undefined ? 'GET' : 'POST', path, body: body ?? '', by }),
-  events: (id, signal) => backend.events(id, by, signal),
+  events: (id, signal, isBrief) => backend.events(id, by, signal, isBrief),
   log: (job, signal) =>
     backend.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),
   announce: (objects) => backend.announce(objects, by),

@@ -80,6 +80,7 @@ export function openReapi(backend: ApiBackend): (socket: Socket) => void {
           user: by.principal?.user ?? '',
           requests: requestsOf(backend, from, by),
           headers: call.headers,
+          connection: call.session,
         }
       },
     }),

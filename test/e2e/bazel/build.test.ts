@@ -5,7 +5,9 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
-import { openMesh } from '../meshes.ts'
+import { RequestView } from '../../../src/wire/api.ts'
+import { ownClient } from '../../node/nodes-here.ts'
+import { openMesh, until } from '../meshes.ts'
 import { Bazel, executorAt } from './bazel.ts'
 
 /** `INFO: 6 processes: 1 internal, 5 remote.` */
@@ -46,6 +48,17 @@ const buildsWith =
 
     // A copy of an input is as read-only as that, and the action writes into it all the same.
     assert.equal(made('länger.txt'), 'world\ngrößer\n')
+
+    // Each invocation is one request, which closes when Bazel has disconnected.
+    const api = await ownClient(t, { ready: dev.file })
+    const requests = await until('the requests to close', async () => {
+      const all = await api.json(RequestView.array(), '/api/requests')
+      return all.every(({ state }) => state === 'done') ? all : undefined
+    })
+    assert.deepEqual(
+      requests.map(({ counts }) => counts.built),
+      [6, 1],
+    )
 
     const failed = await bazel.build('//app:wrong')
     assert.equal(failed.code, 1, failed.text)

@@ -92,12 +92,13 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
 }
 
 const OK = { status: 200, body: '{}' }
-const ANN = { user: 'ann', headers: {} }
+const ANN = { user: 'ann', headers: {}, connection: { destroyed: false, once: () => undefined } }
 const TRUE = set(COMMAND.arguments, ['true'])
 
 /** A mesh in which each request ends with these. */
 const endingWith = (failures: readonly Failure[]): Requests => ({
   submit: () => Promise.resolve(),
+  submitPart: () => assert.fail(),
   cancel: () => Promise.resolve(OK),
   ask: () => Promise.resolve({ status: 404, body: '{}' }),
   async *events(id) {
@@ -345,6 +346,7 @@ async function endless(client: Client, clock: Clock) {
   const submitted = Promise.withResolvers<void>()
   const requests: Requests = {
     submit: () => Promise.resolve(),
+    submitPart: () => assert.fail(),
     cancel: (id) => Promise.resolve((cancelled.push(id), OK)),
     ask: () => Promise.resolve({ status: 404, body: '{}' }),
     // oxlint-disable-next-line require-yield
@@ -426,7 +428,7 @@ test('reapi: a client hears whether another try may help, and that a test ran fo
   const client = new Client(here)
   const limits = { timeoutMs: 8_000, maxSilentMs: 8_000, maxLogBytes: 1 }
   const told = (...failures: readonly Pick<Failure, 'code' | 'message'>[]) => {
-    const failure = { job: 'j-1', name: 'TestRunner', node: 'worker', logTail: '' }
+    const failure = { job: 'j-1', name: 'action', node: 'worker', logTail: '' }
     const requests = endingWith(failures.map((one) => ({ ...failure, ...one })))
     return statusAfter(client, requests, [set(COMMAND.arguments, ['sleep', '9'])])
   }

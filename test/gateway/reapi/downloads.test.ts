@@ -36,6 +36,7 @@ class Mesh {
       const [source] = Submission.parse(submission).graph.derivations
       this.asked.push([source?.name ?? '', source?.fetch?.sha256])
     },
+    submitPart: () => assert.fail(),
     cancel: () => assert.fail(),
     ask: () => assert.fail(),
     events: (id) => this.#events(id),

@@ -17,7 +17,7 @@ function timesOf(attempt: Pick<AttemptView, 'startedAt' | 'endedAt' | 'phases'>)
     ...{ usage: null, error: null, exitCode: 0 },
     ...attempt,
   }
-  const metadata = new Message(metadataOf({ submittedAt: at(1_000) }, ran))
+  const metadata = new Message(metadataOf(1_000, { node: ran.node, attempt: ran }))
   assert.equal(metadata.get(EXECUTED.worker), 'w1')
   return [
     EXECUTED.queued,

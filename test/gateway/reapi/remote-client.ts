@@ -1,9 +1,18 @@
 /** A client of the Remote Execution API that sends what a test says, field by field. */
 import assert from 'node:assert/strict'
-import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/protobuf.ts'
+import { once } from 'node:events'
+import { constants } from 'node:http2'
+import {
+  encode,
+  Message,
+  part,
+  set,
+  text as textField,
+  type Pair,
+} from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes } from '../../../src/wire/digest.ts'
-import { connectTo, type GrpcClient } from './grpc-client.ts'
+import { connectTo, framed, type Answer, type GrpcClient } from './grpc-client.ts'
 
 export const CAS = `/${m.API}.ContentAddressableStorage`
 const PATH = encode(set(m.PAIR.name, 'PATH'), set(m.PAIR.value, '/usr/bin:/bin'))
@@ -33,11 +42,31 @@ export interface Executed {
   readonly result: Message
 }
 
+/** What Bazel sends with each call for a genrule `//app:main`. */
+export function invocationHeaders(id: string): Record<string, string> {
+  const metadata = encode(
+    set(part(1), encode(set(textField(1), 'bazel'), set(textField(2), '8.0.0'))),
+    set(textField(3), id),
+    set(textField(5), 'Genrule'),
+    set(textField(6), '//app:main'),
+  )
+  return { [`${m.API}.requestmetadata-bin`]: Buffer.from(metadata).toString('base64') }
+}
+
+/** A call of `Execute` that is under way. */
+export interface Begun {
+  readonly name: string
+  untilStage(stage: number): Promise<void>
+  giveUp(): Promise<void>
+}
+
 export class RemoteClient implements AsyncDisposable {
   readonly grpc: GrpcClient
+  readonly #headers: Readonly<Record<string, string>> | undefined
 
   constructor(url: string, headers?: Readonly<Record<string, string>>) {
     this.grpc = connectTo(url, headers)
+    this.#headers = headers
   }
 
   /** Returns the `Digest`. */
@@ -113,6 +142,50 @@ export class RemoteClient implements AsyncDisposable {
       `/${m.API}.Execution/Execute`,
       encode(set(m.EXECUTE.action, action), ...fields),
     )
+    return this.#executed(answer)
+  }
+
+  /** Resolves when the operation has a name. */
+  async begin(action: Uint8Array): Promise<Begun> {
+    const stream = this.grpc.session.request({
+      ':method': 'POST',
+      ':path': `/${m.API}.Execution/Execute`,
+      ...this.#headers,
+    })
+    stream.on('error', () => undefined).end(framed(encode(set(m.EXECUTE.action, action))))
+    let unread = Buffer.alloc(0)
+    stream.on('data', (piece: Buffer) => (unread = Buffer.concat([unread, piece])))
+    const next = async (): Promise<Message> => {
+      while (unread.byteLength < 5 || unread.byteLength < 5 + unread.readUInt32BE(1))
+        await once(stream, 'data')
+      const message = unread.subarray(5, 5 + unread.readUInt32BE(1))
+      unread = unread.subarray(5 + message.byteLength)
+      return new Message(message)
+    }
+    const stageOf = (operation: Message): number =>
+      new Message(operation.get(m.OPERATION.metadata)?.get(m.ANY.value) ?? encode()).get(
+        m.OPERATION_METADATA.stage,
+      )
+    let last = await next()
+    return {
+      name: last.get(m.OPERATION.name),
+      async untilStage(stage) {
+        while (stageOf(last) !== stage) last = await next()
+      },
+      giveUp: async () => {
+        stream.close(constants.NGHTTP2_CANCEL)
+        // The answer to a later call shows that the node has seen the reset.
+        await this.put(encode())
+      },
+    }
+  }
+
+  async wait(name: string): Promise<Executed> {
+    const request = encode(set(m.OPERATION_NAME.name, name))
+    return this.#executed(await this.grpc.call(`/${m.API}.Execution/WaitExecution`, request))
+  }
+
+  async #executed(answer: Answer): Promise<Executed> {
     const operation = new Message(answer.messages.at(-1) ?? encode())
     const response = new Message(operation.get(m.OPERATION.response)?.get(m.ANY.value) ?? encode())
     const status = response.get(m.EXECUTE_RESPONSE.status)

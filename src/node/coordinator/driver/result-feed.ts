@@ -1,13 +1,16 @@
 /** The brief event stream of a request in parts: the results of its jobs, those so far and then each new one. */
-import { jobState, requestView } from '../../../scheduler/explain/views.ts'
+import { attemptsOf, jobState, requestView } from '../../../scheduler/explain/views.ts'
 import {
   runnerOf,
+  type Attempt,
   type Ending,
   type InParts,
   type Request,
   type Step,
 } from '../../../scheduler/state/model.ts'
 import type { Event, JobResult } from '../../../wire/api.ts'
+import { decisiveAttempt } from '../../../wire/decisive-attempt.ts'
+import { iso } from '../../../scheduler/explain/slots-mark.ts'
 import type { FeedDeps } from './event-feed.ts'
 
 /** Results within this time after a message travel together. A build tool waits for each of them. */
@@ -17,6 +20,7 @@ const RESULTS_PER_EVENT_MAX = 256
 
 function resultOf(step: Step, { kind, attempt }: Ending): JobResult {
   const { outputs, failure } = step
+  const decisive = kind === 'failed' ? decisiveAttempt(attemptsOf(step)) : attempt
   return {
     name: step.derivation.name,
     job: step.id,
@@ -25,7 +29,20 @@ function resultOf(step: Step, { kind, attempt }: Ending): JobResult {
     buildMs: attempt?.usage?.wallMs ?? 0,
     ...(jobState(step) === 'done' && outputs !== undefined ? { outputs } : {}),
     ...(failure === undefined ? {} : { failure }),
+    ...(decisive === undefined ? {} : { attempt: briefOf(decisive) }),
   }
+}
+
+function briefOf({ startedAtWall, endedAtWall, phases, exitCode }: Attempt): JobResult['attempt'] {
+  const endedAt = endedAtWall === undefined ? null : iso(endedAtWall)
+  return { startedAt: iso(startedAtWall), endedAt, phases, exitCode }
+}
+
+/** The names of the running steps that are not in `named` yet. They are added to it. */
+function newlyRunning(unfinished: Iterable<Step>, named: WeakSet<Step>): string[] {
+  const started = [...unfinished].filter((step) => !named.has(step) && jobState(step) === 'running')
+  for (const step of started) named.add(step)
+  return started.map(({ derivation }) => derivation.name)
 }
 
 /** The steps that end with a failed one, at any distance. They have no event of their own. */
@@ -40,11 +57,12 @@ function skippedAfter(failed: Step): Set<Step> {
 export async function* resultsOf(
   { driver, clock, ownerName, turn }: FeedDeps,
   request: Request,
-  { endings }: InParts,
+  { endings, unfinished }: InParts,
   signal: AbortSignal,
 ): AsyncIterable<readonly Event[]> {
   const untold = new Map(endings)
   const told = new WeakSet<Ending>()
+  const named = new WeakSet<Step>()
   let wake: (() => void) | undefined
   const onNews = (): void => wake?.()
   const pause = async (ms: number, isWoken: boolean): Promise<void> => {
@@ -89,7 +107,9 @@ export async function* resultsOf(
       if (view !== undefined) {
         const counts = { ...view, failures: [] }
         const text = JSON.stringify({ ...counts, wallMs: 0 })
-        if (text !== requestText) events.push({ type: 'request', at, request: counts })
+        const started = newlyRunning(unfinished, named)
+        if (started.length > 0) events.push({ type: 'request', at, request: counts, started })
+        else if (text !== requestText) events.push({ type: 'request', at, request: counts })
         requestText = text
         requestAtMs = moment.nowMs
       }

@@ -227,7 +227,15 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET requests/ID/graph',
     needs: 'read',
-    answer: ({ names }, { id }) => names.request(id).wire.graph,
+    answer({ names }, { id, query }) {
+      const { wire, steps } = names.request(id)
+      const name = query.get('derivation')
+      if (name === null) return wire.graph
+      const step = steps.get(name)
+      if (step === undefined)
+        throw new MeshError('MESH0601', `request ${wire.id} has no derivation "${name}"`)
+      return { ...wire.graph, derivations: [step.derivation], wanted: [name] }
+    },
   },
   { name: 'GET requests/ID/events', needs: 'read' },
   {

@@ -1,0 +1,163 @@
+/**
+ * The invocations of clients, such as one `bazel build`. The actions of each share one request, which is closed when the
+ * client has disconnected or has gone quiet. The API has no call that ends an invocation.
+ */
+import type { Clock, Timer } from '../../base/clock.ts'
+import { randomId, type Random } from '../../base/random.ts'
+import { REPORT_SLOWEST_MAX, REPORT_TEXT_MAX, type BuildReport } from '../../wire/build-report.ts'
+import type { Requests } from '../requests.ts'
+import { JobQueue, type Ending, type Group, type QueueOptions } from './job-queue.ts'
+import type { Caller } from './request-metadata.ts'
+
+/** An invocation without an unfinished action ends after this time without a call. It may be busy with local actions. */
+const QUIET_MS = 30_000
+/** The same when its connections are closed. recc makes a connection for each action. */
+const DISCONNECTED_MS = 2_000
+/** Actions of further invocations get a request each. */
+const INVOCATIONS_MAX = 1_000
+
+interface Deps {
+  readonly clock: Clock
+  readonly random: Random
+}
+
+export interface Connection {
+  readonly destroyed: boolean
+  once(event: 'close', listener: () => void): unknown
+}
+
+export class Invocations {
+  readonly #deps: Deps
+  readonly #active = new Map<string, Invocation>()
+  /** One listener for each connection, however many invocations use it. */
+  readonly #watched = new WeakSet<Connection>()
+
+  constructor(deps: Deps) {
+    this.#deps = deps
+  }
+
+  /** The invocation of a call, which stays active because of it. Undefined if the client names none. */
+  of(user: string, { invocation: title }: Caller, connection: Connection): Invocation | undefined {
+    if (title === undefined) return undefined
+    const key = `${user}\n${title}`
+    let invocation = this.#active.get(key)
+    if (invocation === undefined) {
+      if (this.#active.size >= INVOCATIONS_MAX) return undefined
+      invocation = new Invocation(this.#deps, title, () => this.#active.delete(key))
+      this.#active.set(key, invocation)
+    }
+    if (!this.#watched.has(connection)) {
+      this.#watched.add(connection)
+      connection.once('close', () => {
+        for (const one of this.#active.values()) one.disconnected(connection)
+      })
+    }
+    invocation.called(connection)
+    return invocation
+  }
+}
+
+export class Invocation implements Group {
+  readonly #deps: Deps
+  readonly title: string
+  readonly #onEnd: () => void
+  /** A request has one priority, and either replaces cached results or does not. */
+  readonly #queues = new Map<string, JobQueue>()
+  readonly #connections = new Set<Connection>()
+  readonly #report: BuildReport = {
+    counts: { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 },
+    misses: [],
+    local: [],
+    slowest: [],
+    failed: [],
+  }
+  #actionCount = 0
+  #ending: Timer | undefined
+  /** After a restart of this node, the request may have jobs whose clients have yet to reconnect. */
+  isResumed = false
+
+  constructor(deps: Deps, title: string, onEnd: () => void) {
+    this.#deps = deps
+    this.title = title
+    this.#onEnd = onEnd
+  }
+
+  called(connection: Connection): void {
+    if (!connection.destroyed) this.#connections.add(connection)
+    this.#endLater()
+  }
+
+  disconnected(connection: Connection): void {
+    if (this.#connections.delete(connection)) this.#endLater()
+  }
+
+  mayContinue(): boolean {
+    return this.isResumed || this.#connections.size > 0
+  }
+
+  /** The invocation does not end before this is disposed of. */
+  hold(): Disposable {
+    this.#actionCount += 1
+    this.#endLater()
+    return {
+      [Symbol.dispose]: () => {
+        this.#actionCount -= 1
+        this.#endLater()
+      },
+    }
+  }
+
+  /** `id` is that of a request which the invocation had before a restart of this node. */
+  queueFor(
+    requests: Requests,
+    kind: Pick<QueueOptions, 'priority' | 'replacesCached'>,
+    id?: string,
+  ): JobQueue {
+    const key = `${kind.priority} ${kind.replacesCached}`
+    const queue =
+      this.#queues.get(key) ??
+      new JobQueue(this.#deps, requests, {
+        ...kind,
+        id: id ?? randomId(this.#deps.random, 'r'),
+        group: this,
+      })
+    this.#queues.set(key, queue)
+    return queue
+  }
+
+  /** This node has answered from the results that it remembers. */
+  countHit(): void {
+    this.#report.counts.localHit += 1
+  }
+
+  count(label: string, { cached, node, outputs, failure, attempt }: Ending): void {
+    const report = this.#report
+    const file = label.slice(0, REPORT_TEXT_MAX).toWellFormed()
+    if (failure !== undefined) {
+      report.counts.failed += 1
+      if (report.failed.length < REPORT_SLOWEST_MAX) report.failed.push(file)
+    } else if (outputs !== undefined) report.counts[cached ? 'remoteHit' : 'remote'] += 1
+    const ms = attempt?.phases.build
+    if (cached || ms === undefined) return
+    report.slowest = [...report.slowest, { file, ms, node }]
+      .toSorted((a, b) => b.ms - a.ms)
+      .slice(0, REPORT_SLOWEST_MAX)
+  }
+
+  report(): BuildReport {
+    return this.#report
+  }
+
+  #endLater(): void {
+    this.#ending?.cancel()
+    this.#ending = undefined
+    if (this.#actionCount > 0) return
+    this.#ending = this.#deps.clock.setTimer(
+      this.mayContinue() ? QUIET_MS : DISCONNECTED_MS,
+      () => {
+        this.#onEnd()
+        for (const queue of this.#queues.values()) queue.close()
+      },
+    )
+  }
+}
