@@ -1,13 +1,30 @@
-/** Small actions of Bazel on a mesh of two workers with one processor each, beside the same Bazel without a mesh. */
+/**
+ * Small actions of Bazel on a mesh of two workers with one processor each, beside the same Bazel without a mesh; and an action
+ * with very many inputs.
+ */
 import { join } from 'node:path'
-import { openCluster, run } from '../scripts/cluster.ts'
-import { startSmallMesh } from '../scripts/small-mesh.ts'
+import { setTimeout as delay } from 'node:timers/promises'
+import { openCluster, run, type Cluster } from '../scripts/cluster.ts'
+import { startSmallMesh, type SmallMesh } from '../scripts/small-mesh.ts'
 import { Bazel } from '../test/e2e/bazel/bazel.ts'
+import { invocationHeaders, RemoteClient } from '../test/gateway/reapi/remote-client.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
-import { compared, figure, median, timed, type Subject } from './subject.ts'
+import { INPUTS, ManyInputs } from './many-inputs.ts'
+import { cpuSecondsBelow, ownCpuSeconds, residentBytes } from './processes.ts'
+import {
+  compared,
+  figure,
+  median,
+  timed,
+  type Context,
+  type Figures,
+  type Subject,
+} from './subject.ts'
 
 const ROUNDS = 3
 const ACTIONS = 200
+/** An idle node gives its free memory back within this time. */
+const REST_MS = 30_000
 
 const RULE = `
 def _many(ctx):
@@ -19,46 +36,114 @@ def _many(ctx):
 many = rule(implementation = _many, attrs = {"salt": attr.string()})
 `
 
+/** CPU seconds so far. */
+function cpuOf({ dev, root, workers }: SmallMesh): Record<string, number> {
+  const sum = (secondsOf: (pid: number) => number): number =>
+    workers.reduce((total, { pid }) => total + secondsOf(pid), 0)
+  return {
+    'the local node': ownCpuSeconds(dev.pid),
+    'the root': ownCpuSeconds(root.pid),
+    'the workers': sum((pid) => ownCpuSeconds(pid) + cpuSecondsBelow(pid).living),
+    'the sandbox and the command': sum((pid) => cpuSecondsBelow(pid).ended),
+  }
+}
+
+async function smallActions(cluster: Cluster, mesh: SmallMesh, { log }: Context): Promise<Figures> {
+  await using bazel = new Bazel(join(cluster.directory, 'bazel/code'), mesh.dev)
+  bazel.write('many.bzl', RULE)
+  const here = ['--remote_executor=', '--spawn_strategy=local']
+  const each = async (...args: readonly string[]): Promise<number> => {
+    const wallMs = await timed(async () => {
+      const { code, text } = await bazel.build('//many', '--jobs=16', ...args)
+      if (code !== 0) throw new Error(text)
+    })
+    return wallMs / ACTIONS
+  }
+  const [onMesh, alone, cached]: [number[], number[], number[]] = [[], [], []]
+  const cpuMs = new Map<string, number[]>()
+  // The first round compiles the code of all of them.
+  for (let round = 0; round <= ROUNDS; round += 1) {
+    const salted = (where: string): void =>
+      bazel.write(
+        'many/BUILD',
+        `load("//:many.bzl", "many")\nmany(name = "many", salt = "${where} ${round}")\n`,
+      )
+    salted('here')
+    const aloneMs = await each(...here)
+    salted('mesh')
+    const before = cpuOf(mesh)
+    const onMeshMs = await each()
+    const after = cpuOf(mesh)
+    await bazel.clean()
+    const cachedMs = await each()
+    if (round === 0) continue
+    alone.push(aloneMs)
+    onMesh.push(onMeshMs)
+    cached.push(cachedMs)
+    for (const [who, seconds] of Object.entries(after))
+      cpuMs.set(who, [...(cpuMs.get(who) ?? []), ((seconds - (before[who] ?? 0)) * 1000) / ACTIONS])
+    log(`round ${round} of ${ROUNDS}: ${onMeshMs.toFixed(1)} ms, alone ${aloneMs.toFixed(1)} ms`)
+  }
+  return {
+    'an action, each (peer: without a mesh)': compared(median(onMesh), 'ms', median(alone)),
+    'an action with a known result, each': figure(median(cached), 'ms'),
+    ...Object.fromEntries(
+      [...cpuMs].map(([who, all]) => [`CPU time of an action: ${who}`, figure(median(all), 'ms')]),
+    ),
+  }
+}
+
+async function largeAction(
+  { dev, workers }: SmallMesh,
+  { log, signal }: Context,
+): Promise<Figures> {
+  const mebibytes = (): number[] => [dev, ...workers].map(({ pid }) => residentBytes(pid) / 2 ** 20)
+  await using client = new RemoteClient(dev.file.http ?? '', invocationHeaders('large'))
+  const inputs = new ManyInputs(client)
+  await client.run('true')
+  const before = mebibytes()
+  const firstMs = await inputs.run('a')
+  log(`${INPUTS} inputs, the first time: ${firstMs.toFixed(0)} ms`)
+  const againMs = await inputs.run('a')
+  const changedMs = await inputs.run('b')
+  const peak = mebibytes()
+  await delay(REST_MS, undefined, { signal })
+  const rested = mebibytes()
+  const grown = (now: readonly number[]): number[] => now.map((one, at) => one - (before[at] ?? 0))
+  const [[devPeak = 0, ...workersPeak], [devKept = 0, ...workersKept]] = [
+    grown(peak),
+    grown(rested),
+  ]
+  return {
+    '50,000 inputs, the first time': figure(firstMs, 'ms'),
+    '50,000 inputs, the second time': figure(againMs, 'ms'),
+    '50,000 inputs, one of them changed': figure(changedMs, 'ms'),
+    'memory that the local node keeps (peer: at once)': compared(devKept, 'MiB', devPeak),
+    'memory that a worker keeps (peer: at once)': compared(
+      Math.max(...workersKept),
+      'MiB',
+      Math.max(...workersPeak),
+    ),
+  }
+}
+
 export const subject: Subject = {
   name: 'bazel',
-  async run({ signal, log }) {
+  async run(context) {
     if ((await run('/bin/sh', ['-c', 'bazel --version'])).code !== 0)
       throw new Error('needs Bazel (bazel-bootstrap)')
-    await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
-    const { dev } = await startSmallMesh(cluster)
-    await using bazel = new Bazel(join(cluster.directory, 'bazel/code'), dev)
-    bazel.write('many.bzl', RULE)
-    const here = ['--remote_executor=', '--spawn_strategy=local']
-    const each = async (...args: readonly string[]): Promise<number> => {
-      const wallMs = await timed(async () => {
-        const { code, text } = await bazel.build('//many', '--jobs=16', ...args)
-        if (code !== 0) throw new Error(text)
+    const onNewMesh = async (
+      measure: (cluster: Cluster, mesh: SmallMesh) => Promise<Figures>,
+    ): Promise<Figures> => {
+      await using cluster = await openCluster('mesh-bench', {
+        signal: context.signal,
+        programs: PROGRAMS,
       })
-      return wallMs / ACTIONS
-    }
-    const [onMesh, alone, cached]: [number[], number[], number[]] = [[], [], []]
-    // The first round compiles the code of all of them.
-    for (let round = 0; round <= ROUNDS; round += 1) {
-      const salted = (where: string): void =>
-        bazel.write(
-          'many/BUILD',
-          `load("//:many.bzl", "many")\nmany(name = "many", salt = "${where} ${round}")\n`,
-        )
-      salted('here')
-      const aloneMs = await each(...here)
-      salted('mesh')
-      const onMeshMs = await each()
-      await bazel.clean()
-      const cachedMs = await each()
-      if (round === 0) continue
-      alone.push(aloneMs)
-      onMesh.push(onMeshMs)
-      cached.push(cachedMs)
-      log(`round ${round} of ${ROUNDS}: ${onMeshMs.toFixed(1)} ms, alone ${aloneMs.toFixed(1)} ms`)
+      return await measure(cluster, await startSmallMesh(cluster))
     }
     return {
-      'an action, each (peer: without a mesh)': compared(median(onMesh), 'ms', median(alone)),
-      'an action with a known result, each': figure(median(cached), 'ms'),
+      ...(await onNewMesh((cluster, mesh) => smallActions(cluster, mesh, context))),
+      ...(await onNewMesh((_, mesh) => largeAction(mesh, context))),
     }
   },
 }
