@@ -40,7 +40,13 @@ export function meshFarm(cluster: Cluster, dev: Daemon): Farm & Disposable {
   return {
     launcher: `${MESH} cc `,
     jobs: JOBS,
-    env: { MESH_SOCKET: dev.file.socket, ...warm.env },
+    env: {
+      ...warm.env,
+      MESH_SOCKET: dev.file.socket,
+      MESH_CC_CACHE: join(cluster.directory, 'cache'),
+      // As with the peers, a compile that does not run on the farm fails the bench.
+      MESH_CC_FALLBACK: '0',
+    },
     within: [],
     [Symbol.dispose]: () => warm[Symbol.dispose](),
   }
@@ -101,6 +107,18 @@ export async function startDistcc(): Promise<(Farm & AsyncDisposable) | undefine
     [Symbol.asyncDispose]: () => started.disposeAsync(),
   }
 }
+
+/** The same servers in pump mode, in which they also run the preprocessor. */
+export const withPump = (distcc: Farm): Farm => ({
+  ...distcc,
+  env: {
+    ...distcc.env,
+    DISTCC_HOSTS: DISTCC_PORTS.map((port) => `127.0.0.1:${port}/1,cpp,lzo`).join(' '),
+    // Pump mode gives up on some sources, and then preprocesses them locally.
+    DISTCC_FALLBACK: '1',
+  },
+  within: ['distcc-pump'],
+})
 
 /** In network namespaces, since its daemons broadcast. Undefined where icecc is not installed, and for others than root. */
 export async function startIcecc(): Promise<(Farm & AsyncDisposable) | undefined> {
