@@ -55,6 +55,8 @@ export class Directives {
   /** The compiler skips this file if it has included one that it takes for the same. */
   readonly isOnce: boolean
   readonly hasImport: boolean = false
+  /** A condition or a macro mentions `__has_include` or `__has_embed`. */
+  readonly testsFiles: boolean
   /** One line for each `#define`, and for each condition after `?`. */
   readonly #lines: string
   readonly #macros = new Map<string, readonly Macro[]>()
@@ -73,6 +75,7 @@ export class Directives {
       else this.includes.push(copyOf(literal))
     }
     this.#lines = lines.join('\n')
+    this.testsFiles = /__has_(?:include|embed)/.test(this.#lines)
     const inputs = assemblerInputsIn(text)
     for (const name of inputs) if (name !== undefined) this.assemblerInputs.push(copyOf(name))
     this.mentionsClock = CLOCK_MACRO.test(text)

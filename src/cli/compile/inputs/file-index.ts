@@ -9,6 +9,7 @@ import { nextTurn } from '../../../io/async/map-limited.ts'
 import { sha256, type Digest } from '../../../wire/digest.ts'
 import { LocalOnly } from '../command/local-only.ts'
 import { Directives } from './directives.ts'
+import { splitPath, type SplitPath } from './split-path.ts'
 
 /**
  * A file may change again within one tick of the file system's clock and keep its identity. So what was read less than this
@@ -34,8 +35,8 @@ export class FileNode {
   kind: 'dir' | 'file' | 'link' | 'other' = 'dir'
   size = 0
   isExecutable = false
-  /** Device and inode. */
-  inode = ''
+  device = 0
+  inode = 0
   changedAtMs = 0
   modifiedAtMs = 0
   /** The `refresh` after which the entry was compared last. */
@@ -74,6 +75,8 @@ export class FileIndex {
   #root = new FileNode(undefined, '')
   #epoch = 1
   #entryCount = 0
+  /** Links that the current walk has followed. */
+  #linkCount = 0
   #refreshing: Promise<void> | undefined
 
   constructor(clock: Clock) {
@@ -82,11 +85,6 @@ export class FileIndex {
 
   get root(): FileNode {
     return this.#root
-  }
-
-  /** Changes with each `refresh`. */
-  get epoch(): number {
-    return this.#epoch
   }
 
   /** After this, the index shows every change that was made before the call. Callers of one turn share the work. */
@@ -104,39 +102,29 @@ export class FileIndex {
    * Follows a path as the kernel does. `passed` gets what another machine needs to follow it too: the links, and the
    * directories that `..` leaves. Throws LocalOnly.
    */
-  walk(from: FileNode, path: string, passed?: FileNode[]): Reached | undefined {
-    return this.#walk(from, path, passed, { links: 0 })
+  walk(from: FileNode, path: string | SplitPath, passed?: FileNode[]): Reached | undefined {
+    this.#linkCount = 0
+    return this.#walk(from, typeof path === 'string' ? splitPath(path) : path, passed)
   }
 
-  #walk(
-    from: FileNode,
-    path: string,
-    passed: FileNode[] | undefined,
-    followed: { links: number },
-  ): Reached | undefined {
-    let node = path.startsWith('/') ? this.#root : from
+  #walk(from: FileNode, path: SplitPath, passed: FileNode[] | undefined): Reached | undefined {
+    let node = path.isAbsolute ? this.#root : from
     let directory = node
-    for (const name of path.split('/')) {
+    for (const name of path.names) {
       if (node.kind !== 'dir') return undefined
-      if (name === '' || name === '.') continue
       directory = node
       if (name === '..') passed?.push(node)
       const next = name === '..' ? node.parent : this.#child(node, name)
       if (next === undefined) return undefined
       if (next.kind === 'link') {
-        if ((followed.links += 1) > LINKS_MAX) return undefined
+        if ((this.#linkCount += 1) > LINKS_MAX) return undefined
         passed?.push(next)
-        const target = this.#walk(node, (next.target ??= targetOf(next)), passed, followed)
+        const target = this.#walk(node, splitPath((next.target ??= targetOf(next))), passed)
         if (target === undefined) return undefined
         node = target.node
       } else node = next
     }
     return { node, directory }
-  }
-
-  /** Whether the directory is known to lack this name: a quick way past most directories of a search path. */
-  lacks(directory: FileNode, name: string): boolean {
-    return directory.epoch === this.#epoch && directory.absent?.has(name) === true
   }
 
   #child(directory: FileNode, name: string): FileNode | undefined {
@@ -146,7 +134,7 @@ export class FileIndex {
     let node = directory.children?.get(name)
     if (node?.epoch === this.#epoch) return node
     const path = node?.path ?? `${directory.path}/${name}`
-    if (OF_PROCESS.test(path)) throw new LocalOnly(`it reads ${path}`)
+    if (node === undefined && OF_PROCESS.test(path)) throw new LocalOnly(`it reads ${path}`)
     const stat = statOf(path)
     if (stat === undefined) {
       directory.children?.delete(name)
@@ -165,15 +153,16 @@ export class FileIndex {
 
   #update(node: FileNode, stat: Stats): void {
     node.epoch = this.#epoch
-    const inode = `${stat.dev}:${stat.ino}`
     const isSame =
       stat.ctimeMs === node.changedAtMs &&
       stat.mtimeMs === node.modifiedAtMs &&
       stat.size === node.size &&
-      inode === node.inode
+      stat.ino === node.inode &&
+      stat.dev === node.device
     if (isSame && !node.isRacy) return
     node.kind = kindOf(stat)
-    node.inode = inode
+    node.inode = stat.ino
+    node.device = stat.dev
     node.size = stat.size
     node.isExecutable = (stat.mode & 0o111) !== 0
     node.changedAtMs = stat.ctimeMs
@@ -189,7 +178,14 @@ export class FileIndex {
   digestOf(node: FileNode, stored: DigestStore): Digest {
     if (node.digest !== undefined) return node.digest
     if (node.isRacy || node.size < STORED_BYTES_MIN) return (node.digest = sha256(read(node)))
-    const identity = [node.path, node.inode, node.size, node.changedAtMs, node.modifiedAtMs].join()
+    const identity = [
+      node.path,
+      node.device,
+      node.inode,
+      node.size,
+      node.changedAtMs,
+      node.modifiedAtMs,
+    ].join()
     node.digest = stored.get(identity)
     if (node.digest === undefined) stored.set(identity, (node.digest = sha256(read(node))))
     return node.digest

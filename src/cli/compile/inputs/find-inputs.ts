@@ -11,6 +11,7 @@ import { LocalOnly } from '../command/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
 import type { FileIndex, FileNode, Reached } from './file-index.ts'
 import { namesOf, testedNames } from './macro-names.ts'
+import { pathOfHeader, splitPath, type SplitPath } from './split-path.ts'
 
 /** Files of one compile; one with more stays local. */
 const FILES_MAX = 20_000
@@ -68,7 +69,8 @@ class Finder {
   readonly #escapes: [FileNode, string][] = []
   readonly #cwd: FileNode
   readonly #directories = new Set<FileNode>()
-  readonly #searched = new Set<string>()
+  readonly #searched = new Set<SplitPath>()
+  readonly #passed: FileNode[] = []
   /** Included files in the order of their discovery. A file that is reached through links may be here once for each directory. */
   readonly #sources: { readonly directory: FileNode; readonly directives: Directives }[] = []
   readonly #seen = new Map<FileNode, FileNode[]>()
@@ -90,7 +92,8 @@ class Finder {
     for (const path of command.includeDirectories) this.#addDirectory(path)
     for (const path of outputDirectories) this.#take(this.#cwd, path)
     for (const path of data) this.#take(this.#cwd, path)
-    if (!this.#include(this.#cwd, command.source)) throw new LocalOnly('the source does not exist')
+    if (!this.#include(this.#cwd, splitPath(command.source)))
+      throw new LocalOnly('the source does not exist')
     const definitions = [...builtIns.defines, ...command.defines].map(
       (define) => `#define ${define.replace('=', ' ')}\n`,
     )
@@ -100,8 +103,8 @@ class Finder {
       const precompiled = builtIns.isClang && ['.pch', '.gch'].map((ending) => path + ending)
       if (precompiled && precompiled.some((one) => this.#index.walk(this.#cwd, one) !== undefined))
         throw new LocalOnly('clang checks the modification times of precompiled headers')
-      this.#include(this.#cwd, path)
-      this.#includeFromSearchPath(path)
+      this.#include(this.#cwd, splitPath(path))
+      this.#includeFromSearchPath(splitPath(path))
     }
     // Macros of later files may give names to the directives of earlier ones, and those names bring further macros.
     for (let done = 0; done < this.#sources.length;) {
@@ -165,8 +168,8 @@ class Finder {
 
   /** `beside` are the directories of the files that may name it. */
   #follow(name: HeaderName, beside: readonly FileNode[]): void {
-    const path = pathOf(name.slice(1, -1))
-    this.#hasAbsoluteName ||= path.startsWith('/')
+    const path = pathOfHeader(name)
+    this.#hasAbsoluteName ||= path.isAbsolute
     if (name.startsWith('"')) for (const directory of beside) this.#include(directory, path)
     this.#includeFromSearchPath(path)
   }
@@ -176,24 +179,16 @@ class Finder {
     this.#follow(`"${name}"`, [this.#cwd])
   }
 
-  #includeFromSearchPath(path: string): void {
+  #includeFromSearchPath(path: SplitPath): void {
     if (this.#searched.has(path)) return
     this.#searched.add(path)
-    if (path.startsWith('/')) {
-      this.#include(this.#cwd, path)
-      return
-    }
-    const slash = path.indexOf('/')
-    const first = slash < 0 ? path : path.slice(0, slash)
-    const precompiled = slash < 0 && !this.#search.builtIns.isClang ? `${path}.gch` : first
-    for (const directory of this.#directories)
-      if (!this.#index.lacks(directory, first) || !this.#index.lacks(directory, precompiled))
-        this.#include(directory, path)
+    for (const directory of path.isAbsolute ? [this.#cwd] : this.#directories)
+      this.#include(directory, path)
   }
 
   /** Returns whether there is such a file. */
-  #include(from: FileNode, path: string): boolean {
-    if (!this.#search.builtIns.isClang) this.#takePrecompiled(from, `${path}.gch`)
+  #include(from: FileNode, path: SplitPath): boolean {
+    if (!this.#search.builtIns.isClang) this.#takePrecompiled(from, path.precompiled)
     const reached = this.#take(from, path)
     if (reached === undefined || reached.node.kind === 'dir') return false
     const { node, directory } = reached
@@ -207,18 +202,20 @@ class Finder {
   }
 
   /** gcc takes `NAME.gch` in place of a header, or any file of a directory of that name. */
-  #takePrecompiled(from: FileNode, path: string): void {
+  #takePrecompiled(from: FileNode, path: SplitPath): void {
     const node = this.#take(from, path)?.node
     if (node?.kind === 'dir') for (const name of namesIn(node.path)) this.#take(node, name)
   }
 
-  #take(from: FileNode, path: string): Reached | undefined {
-    const passed: FileNode[] = []
+  #take(from: FileNode, given: string | SplitPath): Reached | undefined {
+    const path = typeof given === 'string' ? splitPath(given) : given
+    const passed = this.#passed
+    if (passed.length > 0) passed.length = 0
     const reached = this.#index.walk(from, path, passed)
     if (reached === undefined) return undefined
     for (const node of passed) this.#nodes.add(node)
     this.#nodes.add(reached.node)
-    if (path.startsWith('/') || path.includes('..')) this.#escapes.push([from, path])
+    if (path.escapes) this.#escapes.push([from, path.text])
     return reached
   }
 
@@ -237,12 +234,4 @@ class Finder {
       byDigest.set(node.digest, node)
     }
   }
-}
-
-/** Directives are read as Latin-1, and paths are UTF-8. */
-function pathOf(name: string): string {
-  if (!/[\u0080-\u00FF]/.test(name)) return name
-  const path = Buffer.from(name, 'latin1').toString()
-  if (path.includes('\uFFFD')) throw new LocalOnly('the name of a header is not UTF-8')
-  return path
 }

@@ -48,8 +48,9 @@ export function testedNames(files: readonly Directives[]): Tested[] | string {
   const tested: Tested[] = []
   // The set grows while it is read: a macro may wrap another wrapper.
   const tests = new Set(BUILT_IN_TESTS)
+  const testing = [...files.entries()].filter(([, file]) => file.testsFiles)
   for (const test of tests)
-    for (const [at, file] of files.entries())
+    for (const [at, file] of BUILT_IN_TESTS.includes(test) ? testing : files.entries())
       for (const { argument, within } of file.tests(test)) {
         const [parameter, ...more] = within?.parameters ?? []
         if (argument === undefined || (argument === parameter && more.length === 0)) {

@@ -1,5 +1,5 @@
 /** The toolchains that this process has asked about, each for as long as none of its files changes. */
-import { basename, dirname } from 'node:path'
+import { basename, dirname, resolve } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { remember } from '../../../base/oldest.ts'
 import { findProgram } from '../../../io/fs/find-program.ts'
@@ -24,10 +24,9 @@ const VARIABLES = [
 ]
 
 interface Known {
-  readonly toolchain: Promise<Toolchain>
+  /** `stamp` has the identities that the watched files had then. */
+  readonly asked: Promise<{ toolchain: Toolchain; watched: readonly string[]; stamp: string }>
   readonly atMs: number
-  /** The identities of its files when it was first used. */
-  stamp?: string
 }
 
 export class Toolchains {
@@ -51,15 +50,17 @@ export class Toolchains {
     ])
     let known = this.#known.get(key)
     if (known !== undefined && this.#clock.nowMs() - known.atMs < FRESH_MS) {
-      const toolchain = await known.toolchain
-      const stamp = this.#stampOf(toolchain, { cwd, path })
-      if (stamp === (known.stamp ??= stamp)) return toolchain
+      const { toolchain, watched, stamp } = await known.asked
+      if (this.#stampOf(watched) === stamp) return toolchain
     }
-    const toolchain = askToolchain({ cwd, env }, command, locate(program, { path, cwd }))
-    known = { toolchain, atMs: this.#clock.nowMs() }
+    const asking = askToolchain({ cwd, env }, command, locate(program, { path, cwd }))
+    const asked = asking.then((toolchain) => {
+      const watched = watchedPathsOf(toolchain, { cwd, path })
+      return { toolchain, watched, stamp: this.#stampOf(watched) }
+    })
+    known = { asked, atMs: this.#clock.nowMs() }
     remember(this.#known, key, known, KNOWN_MAX)
-    known.stamp = this.#stampOf(await toolchain, { cwd, path })
-    return await toolchain
+    return (await asked).toolchain
   }
 
   /** The files of a toolchain, with the links and directories on the way to them. */
@@ -67,39 +68,39 @@ export class Toolchains {
     const passed: FileNode[] = []
     for (const path of [...paths, ...searchDirectories.filter((one) => one.startsWith('/'))]) {
       const way: FileNode[] = []
-      const node = this.#walk(cwd, path, way)
+      const node = this.#index.walk(this.#index.root, absolute(path, cwd), way)?.node
       if (node !== undefined) passed.push(...way, node)
     }
     return new Set(passed)
   }
 
-  /** Covers programs of the same names in all directories of PATH: a new one may hide the one that was found. */
-  #stampOf({ paths, watched }: Toolchain, { cwd, path }: { cwd: string; path: string }): string {
-    const directories = path.split(':')
-    const names = paths.flatMap((one) =>
-      directories.includes(dirname(one)) ? [basename(one)] : [],
-    )
-    const rivals = [...new Set(names)].flatMap((name) =>
-      directories.map((directory) => `${directory || '.'}/${name}`),
-    )
-    return [...paths, ...watched, ...rivals]
-      .map((one) => {
-        try {
-          const node = this.#walk(cwd, one)
-          return node === undefined ? '' : `${node.inode}:${node.changedAtMs}`
-        } catch (error) {
-          // PATH may have directories that this user cannot enter.
-          if (error instanceof LocalOnly) return ''
-          throw error
-        }
-      })
-      .join()
+  #stampOf(paths: readonly string[]): string {
+    const identityOf = (path: string): string => {
+      try {
+        const node = this.#index.walk(this.#index.root, path)?.node
+        return node === undefined ? '' : `${node.inode}:${node.changedAtMs}`
+      } catch (error) {
+        // PATH may have directories that this user cannot enter.
+        if (error instanceof LocalOnly) return ''
+        throw error
+      }
+    }
+    return paths.map(identityOf).join()
   }
+}
 
-  #walk(cwd: string, path: string, passed?: FileNode[]): FileNode | undefined {
-    const absolute = path.startsWith('/') ? path : `${cwd}/${path}`
-    return this.#index.walk(this.#index.root, absolute, passed)?.node
-  }
+const absolute = (path: string, cwd: string): string =>
+  path.startsWith('/') ? path : `${cwd}/${path}`
+
+/** Includes the programs of the same names in all directories of PATH: a new one may hide the one that was found. */
+function watchedPathsOf(
+  { paths, watched }: Toolchain,
+  { cwd, path }: { cwd: string; path: string },
+): string[] {
+  const directories = path.split(':').map((one) => resolve(cwd, one))
+  const names = paths.flatMap((one) => (directories.includes(dirname(one)) ? [basename(one)] : []))
+  const rivals = names.flatMap((name) => directories.map((directory) => `${directory}/${name}`))
+  return [...new Set([...paths, ...watched, ...rivals].map((one) => absolute(one, cwd)))]
 }
 
 function locate(program: string, where: { readonly path: string; readonly cwd: string }): string {
