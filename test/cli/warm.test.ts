@@ -19,7 +19,7 @@ import { lacks } from '../support/needs.ts'
 import { MESH } from '../support/programs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
-import { warmPidIn } from '../support/warm-process.ts'
+import { warmPidsIn } from '../support/warm-process.ts'
 
 const GRAPH = `mesh = 1
 [derivation.hello]
@@ -34,7 +34,7 @@ let place: Workplace
 let pid = 0
 
 /** The warm process of this workplace, or of another runtime directory. */
-const warmPid = (home = runtime()): number | undefined => warmPidIn(home)
+const warmPid = (home = runtime()): number | undefined => warmPidsIn(home)[0]
 const isSubmitted = (object: string): boolean =>
   [...daemon.requests.values()].some(({ jobs }) =>
     jobs.some(({ view }) => view.name.startsWith(`${object}-`)),

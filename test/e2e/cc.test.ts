@@ -1,12 +1,16 @@
 /** Builds with make that know nothing of the mesh: their objects, their caches, and what happens when the mesh fails. */
 import assert from 'node:assert/strict'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
 import { existsSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { z } from 'zod'
+import { RequestView } from '../../src/wire/api.ts'
 import { until } from '../../scripts/cluster.ts'
 import { releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
-import { PROGRAMS } from '../support/programs.ts'
+import { MESH, PROGRAMS } from '../support/programs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { lastBuild, outcomesOf, shell, succeeds } from './compiles.ts'
 import { openMesh, startPair, type Desk } from './meshes.ts'
@@ -206,3 +210,51 @@ for (const released of ['root', 'worker'] as const)
       assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 2 })
     },
   )
+
+test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_000 }, async (t) => {
+  await using farm = await openFarm(t)
+  const { desk } = farm
+  const requests = async () => (await desk.ask(z.array(RequestView), '/api/requests')) ?? []
+  writeProject(desk, 'p')
+  // The launcher in PATH and the prefix are one compile, not two.
+  await succeeds(desk, `cd p; mesh make -s CC='mesh cc gcc'`)
+  const build = await lastBuild(desk)
+  assert.deepEqual(outcomesOf(build), { remote: 2 })
+  assert.deepEqual(
+    (await requests()).map(({ id, name, state }) => [id, name, state]),
+    [[build.requests[0], 'p: make', 'done']],
+  )
+
+  // The assembler repeats nothing for a very long time.
+  for (const name of ['a', 'b', 'c'])
+    desk.write(`q/${name}.c`, `asm(".rept 30000; .rept 30000000; .endr; .endr"); int ${name};\n`)
+  desk.write('q/Makefile', 'all: a.o b.o c.o\n')
+  const options = {
+    cwd: join(desk.directory, 'q'),
+    env: desk.env,
+    detached: true,
+    stdio: 'ignore',
+  } as const
+  const child = spawn(MESH, ['make'], options)
+  const ended = once(child, 'exit')
+  await until('the compiles to be submitted', async () => {
+    const [newest] = await requests()
+    return (
+      (newest?.name === 'q: make' && newest.counts.total >= 4 && newest.counts.running > 0) ||
+      undefined
+    )
+  })
+  process.kill(-(child.pid ?? Number.NaN), 'SIGINT')
+  assert.notEqual((await ended)[0], 0)
+  await until(
+    'the request to be cancelled',
+    async () => (await requests())[0]?.state === 'cancelled' || undefined,
+  )
+  assert.equal((await requests()).length, 2)
+  assert.deepEqual(readdirSync(join(desk.directory, 'q')).toSorted(), [
+    'Makefile',
+    'a.c',
+    'b.c',
+    'c.c',
+  ])
+})

@@ -3,11 +3,11 @@ import { mkdirSync, readdirSync, readFileSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Workplace } from '../cli/mesh-process.ts'
 
-/** The process whose socket is below this runtime directory. */
-export const warmPidIn = (runtime: string): number | undefined =>
+/** The processes whose sockets are below this runtime directory. */
+export const warmPidsIn = (runtime: string): number[] =>
   readdirSync('/proc')
     .map(Number)
-    .find((one) => {
+    .filter((one) => {
       try {
         const words = readFileSync(`/proc/${one}/cmdline`, 'utf8').split('\0')
         return words.some((word) => word.startsWith(join(runtime, 'mesh')))
@@ -22,12 +22,12 @@ export function withWarmProcess(place: Workplace): Disposable & { pid(): number 
   mkdirSync(runtime)
   place.env['XDG_RUNTIME_DIR'] = runtime
   delete place.env['MESH_WARM']
-  const pid = () => warmPidIn(runtime)
+  const pid = () => warmPidsIn(runtime)[0]
   return {
     pid,
     [Symbol.dispose]() {
-      const found = pid()
-      if (found !== undefined) process.kill(found, 'SIGTERM')
+      // make raises a resource limit, so its commands have a process of their own.
+      for (const one of warmPidsIn(runtime)) process.kill(one, 'SIGTERM')
     },
   }
 }

@@ -10,6 +10,7 @@ import { settingsOf } from '../compile/command/settings.ts'
 import { statsLines } from '../compile/stats.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { isLauncher } from '../compile/launchers.ts'
 
 /** Programs that run a compiler themselves. */
 const CACHE = /(?:^|\/)s?ccache$/
@@ -24,6 +25,7 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
     })
   // A build that names a cache before its compiler gets the cache of mesh instead.
   const words = CACHE.test(given[0] ?? '') ? given.slice(1) : given
+  if (isLauncher(words[0] ?? '', context.env)) return await context.become(words)
   const expanded = expandResponseFiles(words, context.cwd)
   const command = expanded && readCommand(expanded.words, context.cwd)
   if (expanded === undefined || command === undefined) return await context.become(given)

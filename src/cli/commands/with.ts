@@ -16,6 +16,8 @@ import { printJson, printLines, type Context } from '../invocation/context.ts'
 import { runCommand } from '../jobserver/command-process.ts'
 
 const SUMMARY_ROWS_MAX = 3
+/** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
+const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
 /** Options of `mesh` that choose a daemon, and the variables that say the same to each compile. */
 const ROUTES = { node: 'MESH_NODE', socket: 'MESH_SOCKET', data: 'MESH_DATA' } as const
 
@@ -42,7 +44,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
   const { id } = identityOfLeader(liveStatOf(pid) ?? { pid, startTicks: 0 })
   const stats = new BuildLog(settings.directory, id).stats()
-  await close(context, args, stats)
+  await close(context, args, { stats, isInterrupted: INTERRUPTED.has(code) })
   if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats })
   else if (totalOf(stats) > 0) {
     const options = { style: stderr.style, width: stderr.columns() }
@@ -75,13 +77,18 @@ function routeOf({ cwd, env }: Context, args: Arguments): Record<string, string 
 }
 
 /** The request ends with the command, and not only when the root finds it idle. */
-async function close(context: Context, args: Arguments, report: BuildStats): Promise<void> {
-  const id = report.requests.at(-1)
+async function close(
+  context: Context,
+  args: Arguments,
+  { stats, isInterrupted }: { readonly stats: BuildStats; readonly isInterrupted: boolean },
+): Promise<void> {
+  const id = stats.requests.at(-1)
   if (id === undefined) return
   try {
     using client = await openClient(context, args, { patienceMs: 0 })
-    const order: ReportOrder = { report, isLast: true }
+    const order: ReportOrder = { report: stats, isLast: !isInterrupted }
     await client.send(RequestView, 'POST', `/api/requests/${id}/report`, order)
+    if (isInterrupted) await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
   } catch {
     // The root closes the request by itself. The build's own exit status is what counts.
   }

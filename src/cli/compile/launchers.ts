@@ -24,13 +24,14 @@ const MESH = join(import.meta.dirname, '../../../bin/mesh')
 /** The native client of an installed mesh, which saves the start of a second shell. */
 const CLIENT = join(import.meta.dirname, `../warm/mesh-client-${process.arch}`)
 const MAIN = join(import.meta.dirname, '../main.js')
+const LAUNCHERS = 'launchers'
 /** Programs that stand in for compilers under their names. */
 const STAND_IN = /^(?:s?ccache|distcc|icecc)/
 
 /** The variables of a build whose compilers are launchers. Throws MESH0503. */
 export function makeLaunchers(context: Context, cacheDirectory: string): Record<string, string> {
   const { PATH = '/usr/bin:/bin' } = context.env
-  const home = join(cacheDirectory, 'launchers')
+  const home = join(cacheDirectory, LAUNCHERS)
   const directories = PATH.split(':').filter((one) => one.startsWith('/') && !one.startsWith(home))
   const compilers = new Map<string, string>()
   for (const directory of directories)
@@ -40,7 +41,7 @@ export function makeLaunchers(context: Context, cacheDirectory: string): Record<
         compilers.set(name, path)
     }
   // Builds with other compilers in PATH get another directory.
-  const directory = join(home, derivedId('path', JSON.stringify([MESH, ...compilers.values()])))
+  const directory = join(home, derivedId('path', JSON.stringify([...compilers.values()])))
   try {
     mkdirSync(directory, { recursive: true, mode: 0o700 })
     for (const [name, path] of compilers) write(context, join(directory, name), scriptOf(path))
@@ -54,9 +55,20 @@ export function makeLaunchers(context: Context, cacheDirectory: string): Record<
   return { PATH: `${directory}:${PATH}`, CCACHE_DISABLE: '1' }
 }
 
+/** Whether a command's program is a launcher, which calls `mesh cc` itself. */
+export function isLauncher(program: string, { PATH = '' }: Context['env']): boolean {
+  const marker = `/${LAUNCHERS}/path-`
+  if (program.includes('/')) return program.includes(marker)
+  return PATH.includes(marker) && findOnPath(program, PATH)?.includes(marker) === true
+}
+
 function scriptOf(compiler: string): string {
   const mesh = existsSync(CLIENT) ? [CLIENT, process.execPath, MAIN] : [MESH]
-  return `#!/bin/sh\nexec ${[...mesh, 'cc', compiler].map(quote).join(' ')} "$@"\n`
+  // A build directory that has recorded the launcher keeps working after mesh has been removed.
+  return `#!/bin/sh
+[ -x ${quote(mesh[0] ?? '')} ] || exec ${quote(compiler)} "$@"
+exec ${[...mesh, 'cc', compiler].map(quote).join(' ')} "$@"
+`
 }
 
 /** An unchanged launcher keeps its modification time, which build tools may compare. */
