@@ -17,6 +17,7 @@ import {
   GREETING_BYTES_MAX,
   GreetingAnswer,
 } from '../../wire/trust/greeting.ts'
+import { withJoinedWrites } from './fewer-packets.ts'
 
 /** The other end of a connection, which has proved its key. */
 export interface OtherEnd {
@@ -69,7 +70,7 @@ export class GreetingNoise implements ConnectionEncrypter {
   ): Promise<SecuredConnection> {
     const { noise, lpStream: framed, greeter, onRefused, onConnection } = this.#deps
     onConnection?.(connection)
-    const secured = await noise.secureOutbound(connection, options)
+    const secured = await noise.secureOutbound(withJoinedWrites(connection), options)
     const words = framed(secured.connection, { maxDataLength: ANSWER_BYTES_MAX })
     const to = endOf(connection, secured)
     try {
@@ -89,7 +90,7 @@ export class GreetingNoise implements ConnectionEncrypter {
   ): Promise<SecuredConnection> {
     const { noise, lpStream: framed, greeter, sleep, onWelcome, onConnection } = this.#deps
     onConnection?.(connection)
-    const secured = await noise.secureInbound(connection, options)
+    const secured = await noise.secureInbound(withJoinedWrites(connection), options)
     const words = framed(secured.connection, { maxDataLength: GREETING_BYTES_MAX })
     const greeting = (await words.read(options)).subarray()
     const answer = await greeter.answer(

@@ -16,6 +16,7 @@ import { allPids } from '../../proc/process-stat.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { publicKeyBytes, signerOfSeed } from '../../wire/signature.ts'
 import { needsInterface } from '../config/config-values.ts'
+import { withFewerWindowUpdates } from './fewer-packets.ts'
 import { frameStream } from './frame-stream.ts'
 import { GreetingNoise, type Greeter } from './greeting-noise.ts'
 import { ARRIVALS_MAX } from './arrivals.ts'
@@ -148,13 +149,15 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
     streamMuxers: [
       () =>
         guests.paced({
-          muxer: yamux({
-            maxInboundStreams: INBOUND_STREAMS_MAX,
-            streamOptions: {
-              maxStreamWindowSize: STREAM_WINDOW_BYTES_MAX,
-              maxReadBufferLength: READ_BUFFER_BYTES_MAX,
-            },
-          })(),
+          muxer: withFewerWindowUpdates(
+            yamux({
+              maxInboundStreams: INBOUND_STREAMS_MAX,
+              streamOptions: {
+                maxStreamWindowSize: STREAM_WINDOW_BYTES_MAX,
+                maxReadBufferLength: READ_BUFFER_BYTES_MAX,
+              },
+            })(),
+          ),
           makeEvent: (data) => new StreamMessageEvent(data),
         }),
     ],
