@@ -26,6 +26,8 @@ import { BlobPacker, zstd } from './packing.ts'
 const BATCH_WRITE_BYTES = 256 * 1024
 /** Blobs of a batch that are read side by side: a mirror that pulls through waits for each. */
 const BATCH_READS = 16
+/** A blob up to this size is read in one piece and leaves with its headers in one write. */
+const WHOLE_BYTES_MAX = 64 * 1024
 /** What a client may try again after this long. */
 const RETRY_AFTER_S = 5
 const FOR_EVER = 'public, max-age=31536000, immutable'
@@ -168,10 +170,18 @@ async function sendBlob(
   }
   // Larger blobs travel in parts.
   const isPacked = range === undefined && unpacks(request) && sizeBytes <= CHUNKED_BYTES_MIN
-  const body = isPacked ? await packer.pack(() => store.read(digest, sizeBytes)) : undefined
+  const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
+  const whole = isSmall ? await store.read(digest, sizeBytes) : undefined
+  const body = isPacked
+    ? await packer.pack(async () => whole ?? store.read(digest, sizeBytes))
+    : undefined
   if (body !== undefined) {
     const encoding = { 'content-encoding': 'zstd', 'content-length': body.byteLength }
     response.writeHead(200, { ...headers, ...encoding, etag: `W/${etag}` }).end(body)
+    return
+  }
+  if (whole?.byteLength === sizeBytes) {
+    response.writeHead(status, { ...headers, ...lengths }).end(whole)
     return
   }
   await using reader = await store.open(digest, { offsetBytes: start, lengthBytes: end - start })
