@@ -11,6 +11,10 @@ import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import { ownClient } from '../node/nodes-here.ts'
 import { derivation, requestId, requestWire } from '../scheduler/samples.ts'
 import { freePort, openMesh, tcp, until, type Daemon, type Mesh } from './meshes.ts'
+import { OpenRequest } from '../../src/cli/compile/build/open-request.ts'
+import type { Submittable } from '../../src/cli/compile/job/derivation.ts'
+import { ManualClock } from '../node/manual-clock.ts'
+import { turnOver } from '../store/support.ts'
 
 const BUILD = requestId('build')
 
@@ -95,9 +99,7 @@ test('open request: each part gets its sources to the worker and its result back
     const view = await put(client, name, job(name, 'tr a-z A-Z < $in0 > $out', { sources: [name] }))
     assert.deepEqual([view.id, view.outputs, view.failures], [BUILD, {}, []])
     const result = await stream.result(name)
-    const out = result.outputs?.['out']
-    assert(out?.kind === 'file', JSON.stringify(result))
-    const text = Buffer.from(await collectBytes(client.blob(out), 100)).toString()
+    const text = await textOf(client, result)
     assert.deepEqual([text, result.node, result.cached], [name.toUpperCase(), 'w1', false])
   }
   await assert.rejects(put(client, 'clash', job('one', 'false')), { code: 'MESH0604' })
@@ -142,4 +144,92 @@ test('open request: it goes on after a restart of the root, and one cancel ends 
   assert.equal((await stream.end()).state, 'cancelled')
   const { id, state, isOpen, counts } = await put(client, 'fourth', job('never', 'true'))
   assert.deepEqual([id, state, isOpen, counts.total], [BUILD, 'cancelled', false, 3])
+})
+
+const submittable = (name: string, script: string): Submittable => ({
+  derivation: job(name, script),
+  blobs: new Map(),
+})
+
+async function textOf(client: Client, { outputs }: JobResult): Promise<string> {
+  const out = outputs?.['out']
+  assert(out?.kind === 'file')
+  return Buffer.from(await collectBytes(client.blob(out), 100)).toString()
+}
+
+test("open request: a colleague gets a cache hit from the worker's store, and a new build when that is gone", async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const worker = (name: string): Promise<Daemon> =>
+    mesh.start({ name, role: 'worker', args: ['--isolation', 'host'], parents: [root] })
+  const begin = async (name: string) => {
+    const dev = await mesh.start({ name, role: 'client', parents: [root] })
+    const client = await ownClient(t, { ready: dev.file })
+    const request = new OpenRequest(client, { id: requestId(name), name }, () => undefined)
+    t.after(() => request.leave(new Error('the test has ended')))
+    return { client, request }
+  }
+  const [w1, ann, bob] = await Promise.all([worker('w1'), begin('ann'), begin('bob')])
+  await mesh.desk(root).untilReady('w1', 'ann', 'bob')
+  const [kept, lost] = [
+    submittable('kept', 'echo kept > $out'),
+    submittable('lost', 'echo lost > $out'),
+  ]
+  await Promise.all([ann.request.run(kept), ann.request.run(lost)])
+  await ann.request.report({ isLast: true })
+  const hit = await bob.request.run(kept)
+  assert.deepEqual([hit.cached, await textOf(bob.client, hit)], [true, 'kept\n'])
+
+  await worker('w2')
+  await mesh.desk(root).untilReady('w2')
+  await w1.stop()
+  const stale = await bob.request.run(lost)
+  await assert.rejects(textOf(bob.client, stale), { code: 'MESH0501' })
+  const rebuilt = await bob.request.rebuild(lost)
+  assert.deepEqual([rebuilt.node, await textOf(bob.client, rebuilt)], ['w2', 'lost\n'])
+  assert.equal(await bob.request.rebuild(lost), rebuilt)
+})
+
+test('open request: while the workers have a queue of its jobs, new ones gather in one part', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({
+    name: 'root',
+    role: 'root,worker',
+    cpus: 1,
+    args: ['--isolation', 'host'],
+  })
+  const desk = mesh.desk(root)
+  await desk.untilReady('root')
+  const client = await ownClient(t, { ready: root.file })
+  const clock = new ManualClock()
+  const setTimer = t.mock.method(client.context.clock, 'setTimer', clock.setTimer.bind(clock))
+  const send = t.mock.method(client, 'send')
+  const request = new OpenRequest(client, { id: BUILD, name: 'make' }, () => undefined)
+  const run = (name: string): void =>
+    void request.run(submittable(name, `sleep 600 # ${name}`)).catch(() => undefined)
+  const untilTotal = (total: number): Promise<RequestView> =>
+    desk.untilRequest(
+      `of ${total} jobs`,
+      ({ counts }) => counts.total === total && counts.running === 1,
+    )
+  for (const name of ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']) run(name)
+  await untilTotal(8)
+  // The answer to this part says that a job runs.
+  run('i')
+  await until('the second part', async () => {
+    clock.step(500)
+    return send.mock.calls[1]?.result
+  })
+  await turnOver()
+
+  for (const name of ['j', 'k']) {
+    run(name)
+    await turnOver()
+  }
+  assert.equal(send.mock.callCount(), 2)
+  clock.step(500)
+  await untilTotal(11)
+  assert.equal(send.mock.callCount(), 3)
+  setTimer.mock.restore()
+  await request.cancel(new Error('the test has ended'))
 })

@@ -158,7 +158,17 @@ export class Build {
 
   async #run(job: Plan['job'], name: string): Promise<Ended> {
     const { client, request } = await this.#connect()
-    const result = await request.run(this.#deps.derivations.of(job, name))
+    const submittable = this.#deps.derivations.of(job, name)
+    const result = await request.run(submittable)
+    try {
+      return await this.#download(client, result)
+    } catch (error) {
+      if (!hasCode(error, 'MESH0501')) throw error
+      return this.#download(client, await request.rebuild(submittable))
+    }
+  }
+
+  async #download(client: Client, result: JobResult): Promise<Ended> {
     const { failure } = result
     if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
       throw new MeshError('MESH0301', failure.message)

@@ -3,7 +3,7 @@
  * travel together in the next, and one stream brings all results. An older root makes an ordinary request of each part, so
  * then each part has one job.
  */
-import { sleep } from '../../../base/clock.ts'
+import { sleep, type Timer } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId } from '../../../base/random.ts'
 import {
@@ -23,6 +23,8 @@ import { Upload } from '../../upload/upload.ts'
 import type { Submittable } from '../job/derivation.ts'
 
 const PART_JOBS_MAX = 256
+/** How long new jobs gather while the workers have a queue of this build's jobs. A part costs far more than a job in it. */
+const GATHER_MS = 500
 /** Parts on their way at once to an older root. */
 const SINGLE_PARTS_MAX = 16
 /** How often a part is asked about while a slow root has not accepted it. */
@@ -40,6 +42,13 @@ interface Pending extends PromiseWithResolvers<JobResult> {
   readonly job: Submittable
   /** The request that has accepted it. */
   request?: string
+  readonly isRebuild?: true
+}
+
+interface Ended {
+  readonly result: JobResult
+  readonly request: string
+  readonly isRebuilt: boolean
 }
 
 export class OpenRequest {
@@ -49,12 +58,16 @@ export class OpenRequest {
   readonly #pending = new Map<string, Pending>()
   readonly #unsent: Pending[] = []
   /** A request runs a name once, so a second compile of the same job gets no new result. */
-  readonly #ended = new Map<string, JobResult>()
+  readonly #ended = new Map<string, Ended>()
   readonly #streams = new Map<string, AbortController>()
   readonly #uploaded = new Set<Digest>()
   #id: string
   #isRootOlder = false
   #sending = 0
+  /** Jobs of the request that workers have, as the root said last. */
+  #runningCount = 0
+  #wasLastCached = false
+  #gathering: Timer | undefined
   /** None of its jobs runs, because the workers are busy with others. */
   isCrowded = false
 
@@ -73,7 +86,7 @@ export class OpenRequest {
   run(job: Submittable): Promise<JobResult> {
     const { name } = job.derivation
     const ended = this.#ended.get(name)
-    if (ended !== undefined) return Promise.resolve(ended)
+    if (ended !== undefined) return Promise.resolve(ended.result)
     let pending = this.#pending.get(name)
     if (pending === undefined) {
       pending = { job, ...Promise.withResolvers<JobResult>() }
@@ -81,6 +94,30 @@ export class OpenRequest {
       this.#unsent.push(pending)
       queueMicrotask(() => this.#sendMore())
     }
+    return pending.promise
+  }
+
+  /** Has a job built again, once, whose output no node has: a cached result outlives its output. Throws like `run`. */
+  rebuild(job: Submittable): Promise<JobResult> {
+    const { name } = job.derivation
+    const ended = this.#ended.get(name)
+    if (ended === undefined || ended.isRebuilt || this.#isRootOlder) return this.run(job)
+    const { request } = ended
+    const pending: Pending = {
+      job,
+      request,
+      isRebuild: true,
+      ...Promise.withResolvers<JobResult>(),
+    }
+    this.#ended.delete(name)
+    this.#pending.set(name, pending)
+    this.#client
+      .send(
+        RequestView,
+        'POST',
+        `/api/requests/${request}/lost?derivation=${encodeURIComponent(name)}`,
+      )
+      .catch((error: unknown) => this.#reject([pending], error))
     return pending.promise
   }
 
@@ -106,11 +143,36 @@ export class OpenRequest {
     this.#ended.clear()
     this.#uploaded.clear()
     this.#unsent.length = 0
+    this.#stopGathering()
+    this.#runningCount = 0
     this.isCrowded = false
     this.#reject([...this.#pending.values()], reason)
   }
 
+  /**
+   * Whether the unsent jobs would only queue at the root: it has another job for each one that runs, and more than wait
+   * here. A cache hit would not queue, and hits come in runs.
+   */
+  #mayGather(): boolean {
+    if (this.#isRootOlder || this.#wasLastCached || this.#runningCount === 0) return false
+    const unsentCount = this.#unsent.length
+    const queuedCount = this.#pending.size - unsentCount - this.#runningCount
+    return queuedCount > Math.max(this.#runningCount, unsentCount) && unsentCount < PART_JOBS_MAX
+  }
+
+  #stopGathering(): void {
+    this.#gathering?.cancel()
+    this.#gathering = undefined
+  }
+
   #sendMore(): void {
+    if (this.#unsent.length > 0 && this.#mayGather())
+      this.#gathering ??= this.#client.context.clock.setTimer(GATHER_MS, () => this.#sendNow())
+    else this.#sendNow()
+  }
+
+  #sendNow(): void {
+    this.#stopGathering()
     while (this.#unsent.length > 0 && this.#sending < (this.#isRootOlder ? SINGLE_PARTS_MAX : 1)) {
       const part = this.#unsent.splice(0, this.#isRootOlder ? 1 : PART_JOBS_MAX)
       this.#sending += 1
@@ -147,6 +209,7 @@ export class OpenRequest {
     }
     for (const one of part) one.request = view.id
     this.#isRootOlder = view.isOpen === undefined
+    this.#runningCount = view.counts.running
     if (!this.#isRootOlder) this.#id = view.id
     if (this.#streams.has(view.id)) return
     if (!this.#isRootOlder) this.#onRequest(view.id)
@@ -194,11 +257,15 @@ export class OpenRequest {
   }
 
   #hear(id: string, event: Event): void {
-    if (event.type === 'results') for (const result of event.results) this.#end(result)
-    else if (event.type === 'notice' && event.root === 'lost') throw noRoot()
+    if (event.type === 'results') {
+      for (const result of event.results) this.#end(id, result)
+      this.#wasLastCached = event.results.some(({ cached }) => cached)
+      this.#sendMore()
+    } else if (event.type === 'notice' && event.root === 'lost') throw noRoot()
     else if (event.type === 'request') {
       const why = event.request.why?.class ?? 'other'
       this.isCrowded = CROWDED.has(why)
+      this.#runningCount = event.request.counts.running
       if (NOT_SOON.has(why))
         void this.cancel(new MeshError('MESH0302', 'no worker takes jobs now; see mesh nodes'))
     } else if (event.type === 'end') {
@@ -214,7 +281,7 @@ export class OpenRequest {
           buildMs: 0,
         }
         if (outputs[name] !== undefined || failure !== undefined)
-          this.#end({ ...result, outputs: outputs[name], failure })
+          this.#end(id, { ...result, outputs: outputs[name], failure })
       }
       const code = state === 'cancelled' ? 'MESH0304' : 'MESH0001'
       this.#reject(this.#pendingOf(id), new MeshError(code, `the request ${id} is ${state}`))
@@ -222,11 +289,12 @@ export class OpenRequest {
     }
   }
 
-  #end(result: JobResult): void {
+  #end(request: string, result: JobResult): void {
     // The daemon may have evicted a blob.
     if (result.failure?.code === 'MESH0501') this.#uploaded.clear()
-    this.#ended.set(result.name, result)
-    this.#pending.get(result.name)?.resolve(result)
+    const pending = this.#pending.get(result.name)
+    this.#ended.set(result.name, { result, request, isRebuilt: pending?.isRebuild === true })
+    pending?.resolve(result)
     this.#pending.delete(result.name)
   }
 
