@@ -114,12 +114,9 @@ test(
             `cd ${directory}; rm -f a.[od]; ${launcher} gcc -Wall -MD -MP ${options}; cksum a.o; cat a.d`,
             env,
           )
-        const before = await lastBuild(desk, env).then(
-          ({ counts }) => counts.remoteHit,
-          () => 0,
-        )
-        assert.deepEqual(await resultOf('mesh cc'), await resultOf(''), options)
-        outcomes.push((await lastBuild(desk, env)).counts.remoteHit > before)
+        // Compiles of one process group are one build, and its request runs a job once.
+        assert.deepEqual(await resultOf('setsid -w mesh cc'), await resultOf(''), options)
+        outcomes.push((await lastBuild(desk, env)).counts.remoteHit > 0)
       }
       assert.deepEqual(outcomes, [false, isShared], options)
     }
