@@ -9,7 +9,7 @@ const FINISHED_REQUESTS_MAX = 10_000
 export const FINISHED_STEPS_MAX = 10_000
 /** The same for requests in parts. They are counted apart, so that builds push no other request out of the history. */
 export const FINISHED_IN_PARTS_MAX = 1_000
-export const FINISHED_STEPS_IN_PARTS_MAX = 40_000
+const FINISHED_STEPS_IN_PARTS_MAX = 40_000
 
 export class Requests {
   readonly #ledger: Ledger
