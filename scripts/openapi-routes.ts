@@ -188,6 +188,7 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
         ...{ state: states(JobState), user, limit },
         node: text('A glob that the node of an attempt has to match.'),
         name: text('A glob that the name of the derivation has to match.'),
+        after: text('The id of a job; the list begins behind it.'),
       }),
     }),
     'GET /api/jobs/{id}': get('Get a job', 'JobView'),

@@ -1,5 +1,6 @@
 /** What is in the page that `mesh report` writes. Pure. */
 import type { JobView, RequestView } from '../wire/api.ts'
+import type { BuildReport } from '../wire/build-report.ts'
 
 export interface Report {
   readonly request: RequestView
@@ -8,6 +9,8 @@ export interface Report {
   readonly needs: readonly (readonly [name: string, needed: readonly string[]])[]
   /** By job, why it was built and not taken from the cache. */
   readonly reasons: readonly (readonly [name: string, reason: string])[]
+  /** What the client of a build has reported. */
+  readonly build?: BuildReport | undefined
 }
 
 /** As it was at that time: what goes on in the mesh does not go on in the page. */

@@ -28,11 +28,12 @@ export const PHASES = ['fetch', 'build', 'upload'] as const
 const WAIT_MS_MIN = 5
 
 export function spansOf(traced: Traced): { readonly spans: Span[]; readonly waits: Span[] } {
-  const spans = traced.jobs.flatMap((job) =>
-    job.attempts.map((attempt) => spanOf(job, attempt, traced.nowMs)),
-  )
+  const spans = attemptSpans(traced.jobs, traced.nowMs)
   return { spans, waits: waitsOf(traced, spans) }
 }
+
+export const attemptSpans = (jobs: readonly JobView[], nowMs: number): Span[] =>
+  jobs.flatMap((job) => job.attempts.map((attempt) => spanOf(job, attempt, nowMs)))
 
 /** A lease may wait at its machine for a processor: the phases tell how long it was worked at. */
 function spanOf(job: JobView, attempt: AttemptView, nowMs: number): Span {

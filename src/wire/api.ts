@@ -16,6 +16,9 @@ import { Role } from './trust/roles.ts'
 export const BATCH_CONTENT_TYPE = 'application/x-mesh-blobs'
 export const BATCH_BYTES_MAX = 16 * 1024 * 1024
 
+/** Rows of a list. */
+export const LIST_MAX = 10_000
+
 export const PRIORITY_DEFAULT = 50
 export const Priority = z.int().min(0).max(100)
 /** How long a job waits for a node where its request says nothing else; the longest that it may say. */

@@ -24,6 +24,8 @@ const Reasons = z
 export type Reasons = z.infer<typeof Reasons>
 
 export const BuildReport = z.object({
+  /** What is counted; compiles if absent. Clients of the Remote Execution API have actions. */
+  unit: z.enum(['compile', 'action']).optional(),
   /** Compiles by where their result came from. Failed ones count only as failed. */
   counts: z.object({
     localHit: count,

@@ -388,3 +388,35 @@ test('style: colours and symbols by the environment', () => {
   assert.equal(isUtf8Locale({ LC_ALL: 'C', LANG: 'de_DE.UTF-8' }), false)
   assert.equal(displayWidth('aé日本\x1b[31mx\x1b[0m'), 7)
 })
+
+const COMPILE = 'util.o-k3m9x2p7qa'
+const NO_JOBS = { total: 0, built: 0, cached: 0, failed: 0, cancelled: 0, running: 0, waiting: 0 }
+
+test('progress: a build has a total that grows, and lines only for jobs that end while it is followed', () => {
+  const open = request({ isOpen: true, counts: { ...NO_JOBS, total: 2, built: 2 } })
+  const state = new ProgressState()
+  const linesOf = (event: Event): string[] =>
+    state.apply(event).map((one) => transitionLine(ASCII, one))
+  assert.match(linesOf({ type: 'request', at: at(0), request: open }).join(), /2 jobs so far$/)
+  assert.deepEqual(linesOf(jobEvent(job('earlier', { state: 'done' }))), [])
+  assert.deepEqual(linesOf(jobEvent(job(COMPILE))), [])
+  assert.match(linesOf(jobEvent(job(COMPILE, { state: 'done' }))).join(), /done +util\.o$/)
+  const region = regionLines(state, { style: ASCII, width: 80, nowWallMs: T0, hasKeys: false })
+  assert.match(region.join('\n'), / 2\/2\+ .*\n.* the build may add more jobs\n/)
+})
+
+test('progress: the row of a build says what its counts do not', () => {
+  const noteOf = (change: Partial<RequestView>): string | undefined =>
+    requestLines([request({ isOpen: false, ...change })], { style: PLAIN, nowWallMs: T0 })[1]
+      ?.split('deps.mesh.toml')[1]
+      ?.trim()
+  const failing = { counts: { ...NO_JOBS, failed: 30 }, failures: [{ ...FAILURE, name: COMPILE }] }
+  assert.equal(noteOf({ isOpen: true }), 'open for more jobs')
+  assert.equal(noteOf({ ...failing, state: 'failed' }), 'util.o: exit 1 after 1m12s; 29 more')
+  assert.equal(
+    noteOf({ ...failing, state: 'done' }),
+    'util.o and 29 more failed on the mesh, but the build succeeded',
+  )
+  assert.equal(noteOf({ state: 'failed', exit: 1 }), "a compile failed on the client's machine")
+  assert.equal(noteOf({ state: 'failed', exit: 75, notices: ['it was silent'] }), 'it was silent')
+})

@@ -78,6 +78,13 @@ test(
       ['options changed: -DX added', ['a.c', 'b.c']],
     ])
 
+    const [id = ''] = (await lastBuild(desk)).requests
+    const waited = await succeeds(desk, `mesh wait ${id}`)
+    assert.match(waited.stderr, /^ +2 +options changed: -DX added /m)
+    assert.match((await succeeds(desk, `mesh jobs show ${id}/a.o`)).stdout, /^a\.o-\w{10} \(j-/)
+    const page = await succeeds(desk, `mesh report ${id} -o build.html; cat build.html`)
+    assert(page.stdout.includes('"reason":"options changed: -DX added"'))
+
     // A hit needs neither the root nor the daemon.
     const again = await succeeds(
       desk,

@@ -14,8 +14,9 @@ import { openPublic } from '../../src/node/api/public-server.ts'
 import { openWebAccess } from '../../src/node/api/web/access.ts'
 import { WebListener } from '../../src/node/api/web/listener.ts'
 import { Sessions } from '../../src/node/api/web/sessions.ts'
+import { answered } from '../../src/wire/answered.ts'
 import { eventsOf, linesOf } from '../../src/node/coordinator/driver/event-feed.ts'
-import { Principals, type Caller } from '../../src/node/trust/principals.ts'
+import { Principals, type Caller, type Principal } from '../../src/node/trust/principals.ts'
 import { standingOf } from '../../src/node/trust/standing.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { openCertificate } from '../../src/wire/trust/certificate.ts'
@@ -33,8 +34,8 @@ const unasked = (): never => assert.fail('this is not asked of a big mesh')
 
 export interface BigMesh extends AsyncDisposable {
   readonly bench: Bench
-  /** Logs a browser in. */
-  readonly link: () => string
+  /** Logs a browser in, by default as the owner's operator. */
+  readonly link: (principal?: Principal) => string
 }
 
 /** Without `readLog` no page may ask for the log of a job. */
@@ -68,11 +69,16 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
     doorkeeper: { answer: unasked },
     programs: { find: unasked },
   })
-  const answer = async (path: string, verb: 'GET' | 'POST' = 'GET', body = '') => {
-    const principal = principals.local
+  const answer = async (
+    { principal = principals.local }: Caller,
+    path: string,
+    verb: 'GET' | 'POST' = 'GET',
+    body = '',
+  ) => {
     return await bench.api.answer({ verb, path, body, principal, hops: 0 })
   }
-  async function* events(id: string, _by: Caller, signal: AbortSignal) {
+  async function* events(id: string, by: Caller, signal: AbortSignal) {
+    bench.api.checkEvents(id, by.principal ?? principals.local)
     const deps = {
       driver: bench.owner,
       clock: bench.clock,
@@ -85,7 +91,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const live = new Live({
     clock,
     questionsOf: (by) => ({
-      ask: async (path) => JSON.parse((await answer(path)).body),
+      ask: async (path) => answered(await answer(by, path)),
       events: (id, signal) => events(id, by, signal),
     }),
   })
@@ -96,7 +102,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
     ...{ store, log, events },
     async admit() {},
     askerOf: ({ request }) => access.askerOf(request, sha256(''), 'question'),
-    answer: ({ verb, path, body }) => answer(path, verb, body),
+    answer: ({ verb, path, body }) => answer({}, path, verb, body),
     live: (paths, by, last, signal) => live.open(paths, by, last, signal),
     ...{
       invite: unasked,
@@ -126,8 +132,8 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const closing = stack.move()
   return {
     bench,
-    link: () =>
-      `http://127.0.0.1:${port}/login#${sessions.invite({ principal: principals.local })}`,
+    link: (principal = principals.local) =>
+      `http://127.0.0.1:${port}/login#${sessions.invite({ principal })}`,
     [Symbol.asyncDispose]: () => closing.disposeAsync(),
   }
 }

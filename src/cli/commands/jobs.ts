@@ -1,7 +1,7 @@
 /** `mesh jobs` and `mesh requests`: lists with filters, one job in full, and the levers under their other names. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { JobState, JobView, RequestView } from '../../wire/api.ts'
+import { JobState, JobView, LIST_MAX, RequestView } from '../../wire/api.ts'
 import { openClient } from '../client/client.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
@@ -56,6 +56,10 @@ export async function jobs(context: Context, args: Arguments): Promise<number> {
       answer.map(({ id }) => id),
     )
   else await printLines(context.stdout, jobLines(answer, viewOptions(context)))
+  if (rows.length === LIST_MAX && args.text('limit') === undefined)
+    await printLines(context.stderr, [
+      `mesh: the list stops at ${LIST_MAX} jobs; narrow it with --state, --name or --node`,
+    ])
   return 0
 }
 

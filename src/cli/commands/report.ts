@@ -2,12 +2,14 @@
 import * as z from 'zod'
 import { formatSize } from '../../base/units.ts'
 import { readDashboard } from '../../install/dashboard-files.ts'
+import { isBuild } from '../../views/build.ts'
 import { needsOf } from '../../views/needs.ts'
-import { reportPage, stillAt } from '../../views/report.ts'
+import { reportPage, stillAt, type Report } from '../../views/report.ts'
 import { EARLIER_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
-import { RequestView } from '../../wire/api.ts'
+import { RequestView, type JobView } from '../../wire/api.ts'
 import { GraphJson } from '../../wire/derivation.ts'
-import { openClient } from '../client/client.ts'
+import { openClient, type Client } from '../client/client.ts'
+import { fetchReport } from '../client/fetch-report.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
 import { orNothing } from '../client/or-nothing.ts'
@@ -18,21 +20,19 @@ export async function report(context: Context, args: Arguments): Promise<number>
   using client = await openClient(context, args)
   const path = `/api/requests/${encodeURIComponent(args.operand(0))}`
   const request = await client.json(RequestView, path)
-  const graphOf = (id: string): Promise<z.infer<typeof GraphJson>> =>
-    client.json(GraphJson, `/api/requests/${id}/graph`)
-  const [jobs, graph, listed, files] = await Promise.all([
+  const [jobs, build, files] = await Promise.all([
     fetchJobs(client, { request: request.id }),
-    graphOf(request.id),
-    client.json(z.array(RequestView), EARLIER_PATH),
+    fetchReport(client, request),
     readDashboard(),
   ])
-  const earlier = await earlierGraph(request, listed, (id) => orNothing(graphOf(id), 'MESH0603'))
   const told = {
     // The page leaves out what the request made: that is in the mesh.
     request: { ...request, outputs: {} },
     jobs,
-    needs: [...needsOf(graph)],
-    reasons: [...whyBuilt({ jobs, graph, earlier })],
+    // The graph of a build is large, has no edges, and cannot be compared with an earlier one.
+    ...(isBuild(request)
+      ? { needs: [], reasons: [], build }
+      : await ofGraph(client, request, jobs)),
   }
   const page = reportPage(stillAt(told, new Date(context.clock.wallMs()).toISOString()), {
     script: files.script.toString(),
@@ -47,4 +47,19 @@ export async function report(context: Context, args: Arguments): Promise<number>
       `${file.name}: ${formatSize(Buffer.byteLength(page))}; any browser opens it`,
     ])
   return 0
+}
+
+async function ofGraph(
+  client: Client,
+  request: RequestView,
+  jobs: readonly JobView[],
+): Promise<Pick<Report, 'needs' | 'reasons'>> {
+  const graphOf = (id: string): Promise<z.infer<typeof GraphJson>> =>
+    client.json(GraphJson, `/api/requests/${id}/graph`)
+  const [graph, listed] = await Promise.all([
+    graphOf(request.id),
+    client.json(z.array(RequestView), EARLIER_PATH),
+  ])
+  const earlier = await earlierGraph(request, listed, (id) => orNothing(graphOf(id), 'MESH0603'))
+  return { needs: [...needsOf(graph)], reasons: [...whyBuilt({ jobs, graph, earlier })] }
 }

@@ -3,14 +3,17 @@ import { resolve } from 'node:path'
 import { EXIT } from '../../base/errors.ts'
 import { RequestView } from '../../wire/api.ts'
 import { FOLLOW_PATIENCE_MS, openClient } from '../client/client.ts'
+import { fetchReport } from '../client/fetch-report.ts'
+import { statsLines } from '../compile/stats.ts'
 import type { Arguments } from '../invocation/command.ts'
-import type { Context } from '../invocation/context.ts'
+import { printLines, type Context } from '../invocation/context.ts'
 import { bringOutputs, conclude, follow } from '../submit/follow.ts'
 import { checkWritable } from '../outputs/output-place.ts'
 import { OutputsNotice } from '../progress/outputs-notice.ts'
-import { openProgress } from '../progress/progress.ts'
+import { isForPeople, openProgress } from '../progress/progress.ts'
 
 const EXIT_INTERRUPTED = 130
+const STATS_ROWS = 5
 
 export async function wait(context: Context, args: Arguments): Promise<number> {
   const out = args.text('out')
@@ -31,8 +34,18 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
     progress.finish(undefined)
     return EXIT.ok
   }
-  return await conclude(following, args, ended, {
+  const exit = await conclude(following, args, ended, {
     ...(out === undefined ? {} : { out }),
     read: notice.counting(client.blob),
   })
+  const report = isForPeople(context, args) ? await fetchReport(client, ended) : undefined
+  if (report !== undefined) {
+    const options = { style: context.stderr.style, width: context.stderr.columns() }
+    const stats = { ...report, name: ended.name, requests: [] }
+    await printLines(context.stderr, [
+      '',
+      ...statsLines(stats, options, STATS_ROWS, `mesh dashboard ${id}`),
+    ])
+  }
+  return exit
 }

@@ -1,42 +1,45 @@
 /** The statistics of a build for a terminal: `mesh cc --stats`, and the summary of `mesh with`. Pure. */
 import { formatDuration, listSome, plural } from '../../base/units.ts'
+import { reportOutcomes, percentOf, unitOf } from '../../views/build.ts'
 import type { Reasons } from '../../wire/build-report.ts'
 import { bar } from '../text/bars.ts'
 import { printableLine, type Style } from '../text/style.ts'
 import { table, type TableOptions } from '../text/table.ts'
 import type { BuildStats } from './build/build-log.ts'
 
+const LABEL_COLUMNS = 20
 const BAR_COLUMNS = 24
 const FILES_NAMED = 3
-const OUTCOMES = [
-  ['localHit', 'local cache hits'],
-  ['remoteHit', 'remote cache hits'],
-  ['remote', 'compiled on the mesh'],
-  ['local', 'compiled locally'],
-  ['failed', 'failed'],
-] as const
 
 export const totalOf = ({ counts }: BuildStats): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0)
 
-/** `rowsMax` bounds each of the lists. */
-export function statsLines(stats: BuildStats, options: TableOptions, rowsMax: number): string[] {
+/** `rowsMax` bounds each of the lists; `command` shows what they leave out. */
+export function statsLines(
+  stats: BuildStats,
+  options: TableOptions,
+  rowsMax: number,
+  command = 'mesh cc --stats --json',
+): string[] {
   const { name, requests, misses, local, slowest, failed } = stats
   const where = requests.length === 0 ? '' : ` (${requests.join(', ')})`
   const sections = [
     [
-      `${printableLine(name)}: ${plural(totalOf(stats), 'compile')}${where}`,
+      `${printableLine(name)}: ${plural(totalOf(stats), unitOf(stats))}${where}`,
       ...chartOf(stats, options.style),
     ],
-    reasonLines('CACHE MISS', misses, options, rowsMax),
-    reasonLines('COMPILED LOCALLY', local, options, rowsMax),
+    reasonLines('CACHE MISS', misses, options, { rowsMax, command }),
+    reasonLines('COMPILED LOCALLY', local, options, { rowsMax, command }),
     slowest.length === 0
       ? []
       : table(
           [
             { header: 'TIME', cell: ({ ms }) => formatDuration(ms), align: 'right' },
             { header: 'NODE', cell: ({ node }) => node ?? '(local)' },
-            { header: 'SLOWEST FILES', cell: ({ file }) => file },
+            {
+              header: stats.unit === 'action' ? 'SLOWEST ACTIONS' : 'SLOWEST FILES',
+              cell: ({ file }) => file,
+            },
           ],
           slowest.slice(0, rowsMax),
           options,
@@ -48,11 +51,9 @@ export function statsLines(stats: BuildStats, options: TableOptions, rowsMax: nu
 
 function chartOf(stats: BuildStats, style: Style): string[] {
   const total = totalOf(stats)
-  const width = Math.max(...OUTCOMES.map(([, label]) => label.length))
-  return OUTCOMES.filter(([outcome]) => stats.counts[outcome] > 0).map(([outcome, label]) => {
-    const count = stats.counts[outcome]
-    const figures = `${String(count).padStart(String(total).length)} ${`${Math.round((100 * count) / total)}%`.padStart(4)}`
-    return `  ${label.padEnd(width)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
+  return reportOutcomes(stats).map(({ label, count }) => {
+    const figures = `${String(count).padStart(String(total).length)} ${percentOf(count, total).padStart(4)}`
+    return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
   })
 }
 
@@ -60,7 +61,7 @@ function reasonLines(
   header: string,
   reasons: Reasons,
   options: TableOptions,
-  rowsMax: number,
+  { rowsMax, command }: { readonly rowsMax: number; readonly command: string },
 ): string[] {
   if (reasons.length === 0) return []
   const examplesOf = ({ files, count }: Reasons[number]): string =>
@@ -75,7 +76,5 @@ function reasonLines(
     options,
   )
   const more = reasons.length - rowsMax
-  return more > 0
-    ? [...lines, `and ${plural(more, 'other reason')}: mesh cc --stats --json`]
-    : lines
+  return more > 0 ? [...lines, `and ${plural(more, 'other reason')}: ${command}`] : lines
 }

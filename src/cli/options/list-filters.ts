@@ -1,10 +1,8 @@
 /** Turns the filter options of list commands into an API query. The coordinator applies the filters. */
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
+import { LIST_MAX } from '../../wire/api.ts'
 import type { Arguments } from '../invocation/command.ts'
-
-/** Rows of a list, which the owner holds as well. */
-const LIMIT_MAX = 10_000
 
 /** Words for several states at once. */
 const GROUPS: Readonly<Record<string, readonly string[]>> = {
@@ -55,7 +53,7 @@ export function nodeFilterOf(args: Arguments): string | undefined {
 
 /** How many rows were asked for. */
 function limitOf(args: Arguments): number | undefined {
-  return args.parsed('limit', parseLimit, `a number from 1 to ${LIMIT_MAX}`)
+  return args.parsed('limit', parseLimit, `a number from 1 to ${LIST_MAX}`)
 }
 
 function statesOf(args: Arguments, states: readonly string[]): string[] | undefined {
@@ -75,5 +73,5 @@ function statesOf(args: Arguments, states: readonly string[]): string[] | undefi
 
 function parseLimit(text: string): number | undefined {
   const limit = /^\d{1,5}$/.test(text) ? Number(text) : 0
-  return limit >= 1 && limit <= LIMIT_MAX ? limit : undefined
+  return limit >= 1 && limit <= LIST_MAX ? limit : undefined
 }

@@ -1,4 +1,6 @@
 /** The words of the progress display: pure functions from state to lines, shared by all modes. */
+import { failedCountOf, failureNote, isBuild } from '../../views/build.ts'
+import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api.ts'
 import { lastDrawn } from '../text/redrawn-lines.ts'
@@ -36,7 +38,8 @@ export function transitionLine(style: Style, transition: Transition): string {
   switch (transition.kind) {
     case 'accepted': {
       const { request } = transition
-      return `${symbol(style, 'running')} request ${request.id}  ${printableLine(request.name)}  ${plural(request.counts.total, 'derivation')}`
+      const size = plural(request.counts.total, isBuild(request) ? 'job' : 'derivation')
+      return `${symbol(style, 'running')} request ${request.id}  ${printableLine(request.name)}  ${size}${request.isOpen === true ? ' so far' : ''}`
     }
     case 'started': {
       const { job, attempt } = transition
@@ -116,7 +119,7 @@ function jobLine(
   tone?: Tone,
 ): string {
   const head = `${symbol(style, sign)} ${padEnd(word, 6)}`
-  return `${tone === undefined ? head : paint(style, tone, head)} ${padEnd(name, NAME_WIDTH)} ${padStart(time, 6)}  ${rest}`.trimEnd()
+  return `${tone === undefined ? head : paint(style, tone, head)} ${padEnd(shortName(name), NAME_WIDTH)} ${padStart(time, 6)}  ${rest}`.trimEnd()
 }
 
 function attemptTime(job: JobView): string {
@@ -141,7 +144,7 @@ export function logTailLines(style: Style, failure: Failure, linesMax: number): 
 export function failureLines(style: Style, failures: readonly Failure[]): string[] {
   const shown = failures.slice(0, FAILURES_SHOWN_MAX).flatMap((failure) => [
     '',
-    `${paint(style, 'bad', `${symbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${failure.name}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${printable(failure.message)}`,
+    `${paint(style, 'bad', `${symbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${shortName(failure.name)}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${printable(failure.message)}`,
     ...(failure.kept === undefined
       ? []
       : [`   what it left is kept: mesh get ${printableLine(failure.kept)} -o DIR`]),
@@ -155,11 +158,15 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
 }
 
 /** All that is said of a request under `--progress quiet`: nothing, unless something is missing at its end. */
-export function quietLines(style: Style, { id, state, failures }: RequestView): string[] {
+export function quietLines(style: Style, request: RequestView): string[] {
+  const { id, state, failures } = request
   if (state === 'done') return []
-  const more = failures.length - 1
+  const more = failedCountOf(request) - 1
+  const note = printableLine(failureNote(request))
   return [
-    ...(more < 0 ? [`${id} ${state}`] : failureLines(style, failures.slice(0, 1)).slice(1)),
+    ...(more < 0
+      ? [`${id} ${state}${note === '' ? '' : `: ${note}`}`]
+      : failureLines(style, failures.slice(0, 1)).slice(1)),
     ...(more > 0 ? [`   and ${plural(more, 'more failure')}: mesh jobs ${id} --state failed`] : []),
   ]
 }
@@ -182,6 +189,9 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   const lines = [
     `${paint(style, tones[request.state], `${request.id} ${request.state}`)} in ${formatDuration(request.wallMs)}: ${parts.join(', ')}`,
   ]
+  // A build may succeed although jobs failed, and fail although none did.
+  const note = request.state === 'done' || counts.failed === 0 ? failureNote(request) : ''
+  if (isBuild(request) && note !== '') lines.push(`  note       ${printableLine(note)}`)
   const perNode = new Map<string, number>()
   for (const job of state.jobs.values()) {
     const attempt = decisiveAttempt(job.attempts)
@@ -193,7 +203,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
       `  built on   ${[...perNode]
         .toSorted(([, a], [, b]) => b - a)
         .map(([node, count]) => `${printableLine(node)} ${count}`)
-        .join(', ')}; ran locally: ${request.ranLocally}`,
+        .join(', ')}${isBuild(request) ? '' : `; ran locally: ${request.ranLocally}`}`,
     )
   const moved = [
     [bytes.peer, 'from peers'],
@@ -229,12 +239,16 @@ export function heartbeatLine(
   const detail =
     longest === undefined || attempt === undefined
       ? ''
-      : ` (longest ${longest.name} ${formatDuration(nowWallMs - Date.parse(attempt.startedAt))} on ${printableLine(attempt.node)})`
-  return `${request.id} ${finished(request)}/${counts.total} done, ${counts.running} running${detail}, ${counts.waiting} waiting`
+      : ` (longest ${shortName(longest.name)} ${formatDuration(nowWallMs - Date.parse(attempt.startedAt))} on ${printableLine(attempt.node)})`
+  return `${request.id} ${fractionOf(request)} done, ${counts.running} running${detail}, ${counts.waiting} waiting`
 }
 
 const finished = ({ counts }: RequestView): number =>
   counts.built + counts.cached + counts.failed + counts.cancelled
+
+/** `+` marks a total that still grows. */
+const fractionOf = (request: RequestView): string =>
+  `${finished(request)}/${request.counts.total}${request.isOpen === true ? '+' : ''}`
 
 const startOf = (job: JobView): string => job.attempts.at(-1)?.startedAt ?? ''
 
@@ -268,7 +282,7 @@ export function regionLines(
   const { counts } = request
   const room = width - 1
   const elapsed = formatDuration(nowWallMs - Date.parse(request.submittedAt))
-  const left = ` ${request.id}  ${finished(request)}/${counts.total}  ${symbol(style, 'done')}${counts.built} built ${symbol(style, 'cached')}${counts.cached} cached ${symbol(style, 'failed')}${counts.failed} failed  run ${counts.running}  wait ${counts.waiting}`
+  const left = ` ${request.id}  ${fractionOf(request)}  ${symbol(style, 'done')}${counts.built} built ${symbol(style, 'cached')}${counts.cached} cached ${symbol(style, 'failed')}${counts.failed} failed  run ${counts.running}  wait ${counts.waiting}`
   const besideElapsed = Math.min(room, 80) - elapsed.length - 1
   const lines = [
     rule(style, Math.min(room, 80)),
@@ -285,18 +299,23 @@ export function regionLines(
     0,
     Math.max(0, Math.min(REGION_LINES_MAX, height - 1) - REGION_FIXED_LINES),
   )
-  const longest = shown.reduce((most, { name }) => Math.max(most, displayWidth(name)), NAME_WIDTH)
+  const longest = shown.reduce(
+    (most, { name }) => Math.max(most, displayWidth(shortName(name))),
+    NAME_WIDTH,
+  )
   const nameWidth = Math.min(longest, Math.max(NAME_WIDTH_MIN, room - BESIDE_NAME_WIDTH))
   for (const job of shown) {
     const attempt = job.attempts.at(-1)
-    const name = padEnd(truncate(style, job.name, nameWidth), nameWidth)
+    const name = padEnd(truncate(style, shortName(job.name), nameWidth), nameWidth)
     lines.push(
       job.state === 'waiting' || attempt === undefined
         ? ` ${symbol(style, 'waiting')} ${name} waiting  ${printableLine(job.why?.text ?? '')}`
         : ` ${symbol(style, job.paused === undefined ? 'running' : 'waiting')} ${name} ${padEnd(phaseOf(job, attempt), 7)} ${padStart(formatDuration(nowWallMs - Date.parse(attempt.startedAt)), 6)}  ${printableLine([attempt.node, job.paused ?? fetchedOf(style, attempt)].filter(Boolean).join(': '))}`,
     )
   }
-  if (counts.total === counts.built + counts.cached)
+  if (request.isOpen === true && finished(request) === counts.total)
+    lines.push(` ${symbol(style, 'waiting')} the build may add more jobs`)
+  else if (!isBuild(request) && counts.total === counts.built + counts.cached)
     lines.push(
       ` ${symbol(style, 'running')} ${padEnd('the outputs', nameWidth)} copied to store nodes, ${request.replicas ?? 0} of 2`,
     )

@@ -79,6 +79,10 @@ export function openProgress(
 export const isQuiet = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
   (args.text('progress') ?? env['MESH_PROGRESS']) === 'quiet'
 
+/** Whether stderr gets lines of text. */
+export const isForPeople = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
+  !['quiet', 'json'].includes(args.text('progress') ?? env['MESH_PROGRESS'] ?? '')
+
 /** Progress is never waited for: a terminal that is slow must not slow the work. */
 function writeLines(output: Output, lines: readonly string[]): void {
   if (lines.length > 0) void output.write(`${lines.join('\n')}\n`)

@@ -2,6 +2,7 @@
  * What is known about a request so far, out of its events; and what each event newly tells a person.
  * Pure: events that come twice (after a lost connection) tell nothing the second time.
  */
+import { isBuild } from '../../views/build.ts'
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type { AttemptView, Event, Failure, JobView, RequestView } from '../../wire/api.ts'
 import { isSameReason } from './same-reason.ts'
@@ -122,7 +123,9 @@ export class ProgressState {
       !isSameReason(before?.why, job.why)
     )
       transitions.push({ kind: 'waiting', job, reason: job.why.text })
-    if (job.state !== before?.state) {
+    // Thousands of jobs of a build may have ended before anybody looks. They are only counted.
+    const isPast = before === undefined && this.request !== undefined && isBuild(this.request)
+    if (job.state !== before?.state && !isPast) {
       if (job.state === 'done') transitions.push({ kind: job.cached ? 'cached' : 'done', job })
       if (job.state === 'cancelled') transitions.push({ kind: 'cancelled', job })
     }

@@ -1,6 +1,8 @@
 /** What `mesh jobs`, `requests` and `status` print: pure functions from answers to lines. */
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { failureNote } from '../../views/build.ts'
 import { heldText, jobNote } from '../../views/job-note.ts'
+import { shortName } from '../../views/short-name.ts'
 import {
   PRIORITY_DEFAULT,
   type AttemptView,
@@ -30,6 +32,10 @@ export const viewOptions = ({ stdout, clock }: Context): ViewOptions => ({
   nowWallMs: clock.wallMs(),
 })
 
+/** A pipe gets the whole name. */
+export const jobNameIn = ({ width }: TableOptions, name: string): string =>
+  width === undefined ? name : shortName(name)
+
 const last = (job: JobView): AttemptView | undefined => decisiveAttempt(job.attempts)
 
 export function jobLines(jobs: readonly JobView[], options: ViewOptions): string[] {
@@ -40,7 +46,7 @@ export function jobLines(jobs: readonly JobView[], options: ViewOptions): string
       { header: 'STATE', cell: jobStateWord },
       { header: 'NODE', cell: (job) => (job.cached ? '' : (last(job)?.node ?? '')) },
       { header: 'TIME', align: 'right', cell: (job) => attemptTime(last(job), options) },
-      { header: 'NAME', cell: ({ name }) => name },
+      { header: 'NAME', cell: ({ name }) => jobNameIn(options, name) },
       { header: 'NOTE', cell: jobNote },
     ],
     jobs,
@@ -153,12 +159,13 @@ const isActive = (state: RequestView['state']): boolean =>
   state === 'waiting' || state === 'running'
 
 /** What went wrong or holds it up, in a few words, and the command that tells more. */
-function requestNote({ id, state, held, why, failures }: RequestView): string {
+function requestNote(request: RequestView): string {
+  const { id, state, held, why, isOpen } = request
   if (held !== undefined && isActive(state)) return heldText(held)
-  const [failure] = failures
-  if (failure !== undefined)
-    return `${failure.name}: ${failure.message || failure.code}${failures.length > 1 ? `; ${failures.length - 1} more` : ''}`
-  return isActive(state) && why !== undefined ? `waiting: ${why.text} (mesh why ${id})` : ''
+  const failure = failureNote(request)
+  if (failure !== '') return failure
+  if (isActive(state) && why !== undefined) return `waiting: ${why.text} (mesh why ${id})`
+  return isOpen === true ? 'open for more jobs' : ''
 }
 
 /** One screen: this node, the mesh, the queue, the store; then what is wrong. */

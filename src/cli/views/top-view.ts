@@ -8,6 +8,7 @@ import { BLOCKING, type Top } from '../../wire/api.ts'
 import { formatDuration, plural } from '../../base/units.ts'
 import { timeOfDay, zoneAt } from '../options/moment.ts'
 import { isGone, restrictionNote, shortPeer, STATE_ORDER } from './node-views.ts'
+import { jobNameIn } from './query-views.ts'
 import { bar, sparkline } from '../text/bars.ts'
 import { paint, printableLine, truncate, type Style } from '../text/style.ts'
 import { table } from '../text/table.ts'
@@ -144,7 +145,7 @@ function runningSection({ running }: Top, options: TopOptions): string[] {
   return table(
     [
       { header: 'RUNNING', cell: ({ job }) => job },
-      { header: 'NAME', cell: ({ name }) => name },
+      { header: 'NAME', cell: ({ name }) => jobNameIn(options, name) },
       { header: 'PHASE', spare: 1, cell: ({ phase }) => phase },
       { header: 'TIME', align: 'right', cell: ({ forMs }) => formatDuration(forMs) },
       {

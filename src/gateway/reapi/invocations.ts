@@ -65,6 +65,7 @@ export class Invocation implements Group {
   readonly #queues = new Map<string, JobQueue>()
   readonly #connections = new Set<Connection>()
   readonly #report: BuildReport = {
+    unit: 'action',
     counts: { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 },
     misses: [],
     local: [],

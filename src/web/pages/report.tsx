@@ -3,18 +3,23 @@ import { useMemo } from 'preact/hooks'
 import type { Report as Told } from '../../views/report.ts'
 import { Offline } from '../parts/basics.tsx'
 import { BuiltAnew } from '../parts/built-anew.tsx'
-import { Head, RequestBody } from './request.tsx'
+import { RequestPage } from './request.tsx'
 
 export function Report({ report }: { readonly report: Told }) {
-  const { request, jobs, needs, reasons } = report
+  const { request, jobs, needs, reasons, build } = report
   const [needed, built] = useMemo(() => [new Map(needs), new Map(reasons)], [report])
   return (
     <Offline.Provider value>
       <main>
-        <Head request={request} />
-        <RequestBody request={request} jobs={jobs} notices={request.notices} needs={needed}>
+        <RequestPage
+          report={build}
+          request={request}
+          jobs={jobs}
+          notices={request.notices}
+          needs={needed}
+        >
           {built.size > 0 && <BuiltAnew request={request} reasons={built} />}
-        </RequestBody>
+        </RequestPage>
       </main>
     </Offline.Provider>
   )

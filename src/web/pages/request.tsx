@@ -1,16 +1,17 @@
-/** One request: why it failed or what it waits for, what ran when, its graph, and every job. */
+/** One request: why it failed or what it waits for, what ran when, its graph or its build report, and every job. */
 import type { ComponentChildren } from 'preact'
 import { useContext, useEffect, useMemo, useState } from 'preact/hooks'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
+import { isBuild } from '../../views/build.ts'
 import { needsOf } from '../../views/needs.ts'
-import { criticalPath, spansOf, type Needs, type Span } from '../../views/spans.ts'
+import { shortName } from '../../views/short-name.ts'
+import { attemptSpans, criticalPath, type Needs, type Span } from '../../views/spans.ts'
 import { EARLIER_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
-import type { Failure, JobView, RequestView } from '../../wire/api.ts'
+import type { JobView, RequestView } from '../../wire/api.ts'
+import type { BuildReport } from '../../wire/build-report.ts'
 import type { Graph } from '../../wire/derivation.ts'
 import { ask } from '../api.ts'
 import { useLive } from '../live.ts'
-import { runsOf } from '../log/ansi.ts'
-import { errorLine } from '../log/find.ts'
 import { Button, useOrders } from '../parts/actions.tsx'
 import {
   Ago,
@@ -27,10 +28,12 @@ import {
   Took,
   Unanswered,
 } from '../parts/basics.tsx'
+import { BuildCards, ReportCounts } from '../parts/build-cards.tsx'
 import { BuiltAnew, cachedText } from '../parts/built-anew.tsx'
+import { Failures } from '../parts/failures.tsx'
 import { JobGraph } from '../parts/graph.tsx'
 import { JobTable, stateOfJob } from '../parts/job-table.tsx'
-import { Stream } from '../parts/stream.tsx'
+import { RequestTimeline } from '../parts/request-timeline.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { now } from '../time.ts'
 import { useMay } from '../who.ts'
@@ -53,35 +56,63 @@ export function Request({ id }: { readonly id: string }) {
   return (
     <>
       {problem !== undefined && <ProblemNote problem={problem} />}
-      <Head request={told.request} />
-      <Whole {...told} />
+      {isBuild(told.request) ? <OfBuild {...told} /> : <OfGraph {...told} />}
     </>
   )
 }
 
-function Whole(told: Answers['told']) {
+/** The graph of a build is not downloaded: it is large, and the build tool keeps the dependencies to itself. */
+function OfBuild(told: Answers['told']) {
+  // That there is no report is no problem: not every client sends one.
+  const { report } = useLive<{ report: BuildReport }>({
+    report: `/api/requests/${told.request.id}/report`,
+  }).answers
+  return <RequestPage {...told} report={report} needs={NOTHING} />
+}
+
+function OfGraph(told: Answers['told']) {
   const graph = useGraph(told.request.id)
   const needs = useMemo(() => (graph === undefined ? NOTHING : needsOf(graph)), [graph])
   return (
-    <RequestBody {...told} needs={needs}>
+    <RequestPage {...told} needs={needs}>
       {graph !== undefined && <Compare request={told.request} jobs={told.jobs} graph={graph} />}
-    </RequestBody>
+    </RequestPage>
   )
 }
 
 function OfOthers({ id }: { readonly id: string }) {
-  const { answers, problem } = useLive<{ request: RequestView; jobs: readonly JobView[] }>({
-    request: `/api/requests/${id}`,
-    jobs: `/api/jobs?request=${id}&limit=500`,
-  })
-  const { request, jobs } = answers
+  const { answers, problem } = useLive<{ request: RequestView }>({ request: `/api/requests/${id}` })
+  const { request } = answers
   useTitle(request?.name)
   if (request === undefined) return <Unanswered title={id} problem={problem} />
   return (
     <>
       <Head request={request} />
       <p class="dim">Its logs and outputs are for {request.user} and operators.</p>
-      <Card title="Jobs">{jobs === undefined ? <Loading /> : <JobTable jobs={jobs} />}</Card>
+      <JobsOfOthers request={request} />
+    </>
+  )
+}
+
+/** The list is downloaded again each second. */
+const OF_OTHERS_MAX = 500
+
+function JobsOfOthers({ request }: { readonly request: RequestView }) {
+  const isLarge = isBuild(request) && request.counts.total > OF_OTHERS_MAX
+  const only = isLarge ? '&state=failed,running,leased,waiting' : ''
+  const { jobs } = useLive<{ jobs: readonly JobView[] }>({
+    jobs: `/api/jobs?request=${request.id}&limit=${OF_OTHERS_MAX}${only}`,
+  }).answers
+  if (jobs === undefined) return <Loading />
+  return (
+    <>
+      {isBuild(request) && !isLarge && <RequestTimeline request={request} jobs={jobs} />}
+      {isBuild(request) && <BuildCards request={request} jobs={isLarge ? [] : jobs} />}
+      {jobs.length > 0 && (
+        <Card title={isLarge ? 'Unfinished and failed jobs' : 'Jobs'}>
+          <JobTable jobs={jobs} />
+        </Card>
+      )}
     </>
   )
 }
@@ -136,7 +167,7 @@ function Compare({
   return <BuiltAnew request={request} reasons={reasons} />
 }
 
-export function Head({ request }: { readonly request: RequestView }) {
+function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
   const { id, name, user, state, submittedAt, endedAt, counts, held } = request
   const fromMs = Date.parse(submittedAt)
   return (
@@ -153,21 +184,23 @@ export function Head({ request }: { readonly request: RequestView }) {
         {held !== undefined &&
           `; held by ${held.by}${held.reason === '' ? '' : `: ${held.reason}`}`}
       </p>
-      <div class="counts">
-        <Progress counts={counts} />
-        <span>
-          {plural(counts.total, 'job')}: {countsText(counts)}
-        </span>
-      </div>
+      {report === undefined ? (
+        <div class="counts">
+          <Progress counts={counts} />
+          <span>
+            {plural(counts.total, 'job')}
+            {request.isOpen === true && ' so far'}: {countsText(counts)}
+          </span>
+        </div>
+      ) : (
+        <ReportCounts request={request} report={report} />
+      )}
     </>
   )
 }
 
-function Levers({
-  request: { id, user, state, counts, priority = 50, held },
-}: {
-  readonly request: RequestView
-}) {
+function Levers({ request }: { readonly request: RequestView }) {
+  const { id, user, state, counts, priority = 50, held } = request
   const may = useMay()
   const { give, isBusy, outcome } = useOrders()
   if (!may('steer', user)) return null
@@ -206,14 +239,15 @@ function Levers({
           )}
           <Button
             isBusy={isBusy}
-            sure={`Cancel ${plural(counts.waiting + counts.running, 'job')}?`}
+            sure={`Cancel ${isBuild(request) ? 'the build' : plural(counts.waiting + counts.running, 'job')}?`}
             onClick={() => void give(`${path}/cancel`, {}, 'cancelled')}
           >
             Cancel
           </Button>
         </>
       )}
-      {(state === 'failed' || state === 'cancelled') && (
+      {/* The build tool has ended, and would not take the results. */}
+      {(state === 'failed' || state === 'cancelled') && !isBuild(request) && (
         <Button isBusy={isBusy} onClick={() => void give(`${path}/retry`, {}, 'tried again')}>
           Retry
         </Button>
@@ -227,63 +261,27 @@ interface RequestParts {
   readonly jobs: readonly JobView[]
   readonly notices: readonly string[]
   readonly needs: Needs
+  readonly report?: BuildReport | undefined
   readonly children?: ComponentChildren
 }
 
-/** All below the head of the page. */
-export function RequestBody({ request, jobs, notices, needs, children }: RequestParts) {
-  const isActive = request.endedAt === null
-  const fromMs = Date.parse(request.submittedAt)
-  const { spans, path } = useMemo(() => {
-    const nowMs = request.endedAt === null ? now() : Date.parse(request.endedAt)
-    const { spans: all } = spansOf({ fromMs, nowMs, jobs, needs })
-    return { spans: all, path: criticalPath(all, needs) }
-  }, [jobs, needs, request.endedAt])
-  const bars = useMemo(
-    () =>
-      spans.flatMap(({ attempt, job, group }) =>
-        attempt === undefined
-          ? []
-          : [
-              {
-                ...{ id: attempt.id, group, name: job.name, job: job.id },
-                ...{ state: attempt.state, phases: attempt.phases },
-                fromMs: Date.parse(attempt.startedAt),
-                toMs: attempt.endedAt === null ? null : Date.parse(attempt.endedAt),
-              },
-            ],
-      ),
-    [spans],
-  )
-  const critical = useMemo(() => new Set(path.map(({ job }) => job.name)), [path])
-  const firstMs = bars.reduce((ms, bar) => Math.min(ms, bar.fromMs), fromMs)
-  const lastMs = request.endedAt === null ? null : Date.parse(request.endedAt)
+export function RequestPage({ request, jobs, notices, needs, report, children }: RequestParts) {
+  const hasEdges = useMemo(() => needs.values().some((names) => names.length > 0), [needs])
   return (
     <>
+      <Head request={request} report={report} />
       {notices.map((text) => (
         <p key={text} class="notice">
           {text}
         </p>
       ))}
-      {request.failures.map((failure) => (
-        <FailureCard key={failure.job} failure={failure} />
-      ))}
-      {isActive && <Reasons jobs={jobs} />}
-      {bars.length > 0 && (
-        <Card title="Timeline">
-          <Stream
-            label={`Runs of ${request.name}`}
-            bars={bars}
-            shown={{ fromMs: firstMs, toMs: lastMs }}
-          />
-        </Card>
-      )}
-      {path.length > 1 && <Path path={path} fromMs={fromMs} />}
-      {jobs.length > 1 && needs.size > 0 && (
-        <Card title="Graph" aside={<span class="dim">a job's dependencies are to its left</span>}>
-          <JobGraph jobs={jobs} needs={needs} critical={critical} />
-        </Card>
-      )}
+      <Failures request={request} report={report} />
+      {request.endedAt === null && !isBuild(request) && <Reasons request={request} jobs={jobs} />}
+      <RequestTimeline request={request} jobs={jobs} />
+      {isBuild(request) && <BuildCards request={request} report={report} jobs={jobs} />}
+      {/* In a build it comes and goes all the time, and would move what is below it. */}
+      {request.endedAt === null && isBuild(request) && <Reasons request={request} jobs={jobs} />}
+      {hasEdges && <Dependencies request={request} jobs={jobs} needs={needs} />}
       {children}
       <Jobs jobs={jobs} />
       <Moved request={request} />
@@ -291,72 +289,48 @@ export function RequestBody({ request, jobs, notices, needs, children }: Request
   )
 }
 
-const LINES_BEFORE = 2
-
-/**
- * Shows the first error of a log whose end this is, or the end: what else ran at that time has gone on. Called once for
- * each element: whoever scrolls afterwards is left alone.
- */
-function toError(element: HTMLElement | null): void {
-  if (element === null) return
-  const text = element.textContent
-  const [line, count] = [errorLine(text), text.split('\n').length]
-  const { scrollHeight } = element
-  element.scrollTop =
-    line === -1 ? scrollHeight : (scrollHeight * Math.max(0, line - LINES_BEFORE)) / count
-}
-
-function FailureCard({ failure }: { readonly failure: Failure }) {
-  const { job, name, node, message, code, logTail, kept } = failure
+function Dependencies({ request, jobs, needs }: Pick<RequestParts, 'request' | 'jobs' | 'needs'>) {
+  const fromMs = Date.parse(request.submittedAt)
+  const path = useMemo(() => {
+    const nowMs = request.endedAt === null ? now() : Date.parse(request.endedAt)
+    return criticalPath(attemptSpans(jobs, nowMs), needs)
+  }, [jobs, needs, request.endedAt])
+  const critical = useMemo(() => new Set(path.map(({ job }) => job.name)), [path])
   return (
-    <Card
-      class="failure"
-      title={<Link to={`/jobs/${job}`}>{name}</Link>}
-      aside={!useContext(Offline) && node !== null && <Link to={`/jobs/${job}`}>Whole log</Link>}
-    >
-      <p class="bad">
-        {message || code}
-        {node !== null && ` on ${node}`}
-      </p>
-      {logTail !== '' && (
-        <pre tabIndex={0} ref={toError}>
-          {runsOf(logTail.trimEnd()).map(({ text, classes }, at) => (
-            <span key={at} class={classes}>
-              {text}
-            </span>
-          ))}
-        </pre>
-      )}
-      {kept !== undefined && (
-        <p>
-          Its build directory was kept: <code>mesh get {kept} -o DIR</code>
-        </p>
-      )}
-    </Card>
+    <>
+      {path.length > 1 && <Path path={path} fromMs={fromMs} />}
+      <Card title="Graph" aside={<span class="dim">a job's dependencies are to its left</span>}>
+        <JobGraph jobs={jobs} needs={needs} critical={critical} />
+      </Card>
+    </>
   )
 }
 
 const REASONS_SHOWN = 10
 
 /** Why its jobs wait, those that wait for other jobs of it left out. */
-function Reasons({ jobs }: { readonly jobs: readonly JobView[] }) {
+function Reasons({ request, jobs }: Pick<RequestParts, 'request' | 'jobs'>) {
   const waiting = jobs.filter(
     ({ state, why }) => state === 'waiting' && why !== undefined && why.class !== 'inputs',
   )
-  const reasons = [...Map.groupBy(waiting, ({ why }) => why?.text ?? '')]
+  // The jobs of a build are alike, and their texts differ only by the position in the queue.
+  const by = isBuild(request) ? 'class' : 'text'
+  const reasons = [...Map.groupBy(waiting, ({ why }) => why?.[by] ?? '')]
     .toSorted(([, a], [, b]) => b.length - a.length)
     .slice(0, REASONS_SHOWN)
   if (reasons.length === 0) return null
   return (
     <Card title="Waiting for">
       <ul class="reasons">
-        {reasons.map(([text, [first, ...others]]) => (
-          <li key={text}>
+        {reasons.map(([key, [first, ...others]]) => (
+          <li key={key}>
             <b>{others.length + 1}</b>
             <span>
-              {text}
+              {first?.why?.text}
               <br />
-              {first !== undefined && <Link to={`/jobs/${first.id}`}>{first.name}: why</Link>}
+              {first !== undefined && (
+                <Link to={`/jobs/${first.id}`}>{shortName(first.name)}: why</Link>
+              )}
             </span>
           </li>
         ))}
@@ -428,8 +402,7 @@ function Jobs({ jobs }: { readonly jobs: readonly JobView[] }) {
       jobs
         .filter(
           (job) =>
-            (state === '' || stateOfJob(job) === state) &&
-            job.name.toLowerCase().includes(sought.toLowerCase()),
+            (state === '' || stateOfJob(job) === state) && isSought(job.name, sought.toLowerCase()),
         )
         .toSorted((a, b) => rank(a) - rank(b)),
     [jobs, state, sought],
@@ -465,6 +438,12 @@ function Jobs({ jobs }: { readonly jobs: readonly JobView[] }) {
     </Card>
   )
 }
+
+/** The hash of a name is not shown, so it matches only as part of a pasted name. */
+const isSought = (name: string, sought: string): boolean =>
+  sought === '' ||
+  name.toLowerCase().startsWith(sought) ||
+  shortName(name).toLowerCase().includes(sought)
 
 /** What somebody looks for comes first. */
 const ORDER = ['failed', 'running', 'leased', 'held', 'waiting', 'done', 'cached', 'cancelled']

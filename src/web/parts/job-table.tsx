@@ -1,6 +1,7 @@
 /** Jobs in a list, each with its log and its reason. */
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
+import { shortName } from '../../views/short-name.ts'
 import type { AttemptView, JobView, RequestView } from '../../wire/api.ts'
 import { Link, Name, StateBadge, Took } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
@@ -16,7 +17,7 @@ const MAIN: readonly Column<JobView>[] = [
     cell: (job) => (
       <>
         <Link to={`/jobs/${job.id}`}>
-          <Name text={job.name} />
+          <Name text={shortName(job.name)} />
         </Link>
         <small class="note">{jobNote(job)}</small>
       </>

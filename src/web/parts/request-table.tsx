@@ -1,7 +1,22 @@
 /** Requests in a list: how each went, first of all. */
+import { failureNote } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api.ts'
 import { Ago, countsText, Link, Name, Progress, StateBadge, Took } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
+
+function FailureNote({ request }: { readonly request: RequestView }) {
+  const [first] = request.failures
+  const note = failureNote(request)
+  if (note === '') return null
+  const classes = request.state === 'done' ? 'note' : 'bad note'
+  return first === undefined ? (
+    <span class={classes}>{note}</span>
+  ) : (
+    <Link to={`/jobs/${first.job}`} class={classes}>
+      {note}
+    </Link>
+  )
+}
 
 const COLUMNS: readonly Column<RequestView>[] = [
   {
@@ -11,16 +26,12 @@ const COLUMNS: readonly Column<RequestView>[] = [
   {
     title: 'Request',
     class: 'main',
-    cell: ({ id, name, failures: [failure] }) => (
+    cell: (request) => (
       <>
-        <Link to={`/requests/${id}`}>
-          <Name text={name} />
+        <Link to={`/requests/${request.id}`}>
+          <Name text={request.name} />
         </Link>
-        {failure !== undefined && (
-          <Link to={`/jobs/${failure.job}`} class="bad note">
-            {failure.name}: {failure.message || failure.code}
-          </Link>
-        )}
+        <FailureNote request={request} />
       </>
     ),
   },

@@ -1,6 +1,7 @@
 /** The task stream: a row for each thing that a machine does at a time, from left to right. Holes are idle time. */
 import { useContext, useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration } from '../../base/units.ts'
+import { shortName } from '../../views/short-name.ts'
 import { go } from '../route.ts'
 import { every, now } from '../time.ts'
 import {
@@ -136,7 +137,7 @@ export function Stream({ bars, groups = [], shown, label }: StreamProps) {
           class="tip"
           style={{ left: `${Math.max(LABELS_PX, tip.x - 90)}px`, top: `${tip.y + 18}px` }}
         >
-          <b>{tip.bar.name}</b> on {tip.bar.group}
+          <b>{shortName(tip.bar.name)}</b> on {tip.bar.group}
           <br />
           {tip.bar.state}, {formatDuration((tip.bar.toMs ?? now()) - tip.bar.fromMs)}
         </div>
@@ -172,7 +173,7 @@ function StreamTable({ bars }: { readonly bars: readonly StreamBar[] }) {
         latest().map((bar) => (
           <tr key={bar.id}>
             <td>
-              <Link to={`/jobs/${bar.job}`}>{bar.name}</Link>
+              <Link to={`/jobs/${bar.job}`}>{shortName(bar.name)}</Link>
             </td>
             <td>{bar.group}</td>
             <td>

@@ -6,11 +6,15 @@ import type { Moment } from '../../../scheduler/state/events.ts'
 import { runnerOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { attemptsOf, jobState, jobView, requestView } from '../../../scheduler/explain/views.ts'
-import { JobState, RequestState, type JobView, type RequestView } from '../../../wire/api.ts'
+import {
+  JobState,
+  LIST_MAX,
+  RequestState,
+  type JobView,
+  type RequestView,
+} from '../../../wire/api.ts'
 import type { NameResolver } from './name-resolver.ts'
 
-/** Rows of a list. */
-const LIST_MAX = 10_000
 /** Names and patterns in a question. */
 const PATTERN_CHARS_MAX = 256
 
@@ -21,7 +25,10 @@ export interface Lists {
   readonly moment: Moment
 }
 
-/** `request`, `state`, `user`, `node`, `name` and `limit` of the query; newest request first. Throws MESH0002, MESH0601, MESH0602. */
+/**
+ * `request`, `state`, `user`, `node`, `name`, `after` and `limit` of the query; newest request first. Throws MESH0002,
+ * MESH0601, MESH0602.
+ */
 export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchParams): JobView[] {
   const only = query.get('request')
   const states = statesOf(query, JobState.options)
@@ -36,12 +43,15 @@ export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchPar
       attemptsOf(step).some(
         (attempt) => isNode(runnerOf(attempt).name) || isNode(attempt.node.name),
       ))
+  const after = query.get('after')
+  let isPast = after === null
   const views: JobView[] = []
   for (const request of only === null ? find.requests(askedFor(query)) : [find.request(only)]) {
     if (!isUser(request.wire.user)) continue
     for (const step of request.steps.values()) {
       if (views.length >= limit) return views
-      if (isMeant(step)) views.push(jobView(scheduler, step, moment))
+      if (!isPast) isPast = step.id === after
+      else if (isMeant(step)) views.push(jobView(scheduler, step, moment))
     }
   }
   return views

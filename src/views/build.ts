@@ -1,0 +1,75 @@
+/** What is said of a build: a request to which make, ninja or Bazel adds jobs while it runs. Pure. */
+import { EXIT } from '../base/errors.ts'
+import type { RequestView } from '../wire/api.ts'
+import type { BuildReport } from '../wire/build-report.ts'
+import { shortName } from './short-name.ts'
+
+export const isBuild = ({ isOpen }: Pick<RequestView, 'isOpen'>): boolean => isOpen !== undefined
+
+/** One part of a bar or a chart. */
+export interface Outcome {
+  readonly kind: string
+  readonly label: string
+  readonly count: number
+}
+
+export const unitOf = ({ unit = 'compile' }: BuildReport): string => unit
+
+/** Those that occurred. */
+export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
+  const { localHit, remoteHit, remote, local, failed } = counts
+  const outcomes =
+    unit === 'action'
+      ? [
+          // To Bazel, a hit that its own node answers is a remote one too.
+          { kind: 'remoteHit', label: 'remote cache hits', count: localHit + remoteHit },
+          { kind: 'remote', label: 'executed on the mesh', count: remote },
+        ]
+      : [
+          { kind: 'localHit', label: 'local cache hits', count: localHit },
+          { kind: 'remoteHit', label: 'remote cache hits', count: remoteHit },
+          { kind: 'remote', label: 'compiled on the mesh', count: remote },
+          { kind: 'local', label: 'compiled locally', count: local },
+        ]
+  return [...outcomes, { kind: 'failed', label: 'failed', count: failed }].filter(
+    ({ count }) => count > 0,
+  )
+}
+
+/** The same for a build without a report, of which only the jobs are known. */
+export const jobOutcomes = ({ counts }: Pick<RequestView, 'counts'>): Outcome[] =>
+  [
+    { kind: 'cached', label: 'cache hits', count: counts.cached },
+    { kind: 'built', label: 'built on the mesh', count: counts.built },
+    { kind: 'failed', label: 'failed', count: counts.failed },
+  ].filter(({ count }) => count > 0)
+
+export const sumOf = (outcomes: readonly Outcome[]): number =>
+  outcomes.reduce((sum, { count }) => sum + count, 0)
+
+/** Only all is 100%, and only nothing is 0%. */
+export function percentOf(count: number, total: number): string {
+  const percent = count === 0 ? 0 : Math.round((100 * count) / total)
+  if (percent === 0 && count > 0) return '<1%'
+  return percent === 100 && count < total ? '>99%' : `${percent}%`
+}
+
+/** The view of a build lists only its first failures. */
+export const failedCountOf = (request: RequestView): number =>
+  isBuild(request) ? request.counts.failed : request.failures.length
+
+/** What went wrong in a request, for its row in a list. Empty if nothing did. */
+export function failureNote(request: RequestView): string {
+  const [first] = request.failures
+  if (first === undefined) {
+    if (!isBuild(request) || request.state !== 'failed') return ''
+    return request.exit === EXIT.buildFailed
+      ? "a compile failed on the client's machine"
+      : (request.notices.at(-1) ?? '')
+  }
+  const name = shortName(first.name)
+  const more = failedCountOf(request) - 1
+  if (isBuild(request) && request.state === 'done')
+    return `${name}${more > 0 ? ` and ${more} more` : ''} failed on the mesh, but the build succeeded`
+  return `${name}: ${first.message || first.code}${more > 0 ? `; ${more} more` : ''}`
+}

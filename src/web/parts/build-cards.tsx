@@ -1,0 +1,193 @@
+/** The cards of a build: hits and misses, their reasons, and the slowest files. Most of it is in the client's report. */
+import { useMemo, useState } from 'preact/hooks'
+import { formatDuration, plural } from '../../base/units.ts'
+import { reportOutcomes, jobOutcomes, percentOf, sumOf, unitOf } from '../../views/build.ts'
+import { shortName } from '../../views/short-name.ts'
+import type { JobView, RequestView } from '../../wire/api.ts'
+import type { BuildReport, Reasons } from '../../wire/build-report.ts'
+import { Card, Empty, Link, Name } from './basics.tsx'
+
+const REASONS_SHOWN = 6
+const FILES_SHOWN = 6
+const SLOWEST_SHOWN = 10
+
+interface BuildProps {
+  readonly request: RequestView
+  readonly report?: BuildReport | undefined
+}
+
+/** The mesh knows nothing of local cache hits and local compiles, so the report counts what has ended. */
+export function ReportCounts({
+  request: { counts, isOpen },
+  report,
+}: BuildProps & { readonly report: BuildReport }) {
+  const parts = [
+    ...reportOutcomes(report),
+    ...(['cancelled', 'running', 'waiting'] as const)
+      .map((kind) => ({ kind, label: kind, count: counts[kind] }))
+      .filter(({ count }) => count > 0),
+  ]
+  const listed = parts.map(
+    ({ count, label }) => `${count} ${count === 1 ? label.replace(/hits$/, 'hit') : label}`,
+  )
+  return (
+    <div class="counts">
+      <span class="progress" aria-hidden="true">
+        {parts.map(({ kind, count }) => (
+          <i key={kind} class={`part-${kind}`} style={{ flexGrow: count }} />
+        ))}
+      </span>
+      <span>
+        {plural(sumOf(parts), unitOf(report))}
+        {isOpen === true && ' so far'}: {listed.join(', ')}
+      </span>
+    </div>
+  )
+}
+
+export function BuildCards({
+  request,
+  report,
+  jobs,
+}: BuildProps & { readonly jobs: readonly JobView[] }) {
+  const slowest = useMemo(() => report?.slowest ?? slowestOf(jobs), [report ?? jobs])
+  const things = report === undefined ? 'jobs' : report.unit === 'action' ? 'actions' : 'files'
+  const local = report?.local ?? []
+  return (
+    <div class="columns">
+      <div>
+        <HitsAndMisses request={request} report={report} />
+        <ReasonsCard title="Reasons for cache misses" reasons={report?.misses ?? []} />
+      </div>
+      {slowest.length + local.length > 0 && (
+        <div>
+          <Slowest title={`Slowest ${things}`} rows={slowest} />
+          <ReasonsCard title="Compiled locally" reasons={local} />
+        </div>
+      )}
+    </div>
+  )
+}
+
+function HitsAndMisses({ request, report }: BuildProps) {
+  const outcomes = report === undefined ? jobOutcomes(request) : reportOutcomes(report)
+  const total = sumOf(outcomes)
+  const hits =
+    report === undefined ? request.counts.cached : report.counts.localHit + report.counts.remoteHit
+  return (
+    <Card
+      title="Cache hits and misses"
+      aside={total > 0 && <span class="dim">hit rate {percentOf(hits, total)}</span>}
+    >
+      {total === 0 ? (
+        <Empty>No job has finished.</Empty>
+      ) : (
+        <ul class="path outcomes">
+          {outcomes.map(({ kind, label, count }) => (
+            <li key={kind}>
+              <span>{label}</span>
+              <span class="length">
+                <i class={`part-${kind}`} style={{ width: `${(100 * count) / total}%` }} />
+              </span>
+              <span class="number">{count}</span>
+              <span class="number dim">{percentOf(count, total)}</span>
+            </li>
+          ))}
+        </ul>
+      )}
+    </Card>
+  )
+}
+
+function ReasonsCard({ title, reasons }: { readonly title: string; readonly reasons: Reasons }) {
+  const [isWhole, setWhole] = useState(false)
+  if (reasons.length === 0) return null
+  return (
+    <Card
+      title={title}
+      aside={
+        reasons.length > REASONS_SHOWN && (
+          <button type="button" aria-expanded={isWhole} onClick={() => setWhole(!isWhole)}>
+            {isWhole ? 'Fewer reasons' : `All ${reasons.length} reasons`}
+          </button>
+        )
+      }
+    >
+      <ul class="reasons">
+        {(isWhole ? reasons : reasons.slice(0, REASONS_SHOWN)).map(({ reason, count, files }) => (
+          <li key={reason}>
+            <b>{count}</b>
+            <div>
+              {reason}
+              <Files files={files} count={count} />
+            </div>
+          </li>
+        ))}
+      </ul>
+    </Card>
+  )
+}
+
+/** A report names only the first files of the `count` that there are. */
+export function Files({
+  files,
+  count,
+}: {
+  readonly files: readonly string[]
+  readonly count: number
+}) {
+  const listed = (some: readonly string[]): string =>
+    `${some.join(', ')}${count > some.length ? ` and ${count - some.length} more` : ''}`
+  if (files.length === 0) return null
+  if (files.length <= FILES_SHOWN) return <small class="note">{listed(files)}</small>
+  return (
+    <details class="files">
+      <summary>{listed(files.slice(0, FILES_SHOWN))}</summary>
+      <small class="note">{listed(files)}</small>
+    </details>
+  )
+}
+
+type Slow = BuildReport['slowest'][number] & { readonly job?: string }
+
+function slowestOf(jobs: readonly JobView[]): Slow[] {
+  return jobs
+    .flatMap(({ id, name, attempts }) => {
+      const run = attempts.findLast(({ state }) => state === 'done')
+      const ms = run?.phases.build
+      return run === undefined || ms === undefined
+        ? []
+        : [{ file: name, ms, node: run.node, job: id }]
+    })
+    .toSorted((a, b) => b.ms - a.ms)
+    .slice(0, SLOWEST_SHOWN)
+}
+
+function Slowest({ title, rows }: { readonly title: string; readonly rows: readonly Slow[] }) {
+  if (rows.length === 0) return null
+  const longestMs = Math.max(1, ...rows.map(({ ms }) => ms))
+  return (
+    <Card title={title}>
+      <ol class="path slowest">
+        {rows.slice(0, SLOWEST_SHOWN).map(({ file, ms, node, job }, at) => (
+          <li key={at}>
+            <span title={file}>
+              {job === undefined ? (
+                <Name text={file} />
+              ) : (
+                <Link to={`/jobs/${job}`}>
+                  <Name text={shortName(file)} />
+                </Link>
+              )}
+            </span>
+            <span class="length">
+              <i style={{ width: `${(100 * ms) / longestMs}%` }} />
+            </span>
+            <span class="number">{formatDuration(ms)}</span>
+            <span class="dim machine">{node ?? '(local)'}</span>
+          </li>
+        ))}
+      </ol>
+    </Card>
+  )
+}

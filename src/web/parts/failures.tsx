@@ -1,0 +1,108 @@
+/** What failed in a request, each job with the end of its log. */
+import { useContext, useState } from 'preact/hooks'
+import { plural } from '../../base/units.ts'
+import { failedCountOf, failureNote, isBuild, unitOf } from '../../views/build.ts'
+import { shortName } from '../../views/short-name.ts'
+import type { Failure, RequestView } from '../../wire/api.ts'
+import type { BuildReport } from '../../wire/build-report.ts'
+import { runsOf } from '../log/ansi.ts'
+import { errorLine } from '../log/find.ts'
+import { Card, Link, Offline } from './basics.tsx'
+import { Files } from './build-cards.tsx'
+
+/** One broken header fails many compiles with the same error. */
+const OF_BUILD_SHOWN = 2
+
+interface FailuresProps {
+  readonly request: RequestView
+  readonly report: BuildReport | undefined
+}
+
+export function Failures({ request, report }: FailuresProps) {
+  const [isWhole, setWhole] = useState(false)
+  const { failures, state } = request
+  const isHarmless = isBuild(request) && state === 'done'
+  const shown =
+    isWhole || !isBuild(request) ? failures : failures.slice(0, isHarmless ? 0 : OF_BUILD_SHOWN)
+  const hiddenCount = failures.length - shown.length
+  const unlistedCount = failedCountOf(request) - failures.length
+  return (
+    <>
+      {report !== undefined && <ReportedFailures request={request} report={report} />}
+      {isHarmless && failures.length > 0 && <p class="notice">{failureNote(request)}.</p>}
+      {shown.map((failure) => (
+        <FailureCard key={failure.job} failure={failure} />
+      ))}
+      {hiddenCount > 0 && (
+        <p class="more">
+          <button type="button" onClick={() => setWhole(true)}>
+            Show {plural(hiddenCount, shown.length === 0 ? 'log' : 'more log')}
+          </button>
+        </p>
+      )}
+      {hiddenCount === 0 && unlistedCount > 0 && (
+        <p class="more dim">The list of jobs below has {plural(unlistedCount, 'more failure')}.</p>
+      )}
+    </>
+  )
+}
+
+function ReportedFailures({ request, report }: FailuresProps & { readonly report: BuildReport }) {
+  const count = report.counts.failed
+  if (count === 0) return null
+  return (
+    <Card class="failure" title={`${plural(count, unitOf(report))} failed`}>
+      <Files files={report.failed} count={count} />
+      {report.unit !== 'action' && count > request.counts.failed && (
+        <p>
+          A compile that ran only locally has no log here. Its errors are in the build's output.
+        </p>
+      )}
+    </Card>
+  )
+}
+
+const LINES_BEFORE = 2
+
+/**
+ * Shows the first error of a log whose end this is, or the end: what else ran at that time has gone on. Called once for
+ * each element: whoever scrolls afterwards is left alone.
+ */
+function toError(element: HTMLElement | null): void {
+  if (element === null) return
+  const text = element.textContent
+  const [line, count] = [errorLine(text), text.split('\n').length]
+  const { scrollHeight } = element
+  element.scrollTop =
+    line === -1 ? scrollHeight : (scrollHeight * Math.max(0, line - LINES_BEFORE)) / count
+}
+
+function FailureCard({ failure }: { readonly failure: Failure }) {
+  const { job, name, node, message, code, logTail, kept } = failure
+  return (
+    <Card
+      class="failure"
+      title={<Link to={`/jobs/${job}`}>{shortName(name)}</Link>}
+      aside={!useContext(Offline) && node !== null && <Link to={`/jobs/${job}`}>Whole log</Link>}
+    >
+      <p class="bad">
+        {message || code}
+        {node !== null && ` on ${node}`}
+      </p>
+      {logTail !== '' && (
+        <pre tabIndex={0} ref={toError}>
+          {runsOf(logTail.trimEnd()).map(({ text, classes }, at) => (
+            <span key={at} class={classes}>
+              {text}
+            </span>
+          ))}
+        </pre>
+      )}
+      {kept !== undefined && (
+        <p>
+          Its build directory was kept: <code>mesh get {kept} -o DIR</code>
+        </p>
+      )}
+    </Card>
+  )
+}

@@ -1,0 +1,36 @@
+/** The attempts of one request, by machine. */
+import { useMemo } from 'preact/hooks'
+import type { JobView, RequestView } from '../../wire/api.ts'
+import { Card } from './basics.tsx'
+import type { StreamBar } from './stream-layout.ts'
+import { Stream } from './stream.tsx'
+
+const barsOf = ({ id: job, name, attempts }: JobView): StreamBar[] =>
+  attempts.map(({ id, node, state, phases, startedAt, endedAt }) => ({
+    id,
+    group: node,
+    name,
+    job,
+    state,
+    phases,
+    fromMs: Date.parse(startedAt),
+    toMs: endedAt === null ? null : Date.parse(endedAt),
+  }))
+
+export function RequestTimeline({
+  request: { name, submittedAt, endedAt },
+  jobs,
+}: {
+  readonly request: RequestView
+  readonly jobs: readonly JobView[]
+}) {
+  const bars = useMemo(() => jobs.flatMap(barsOf), [jobs])
+  if (bars.length === 0) return null
+  const fromMs = bars.reduce((ms, bar) => Math.min(ms, bar.fromMs), Date.parse(submittedAt))
+  const toMs = endedAt === null ? null : Date.parse(endedAt)
+  return (
+    <Card title="Timeline">
+      <Stream label={`Runs of ${name}`} bars={bars} shown={{ fromMs, toMs }} />
+    </Card>
+  )
+}
