@@ -1,8 +1,8 @@
 /**
- * `npm run screenshots`: makes the pictures of docs/dashboard.md. A small mesh on this machine builds LevelDB, then a
- * version of it with a mistake, and Debian's Chromium looks at it.
+ * `npm run screenshots`: makes the pictures of docs/dashboard.md. A small mesh on this machine builds LevelDB with make and
+ * as a graph, then a version of it with a mistake, and Debian's Chromium looks at it.
  */
-import { appendFile, cp, mkdir } from 'node:fs/promises'
+import { appendFile, cp, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { chromium, type Page } from 'playwright-core'
 import { z } from 'zod'
@@ -13,6 +13,11 @@ import { interruptSignal, lastJson, openCluster, until, type Daemon } from './cl
 const ROOT = join(import.meta.dirname, '..')
 const PICTURES = join(ROOT, 'docs/images')
 const SIZE = { width: 1180, height: 860 }
+const MAKEFILE = `CXXFLAGS = -std=c++11 -I. -Iinclude -DLEVELDB_PLATFORM_POSIX -DOS_LINUX
+SOURCES = $(filter-out %_test.cc util/test% util/env_win%,$(wildcard table/*.cc util/*.cc))
+all: $(SOURCES:.cc=.o)
+util/crc32c.o: CXXFLAGS += -march=native
+`
 const Link = z.object({ url: z.string() })
 
 await using cluster = await openCluster('mesh-pictures', { signal: interruptSignal() })
@@ -34,6 +39,24 @@ const env = { LEVELDB_SOURCES: sources }
 const graph = join(ROOT, 'examples/leveldb/graph.ts')
 const build = (daemon: Daemon, ...more: readonly string[]) =>
   cluster.mesh(daemon, ['submit', graph, '--progress', 'quiet', ...more], { env })
+
+const project = join(cluster.directory, 'leveldb')
+await cp(join(sources, 'leveldb/leveldb-1.20'), project, { recursive: true })
+await writeFile(join(project, 'Makefile'), MAKEFILE)
+async function make(): Promise<void> {
+  const { code, stderr } = await cluster.mesh(root, ['make', '--always-make'], {
+    cwd: project,
+    env: { MESH_CC_CACHE: join(cluster.directory, 'cc'), MESH_CC_LOCAL_CPUS: '0' },
+  })
+  if (code !== 0) throw new Error(`mesh make failed:\n${stderr}`)
+}
+await make()
+for (const file of ['table/format.h', 'util/hash.h', 'util/arena.cc'])
+  await appendFile(join(project, file), '// changed\n')
+await make()
+const [made] = z
+  .array(RequestView)
+  .parse(JSON.parse((await cluster.mesh(root, ['requests', '--json'])).stdout))
 
 await build(root, '--detach')
 await build(root, '-o', join(cluster.directory, 'result'))
@@ -57,6 +80,7 @@ try {
   await page.waitForURL((to) => to.pathname !== '/login')
   await picture(page, '/', 'Machine activity', 'overview')
   await picture(page, `/requests/${failed?.id}`, 'Timeline', 'request')
+  await picture(page, `/requests/${made?.id}`, 'Slowest files', 'build')
   await page.emulateMedia({ colorScheme: 'dark' })
   await picture(page, `/jobs/${failed?.failures[0]?.job}`, 'First error', 'job')
 } finally {
