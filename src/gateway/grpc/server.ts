@@ -59,11 +59,12 @@ async function answer(
   const { session } = stream
   if (session === undefined) return
   const gone = new AbortController()
-  stream.once('close', () => {
+  const onClose = (): void => {
     const isLost = session.closed || session.destroyed
     const status = isLost ? STATUS.unavailable : STATUS.cancelled
     gone.abort(new GrpcError(status, 'the client left'))
-  })
+  }
+  stream.once('close', onClose)
   stream.on('error', () => undefined)
   const path = headers[':path'] ?? ''
   const messages = messagesOf(stream)
@@ -73,7 +74,7 @@ async function answer(
       throw new GrpcError(STATUS.unimplemented, `${path} is not served here`)
     const call = { headers, session, messages, signal: gone.signal }
     for await (const message of method(call)) {
-      if (stream.destroyed) return
+      if (isGone(stream)) return
       if (!stream.headersSent) stream.respond(HEADERS, { waitForTrailers: true })
       stream.cork()
       const pieces = message instanceof Uint8Array ? [message] : message
@@ -82,11 +83,14 @@ async function answer(
       stream.uncork()
       await drained(stream)
     }
+    // Nothing listens any more, and the error's stack is costly.
+    stream.off('close', onClose)
     await messages.return(undefined)
     await readToEnd(stream)
     end(stream, { 'grpc-status': STATUS.ok })
   } catch (error) {
-    if (gone.signal.aborted) return
+    if (isGone(stream)) return
+    stream.off('close', onClose)
     const { status, message, details } = grpcErrorOf(error)
     if (status === STATUS.internal) log.error({ err: error, path }, 'call of a client failed')
     end(stream, {
@@ -104,8 +108,14 @@ async function answer(
 
 const HEADERS = { ':status': 200, 'content-type': CONTENT_TYPE }
 
+/** Node keeps a stream that was reset without an error code until all of it is read, and throws at a response to it. */
+function isGone(stream: ServerHttp2Stream): boolean {
+  if (stream.closed) stream.destroy()
+  return stream.destroyed
+}
+
 function end(stream: ServerHttp2Stream, trailers: Readonly<Record<string, string | number>>): void {
-  if (stream.destroyed) return
+  if (isGone(stream)) return
   if (stream.headersSent) {
     stream.once('wantTrailers', () => stream.sendTrailers(trailers))
     stream.end()

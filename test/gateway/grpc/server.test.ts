@@ -1,0 +1,65 @@
+/** Calls whose client is gone by the time that they are answered. */
+import assert from 'node:assert/strict'
+import { once } from 'node:events'
+import { constants } from 'node:http2'
+import { Socket } from 'node:net'
+import { test } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
+import { pino } from 'pino'
+import { openGrpc, type Method } from '../../../src/gateway/grpc/server.ts'
+import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
+import { requestOf } from '../../../src/gateway/grpc/unary.ts'
+import { framed, openClient } from '../reapi/grpc-client.ts'
+
+const EMPTY = new Uint8Array()
+
+for (const code of [constants.NGHTTP2_NO_ERROR, constants.NGHTTP2_CANCEL])
+  for (const [begins, fails] of [
+    [false, false],
+    [false, true],
+    [true, false],
+    [true, true],
+  ])
+    test(`grpc: a call that is reset with ${code} before its ${begins ? 'trailers' : 'headers'} ${fails ? 'fails' : 'ends'} quietly`, async () => {
+      const [called, reset, ended] = [1, 2, 3].map(() => Promise.withResolvers<void>())
+      assert(called !== undefined && reset !== undefined && ended !== undefined)
+      const slow: Method = async function* (call) {
+        try {
+          await requestOf(call)
+          if (begins) yield EMPTY
+          called.resolve()
+          await reset.promise
+          if (fails) throw new GrpcError(STATUS.notFound, 'absent')
+          yield EMPTY
+        } finally {
+          ended.resolve()
+        }
+      }
+      const quick: Method = async function* () {
+        yield EMPTY
+      }
+      await using client = await openClient(
+        new Map(Object.entries({ '/slow': slow, '/quick': quick })),
+      )
+      const stream = client.session.request({ ':method': 'POST', ':path': '/slow' })
+      stream
+        .on('error', () => undefined)
+        .resume()
+        .write(framed(EMPTY))
+      await called.promise
+      // Node keeps a closed stream as long as it has unread bytes.
+      await new Promise((resolve) => stream.write(framed(EMPTY), resolve))
+      stream.close(code)
+      await once(stream, 'close')
+      assert.equal((await client.call('/quick')).status, STATUS.ok)
+      reset.resolve()
+      await ended.promise
+      assert.equal((await client.call('/quick')).status, STATUS.ok)
+    })
+
+test('grpc: a connection may be gone before it is served', async () => {
+  const take = openGrpc({ log: pino({ level: 'silent' }) }, new Map())
+  const socket = new Socket().destroy()
+  assert.doesNotThrow(() => take(socket))
+  await setImmediate()
+})
