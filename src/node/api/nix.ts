@@ -1,7 +1,7 @@
 /** Routes for Nix clients that use the mesh as a remote builder, through `mesh-serve` and this node's socket. */
 import { randomId, type Random } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { whenClientLeaves } from '../../io/async/client-left.ts'
 import { sent } from '../../io/async/drained.ts'
 import { serveNix, type ServeDeps } from '../../gateway/nix/serve-session.ts'
@@ -18,6 +18,7 @@ import { GraphJson } from '../../wire/derivation.ts'
 import { printedIn } from '../../wire/log-record.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
+import { problemOf } from '../process/problem.ts'
 import { needs } from './api-access.ts'
 import { hashIn, isDerivation, parseStorePath } from '../../nix/store-path.ts'
 import { answered } from '../../wire/answered.ts'
@@ -70,8 +71,15 @@ export function addNixRoutes(
     uploads.put<{ Params: { '*': string } }>('/nix/*', needs('submit'), async (request, reply) => {
       const { body } = request
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
-      const object = await takeUpload(endpoint(), { name: request.params['*'], body })
-      if (object !== undefined) await requestsOf(request).announce([object])
+      try {
+        const object = await takeUpload(endpoint(), { name: request.params['*'], body })
+        if (object !== undefined) await requestsOf(request).announce([object])
+      } catch (error) {
+        if (!hasCode(error, 'MESH0502')) throw error
+        // Here the wrong bytes are the client's. After a status of 500 Nix would send them again.
+        const problem = { ...problemOf(error), status: 400 }
+        return reply.code(400).type('application/problem+json').send(JSON.stringify(problem))
+      }
       return reply.code(201).send()
     })
   })

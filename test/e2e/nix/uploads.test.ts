@@ -75,7 +75,7 @@ test('nix: an upload that is not what it says is refused', { timeout: 60_000 }, 
     return `${answer.status} ${await answer.text()}`
   }
   const hash = '1b8m03r63zqhnjf7l5wnldhh7c134ap5vpj0850ymkq1iyzicy5s' // of "abc"
-  assert.match(await put(`nar/${hash}.nar`, 'abd'), /MESH0502/)
+  assert.match(await put(`nar/${hash}.nar`, 'abd'), /^400 .*MESH0502/)
   assert.match(await put('log/x.drv', 'abc'), /^400 .*neither an archive nor a narinfo/)
   const object = 'r476ayyzjli06gmk1vawidl41vi86ikl'
   const info = (url: string): string =>
