@@ -6,7 +6,7 @@
  * changed. Their ctime tells that: the kernel sets it at every change of content, mode, times or flags, and no process
  * can set it back.
  */
-import { existsSync, lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
+import { existsSync, lstatSync, mkdirSync, readdirSync, renameSync, unlinkSync } from 'node:fs'
 import { rmdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Clock, Timer } from '../../base/clock.ts'
@@ -131,11 +131,19 @@ export class AttemptDirectories implements AsyncDisposable {
   }
 }
 
+const removeUsed = (path: string): Promise<void> => removeSmall(path).catch(() => removeTree(path))
+
 /**
- * Most used directories are empty. The removal of one frees a block, and some file systems wait for the disk to discard
- * that. The wait would take a sixteenth of the time of a small job, so another thread has it.
+ * The removal of a directory frees a block, and some file systems wait for the disk to discard that. An overlay leaves a dozen
+ * directories, so another thread waits. Throws for odd names and modes.
  */
-const removeUsed = (path: string): Promise<void> => rmdir(path).catch(() => removeTree(path))
+async function removeSmall(path: string): Promise<void> {
+  if (!lstatSync(path).isDirectory()) return unlinkSync(path)
+  for (const entry of readdirSync(path, { withFileTypes: true }))
+    if (entry.isDirectory()) await removeSmall(join(path, entry.name))
+    else unlinkSync(join(path, entry.name))
+  await rmdir(path)
+}
 
 /** Some file systems count whole seconds: there a time says nothing. */
 function isUnchanged(path: string, ctimeMs: number): boolean {
