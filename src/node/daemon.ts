@@ -173,6 +173,7 @@ function keepInStep(
       chunks,
       actions,
       announcer,
+      completeTrees: blobs.completeTrees,
       isElsewhere: (digest) => local.providersOf(digest).some((peer) => peer !== signer.peerId),
       takeBack: (doubt) => takeBack.take(doubt),
     }),

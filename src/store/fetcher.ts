@@ -20,6 +20,7 @@ import { ByteWindow } from './byte-window.ts'
 import { asSourceError, LACKS_IT, Trail } from './fetch/trail.ts'
 import { BatchPuts } from './fetch/batch-puts.ts'
 import { batches } from './fetch/batches.ts'
+import type { CompleteTrees, WalkedDirectory } from './fetch/complete-trees.ts'
 import { firstAnswer, firstToBegin } from './fetch/hedge.ts'
 import { BrokenOff, bytesFromAny } from './fetch/side-by-side.ts'
 import { SourceHealth } from './fetch/source-health.ts'
@@ -103,6 +104,8 @@ interface FetcherDeps {
   readonly log: Logger
   readonly random: Random
   readonly locate?: Locate
+  /** Its owner tells it when blobs leave the store. */
+  readonly complete?: CompleteTrees
   /** What is known of sources, where others look at it too. */
   readonly health?: SourceHealth
   /** Big blobs are fetched in parts from many; without it, whole from one at a time. */
@@ -465,16 +468,24 @@ class StoreFetcher implements Fetcher {
     const sum = { local: 0, peer: 0, mirror: 0 }
     // A file may have the bytes of a listing.
     const seen = { dir: new Set<Digest>(), file: new Set<Digest>() }
-    let trees: BlobRef[] = []
+    const { complete } = this.#deps
+    const version = complete?.version ?? 0
+    const walked: WalkedDirectory[] = []
+    let trees: (BlobRef & WalkedDirectory)[] = []
     let files: BlobRef[] = []
-    const want = (one: Entry): void => {
+    const want = (one: Entry, parent?: WalkedDirectory): void => {
       if (one.kind === 'symlink' || seen[one.kind].has(one.digest)) return
-      seen[one.kind].add(one.digest)
+      const { digest, size } = one
+      seen[one.kind].add(digest)
       if (seen.dir.size + seen.file.size > TREE_BLOBS_MAX)
         throw new MeshError('MESH0211', `a tree has more than ${TREE_BLOBS_MAX} blobs`)
-      ;(one.kind === 'dir' ? trees : files).push({ digest: one.digest, size: one.size })
+      const knownBytes = one.kind === 'dir' ? complete?.bytesOf(digest) : undefined
+      if (knownBytes !== undefined) sum.local += knownBytes
+      else if (one.kind === 'dir') return void trees.push({ digest, size, parent, bytes: size })
+      else files.push({ digest, size })
+      if (parent !== undefined) parent.bytes += knownBytes ?? size
     }
-    entries.forEach(want)
+    for (const entry of entries) want(entry)
     // A node that has the root of a tree has the rest, so only the root is looked up.
     const [only, ...others] = entries
     const root = only === undefined || others.length > 0 ? undefined : blobOf(only)
@@ -483,7 +494,8 @@ class StoreFetcher implements Fetcher {
       if (depth > TREE_DEPTH_MAX)
         throw new MeshError('MESH0210', `a tree is deeper than ${TREE_DEPTH_MAX} directories`)
       const level = trees
-      const fetched = await this.fetchAll([...trees, ...files], {
+      const listings = level.map(({ digest, size }) => ({ digest, size }))
+      const fetched = await this.fetchAll([...listings, ...files], {
         ...options,
         ...(root === undefined || depth === 0 ? {} : { within: root }),
       })
@@ -492,9 +504,14 @@ class StoreFetcher implements Fetcher {
       sum.mirror += fetched.mirror
       trees = []
       files = []
-      for (const ref of level)
-        for (const child of await this.#readTree(ref, options)) want(child.entry)
+      for (const directory of level) {
+        const { digest, size } = directory
+        walked.push(directory)
+        for (const { entry } of await this.#readTree({ digest, size }, options))
+          want(entry, directory)
+      }
     }
+    complete?.add(walked, { blobCount: seen.dir.size + seen.file.size, version })
     return sum
   }
 

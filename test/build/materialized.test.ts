@@ -33,7 +33,9 @@ interface World extends AsyncDisposable {
   readonly trees: MaterializedTrees
 }
 
-async function setUp(limits: { entriesMax?: number; bytesMax?: number } = {}): Promise<World> {
+async function setUp(
+  limits: Omit<Parameters<typeof openMaterialized>[1], 'directory'> = {},
+): Promise<World> {
   const directory = temporaryDirectory()
   const workers = openFileWorkers({ clock: systemClock(), log })
   const store = await openFsBlobStore(
@@ -279,4 +281,45 @@ test('materialised: what an earlier process left is gone', async () => {
   assert.deepEqual(readdirSync(empty.path), [])
   assert.deepEqual(readdirSync(join(world.path, 'trees/tree')).length, 1)
   assert.notEqual(empty.path.includes(EMPTY_DIGEST), true)
+})
+
+test('materialized: a writable tree takes a large directory from one that is not in use', async () => {
+  const writableBy = { uid: process.geteuid?.() ?? 0, gid: process.getegid?.() ?? 0 }
+  await using world = await setUp({ writableBy })
+  const { store, trees } = world
+  const fileOf = async (text: string): Promise<Entry> => ({
+    kind: 'file',
+    ...(await store.put(Buffer.from(text))),
+    executable: false,
+  })
+  const dirOf = async (entries: Record<string, Entry>) => ({
+    kind: 'dir' as const,
+    ...(await store.put(
+      encodeTree(Object.entries(entries).map(([name, entry]) => ({ name, entry }))),
+    )),
+  })
+  const link: Entry = { kind: 'symlink', target: 'cc' }
+  const links = Object.fromEntries(Array.from({ length: 1_000 }, (_, at) => [`l${at}`, link]))
+  const acquire = async (source: string, compiler = 'cc') => {
+    const tools = await dirOf({ ...links, cc: await fileOf(compiler) })
+    const work = await dirOf({ tools, source: await fileOf(source) })
+    const tree = await trees.acquireWritable(await dirOf({ work }))
+    const at = (path: string): string => join(tree.path, 'work', path)
+    assert.equal(readFileSync(at('source'), 'utf8'), source)
+    assert.equal(readFileSync(at('tools/cc'), 'utf8'), compiler)
+    assert.equal(readdirSync(at('tools')).length, 1_001)
+    assert.equal(statSync(at('.')).mtimeMs, statSync(at('tools')).mtimeMs)
+    assert.notEqual(statSync(at('source')).ino, statSync(at('tools/cc')).ino)
+    return { ...tree, inode: statSync(at('tools')).ino }
+  }
+  const first = await acquire('a')
+  first.release()
+  // Its source is equal to a file in the directory that it takes.
+  const second = await acquire('cc')
+  assert.equal(second.inode, first.inode)
+  const beside = await acquire('a')
+  assert.notEqual(beside.inode, second.inode)
+  second.release()
+  assert.notEqual((await acquire('b', 'another cc')).inode, second.inode)
+  assert.equal((await acquire('c')).inode, second.inode)
 })

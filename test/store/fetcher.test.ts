@@ -6,6 +6,7 @@ import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openCasLink } from '../../src/store/cas-link.ts'
+import { CompleteTrees } from '../../src/store/fetch/complete-trees.ts'
 import { openFetcher, type Fetcher, type Locate, type Relay } from '../../src/store/fetcher.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
 import { cidOf, sha256, type BlobRef, type Digest } from '../../src/wire/digest.ts'
@@ -606,4 +607,30 @@ test('fetcher: a directory that the store loses again and again is given up', as
     { code: 'MESH0503', message: /the store lost it each time/ },
   )
   assert.equal(source.asked.length, 4)
+})
+
+test('fetcher: a large directory is not looked through again until blobs leave the store', async (t) => {
+  const store = openMemoryBlobStore()
+  const clock = systemClock()
+  const complete = new CompleteTrees(clock)
+  const fetcher = openFetcher({ store, clock, log, random, complete })
+  const dirOf = async (tree: TreeEntry[]): Promise<Entry> => ({
+    kind: 'dir',
+    ...(await store.put(encodeTree(tree))),
+  })
+  const refs = await Promise.all(
+    Array.from({ length: 1_000 }, (_, at) => store.put(text(`file ${at}`))),
+  )
+  const tools = await dirOf(
+    refs.map((ref, at) => ({ name: `f${at}`, entry: { kind: 'file', ...ref, executable: false } })),
+  )
+  const fetchAs = async (name: string) =>
+    fetcher.fetchTrees([await dirOf([{ name, entry: tools }])], { signal: never })
+  const first = await fetchAs('a')
+  const missing = t.mock.method(store, 'missing')
+  assert.deepEqual(await fetchAs('b'), first)
+  assert.equal(missing.mock.calls.flatMap((call) => call.arguments[0]).length, 1)
+  await store.delete(sha256(text('file 7')))
+  complete.forget()
+  await assert.rejects(fetchAs('a'), { code: 'MESH0501' })
 })

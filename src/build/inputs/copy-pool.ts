@@ -10,6 +10,7 @@ const POOL_FILES_MAX = 500_000
 const POOL_BYTES_MAX = 16 * 1024 ** 3
 /** The copies are not hashed again, as the blobs of the store are each day. */
 const POOL_MS_MAX = 24 * 60 * 60_000
+const BESIDE_CORE = 'beside-core'
 
 export interface CopyPoolDeps {
   readonly clock: Clock
@@ -28,8 +29,11 @@ export class CopyPool {
     this.#deps = deps
   }
 
-  /** The directory for the next copies. */
-  open(): string {
+  /**
+   * The directory for the next copies. Those beside a core that was taken from another tree (tree-cores.ts) are kept apart,
+   * so that none shares its inode with an equal file in the core.
+   */
+  open({ isBesideCore }: { readonly isBesideCore: boolean }): string {
     const nowMs = this.#deps.clock.nowMs()
     const { sinceMs = nowMs, count = 0, bytes = 0 } = this.#current ?? {}
     if (nowMs - sinceMs >= POOL_MS_MAX || count >= POOL_FILES_MAX || bytes >= POOL_BYTES_MAX)
@@ -37,9 +41,10 @@ export class CopyPool {
     if (this.#current === undefined) {
       const path = this.#deps.newPath()
       mkdirSync(path, { mode: 0o700 })
+      mkdirSync(`${path}/${BESIDE_CORE}`)
       this.#current = { path, sinceMs: nowMs, count: 0, bytes: 0 }
     }
-    return this.#current.path
+    return isBesideCore ? `${this.#current.path}/${BESIDE_CORE}` : this.#current.path
   }
 
   added({ count, bytes }: LaidOut['pooled']): void {

@@ -6,9 +6,9 @@
  * reuse trees, since a crash may have left them incomplete. A tree is also rebuilt after a day, when its blobs must be
  * re-hashed, and after the store has found corruption.
  */
-import { chmodSync, constants, mkdirSync, renameSync } from 'node:fs'
+import { chmodSync, constants, mkdirSync, renameSync, utimesSync } from 'node:fs'
 import { chmod, copyFile, mkdir, rename, rmdir, symlink, utimes } from 'node:fs/promises'
-import { join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
@@ -24,10 +24,11 @@ import type {
 import type { BlobStore } from '../../store/blob-store.ts'
 import { diskError } from '../../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import { cidOf, type BlobRef } from '../../wire/digest.ts'
-import { TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { decodeTree, entryIn, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
 import { EqualFiles } from './equal-files.ts'
 import { CopyPool } from './copy-pool.ts'
+import { coresOf, isCoreOf, type Subtree } from './tree-cores.ts'
 
 /** Names in all kept trees together, and bytes that their links hold on the disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -45,6 +46,8 @@ const LINKED_HERE_BYTES_MAX = 8 * 1024
 const BYTES_PER_LISTING_BYTE = 128
 /** Of one tree: while one asks for paths, each thread has another. */
 const JOBS_AT_ONCE = 4
+/** Unused trees whose cores are compared with a new tree, the newest ones. */
+const DONORS_MAX = 8
 /** Like the store's files: a build must not see when its inputs came. */
 const FILE_TIME_SECONDS = 1
 /** The time in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
@@ -115,7 +118,15 @@ interface KeptTree {
   readonly madeAtMs: number
   readonly entryCount: number
   readonly bytes: number
+  /** Only writable trees have any. */
+  readonly cores: readonly Subtree[]
   useCount: number
+}
+
+/** A tree that is no longer kept, and the core that a new tree takes from it. */
+interface Donor {
+  readonly tree: KeptTree
+  readonly core: Subtree
 }
 
 class Trees implements MaterializedTrees {
@@ -130,6 +141,8 @@ class Trees implements MaterializedTrees {
   readonly #pool: CopyPool
   /** By `keyOf`; least recently used first. */
   readonly #kept = new Map<string, KeptTree>()
+  /** Those of them that have a core, the last made ones last. */
+  readonly #withCores = new Map<string, KeptTree>()
   readonly #making = new Map<string, Promise<KeptTree>>()
   #entryCount = 0
   #bytes = 0
@@ -223,46 +236,90 @@ class Trees implements MaterializedTrees {
     const temporary = this.#newTemporary()
     // The path is new each time: a tree that is no longer given out may still be in use.
     const path = join(this.#directory, 'tree', `${key}.${this.#temporaries}`)
-    const madeAtMs = this.#clock.nowMs()
+    const nowMs = this.#clock.nowMs()
     const distrustCount = this.#distrustCount
+    let donor: Donor | undefined
     try {
-      const { entryCount, bytes } = await this.#lay(entry, temporary, how)
+      if (how === 'writable') donor = await this.#takeDonor(entry)
+      const laid = await this.#lay(entry, temporary, how, donor)
       moveTree(temporary, path)
-      const tree = { path, madeAtMs, entryCount, bytes, useCount: 0 }
+      const tree = { ...laid, path, madeAtMs: donor?.tree.madeAtMs ?? nowMs, useCount: 0 }
       this.#entryCount += tree.entryCount
       this.#bytes += tree.bytes
       this.#kept.set(key, tree)
+      if (tree.cores.length > 0) this.#withCores.set(key, tree)
       // A blob was found damaged while the tree was made, and the tree may have a link to it.
       if (this.#distrustCount !== distrustCount) this.#forget(key, tree)
       return tree
     } catch (error) {
       await runJob(this.#workers, 'remove-tree', temporary)
       throw diskError(error, this.#directory)
+    } finally {
+      if (donor !== undefined) this.#discard(donor.tree.path)
     }
   }
 
+  /** An unused tree with a core that `entry` has at the same path. The caller discards it. */
+  async #takeDonor(entry: DirEntry): Promise<Donor | undefined> {
+    const sinceMs = this.#clock.nowMs() - TREE_BELIEVED_MS
+    const unused = [...this.#withCores]
+      .filter(([, { useCount, madeAtMs }]) => useCount === 0 && madeAtMs > sinceMs)
+      .slice(-DONORS_MAX)
+    const digests = new Map<string, Digest | undefined>([['.', entry.digest]])
+    const digestAt = async (path: string): Promise<Digest | undefined> => {
+      if (digests.has(path)) return digests.get(path)
+      const parent = await digestAt(dirname(path))
+      const bytes = parent && (await this.#store.read(parent, OBJECT_BYTES_MAX))
+      const found = bytes && entryIn(decodeTree(bytes), basename(path))
+      digests.set(path, found?.kind === 'dir' ? found.digest : undefined)
+      return digests.get(path)
+    }
+    for (const [key, tree] of unused.toReversed())
+      for (const core of tree.cores) {
+        const isEqual = (await digestAt(core.path)) === core.digest
+        if (!isEqual || tree.useCount > 0 || this.#kept.get(key) !== tree) continue
+        this.#unlist(key, tree)
+        return { tree, core }
+      }
+    return undefined
+  }
+
   /** The directory and all that is in it, level by level. After a failure the caller removes what there is. */
-  async #lay(ref: BlobRef, path: string, how: How): Promise<LaidTree> {
+  async #lay(ref: BlobRef, path: string, how: How, donor?: Donor): Promise<LaidTree> {
     mkdirSync(path, { mode: 0o700 })
-    const tree: LaidTree = { entryCount: 0, bytes: 0 }
+    const sum = { entryCount: donor?.core.entryCount ?? 0, bytes: donor?.core.bytes ?? 0 }
+    const subtrees: Subtree[] = []
     const equal = new EqualFiles()
+    const corePath = donor && join(path, donor.core.path)
     let level: LaidOut['below'] = [{ path, ref }]
     for (let depth = 0; level.length > 0; depth++) {
       if (depth >= TREE_DEPTH_MAX)
         throw new MeshError('MESH0210', `${path} lies deeper than ${TREE_DEPTH_MAX} directories`)
       const made = await mapLimited(inBatches(level), JOBS_AT_ONCE, (batch) =>
-        this.#layBatch(batch, how, equal),
+        this.#layBatch(batch, how, { equal, isBesideCore: donor !== undefined }),
       )
-      for (const { entryCount, bytes } of made) {
-        tree.entryCount += entryCount
-        tree.bytes += bytes
+      for (const [at, counts] of made.flatMap((batch) => batch.counts).entries()) {
+        sum.entryCount += counts.entryCount
+        sum.bytes += counts.bytes
+        const directory = level[at]
+        if (how !== 'writable' || directory === undefined) continue
+        const below = directory.path.slice(path.length + 1) || '.'
+        subtrees.push({ ...counts, path: below, digest: directory.ref.digest })
       }
-      level = made.flatMap(({ below }) => below)
+      level = made.flatMap(({ below }) => below).filter((below) => below.path !== corePath)
     }
-    return tree
+    if (donor === undefined || corePath === undefined) return { ...sum, cores: coresOf(subtrees) }
+    renameSync(join(donor.tree.path, donor.core.path), corePath)
+    utimesSync(dirname(corePath), WRITABLE_TIME_SECONDS, WRITABLE_TIME_SECONDS)
+    const moved = donor.tree.cores.slice(donor.tree.cores.indexOf(donor.core))
+    return { ...sum, cores: moved.filter((core) => isCoreOf(sum, core)) }
   }
 
-  async #layBatch(batch: LaidOut['below'], how: How, equal: EqualFiles): Promise<LaidOut> {
+  async #layBatch(
+    batch: LaidOut['below'],
+    how: How,
+    { equal, isBesideCore }: { readonly equal: EqualFiles; readonly isBesideCore: boolean },
+  ): Promise<LaidOut> {
     const directories: LaidDirectory[] = []
     for (const { path, ref } of batch) {
       const tree = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
@@ -275,7 +332,7 @@ class Trees implements MaterializedTrees {
       how: how === 'copy' ? 'copy' : 'link',
       timeSeconds: owner === undefined ? FILE_TIME_SECONDS : WRITABLE_TIME_SECONDS,
       directoryMode: how === 'object' ? 0o555 : undefined,
-      writable: owner && { ...owner, pool: this.#pool.open() },
+      writable: owner && { ...owner, pool: this.#pool.open({ isBesideCore }) },
     }
     const listingBytes = batch.reduce((sum, { ref }) => sum + ref.size, 0)
     const isFew = (how === 'link' || how === 'object') && listingBytes <= LINKED_HERE_BYTES_MAX
@@ -357,10 +414,15 @@ class Trees implements MaterializedTrees {
 
   /** New builds do not get this tree any more; builds that use it keep it. */
   #forget(key: string, tree: KeptTree): void {
+    this.#unlist(key, tree)
+    this.#removeUnused(tree)
+  }
+
+  #unlist(key: string, tree: KeptTree): void {
     this.#kept.delete(key)
+    this.#withCores.delete(key)
     this.#entryCount -= tree.entryCount
     this.#bytes -= tree.bytes
-    this.#removeUnused(tree)
   }
 
   #removeUnused(tree: KeptTree): void {
@@ -401,10 +463,7 @@ function moveTree(from: string, to: string): void {
   }
 }
 
-interface LaidTree {
-  entryCount: number
-  bytes: number
-}
+type LaidTree = Pick<KeptTree, 'entryCount' | 'bytes' | 'cores'>
 
 /** Removes an empty directory; false where there is one that is not empty. */
 async function isGone(path: string): Promise<boolean> {

@@ -77,9 +77,8 @@ export interface LaySource {
 export interface LaidOut {
   /** Directories that were made, empty, for trees still to be read. */
   readonly below: readonly { readonly path: string; readonly ref: BlobRef }[]
-  readonly entryCount: number
-  /** Of the files, in the tree's words. */
-  readonly bytes: number
+  /** For each directory: its names, and the bytes of its files in the tree's words. */
+  readonly counts: readonly { readonly entryCount: number; readonly bytes: number }[]
   /** The files that were added to the pool. */
   readonly pooled: { readonly count: number; readonly bytes: number }
 }
@@ -100,9 +99,16 @@ export function* layDirectoriesJob(input: LayInput): LayJob {
   const { directories, timeSeconds, writable, directoryMode = 0o755 } = input
   const below: { path: string; ref: BlobRef }[] = []
   const placements: Placement[] = []
+  const counts: LaidOut['counts'][number][] = []
   let entryCount = 0
   for (const { path, tree } of directories) {
-    for (const { name, entry } of decodeTree(tree)) {
+    const listing = decodeTree(tree)
+    const bytes = listing.reduce(
+      (sum, { entry }) => sum + (entry.kind === 'file' ? entry.size : 0),
+      0,
+    )
+    counts.push({ entryCount: listing.length, bytes })
+    for (const { name, entry } of listing) {
       if (++entryCount % NAMES_PER_TURN === 0) yield undefined
       const to = join(path, name)
       if (entry.kind === 'file') placements.push({ to, entry })
@@ -122,8 +128,7 @@ export function* layDirectoriesJob(input: LayInput): LayJob {
     finish(path, directoryMode, timeSeconds)
     if (writable !== undefined) lchownSync(path, writable.uid, writable.gid)
   }
-  const bytes = placements.reduce((sum, { entry }) => sum + entry.size, 0)
-  return { below, entryCount, bytes, pooled: placer.pooled }
+  return { below, counts, pooled: placer.pooled }
 }
 
 class Placer {

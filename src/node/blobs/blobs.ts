@@ -11,6 +11,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { openCasLink, type CasLink } from '../../store/cas-link.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import { firstAnswer } from '../../store/fetch/hedge.ts'
+import { CompleteTrees } from '../../store/fetch/complete-trees.ts'
 import { SourceHealth } from '../../store/fetch/source-health.ts'
 import { LACKS_IT, notGiven, Trail } from '../../store/fetch/trail.ts'
 import {
@@ -66,6 +67,7 @@ export class Blobs implements AsyncDisposable {
   /** For answering other nodes: counts what it gives. */
   readonly served: ReadMeter
   readonly fetcher: Fetcher
+  readonly completeTrees: CompleteTrees
   readonly index: BlobIndexClient
   readonly #deps: BlobsDeps
   readonly #peers: PeerSources
@@ -94,8 +96,10 @@ export class Blobs implements AsyncDisposable {
     )
     this.health = new SourceHealth({ random: deps.random })
     this.#swarms = this.#openSwarms(deps.parts)
+    this.completeTrees = new CompleteTrees(deps.clock)
     this.fetcher = openFetcher(
       {
+        complete: this.completeTrees,
         swarms: this.#swarms,
         reserve: deps.parts?.reserve,
         health: this.health,

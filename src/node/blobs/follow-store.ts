@@ -1,4 +1,5 @@
 /** Keeps what is known of a node's blobs elsewhere in step with its store: chunk index, index node, results. */
+import type { CompleteTrees } from '../../store/fetch/complete-trees.ts'
 import type { Logger } from 'pino'
 import { ANNOUNCE_BYTES_MIN, type Announcer } from '../../gossip/announcer.ts'
 import type { ActionCache } from '../../store/action-cache.ts'
@@ -17,6 +18,7 @@ export interface FollowDeps {
   readonly announcer: Announcer
   /** Whether another node is known to have it. */
   readonly isElsewhere: (digest: Digest) => boolean
+  readonly completeTrees: Pick<CompleteTrees, 'forget'>
   /** Called when builds may have used damaged inputs. */
   readonly takeBack: (doubt: Doubt) => Promise<void>
 }
@@ -35,6 +37,7 @@ export function followStore(deps: FollowDeps): Disposable {
   )
   stack.use(
     store.onGone(async ({ digests, reason, doubt }) => {
+      deps.completeTrees.forget()
       announcer.forget(digests)
       // A result whose outputs nobody has is worth nothing; one that others can serve stays.
       if (reason !== 'moved')

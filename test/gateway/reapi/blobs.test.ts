@@ -233,7 +233,7 @@ test('reapi: a blob is missing under another size, and the empty one never is', 
   await place.store.put(bytes)
   const absent = refOfBytes(randomBytes(5))
   const asked = [ref, { ...ref, size: 99 }, absent, absent, { digest: EMPTY_DIGEST, size: 0 }]
-  assert.deepEqual(await missingOf(place, asked), [absent, { ...ref, size: 99 }])
+  assert.deepEqual(await missingOf(place, asked), [{ ...ref, size: 99 }, absent])
   assert.deepEqual(await missingOf(place, [{ ...ref, size: 99 }]), [{ ...ref, size: 99 }])
 })
 
