@@ -4,7 +4,7 @@
  * each part has one job.
  */
 import * as z from 'zod'
-import type { Clock, Timer } from '../../base/clock.ts'
+import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { answered } from '../../wire/answered.ts'
@@ -82,8 +82,8 @@ export class JobQueue {
   #id: string
   #root: 'unknown' | 'older' | 'current' = 'unknown'
   #isSending = false
-  #gathering: Timer | undefined
-  #reporting: Timer | undefined
+  #isGathering = false
+  #isReportDue = false
 
   constructor(
     deps: { readonly clock: Clock; readonly random: Random },
@@ -284,7 +284,7 @@ export class JobQueue {
 
   #gather(): void {
     const act = (): void => {
-      this.#gathering = undefined
+      this.#isGathering = false
       // A new stream begins with the results so far.
       const resumed = this.#resumed.splice(0)
       for (const [, { id }] of resumed) this.#leave(id)
@@ -292,7 +292,10 @@ export class JobQueue {
       this.#cancelAbandoned()
     }
     if (this.#options.group === undefined) act()
-    else this.#gathering ??= this.#deps.clock.setTimer(GATHER_MS, act)
+    else if (!this.#isGathering) {
+      this.#isGathering = true
+      this.#deps.clock.setTimer(GATHER_MS, act)
+    }
   }
 
   // ---- cancelling and reporting
@@ -338,8 +341,10 @@ export class JobQueue {
   }
 
   #reportLater(): void {
-    this.#reporting ??= this.#deps.clock.setTimer(REPORT_MS, () => {
-      this.#reporting = undefined
+    if (this.#isReportDue) return
+    this.#isReportDue = true
+    this.#deps.clock.setTimer(REPORT_MS, () => {
+      this.#isReportDue = false
       for (const { request } of this.#streams.values()) {
         const { id, isOpen } = request
         // A request that has a successor closes by itself after its last job.
@@ -359,7 +364,8 @@ export class JobQueue {
 
 /** Does nothing to a job that has ended. Throws MESH0601 and MESH0603. */
 export async function cancelJob(requests: Requests, request: string, name: string): Promise<void> {
-  const listed = await requests.ask(`/api/jobs?${new URLSearchParams({ request, name })}`)
+  const query = new URLSearchParams({ request, name }).toString()
+  const listed = await requests.ask(`/api/jobs?${query}`)
   for (const { id } of parseWith(z.array(JobView), answered(listed), 'jobs')) {
     const answer = await requests.ask(`/api/jobs/${id}/cancel`, '')
     if (answer.status !== 409) answered(answer)
