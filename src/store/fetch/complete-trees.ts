@@ -9,7 +9,7 @@ import type { Digest } from '../../wire/digest.ts'
 const BLOBS_MIN = 1_000
 const DIRECTORIES_MAX = 50_000
 /** A lookup also counts as a use of each blob, which the collector must hear of now and then. */
-const BELIEVED_MS = 5 * 60_000
+const KNOWN_COMPLETE_MS = 5 * 60_000
 
 export interface WalkedDirectory {
   readonly digest: Digest
@@ -31,7 +31,7 @@ export class CompleteTrees {
 
   /** The size of the directory with all that is below it; undefined if it is not known to be complete. */
   bytesOf(digest: Digest): number | undefined {
-    if (this.#bytes.size > 0 && this.#clock.nowMs() - this.#sinceMs >= BELIEVED_MS)
+    if (this.#bytes.size > 0 && this.#clock.nowMs() - this.#sinceMs >= KNOWN_COMPLETE_MS)
       this.#bytes.clear()
     return this.#bytes.get(digest)
   }
