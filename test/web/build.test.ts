@@ -16,6 +16,7 @@ import { barriers, COLOUR_RULES, openTab } from './browser.ts'
 
 const OPTIONS = { skip: lacks('/usr/bin/chromium'), timeout: 240_000 }
 const ID = requestId('build')
+const BOB = { user: 'bob', roles: ['client'], tags: [] } as const
 const MARKUP = '<img src=x onerror=alert(1)>'
 const LONG = `third_party/${'x'.repeat(200)}.c`
 const ELEMENTS_MAX = 5_000
@@ -161,7 +162,7 @@ test('build: the page follows a build that grows, and its report', OPTIONS, asyn
   })
 
   await t.test('another user sees the jobs, and not the report', async () => {
-    await using other = await openTab(mesh.link({ user: 'bob', roles: ['client'], tags: [] }))
+    await using other = await openTab(mesh.link(BOB))
     await visit(other.page)
     await other.page.getByText('Its logs and outputs are for ann').waitFor()
     await other.page.getByRole('heading', { name: 'Timeline' }).waitFor()
@@ -221,6 +222,11 @@ test('build: the largest one has a small page, and all its jobs are listed', OPT
   assert((await page.evaluate<number>('document.querySelectorAll("*").length')) < ELEMENTS_MAX)
   await page.getByLabel('Jobs by name').fill('f19999')
   await cardOf(page, 'Jobs').getByRole('link', { name: 'f19999.o', exact: true }).waitFor()
+
+  await using other = await openTab(mesh.link(BOB))
+  await visit(other.page)
+  await cardOf(other.page, 'Cache hits and misses').getByText('20000').waitFor()
+  assert.equal(await other.page.getByRole('table').count(), 0)
 
   const jobs = await fetchJobs(
     { json: (schema, path) => mesh.bench.call(schema, 'GET', path) },
