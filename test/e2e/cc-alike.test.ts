@@ -255,6 +255,11 @@ const CASES: readonly Case[] = [
     source: WARNS,
     command: compile('-Wall -fdiagnostics-color=always'),
   },
+  {
+    name: 'a warning in the origin of a generated source',
+    source: '#line 1 "parser.y"\nstatic int unused;',
+    command: `echo 'the text of the grammar' > parser.y; ${compile('-Wall')}`,
+  },
   { name: '-Werror without a warning', source: PLAIN, command: compile('-Wall -Werror') },
   {
     name: '-Werror',

@@ -32,6 +32,8 @@ const LITERAL = /^(?:"[^"]+"|<[^>]+>)/
 const DEFINITION = /^([\w$]+)(?:\(([^)]*)\))?(.*)$/
 /** `.incbin` and `.include` of the assembler, also within a string of C. */
 const ASSEMBLER_INPUT = /\.inc(?:bin\b|lude(?=\s*\\?"))(?:(?:\s|\\t)*\\?"([^"\\\s]+)\\?")?/gi
+/** Generated sources name their origin, whose lines gcc quotes in its messages. */
+const LINE_MARKER = /^[ \t]*#[ \t]*(?:line[ \t]+)?\d+[ \t]+("[^"\r\n]+")/gm
 const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
 /** Trigraphs for `#` and `\`, which only some language standards have. */
 const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
@@ -47,6 +49,8 @@ export class Directives {
   /** What follows each `#include` that names no file itself. */
   readonly computed: string[] = []
   readonly assemblerInputs: string[] = []
+  /** The files that `#line` names. */
+  readonly origins: readonly HeaderName[]
   /** Only the preprocessor can tell what the file reads, or whether it uses the date. */
   readonly needsPreprocessor: boolean
   readonly mentionsClock: boolean
@@ -76,6 +80,7 @@ export class Directives {
     }
     this.#lines = lines.join('\n')
     this.testsFiles = /__has_(?:include|embed)/.test(this.#lines)
+    this.origins = [...new Set(text.matchAll(LINE_MARKER).map(([, name = '']) => name))].map(copyOf)
     const inputs = assemblerInputsIn(text)
     for (const name of inputs) if (name !== undefined) this.assemblerInputs.push(copyOf(name))
     this.mentionsClock = CLOCK_MACRO.test(text)

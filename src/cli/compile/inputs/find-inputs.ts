@@ -139,6 +139,8 @@ class Finder {
     if (source === undefined) return
     for (const name of source.directives.includes) this.#follow(name, [source.directory])
     for (const name of source.directives.assemblerInputs) this.#followForAssembler(name)
+    for (const path of source.directives.origins.map(pathOfHeader))
+      if (this.#take(this.#cwd, path) !== undefined) this.#hasAbsoluteName ||= path.isAbsolute
   }
 
   #followMacros(): void {
