@@ -67,8 +67,13 @@ function follow(t: TestContext, client: Client) {
 async function startBelow(t: TestContext, mesh: Mesh, root: Daemon): Promise<Client> {
   const below = { listen: 'none', parents: [root] }
   const [dev] = await Promise.all([
-    mesh.start({ name: 'dev', role: 'client', ...below }),
-    mesh.start({ name: 'w1', role: 'worker', args: ['--isolation', 'host'], ...below }),
+    mesh.start({ name: 'dev', role: 'client', args: ['--http', 'none'], ...below }),
+    mesh.start({
+      name: 'w1',
+      role: 'worker',
+      args: ['--isolation', 'host', '--http', 'none'],
+      ...below,
+    }),
   ])
   await mesh.desk(dev).untilReady('w1')
   return ownClient(t, { ready: dev.file })
