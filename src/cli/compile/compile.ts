@@ -51,7 +51,7 @@ export async function compile(context: Context, args: Arguments, call: Call): Pr
     return await run.untilDone(args.all('image'))
   } catch (error) {
     if (interrupted.signal.aborted) return EXIT_INTERRUPTED
-    if (!signal.aborted) run.record({ outcome: 'failed' })
+    if (!signal.aborted && !hasCode(error, 'MESH0304')) run.record({ outcome: 'failed' })
     throw error
   } finally {
     listening?.[Symbol.dispose]()
