@@ -370,8 +370,8 @@ for (const CC of ['gcc', 'clang'] as const)
         await t.test(`cc: ${CC}, ${one.name}`, async () => {
           desk.env['MESH_CC_CACHE'] = join(desk.directory, `cache${at}`)
           const alone = await leftBy(desk, one, { CC, WRAP: '' })
-          for (const _ of ['miss', 'hit'])
-            assert.deepEqual(await leftBy(desk, one, { CC, WRAP: 'mesh cc' }), alone)
+          for (const run of ['miss', 'hit'])
+            assert.deepEqual(await leftBy(desk, one, { CC, WRAP: 'mesh cc' }), alone, run)
           const build = await lastBuild(desk)
           const { remote, remoteHit, localHit } = build.counts
           if (one.isLocal === true || one.isLocal === CC) assert.equal(remote + remoteHit, 0)

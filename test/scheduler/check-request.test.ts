@@ -61,8 +61,8 @@ test('check-request: an input of a variant', () => {
 })
 
 test('check-request: circles', () => {
-  refuses('MESH0204', /circle: a$/, [derivation('a', { after: ['a'] })])
-  refuses('MESH0204', /circle: a, b, c/, [
+  refuses('MESH0204', /dependency cycle: a$/, [derivation('a', { after: ['a'] })])
+  refuses('MESH0204', /dependency cycle: a, b, c/, [
     derivation('a', { after: ['b'] }),
     derivation('b', { after: ['c'] }),
     derivation('c', { after: ['a'] }),
