@@ -86,6 +86,12 @@ export const parts = (no: number): Field<Message[], readonly Uint8Array[]> => ({
   },
 })
 
+/** The same for very many: each is decoded when its turn comes, and may be garbage before the next one is. */
+export const manyParts = (no: number): Field<IteratorObject<Message>, readonly Uint8Array[]> => ({
+  ...parts(no),
+  read: (values) => values.values().map((value) => new Message(bytesOf(value))),
+})
+
 export class Message {
   readonly encoded: Uint8Array
   readonly #values = new Map<number, Value[]>()

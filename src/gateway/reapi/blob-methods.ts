@@ -94,7 +94,7 @@ async function findMissing(
   request: Message,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
-  const refs = withSha256(request, FIND_MISSING).get(FIND_MISSING.digests).map(refOf)
+  const refs = withSha256(request, FIND_MISSING).get(FIND_MISSING.digests).map(refOf).toArray()
   const absent = await missingOf(blobs.store, refs)
   const missing = await mapLimited(absent, AT_ONCE, async (ref) =>
     blobs.told.has(ref) && (await isObtained(blobs, ref, signal)) ? [] : [digestMessage(ref)],

@@ -11,6 +11,7 @@ import {
   int,
   part,
   parts,
+  manyParts,
   set,
   text,
   texts,
@@ -123,7 +124,7 @@ export const OPERATION_NAME = { name: text(1) }
 export const GET_ACTION_RESULT = { action: part(2), digestFunction: int(6) }
 export const UPDATE_ACTION_RESULT = { action: part(2), result: part(3), digestFunction: int(5) }
 
-export const FIND_MISSING = { digests: parts(2), digestFunction: int(3) }
+export const FIND_MISSING = { digests: manyParts(2), digestFunction: int(3) }
 export const FIND_MISSING_ANSWER = { missing: parts(2) }
 export const BATCH_UPDATE = { requests: parts(2), digestFunction: int(5) }
 export const COMPRESSOR = { identity: 0, zstd: 1 } as const

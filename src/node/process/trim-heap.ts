@@ -1,13 +1,19 @@
 /**
  * Returns the free pages of the C heap to the kernel while the daemon is idle. That heap holds buffers and the memory of
- * LevelDB, and glibc keeps what a burst of work has freed. V8 shrinks its own heap.
+ * LevelDB, and glibc keeps what a burst of work has freed. V8 may keep the garbage of such a burst for minutes,
+ * so that is collected first.
  */
+import { getHeapStatistics, setFlagsFromString } from 'node:v8'
+import { runInNewContext } from 'node:vm'
 import type { Clock } from '../../base/clock.ts'
 import { loadAddon, type Addon } from './addon.ts'
 
 const CHECK_MS = 10_000
 /** A daemon whose event loop is busy for more than this share of the time will soon need the pages again. */
 const BUSY_SHARE_MAX = 0.01
+/** V8's heap is collected when it has grown by this much, unless it is so large that the pause would be felt. */
+const GROWTH_BYTES_MIN = 32 * 1024 * 1024
+const COLLECTED_BYTES_MAX = 256 * 1024 * 1024
 
 export interface Heap {
   /** The utilization of the event loop since the last call, from 0 to 1. */
@@ -23,8 +29,9 @@ export function trimHeapWhenIdle(clock: Clock, heap: Heap = ownHeap()): void {
 }
 
 /** The heap of this process. The addon is loaded at the first trim. */
-function ownHeap(): Heap {
+export function ownHeap(): Heap {
   let addon: Addon | undefined
+  let leastBytes = heapBytes()
   let last = performance.eventLoopUtilization()
   return {
     busyShare() {
@@ -33,6 +40,24 @@ function ownHeap(): Heap {
       last = now
       return utilization
     },
-    trim: () => (addon ??= loadAddon()).trim?.(),
+    trim() {
+      const bytes = heapBytes()
+      leastBytes = Math.min(leastBytes, bytes)
+      if (bytes - leastBytes >= GROWTH_BYTES_MIN && bytes <= COLLECTED_BYTES_MAX) {
+        collectGarbage()
+        leastBytes = heapBytes()
+      }
+      addon ??= loadAddon()
+      addon.trim?.()
+    },
   }
+}
+
+const heapBytes = (): number => getHeapStatistics().total_physical_size
+
+/** Only contexts that are made while the flag is set have `gc`. This kind of collection also gives the free pages back. */
+function collectGarbage(): void {
+  setFlagsFromString('--expose-gc')
+  runInNewContext("gc({ type: 'major', execution: 'sync', flavor: 'last-resort' })")
+  setFlagsFromString('--no-expose-gc')
 }

@@ -4,7 +4,8 @@ import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { trimHeapWhenIdle } from '../../../src/node/process/trim-heap.ts'
+import { getHeapStatistics } from 'node:v8'
+import { ownHeap, trimHeapWhenIdle } from '../../../src/node/process/trim-heap.ts'
 import { StepClock } from '../../store/support.ts'
 import { lacks } from '../../support/needs.ts'
 import { DIST } from '../../support/programs.ts'
@@ -43,4 +44,14 @@ test('trim heap: pages of freed buffers between living ones go back, where the a
     )
   assert(givenBytes(compiled) > 40 * MIB)
   assert(givenBytes(import.meta.dirname) < 10 * MIB)
+})
+
+test('trim heap: the garbage of a burst of work is given back', () => {
+  const heap = ownHeap()
+  const mebibytes = (): number => getHeapStatistics().total_physical_size / 2 ** 20
+  const burst = Array.from({ length: 250_000 }, (_, at) => new Map([[at, [at]]]))
+  const peak = mebibytes()
+  burst.length = 0
+  heap.trim()
+  assert(mebibytes() < peak - 32, `${mebibytes()} of ${peak} MiB`)
 })
