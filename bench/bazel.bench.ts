@@ -23,8 +23,8 @@ import {
 
 const ROUNDS = 3
 const ACTIONS = 200
-/** An idle node gives its free memory back within this time. */
-const REST_MS = 30_000
+/** A node first syncs the new blobs to its disk. Once it is idle, it gives its free memory back. */
+const REST_MS = 60_000
 
 const RULE = `
 def _many(ctx):
