@@ -308,7 +308,15 @@ const CASES: readonly Case[] = [
   },
   {
     name: 'a precompiled header',
-    isLocal: 'clang',
+    only: 'clang',
+    isLocal: true,
+    source: IF_X,
+    command: `echo '#define X' > b.h; $CC -x c-header b.h -o b.h.gch; ${compile('-include b.h')}; rm b.h.gch`,
+  },
+  {
+    // gcc writes other bytes each time that it precompiles a header.
+    name: 'a precompiled header',
+    only: 'gcc',
     source: IF_X,
     command: `echo '#define X' > b.h; [ -e ../made.gch ] || $CC -x c-header b.h -o ../made.gch; cp ../made.gch b.h.gch; ${compile('-include b.h')}`,
   },

@@ -41,6 +41,7 @@ test(
       logs: desk.follow('logs', '-f', (await desk.job('first')).id),
       run: desk.follow('run', '--', 'echo', 'ran'),
     }
+    desk.env['MESH_CC_LOCAL_CPUS'] = '0'
     const cc = desk.follow('cc', 'gcc', '-c', 'a.c')
     let page = ''
     const path = `/api/live?watch=/api/requests/${request}/events`
@@ -50,7 +51,8 @@ test(
         .on('error', () => undefined),
     )
     t.after(() => live.destroy())
-    await until('all to be submitted', async () => (await desk.jobs()).length === 3 || undefined)
+    // `mesh cc` has two jobs: the compile, and the check of its compiler.
+    await until('all to be submitted', async () => (await desk.jobs()).length === 4 || undefined)
     await untilSaid('the page', () => page, /running/)
     await untilSaid('wait', () => clients.wait.output.stderr, /first/)
     await untilSaid('logs', () => clients.logs.output.stdout, /begun/)
