@@ -8,6 +8,9 @@ import { readCommand } from '../../../src/cli/compile/command/compile-command.ts
 import { FileIndex } from '../../../src/cli/compile/inputs/file-index.ts'
 import { findInputs } from '../../../src/cli/compile/inputs/find-inputs.ts'
 import { directoryWith } from '../../support/directory-with.ts'
+import { askToolchain } from '../../../src/cli/compile/inputs/toolchain.ts'
+import { findProgram } from '../../../src/io/fs/find-program.ts'
+import { lacks } from '../../support/needs.ts'
 
 const BUILT_INS = { isClang: false, searchDirectories: [], forced: [], defines: [] }
 
@@ -45,6 +48,7 @@ for (const [name, source, options = ''] of [
   ['a line splice', '#inc\\\r\nlude \\\n"b.h"'],
   ['a comment opener in a string', '#define A "/*"\n#include "b.h"\n/* */'],
   ['a comment opener in a comment', '#define A // /*\n#include "b.h"\n/* */'],
+  ['prose in a comment', '/* Only some\n#include\'s protect themselves. */\n#include "b.h"'],
   ['a dead branch', '#if 0\n#include "b.h"\n#endif'],
   ['#embed', '#embed "b.h" limit(1)'],
   ['a chain of macros', '#define A B\n#define B "b.h"\n#include A'],
@@ -115,3 +119,26 @@ test('cc inputs: a file that has just changed is read again, even with the same 
   await index.refresh()
   assert.notEqual(scan(index, place.top).files[0]?.digest, digest)
 })
+
+for (const compiler of ['g++', 'clang'] as const)
+  test(
+    `cc inputs: the standard library of ${compiler} needs no preprocessor`,
+    { skip: lacks('g++', compiler) },
+    async () => {
+      const { top: cwd } = project({ 'a.cc': '#include <bits/stdc++.h>\n#include <unistd.h>\n' })
+      const command = readCommand([compiler, '-c', 'a.cc'], cwd)
+      assert(command !== undefined)
+      const found = findProgram(compiler, { path: process.env['PATH'] ?? '', cwd })
+      const builtIns = await askToolchain({ cwd, env: process.env }, command, found)
+      const search = {
+        command,
+        builtIns,
+        cwd,
+        data: [],
+        outputDirectories: [],
+        reported: undefined,
+      }
+      const { isUnsure, mentionsClock, nodes } = findInputs(new FileIndex(systemClock()), search)
+      assert.deepEqual([isUnsure, mentionsClock, nodes.size > 300], [false, false, true])
+    },
+  )

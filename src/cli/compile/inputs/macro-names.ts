@@ -21,7 +21,8 @@ export function namesOf(
     const words = literal.startsWith('<') ? (literal.match(/[A-Za-z_$][\w$]*/g) ?? []) : []
     return words.some((word) => macrosOf(word).length > 0) ? undefined : [literal]
   }
-  if (text === '' || seen.has(text)) return []
+  // Only a macro or an opening delimiter can begin a name. Anything else is prose in a comment, as in glibc's limits.h.
+  if (!/^[\w$<"\\\u0080-\u00FF]/.test(text) || seen.has(text)) return []
   // A macro that no file defines leaves no file name: the line is not reached, or is an error.
   const [first = ''] = /^[\w$]*/.exec(text) ?? []
   const isBuiltIn = /^__\w+__$/.test(first)
