@@ -50,10 +50,14 @@ const PIECE_BYTES_MAX = 1024 * 1024
 
 export interface Blobs {
   readonly store: BlobStore
-  /** Brings a blob into the store from wherever in the mesh it is. Throws MESH0501. */
+  /** Brings a blob into the store from wherever in the mesh it is. `isDue`: the index is asked even if it knew of no holder a moment ago. Throws MESH0501. */
   obtain(
     digest: Digest,
-    options: { readonly size: number | undefined; readonly isTree: boolean },
+    options: {
+      readonly size: number | undefined
+      readonly isTree: boolean
+      readonly isDue?: boolean
+    },
     signal: AbortSignal,
   ): Promise<unknown>
 }

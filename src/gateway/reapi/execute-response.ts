@@ -24,7 +24,7 @@ import { asProperties } from './platform.ts'
 
 /** How long the outputs of a failed action are looked for, and how often. */
 const KEPT_MS = 3_000
-const RETRY_MS = 50
+const RETRY_MS = 100
 
 export interface ResponseDeps extends Blobs {
   readonly clock: Clock
@@ -121,7 +121,10 @@ async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Prom
   const untilMs = deps.clock.nowMs() + KEPT_MS
   for (;;) {
     try {
-      if ((await deps.obtain(digest, { size: undefined, isTree: true }, signal)) !== undefined)
+      if (
+        (await deps.obtain(digest, { size: undefined, isTree: true, isDue: true }, signal)) !==
+        undefined
+      )
         return true
     } catch (error) {
       if (!hasCode(error, 'MESH0501')) throw error

@@ -82,6 +82,8 @@ export interface ApiBackend {
       readonly size: number | undefined
       readonly isTree: boolean
       readonly within?: Digest | undefined
+      /** Its announcement is expected, which a node below a relay would not hear of. */
+      readonly isDue?: boolean
     },
     signal: AbortSignal,
   ): Promise<unknown>
