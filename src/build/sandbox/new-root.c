@@ -285,7 +285,8 @@ static void mount_layers(const struct spec *spec)
 		check(mkdir(name, 0755), "mkdir %s/%s", spec->changes, name + 8);
 		if (as_root) check(chown(name, spec->uid, spec->gid), "chown %s", name);
 	}
-	strcat(options, ",upperdir=changes/upper,workdir=changes/work");
+	/* The changes are thrown away. Without `volatile`, each unmount would sync the whole file system. */
+	strcat(options, ",upperdir=changes/upper,workdir=changes/work,volatile");
 	if (!as_root) strcat(options, ",userxattr");
 	check(mkdir("merged", 0755), "mkdir for the image");
 	check(mount("image", "merged", "overlay", MS_NOSUID | MS_NODEV, options), "mount the image (overlay, %s)", options);
