@@ -262,3 +262,25 @@ test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_00
     'c.c',
   ])
 })
+
+test(
+  'cc: a request that one compile has cancelled fails no later compile of the build',
+  { skip, timeout: 180_000 },
+  async (t) => {
+    await using farm = await openFarm(t)
+    const { desk } = farm
+    for (const name of ['a', 'b']) desk.write(`p/${name}.c`, `int ${name};\n${LONG}`)
+    desk.write(
+      'p/Makefile',
+      `all:
+	mesh drain w1
+	mesh cc gcc -c a.c
+	mesh undrain w1
+	mesh cc gcc -c b.c
+`,
+    )
+    const { stderr } = await succeeds(desk, 'cd p; make -s', { MESH_WARM: '0' })
+    assert.match(stderr, /compiled here: no worker takes jobs now/)
+    assert.deepEqual(outcomesOf(await lastBuild(desk)), { local: 1, remote: 1 })
+  },
+)

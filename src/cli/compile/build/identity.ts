@@ -35,7 +35,9 @@ export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid
   const self = liveStatOf(pid)
   const tool = self && toolAbove(self.parent, 0)
   if (tool !== undefined) return tool
-  const leader = (self && liveStatOf(self.group)) ?? self ?? { pid, startTicks: 0 }
+  // A process group outlives its leader.
+  const group = self?.group ?? pid
+  const leader = liveStatOf(group) ?? { pid: group, startTicks: 0 }
   return { id: idOf(leader), name: `${basename(cwd)}: cc`, leader, isBuildTool: false }
 }
 
@@ -59,7 +61,7 @@ export function identityOfLeader(leader: Identity['leader']): Identity {
 }
 
 export const isOver = ({ leader }: Identity): boolean =>
-  liveStatOf(leader.pid)?.startTicks !== leader.startTicks
+  leader.startTicks > 0 && liveStatOf(leader.pid)?.startTicks !== leader.startTicks
 
 function toolAbove(pid: number, depth: number): Identity | undefined {
   const stat = pid > 0 && depth < DEPTH_MAX ? liveStatOf(pid) : undefined

@@ -62,6 +62,8 @@ export class OpenRequest {
   readonly #streams = new Map<string, AbortController>()
   readonly #uploaded = new Set<Digest>()
   #id: string
+  /** The request that has accepted the last part. */
+  #joinedId: string | undefined
   #isRootOlder = false
   #sending = 0
   /** Jobs of the request that workers have, as the root said last. */
@@ -202,6 +204,13 @@ export class OpenRequest {
     const view = await this.#untilOwned(await submitGraph(way, submission, () => undefined))
     if (this.#uploaded.size > UPLOADED_MAX) this.#uploaded.clear()
     for (const digest of digests) this.#uploaded.add(digest)
+    // Another process of this build may have cancelled the request to compile locally. That ends no later compile.
+    if (view.state === 'cancelled' && view.id === submission.partOf && view.id !== this.#joinedId) {
+      this.#id = randomId(client.context.random, 'r')
+      this.#unsent.unshift(...part.filter((one) => this.#isPending(one)))
+      return
+    }
+    this.#joinedId = view.id
     // All of the part was given up while it was on its way.
     if (!part.some((one) => this.#isPending(one)) && !this.#streams.has(view.id)) {
       await this.#cancel(view.id)
