@@ -4,7 +4,6 @@ import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { getHeapStatistics } from 'node:v8'
 import { ownHeap, trimHeapWhenIdle } from '../../../src/node/process/trim-heap.ts'
 import { StepClock } from '../../store/support.ts'
 import { lacks } from '../../support/needs.ts'
@@ -47,11 +46,15 @@ test('trim heap: pages of freed buffers between living ones go back, where the a
 })
 
 test('trim heap: the garbage of a burst of work is given back', () => {
-  const heap = ownHeap()
-  const mebibytes = (): number => getHeapStatistics().total_physical_size / 2 ** 20
-  const burst = Array.from({ length: 250_000 }, (_, at) => new Map([[at, [at]]]))
-  const peak = mebibytes()
-  burst.length = 0
-  heap.trim()
-  assert(mebibytes() < peak - 32, `${mebibytes()} of ${peak} MiB`)
+  // In a process of its own: with other test files in it, the heap may be too large to be collected.
+  const script = `const heap = require(process.argv[1]).${ownHeap.name}()
+    const mebibytes = () => require('node:v8').getHeapStatistics().total_physical_size / 2 ** 20
+    const burst = Array.from({ length: 250_000 }, (_, at) => new Map([[at, [at]]]))
+    const peak = mebibytes()
+    burst.length = 0
+    heap.trim()
+    console.log(peak - mebibytes())`
+  const module = join(import.meta.dirname, '../../../src/node/process/trim-heap.ts')
+  const given = Number.parseFloat(execFileSync(process.execPath, ['-e', script, module]).toString())
+  assert(given > 32, `${given} MiB were given back`)
 })
