@@ -15,7 +15,7 @@ export interface Outcome {
 
 export const unitOf = ({ unit = 'compile' }: BuildReport): string => unit
 
-/** Those that occurred. */
+/** Lists the outcomes that occurred. */
 export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
   const { localHit, remoteHit, remote, local, failed } = counts
   const outcomes =

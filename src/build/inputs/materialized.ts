@@ -141,7 +141,7 @@ class Trees implements MaterializedTrees {
   readonly #pool: CopyPool
   /** By `keyOf`; least recently used first. */
   readonly #kept = new Map<string, KeptTree>()
-  /** Those of them that have a core, the last made ones last. */
+  /** The trees that have a core, oldest first. */
   readonly #withCores = new Map<string, KeptTree>()
   readonly #making = new Map<string, Promise<KeptTree>>()
   #entryCount = 0

@@ -47,7 +47,7 @@ export interface Group {
 }
 
 export interface QueueOptions {
-  /** Of the request that the first job begins. */
+  /** The id of the request that the first job begins. */
   readonly id: string
   readonly priority: number
   readonly replacesCached: boolean

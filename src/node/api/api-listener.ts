@@ -139,12 +139,8 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     if (!may(principal.roles, 'submit')) throw denied(principal, 'submit')
     return { by, shown: await coordinator.submit({ ...draft, user: principal.user }, by) }
   }
-  const obtain = (
-    ...[digest, options, signal]: Parameters<ApiBackend['obtain']>
-  ): ReturnType<Blobs['obtainBlob']> => {
-    if (options.isDue === true) blobs.index.appeared([digest])
-    return blobs.obtainBlob(digest, options, signal)
-  }
+  const obtain: Blobs['obtainBlob'] = (digest, options, signal) =>
+    blobs.obtainBlob(digest, options, signal)
   return {
     store,
     log,

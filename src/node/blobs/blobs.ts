@@ -250,14 +250,18 @@ export class Blobs implements AsyncDisposable {
       size,
       isTree = false,
       within,
+      isDue = false,
     }: {
       readonly size: number | undefined
       readonly isTree?: boolean
       readonly within?: Digest | undefined
+      /** The caller knows that the blob exists by now, so an earlier miss does not count. */
+      readonly isDue?: boolean | undefined
     },
     signal: AbortSignal,
   ): Promise<BlobRef | undefined> {
     const { store } = this.#deps
+    if (isDue) this.index.appeared([digest])
     // A damaged blob is detected before anything is sent, and is fetched like a missing one.
     const [lacking] = await store.missing([{ digest, size: size ?? 0 }])
     const own = lacking === undefined ? await store.sizeOf(digest) : undefined

@@ -14,7 +14,7 @@ const KNOWN_COMPLETE_MS = 5 * 60_000
 export interface WalkedDirectory {
   readonly digest: Digest
   readonly parent: WalkedDirectory | undefined
-  /** Of its listing and of the blobs that it was the first to name. */
+  /** The size of its listing and of the blobs that it was the first to name. */
   bytes: number
 }
 

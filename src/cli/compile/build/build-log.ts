@@ -135,7 +135,9 @@ class ReasonTally {
     entry.count += 1
     // The last places are kept for the first file of each further reason.
     const filesMax = REPORT_FILES_MAX - (entry.count === 1 ? 0 : REPORT_REASONS_MAX)
-    if (this.#fileCount < filesMax) this.#fileCount += Math.min(1, entry.files.push(file))
+    if (this.#fileCount >= filesMax) return
+    entry.files.push(file)
+    this.#fileCount += 1
   }
 
   list(): Reasons {

@@ -1,6 +1,7 @@
 /** One build as this process serves it: its connection, its open request, and the report that it sends. */
 import type { Timer } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
+import { onDemand } from '../../../base/on-demand.ts'
 import { checkedBytes } from '../../../files/checked-bytes.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { Status, type JobResult } from '../../../wire/api.ts'
@@ -62,10 +63,10 @@ export class Build {
   readonly #deps: Deps
   readonly #identity: Identity
   readonly #dispatcher: Dispatcher<Ended>
-  /** By name: the jobs that compare the compiler of a worker with the local one. */
+  /** By command line and compiler: the jobs that compare the compiler of a worker with the local one. */
   readonly #checks = new Map<string, Promise<void>>()
   readonly #images = new Map<string, Promise<Entry>>()
-  #connecting: Promise<Connection> | undefined
+  readonly #connected = onDemand(() => this.#connect())
   #connection: Connection | undefined
   #status: Status | undefined
   /** The mesh had no cached result for the last job. While it has them, no local CPU is spent. */
@@ -119,7 +120,7 @@ export class Build {
   image(name: string): Promise<Entry> {
     const image =
       this.#images.get(name) ??
-      this.#connect().then(async ({ client }): Promise<Entry> => {
+      this.#connected.get().then(async ({ client }): Promise<Entry> => {
         const { digest, size } = await imageOf(client, name)
         return { kind: 'dir', digest, size }
       })
@@ -149,7 +150,7 @@ export class Build {
   async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
     this.#timer.cancel()
     this.#deps.onEnd()
-    const connection = await this.#connecting?.catch(() => undefined)
+    const connection = await this.#connected.ifOpen()
     if (connection === undefined) return
     await connection.request.report({ report: this.log.stats(), isLast })
     connection.request.leave(new Error('the build has ended'))
@@ -157,7 +158,7 @@ export class Build {
   }
 
   async #run(job: Plan['job'], name: string): Promise<Ended> {
-    const { client, request } = await this.#connect()
+    const { client, request } = await this.#connected.get()
     const submittable = this.#deps.derivations.of(job, name)
     const result = await request.run(submittable)
     try {
@@ -203,21 +204,11 @@ export class Build {
     return check
   }
 
-  #connect(): Promise<Connection> {
-    const { context, args } = this.#deps
-    return (this.#connecting ??= openClient(context, args).then(
-      (client) => {
-        const request = new OpenRequest(client, this.#identity, (id) =>
-          this.log.add({ request: id }),
-        )
-        this.#connection = { client, request }
-        return this.#connection
-      },
-      (error: unknown) => {
-        this.#connecting = undefined
-        throw error
-      },
-    ))
+  async #connect(): Promise<Connection> {
+    const client = await openClient(this.#deps.context, this.#deps.args)
+    const request = new OpenRequest(client, this.#identity, (id) => this.log.add({ request: id }))
+    this.#connection = { client, request }
+    return this.#connection
   }
 
   #tick(): void {

@@ -10,6 +10,7 @@ import type { Context } from '../../invocation/context.ts'
 /** `mesh with` sets it to its own process id. */
 export const BUILD_VARIABLE = 'MESH_BUILD'
 const BUILD_TOOL = /^(?:[bg]?make|ninja(?:-build)?|samu|scons|waf|cargo|b2)$/
+const MAY_TAKE_VALUE = /^-(?!j\d)[^=]*$/
 const DEPTH_MAX = 64
 const KNOWN_MAX = 1_024
 const NAME_CHARS_MAX = 100
@@ -31,7 +32,7 @@ let machine: string | undefined
 export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid'>): Identity {
   const declared = Number(env[BUILD_VARIABLE])
   const wrapper = declared > 0 ? liveStatOf(declared) : undefined
-  if (wrapper !== undefined) return identityOfLeader(wrapper)
+  if (wrapper !== undefined) return wrapperIdentity(wrapper)
   const self = liveStatOf(pid)
   const tool = self && toolAbove(self.parent, 0)
   if (tool !== undefined) return tool
@@ -48,8 +49,10 @@ export function identityOfLeader(leader: Identity['leader']): Identity {
   const [program = 'build', ...rest] = words.slice(
     words[start] === '--' ? start + 1 : Math.max(0, start),
   )
-  // Options and variables may hold secrets, and every member sees the name.
-  const targets = rest.filter((word) => /^[A-Za-z][\w./-]*$/.test(word))
+  // Every member sees the name, and options, their values and variables may hold secrets.
+  const targets = rest.filter(
+    (word, at) => /^[A-Za-z][\w./-]*$/.test(word) && !MAY_TAKE_VALUE.test(rest[at - 1] ?? ''),
+  )
   const directory = readProcess(() => readlinkSync(`/proc/${pid}/cwd`)) ?? ''
   const name = `${basename(directory)}: ${[basename(program), ...targets].join(' ')}`
   return {
@@ -62,6 +65,14 @@ export function identityOfLeader(leader: Identity['leader']): Identity {
 
 export const isOver = ({ leader }: Identity): boolean =>
   leader.startTicks > 0 && liveStatOf(leader.pid)?.startTicks !== leader.startTicks
+
+/** Each compile of a build asks for the same wrapper. */
+function wrapperIdentity(wrapper: ProcessStat): Identity {
+  const key = `wrapper ${wrapper.pid} ${wrapper.startTicks}`
+  const identity = known.get(key) ?? identityOfLeader(wrapper)
+  remember(known, key, identity, KNOWN_MAX)
+  return identity
+}
 
 function toolAbove(pid: number, depth: number): Identity | undefined {
   const stat = pid > 0 && depth < DEPTH_MAX ? liveStatOf(pid) : undefined

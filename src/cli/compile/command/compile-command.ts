@@ -19,9 +19,9 @@ export interface CompileCommand {
   readonly source: string
   readonly object: string
   readonly dependencyFile: string | undefined
-  /** Of `-I` and `-iquote`. */
+  /** The arguments of `-I` and `-iquote`. */
   readonly includeDirectories: readonly string[]
-  /** Of `-isystem` and `-idirafter`. */
+  /** The arguments of `-isystem` and `-idirafter`. */
   readonly systemDirectories: readonly string[]
   /** Headers of `-include` and `-imacros`. */
   readonly forced: readonly string[]

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import type { Context } from '../../invocation/context.ts'
 
-/** Of each stream. A preprocessed source is the largest thing that is collected. */
+/** The limit holds for each stream. A preprocessed source is the largest thing that is collected. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
 
 export interface Printed {
