@@ -139,6 +139,14 @@ test('swarm: those that reach nobody but the origin get it from there', () => {
   }
 })
 
+test('swarm: those that never reached each other do not wait long for a small blob', () => {
+  for (const seed of [1, 2]) {
+    const { world } = run({ seed, nodes: 2, chunks: 32, isHidden: () => true })
+    for (const { doneAtMs = Infinity } of world.wanting)
+      assert(doneAtMs < 2 * world.idealMs + 1_500, `${doneAtMs} ms`)
+  }
+})
+
 test('swarm: no two want the chunks in the same order, nor in that of the blob', () => {
   const { world } = crowdOf(1)
   for (const { order, id } of world.wanting) {

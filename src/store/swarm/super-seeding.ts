@@ -18,6 +18,8 @@ const AHEAD_UNITS_MIN = 1
 const AHEAD_BYTES_MAX = 32 * 1024 * 1024
 /** A neighbour that got nothing from others for this long, while they had something, depends on us. */
 const ISOLATED_MS = 5_000
+/** The same for a neighbour that never got anything from others, once every chunk is out and this node would be idle. */
+const NEVER_CONNECTED_MS = 750
 /** What was shown to one that does not take it for this long is shown to others as well. */
 const UNTAKEN_MS = 5_000
 
@@ -34,6 +36,8 @@ interface Viewer {
   /** When it last gained anything, and anything that we did not send. */
   grewAtMs: number
   grewElsewhereAtMs: number
+  /** It has got a chunk from another neighbour. */
+  isConnected: boolean
   /** When it first gained anything here. */
   firstGrewAtMs: number | undefined
 }
@@ -71,6 +75,7 @@ export class SuperSeeding {
       seesAll: false,
       grewAtMs: nowMs,
       grewElsewhereAtMs: nowMs,
+      isConnected: false,
       firstGrewAtMs: undefined,
     }
     this.#viewers.set(id, viewer)
@@ -95,7 +100,13 @@ export class SuperSeeding {
     if (viewer === undefined || !viewer.has.add(chunk)) return
     viewer.grewAtMs = nowMs
     viewer.firstGrewAtMs ??= nowMs
-    if (!viewer.sent.has(chunk)) viewer.grewElsewhereAtMs = nowMs
+    if (!viewer.sent.has(chunk)) {
+      viewer.grewElsewhereAtMs = nowMs
+      // The chunk may also have come from this node over HTTP, while the neighbour was the only one.
+      viewer.isConnected ||= this.#viewers
+        .values()
+        .some((other) => other !== viewer && other.has.has(chunk))
+    }
     if (!viewer.shown.delete(chunk)) this.#count(chunk, 1)
     else if (!viewer.sent.has(chunk)) this.#take(viewer, chunk)
   }
@@ -158,7 +169,7 @@ export class SuperSeeding {
   nextDeadlineMs(nowMs: number): number | undefined {
     const waits = [...this.#viewers.values()].filter(({ has }) => !has.isFull)
     if (waits.length < 2) return undefined
-    return nowMs + Math.min(UNTAKEN_MS, ISOLATED_MS) / 4
+    return nowMs + NEVER_CONNECTED_MS / 3
   }
 
   #isAlone(): boolean {
@@ -193,9 +204,10 @@ export class SuperSeeding {
   }
 
   #isIsolated(viewer: Viewer, nowMs: number): boolean {
-    if (nowMs - viewer.grewElsewhereAtMs < ISOLATED_MS) return false
+    const waitMs = viewer.isConnected || this.#unseenBytes > 0 ? ISOLATED_MS : NEVER_CONNECTED_MS
+    if (nowMs - viewer.grewElsewhereAtMs < waitMs) return false
     for (const { has, firstGrewAtMs } of this.#viewers.values())
-      if (nowMs - (firstGrewAtMs ?? nowMs) >= ISOLATED_MS)
+      if (nowMs - (firstGrewAtMs ?? nowMs) >= waitMs)
         for (const chunk of has) if (!viewer.has.has(chunk)) return true
     return false
   }
