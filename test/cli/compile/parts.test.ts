@@ -1,7 +1,14 @@
 /** The parts of `mesh cc` that need no mesh: dependency files, the local cache, the dispatcher and the job count. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { globSync, mkdirSync, realpathSync, truncateSync, writeFileSync } from 'node:fs'
+import {
+  globSync,
+  mkdirSync,
+  readFileSync,
+  realpathSync,
+  truncateSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
@@ -64,6 +71,24 @@ test('cc: the local cache drops what is damaged, and keeps what was used last', 
   assert.equal(small.get('result', used)?.toString(), used)
   for (const path of globSync(`${directory}/**/*.result`)) truncateSync(path, 20)
   assert.equal(small.get('result', used), undefined)
+})
+
+test('cc: an entry that a crash left partial is a miss, and the next result replaces it', () => {
+  const directory = directoryWith({})
+  const deps = { clock: systemClock(), random: systemRandom() }
+  const cache = new LocalCache(deps, { directory, bytesMax: 2 ** 50 })
+  const key = sha256('key')
+  const body = Buffer.from('an object')
+  cache.set('result', key, body)
+  const [path = ''] = globSync(`${directory}/**/*.result`)
+  const whole = readFileSync(path)
+  const cut = Array.from(whole, (_, length) => whole.subarray(0, length))
+  for (const left of [...cut, Buffer.alloc(whole.byteLength)]) {
+    writeFileSync(path, left)
+    assert.equal(cache.get('result', key), undefined)
+    cache.set('result', key, body)
+    assert.deepEqual(cache.get('result', key), body)
+  }
 })
 
 function dispatching(state: { cpus: number; idleCpusMax: number; isCrowded: boolean }) {

@@ -100,6 +100,8 @@ function write({ random }: Context, path: string, bytes: Buffer): void {
   const draft = `${dirname(path)}/.${randomId(random, 'mesh')}`
   try {
     writeFileSync(draft, bytes)
+    // The assembler removes the old object too. A rename over it would make ext4 flush the new one.
+    rmSync(path, { force: true })
     renameSync(draft, path)
   } catch (error) {
     rmSync(draft, { force: true })

@@ -2,12 +2,20 @@
  * The compiler cache of one user on one machine: results, and the notes that save work on the way to them. Each entry is a
  * file with a checksum. Any number of processes may use the directory, and any error of the disk is a cache miss.
  */
-import { mkdirSync, readFileSync, renameSync, rmSync, utimesSync, writeFileSync } from 'node:fs'
+import {
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+  unlinkSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs'
 import { readdir, rm, stat } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { crc32 } from 'node:zlib'
 import type { Clock } from '../../../base/clock.ts'
-import { randomFraction, randomId, type Random } from '../../../base/random.ts'
+import { randomFraction, type Random } from '../../../base/random.ts'
 import { isDigest, sha256, type Digest } from '../../../wire/digest.ts'
 import type { DigestStore } from '../inputs/file-index.ts'
 
@@ -62,16 +70,15 @@ export class LocalCache {
     if (body.byteLength >= this.#bytesMax * (1 - KEPT_SHARE)) return
     const { random } = this.#deps
     const path = this.#pathOf(kind, key)
-    const draft = `${path}.${randomId(random, 'new')}`
     const checksum = Buffer.alloc(CHECKSUM_BYTES)
     checksum.writeUInt32LE(crc32(body, crc32(key)))
     try {
-      mkdirSync(dirname(path), { recursive: true, mode: 0o700 })
-      writeFileSync(draft, Buffer.concat([checksum, body]))
-      renameSync(draft, path)
+      // ext4 flushes a file that replaces another one by rename or truncation, which takes longer than a cache hit.
+      if (existsSync(path)) unlinkSync(path)
+      else mkdirSync(dirname(path), { recursive: true, mode: 0o700 })
+      writeFileSync(path, Buffer.concat([checksum, body]), { flag: 'wx' })
     } catch {
-      // The disk is full or read-only. The sweep below removes a draft that is left, in time.
-      void rm(draft, { force: true }).catch(() => undefined)
+      // The disk is full or read-only, or another process writes the entry. A partial entry fails its checksum.
     }
     if (randomFraction(random) * this.#bytesMax * SWEEP_SHARE < body.byteLength + BLOCK_BYTES)
       void this.sweep().catch(() => undefined)
