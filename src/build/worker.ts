@@ -12,6 +12,7 @@ import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/file-workers.ts'
 import type { Action } from '../wire/action.ts'
+import { isCompile } from '../wire/compile-action.ts'
 import { diskSpace } from '../store/disk.ts'
 import type { Usage } from '../wire/result.ts'
 import type { Signer } from '../wire/signature.ts'
@@ -438,6 +439,7 @@ export class Worker {
           }
         : storeCommand(storeBuild, jobs, this.#options.proxies)),
       ...(lease.features?.includes('kvm') === true ? { devices: ['/dev/kvm'] } : {}),
+      ...(isCompile(action) ? { isInMemory: true, mayRunMake: false } : {}),
       network: action.network,
       limits: attempt.limits,
       jobs,

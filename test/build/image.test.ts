@@ -1,5 +1,6 @@
 /** Builds that have an image as their root: what they see of it, and that nothing of it changes. */
 import assert from 'node:assert/strict'
+import { globSync } from 'node:fs'
 import { chmod, copyFile, mkdir, mkdtemp, readFile, symlink, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -103,6 +104,25 @@ test('image: what a build changes is its own, and gone with it', { skip }, async
   assert.match(second.stderr, /\/opt: No such file/)
   // The kernel's own directory in there belongs to nobody who may list it.
   await removeTree(first.directory)
+})
+
+test('image: of a build in memory, only the outputs reach the disk', { skip }, async () => {
+  const base = await busybox('in-memory', { 'src/a.c': 'int a;\n' })
+  // More than the tmpfs of another build's root holds.
+  const script = `set -e
+    busybox dd if=/dev/zero of=/src/a.o bs=1M count=70 2>/dev/null
+    for place in /tmp /build/work /build/home /build/out; do cat /src/a.c > $place/made; done
+    cat /build/tmp/made
+    stat -c %s /src/a.o`
+  const ran = await builds.run(['/bin/sh', '-c', script], {
+    isolation: 'image',
+    image: { layers: [base] },
+    isInMemory: true,
+  })
+  assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
+  assert.equal(ran.stdout, `int a;\n${70 * 2 ** 20}\n`)
+  assert.deepEqual(globSync('**/{made,a.o}', { cwd: ran.directory }), ['out/made'])
+  assert.deepEqual(globSync('**/a.o', { cwd: base }), [])
 })
 
 test('image: the build may change files that are read-only in the store', { skip }, async () => {

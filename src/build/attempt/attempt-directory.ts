@@ -31,7 +31,7 @@ export function makeAttemptDirectory(
   spec: BuildSpec,
   owner: { uid: number; gid: number } | undefined,
 ): void {
-  if ((spec.image?.layers ?? []).length > 0)
+  if ((spec.image?.layers ?? []).length > 0 && spec.isInMemory !== true)
     mkdirSync(join(spec.directory, CHANGES), { mode: 0o700 })
   if (spec.overlay !== undefined) mkdirSync(join(spec.directory, OVERLAY_SCRATCH), { mode: 0o700 })
   for (const name of WRITABLE) {

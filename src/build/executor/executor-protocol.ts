@@ -111,6 +111,8 @@ export interface BuildSpec {
   readonly image?: ImageRoot | undefined
   /** A directory of this host that /build/out starts with, copy-on-write. It needs a sandbox that has images. */
   readonly overlay?: string | undefined
+  /** With layers: all that the build writes outside /build/out is in a tmpfs, and counts as its memory. */
+  readonly isInMemory?: boolean | undefined
   /** Devices of this host that it may use, as absolute paths. */
   readonly devices?: readonly string[] | undefined
   readonly network: boolean
@@ -120,6 +122,8 @@ export interface BuildSpec {
    * Absent for a build that is told of none.
    */
   readonly jobs?: number | undefined
+  /** False saves the trial run that finds out which make the build has. */
+  readonly mayRunMake?: boolean | undefined
   /** The most that it can use: others' idle ones are lent to it up to this. Absent: none are. */
   readonly jobsMost?: number | undefined
   /** The most memory that all of its processes may have, where control groups can be made. Absent: no limit. */
@@ -214,6 +218,8 @@ const Spec: z.ZodType<BuildSpec> = z
       })
       .optional(),
     overlay: HostPath.optional(),
+    isInMemory: z.boolean().optional(),
+    mayRunMake: z.boolean().optional(),
     devices: z.array(HostPath).max(16).optional(),
     network: z.boolean(),
     limits: Limits,

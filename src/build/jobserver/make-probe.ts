@@ -26,6 +26,7 @@ export class MakeProbe {
   }
 
   styleFor(spec: BuildSpec): Promise<MakeStyle> {
+    if (spec.mayRunMake === false) return Promise.resolve('none')
     const trial = trialOf(spec)
     const key = JSON.stringify(trial)
     let known = this.#known.get(key)

@@ -148,7 +148,7 @@ function sealedWords(
   if (!hasUsualRoot(spec)) return wordsWith(placesOf(layout, spec, control?.directory))
   const shared = usualRoots.get(layout) ?? placeWords(commonPlacesOf(layout, spec)).join('\0')
   usualRoots.set(layout, shared)
-  return [shared, 'shared', ...wordsWith(ownPlacesOf(spec, control?.directory))]
+  return [shared, 'shared', ...wordsWith(ownPlacesOf(layout, spec, control?.directory))]
 }
 
 /** All such builds have the same common places, so the spawner may put those together once. */

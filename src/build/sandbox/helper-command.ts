@@ -83,9 +83,13 @@ export function commandWords(
   ]
 }
 
-function imageWords({ directory }: BuildSpec, { layers, is32Bit, emulator }: ImageRoot): string[] {
+function imageWords(
+  { directory, isInMemory = false }: BuildSpec,
+  { layers, is32Bit, emulator }: ImageRoot,
+): string[] {
   const words = layers.flatMap((layer) => ['layer', layer])
-  if (layers.length > 0) words.push('changes', join(directory, CHANGES))
+  if (isInMemory) words.push('in-memory')
+  else if (layers.length > 0) words.push('changes', join(directory, CHANGES))
   if (is32Bit === true) words.push('linux32')
   if (emulator !== undefined)
     words.push('emulator', emulator.program, 'binary', emulator.binary, 'flags', emulator.flags)

@@ -10,6 +10,7 @@
  *   network               keep the host's network
  *   layer DIR             a directory to see as the root, the uppermost first (else the root is empty)
  *   changes DIR           with layers: an empty directory for what the build changes in them
+ *   in-memory             instead of `changes`: they go to the tmpfs at `root`, which also gets `work`, `home` and `tmp`
  *   overlay DIR           /build/out shows this directory, and what the build changes there goes to
  *   upper DIR             this one, for which overlayfs needs
  *   scratch DIR           an empty directory on the same file system
@@ -133,7 +134,7 @@ struct spec {
 	const char *root, *cwd, *jobserver, *program, *host;
 	int network, linux32, fixed_addresses, terminal;
 	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
-	int layer_count;
+	int layer_count, in_memory;
 	const char *overlay, *upper, *scratch;
 	const char *credentials[CREDENTIALS_MAX];
 	int credential_count;
@@ -246,7 +247,7 @@ static int is_mount(const char *key)
 static int is_flag(const char *key)
 {
 	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") ||
-		!strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared");
+		!strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared") || !strcmp(key, "in-memory");
 }
 
 static void add_layer(struct spec *spec, const char *path)
@@ -304,6 +305,7 @@ static void parse_spec(struct spec *spec)
 			else if (!strcmp(key, "fixed-addresses")) spec->fixed_addresses = 1;
 			else if (!strcmp(key, "plain")) spec->plain = 1;
 			else if (!strcmp(key, "shared")) spec->shared_size = at;
+			else if (!strcmp(key, "in-memory")) spec->in_memory = 1;
 			else spec->terminal = 1;
 			continue;
 		}
@@ -336,7 +338,7 @@ static void parse_spec(struct spec *spec)
 	}
 	if ((!spec->plain && (!has_uid || !has_gid || spec->root == NULL)) || spec->parent == 0 || spec->cwd == NULL || args == 0)
 		fail("the specification is not complete");
-	if ((spec->layer_count > 0) != (spec->changes != NULL) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL) ||
+	if ((spec->layer_count > 0) != (spec->changes != NULL || spec->in_memory) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL) ||
 		(spec->overlay == NULL) != (spec->upper == NULL) || (spec->overlay == NULL) != (spec->scratch == NULL))
 		fail("the specification has only some of the words that belong together");
 	/* Only root can enter the mount namespace of another build, and only an init can take its /proc along. */

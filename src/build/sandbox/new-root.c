@@ -1,6 +1,8 @@
 /* The root directory of a build: the places of its specification, in a tmpfs or over layers; part of mesh-sandbox.c. */
 
 #define ROOT_OPTIONS "mode=0755,size=64m"
+/* The size is that of /dev/shm, and the memory limit of the build covers both. */
+#define IN_MEMORY_OPTIONS "mode=0755,size=50%"
 
 /* The owner of what is made in the root; in an image that is the build. Without one, whoever makes it. */
 static uid_t root_uid = (uid_t)-1;
@@ -253,6 +255,12 @@ static int open_id_map(const struct spec *spec)
 	return fd;
 }
 
+static void make_owned(const char *path, mode_t mode)
+{
+	check(mkdir(path, mode), "mkdir %s", path);
+	check(chown(path, root_uid, root_gid), "chown %s", path);
+}
+
 /*
  * Puts the layers on top of each other at `merged` below the working directory. What the build changes goes
  * to `changes` and nowhere else; all that is in a layer is the build's own.
@@ -279,12 +287,13 @@ static void mount_layers(const struct spec *spec)
 		strcat(options, name);
 	}
 	check(mkdir("changes", 0755), "mkdir for the changes");
-	check(mount(spec->changes, "changes", NULL, MS_BIND, NULL), "mount %s", spec->changes);
-	for (int i = 0; i < 2; i++) {
-		const char *name = i == 0 ? "changes/upper" : "changes/work";
-		check(mkdir(name, 0755), "mkdir %s/%s", spec->changes, name + 8);
-		if (as_root) check(chown(name, spec->uid, spec->gid), "chown %s", name);
-	}
+	if (spec->in_memory) {
+		make_owned("work", 0700);
+		make_owned("home", 0700);
+		make_owned("tmp", 0700);
+	} else check(mount(spec->changes, "changes", NULL, MS_BIND, NULL), "mount %s", spec->changes);
+	make_owned("changes/upper", 0755);
+	make_owned("changes/work", 0755);
 	/* The changes are thrown away. Without `volatile`, each unmount would sync the whole file system. */
 	strcat(options, ",upperdir=changes/upper,workdir=changes/work,volatile");
 	if (!as_root) strcat(options, ",userxattr");
@@ -342,11 +351,11 @@ static void begin_root(const struct spec *spec, int as_root)
 {
 	umask(0);
 	check(mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL), "make the mounts private (a container needs apparmor=unconfined)");
-	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount a tmpfs at %s", spec->root);
+	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, spec->in_memory ? IN_MEMORY_OPTIONS : ROOT_OPTIONS), "mount a tmpfs at %s", spec->root);
 	check(chdir(spec->root), "chdir %s", spec->root);
 	if (spec->layer_count > 0) {
-		mount_layers(spec);
 		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
+		mount_layers(spec);
 	}
 	int root = open_root();
 	place_mounts(spec, 0, root);

@@ -170,7 +170,7 @@ function writeEtc(
 
 /** Every place of one build, in order. `control` is its control directory, where that is not in its attempt. */
 export function placesOf(layout: HostLayout, spec: BuildSpec, control?: string): SandboxMount[] {
-  return linksLast([...commonPlacesOf(layout, spec), ...ownPlacesOf(spec, control)])
+  return linksLast([...commonPlacesOf(layout, spec), ...ownPlacesOf(layout, spec, control)])
 }
 
 /** The places that a build has in common with others of its kind, in order. */
@@ -196,8 +196,12 @@ export function commonPlacesOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
 }
 
 /** The directories and inputs of one build, in order. */
-export function ownPlacesOf(spec: BuildSpec, control: string | undefined): SandboxMount[] {
-  const places = writablePlaces(spec)
+export function ownPlacesOf(
+  layout: HostLayout,
+  spec: BuildSpec,
+  control: string | undefined,
+): SandboxMount[] {
+  const places = writablePlaces(layout, spec)
   if (spec.jobs !== undefined && spec.store === undefined)
     places.push({
       kind: 'dir',
@@ -218,10 +222,14 @@ const linksLast = (places: readonly SandboxMount[]): SandboxMount[] => [
   ...places.filter((place) => place.kind === 'link'),
 ]
 
-function writablePlaces({ cwd, directory, store }: BuildSpec): SandboxMount[] {
+/** For a build in memory, new-root.c makes the directories in the tmpfs that it mounts at `root`. */
+function writablePlaces(
+  { root }: HostLayout,
+  { cwd, directory, store, isInMemory = false }: BuildSpec,
+): SandboxMount[] {
   const place = (name: (typeof WRITABLE)[number], at: string): SandboxMount => ({
     kind: 'rw',
-    from: `${directory}/${name}`,
+    from: `${isInMemory && name !== 'out' ? root : directory}/${name}`,
     at,
   })
   return store === undefined

@@ -3,11 +3,12 @@
  * machine at their own paths: one layer each for the project, the system headers and the toolchain, so that a worker
  * materializes the last two once for many compiles.
  */
-import { createReadStream } from 'node:fs'
+import { createReadStream, readFileSync } from 'node:fs'
 import { basename } from 'node:path'
 import { remember } from '../../../base/oldest.ts'
 import { derivedId } from '../../../base/random.ts'
-import type { IngestedBlob } from '../../../files/ingest.ts'
+import { SMALL_FILE_BYTES, type IngestedBlob } from '../../../files/ingest.ts'
+import { COMPILE_SCRIPT_NAME } from '../../../wire/compile-action.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../../wire/derivation.ts'
 import { sha256, type Digest } from '../../../wire/digest.ts'
 import type { Entry } from '../../../wire/tree.ts'
@@ -38,7 +39,7 @@ for place; do
   done
 done
 shift $count
-{ wc -c -- "$@" && echo && cat -- "$@"; } >"$out"`
+{ wc -c -- "$@" && echo && exec cat -- "$@"; } >"$out"`
 
 /** An entry of the file system as it was when the compile was planned. */
 export type Placed = { readonly path: string } & (
@@ -112,7 +113,7 @@ export class Derivations {
       derivation: {
         name: derivedId(stem, JSON.stringify([job.words, env, image]), 10),
         builder: '/bin/sh',
-        args: ['-c', SCRIPT, 'mesh-cc', ...job.words],
+        args: ['-c', SCRIPT, COMPILE_SCRIPT_NAME, ...job.words],
         env,
         inputs: {},
         outputs: ['out'],
@@ -170,5 +171,8 @@ function treeOf({ entries }: Layer): Tree {
 /** The daemon refuses the bytes of a file that has changed since it was hashed. */
 const fileBlob = (path: string, ref: IngestedBlob['ref']): IngestedBlob => ({
   ref,
-  open: () => createReadStream(path, { end: Math.max(0, ref.size - 1) }),
+  async *open() {
+    if (ref.size > SMALL_FILE_BYTES) yield* createReadStream(path, { end: ref.size - 1 })
+    else yield readFileSync(path).subarray(0, ref.size)
+  },
 })

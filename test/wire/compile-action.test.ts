@@ -1,0 +1,16 @@
+/** Which actions a worker treats as compiles of `mesh cc`. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { Derivations } from '../../src/cli/compile/job/derivation.ts'
+import { isCompile } from '../../src/wire/compile-action.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+
+test('compile-action: only the script of mesh cc in an image is a compile', () => {
+  const job = { words: ['cc'], cwd: '/', env: {}, outputDirectories: [], layers: [], images: [] }
+  const { builder, args } = new Derivations().of(job, 'a.o').derivation
+  const image = [{ kind: 'dir', digest: sha256('layer'), size: 5 } as const]
+  assert(isCompile({ argv: [builder, ...args], image }))
+  assert(!isCompile({ argv: [builder, ...args] }))
+  assert(!isCompile({ argv: ['/bin/sh', '-c', 'make'], image }))
+  assert(!isCompile({ argv: ['/bin/cp', '-r', 'src', 'mesh-cc'], image }))
+})
