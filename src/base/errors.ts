@@ -375,6 +375,12 @@ const TABLE = {
     true,
     'Its controller did not answer, refused, or the machine did not change its state in time. After five tries the machine counts as broken: see `mesh power ls`, repair it, and then run `mesh machine clear NAME`.',
   ),
+  MESH0607: entry(
+    'the token is not valid',
+    EXIT.denied,
+    false,
+    'A named cache or an endpoint got no token, or one that is unknown, expired or revoked, or an OIDC token that fails verification. The message says which. `mesh token pass --cache NAME` makes a token for a cache.',
+  ),
 } as const satisfies Record<string, ErrorEntry>
 
 function entry(title: string, exit: number, retryable: boolean, explain: string): ErrorEntry {

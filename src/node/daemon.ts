@@ -14,6 +14,7 @@ import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
 import { handOver, ROOT_AWAY_MS_MAX } from './blobs/hand-over.ts'
 import { MakeWay } from './blobs/make-way.ts'
+import { openLateCaches, type LateCaches } from './caches/late-caches.ts'
 import type { Config } from './config/config.ts'
 import { isLoopback, parseListenAddress } from './config/config-values.ts'
 import type { MetricsSource } from './api/metrics.ts'
@@ -37,12 +38,13 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
     const parts = await openParts(ground)
     const opened = await openOwner(ground, parts)
     parts.port.connect(opened.coordinator)
-    await openApi(ground, parts, opened)
+    const caches = stack.use(await openCaches(ground, parts))
+    await openApi(ground, { ...parts, caches }, opened)
     keepInStep(ground, parts, opened)
     await takePart(ground, parts, opened)
     const ready = await publish(ground, parts)
     void parts.worker?.measure()
-    return daemonOf(ground, parts, ready)
+    return daemonOf(ground, parts, opened, ready)
   } catch (error) {
     await stack.disposeAsync()
     throw await startError(error, config.data)
@@ -63,7 +65,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
       nodes: config.listen.some((address) => !isLoopback(parseListenAddress(address)?.host ?? '')),
       http: config.http !== undefined && !isLoopback(config.http.host),
     },
-    tlsPin: plane.tls.pin,
+    tlsPin: () => doors.pin,
     self: { name: config.name, peerId: signer.peerId },
   })
   return openCoordinator(
@@ -72,7 +74,10 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
       ...parts,
       self: record,
       membersApi,
-      onParent: () => plane.tokens.renew(),
+      onParent() {
+        plane.tokens.renew()
+        parts.catalog.wake()
+      },
     },
     config,
     {
@@ -84,11 +89,27 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
   )
 }
 
+function openCaches({ clock, random, log, config }: Ground, parts: NodeParts): Promise<LateCaches> {
+  const { members, port, doors, record } = parts
+  return openLateCaches(
+    {
+      ...parts,
+      ...{ clock, random, log: log.child({ component: 'caches' }) },
+      principals: members.principals,
+      standingOf: (peerId) => members.doorkeeper.standingOf(peerId),
+      self: record,
+      ask: (path, body) => port.ask(path, body),
+      endpoint: () => doors.endpoint,
+    },
+    { directory: join(config.data, 'caches'), isStore: config.roles.includes('store') },
+  )
+}
+
 /** Answers users, and what other nodes ask of blobs and logs. */
 async function openApi(
   { clock, random, log, config }: Ground,
-  parts: NodeParts,
-  { coordinator, local, links, traces }: OpenedCoordinator,
+  parts: NodeParts & { readonly caches: LateCaches },
+  { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
   const { version, members, host, store, blobs, mirror, worker, signal, record } = parts
   const logs = new Logs({
@@ -113,6 +134,8 @@ async function openApi(
     mirror: () => mirror?.stats(),
     lookups: () => blobs.index.counts,
     relayedBytes: () => local.relayedBytes,
+    caches: () => cachesApi?.list() ?? [],
+    cacheTraffic: async () => (await parts.caches.ifOpen())?.reporter.totals ?? new Map(),
   }
   await links.acceptBulk(
     (channel) => blobs.accept(channel),
@@ -139,6 +162,7 @@ async function openApi(
       principals: members.principals,
       signal,
       metrics: onlyWhenAsked(source),
+      caches: parts.caches,
     },
     parts.directory.socketPath,
   )
@@ -186,7 +210,7 @@ function keepInStep(
 async function takePart(
   { clock, log, config, stack }: Ground,
   parts: NodeParts,
-  { coordinator, links }: OpenedCoordinator,
+  { coordinator, links, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
   const { signer, members, plane, host, store, blobs, worker, ownNode, room, signal } = parts
   coordinator.start(parts.record())
@@ -209,6 +233,7 @@ async function takePart(
       ownNode.changed()
       host.beat()
       coordinator.beat()
+      cachesApi?.beat()
       plane.tokens.beat()
       members.beat((certificate) =>
         coordinator.certify({ holder: signer.peerId, certificate }, signal),
@@ -267,6 +292,7 @@ async function publish(
 function daemonOf(
   { clock, log, config, stack }: Ground,
   { directory, members, worker, ownNode, copies, storeNodes, power }: NodeParts,
+  { cachesApi }: OpenedCoordinator,
   ready: NodeFile,
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
@@ -282,6 +308,7 @@ function daemonOf(
     async reload(next) {
       await members.trust.reload()
       await members.trust.registrar?.setPolicy(next.trust.policy)
+      await cachesApi?.reload(next.trust)
       await worker?.reload(next)
     },
     async drain(signal) {

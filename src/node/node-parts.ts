@@ -21,6 +21,7 @@ import { PLACE_MAX } from '../wire/trust/greeting.ts'
 import { may } from '../wire/trust/roles.ts'
 import { openDataPlane, type DataPlane } from './blobs/data-plane.ts'
 import { openBlobs, type NodeBlobs } from './blobs/open-blobs.ts'
+import { CatalogFollower } from './caches/catalog-follower.ts'
 import type { Config } from './config/config.ts'
 import { parseListenAddress } from './config/config-values.ts'
 import { listenable } from './config/listenable.ts'
@@ -57,7 +58,7 @@ const PROGRAMS = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
 /** As many addresses as a node record holds. */
 const ADDRESSES_TOLD_MAX = 16
 const CONNECTIONS_MAX = 4_000
-/** A node with the role `relay` speaks for others, and may use as much of this node's time as so many other nodes. */
+/** A relay or a node that serves caches speaks for others, and may use as much of this node's time as so many other nodes. */
 const RELAY_WEIGHT = 8
 /** A mirror may be filled within minutes, and then has to remove blobs that came minutes ago. */
 const MIRROR_RECENT_MS = 60_000
@@ -157,6 +158,7 @@ interface Self {
   /** Switches the machines beside this node. */
   readonly power: PowerController
   readonly plane: DataPlane
+  readonly catalog: CatalogFollower
 }
 
 async function openSelf(
@@ -202,7 +204,28 @@ async function openSelf(
     },
     { dataDirectory: config.data, isOpen: config.httpOpen },
   )
-  return { version, boot, directory, seed, signer, members, rootCopies, port, power, plane }
+  const catalog = new CatalogFollower(
+    {
+      clock,
+      log: log.child({ component: 'caches' }),
+      book: members.trust.book,
+      ask: (path, body) => port.ask(path, body),
+    },
+    { file: join(config.data, 'caches/catalog'), selfId: peerId },
+  )
+  return {
+    version,
+    boot,
+    directory,
+    seed,
+    signer,
+    members,
+    rootCopies,
+    port,
+    power,
+    plane,
+    catalog,
+  }
 }
 
 // ---- what everything else stands on
@@ -245,7 +268,7 @@ interface Base extends Omit<Stores, 'results'> {
 
 async function openBase(
   { clock, log, config, stack }: Ground,
-  { seed, members }: Self,
+  { seed, members, catalog }: Self,
   { workers, store, results }: Stores,
 ): Promise<Base> {
   const { trust, doorkeeper } = members
@@ -259,7 +282,10 @@ async function openBase(
         connectionsMax: CONNECTIONS_MAX,
         isWelcome: (peer) => doorkeeper.isWelcome(peer),
         weightOf: (peer) =>
-          may(doorkeeper.standingOf(peer)?.roles ?? [], 'relay') ? RELAY_WEIGHT : 1,
+          may(doorkeeper.standingOf(peer)?.roles ?? [], 'relay') ||
+          catalog.current?.nodes.has(peer) === true
+            ? RELAY_WEIGHT
+            : 1,
       },
     ),
   )
@@ -403,6 +429,7 @@ async function openPorts(
         (await cache(request, response)) || (await cas(request, response)),
       ownHosts,
       programs,
+      store,
     },
     config,
   )

@@ -87,6 +87,8 @@ export interface FsBlobStore extends BlobStore {
    * needed here.
    */
   leaveToOthers(entries: readonly KeptEntry[]): Promise<Amount>
+  /** Removes these blobs ahead of their turn, except those that are pinned, leased, or were used a moment ago. */
+  evict(digests: readonly Digest[]): Promise<Amount>
   /** Removes the least recently used of what may go. One at a time; a million blobs take seconds. */
   collect(request: GcRequest): Promise<GcReport>
   /** A look at all blobs: seconds for a million. */
@@ -425,7 +427,12 @@ class FileStore implements FsBlobStore {
 
   leaveToOthers(entries: readonly KeptEntry[]): Promise<Amount> {
     this.#parts.leases.leaveToOthers(entries.map(({ digest }) => digest))
-    return this.#parts.keeper.drop(entries)
+    return this.#parts.keeper.drop(entries, 'moved')
+  }
+
+  evict(digests: readonly Digest[]): Promise<Amount> {
+    const entries = digests.map((digest) => ({ digest, kind: 'file' as const }))
+    return this.#parts.keeper.drop(entries, 'evicted')
   }
 
   collect(request: GcRequest): Promise<GcReport> {

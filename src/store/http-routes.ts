@@ -34,7 +34,7 @@ const FOR_EVER = 'public, max-age=31536000, immutable'
 const LIST_ENDING = '.chunks'
 /** Tools that keep a cache over HTTP try to write, and show this at most in a log. */
 export const READ_ONLY =
-  'only reads are served here: a node is no cache over HTTP; Bazel takes --remote_cache=grpc://HOST:PORT instead'
+  'only reads are served here; a cache over HTTP is at /cache/NAME/: mesh cache create NAME'
 
 interface Deps {
   readonly store: ReadableStore

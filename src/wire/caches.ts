@@ -80,6 +80,29 @@ export const Traffic = z.object({
 })
 export type Traffic = z.infer<typeof Traffic>
 
+export const noTraffic = (): Traffic => ({
+  hits: 0,
+  misses: 0,
+  writes: 0,
+  refused: 0,
+  readBytes: 0,
+  writtenBytes: 0,
+})
+
+/** Changes and returns `sum`. */
+export function addTraffic(sum: Traffic, more: Partial<Traffic>): Traffic {
+  sum.hits += more.hits ?? 0
+  sum.misses += more.misses ?? 0
+  sum.writes += more.writes ?? 0
+  sum.refused += more.refused ?? 0
+  sum.readBytes += more.readBytes ?? 0
+  sum.writtenBytes += more.writtenBytes ?? 0
+  return sum
+}
+
+/** The name under which users are counted together where there are too many. */
+export const OTHER_USERS = '(others)'
+
 export const CacheView = z.object({
   name: z.string(),
   quotaBytes: count,

@@ -41,6 +41,7 @@ import { ToolSearch } from './tool-search.ts'
 export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
 export const LOG_PROTOCOL = '/mesh/log/1'
+export const CACHE_PROTOCOL = '/mesh/cache/1'
 /** The range of versions of the messages below that this program speaks: told before them, in trust/greeting.ts. */
 export const WORK_VERSION = { min: 1, max: 1 } as const
 /** In the hello of a node that answers `token`. */

@@ -46,6 +46,7 @@ const STATUS_OF: Readonly<Record<string, StatusCode>> = {
   MESH0601: STATUS.notFound,
   MESH0603: STATUS.permissionDenied,
   MESH0605: STATUS.unavailable,
+  MESH0607: STATUS.unauthenticated,
 }
 
 /** Clients show one line of text: what to do is a part of it. */

@@ -27,6 +27,7 @@ import {
   FIND_MISSING_ANSWER,
   GET_TREE,
   GET_TREE_ANSWER,
+  INSTANCE,
   QUERY_WRITE,
   QUERY_WRITE_ANSWER,
   READ,
@@ -60,38 +61,56 @@ export interface Blobs {
     },
     signal: AbortSignal,
   ): Promise<unknown>
+  /**
+   * Fetches those of the blobs that other endpoints have, since a load balancer spreads the calls of one client. False if
+   * it got none.
+   */
+  gather(refs: readonly BlobRef[]): Promise<boolean>
 }
 
-export interface ClientBlobs extends Blobs {
+/** The blobs that one client may read and write. */
+export interface ClientBlobs extends Pick<Blobs, 'obtain' | 'gather'> {
+  readonly store: Pick<BlobStore, 'sizeOf' | 'missing' | 'open' | 'put'>
   readonly told: Pick<ToldBlobs, 'has'>
 }
 
-interface Packing extends Blobs {
+type ReadBlobs = Pick<ClientBlobs, 'store' | 'obtain' | 'gather'>
+
+interface Packing extends ClientBlobs {
   readonly compressed: CompressedBlobs
 }
 
-export function blobMethods(blobs: ClientBlobs): [path: string, Method][] {
+/** `blobsOf` gives the blobs for a call with that instance name. */
+export function blobMethods(
+  blobsOf: (call: Call, instance: string) => Promise<ClientBlobs>,
+): [path: string, Method][] {
   const cas = `/${API}.ContentAddressableStorage`
   const compressed = new CompressedBlobs()
+  const packingOf: PackingOf = async (call, instance) => ({
+    ...(await blobsOf(call, instance)),
+    compressed,
+  })
+  const batch = (
+    answer: (blobs: Packing, request: Message, signal: AbortSignal) => Promise<Uint8Array>,
+  ): Method =>
+    unary(async (request, call) =>
+      answer(await packingOf(call, request.get(INSTANCE)), request, call.signal),
+    )
   return [
-    [
-      `${cas}/FindMissingBlobs`,
-      unary((request, { signal }) => findMissing(blobs, request, signal)),
-    ],
-    [
-      `${cas}/BatchUpdateBlobs`,
-      unary((request, { signal }) => updateBatch({ ...blobs, compressed }, request, signal)),
-    ],
-    [`${cas}/BatchReadBlobs`, unary((request, { signal }) => readBatch(blobs, request, signal))],
-    [`${cas}/GetTree`, (call) => getTree(blobs, call)],
-    ['/google.bytestream.ByteStream/Read', (call) => read({ ...blobs, compressed }, call)],
-    ['/google.bytestream.ByteStream/Write', (call) => write({ ...blobs, compressed }, call)],
+    [`${cas}/FindMissingBlobs`, batch(findMissing)],
+    [`${cas}/BatchUpdateBlobs`, batch(updateBatch)],
+    [`${cas}/BatchReadBlobs`, batch(readBatch)],
+    [`${cas}/GetTree`, (call) => getTree(packingOf, call)],
+    ['/google.bytestream.ByteStream/Read', (call) => read(packingOf, call)],
+    ['/google.bytestream.ByteStream/Write', (call) => write(packingOf, call)],
     [
       '/google.bytestream.ByteStream/QueryWriteStatus',
-      unary((request) => queryWrite(blobs, request)),
+      unary((request, call) => queryWrite(packingOf, request, call)),
     ],
   ]
 }
+
+type PackingOf = (call: Call, instance: string) => Promise<Packing>
 
 async function findMissing(
   blobs: ClientBlobs,
@@ -99,15 +118,21 @@ async function findMissing(
   signal: AbortSignal,
 ): Promise<Uint8Array> {
   const refs = withSha256(request, FIND_MISSING).get(FIND_MISSING.digests).map(refOf).toArray()
-  const absent = await missingOf(blobs.store, refs)
+  const absent = await absentOf(blobs, refs)
   const missing = await mapLimited(absent, AT_ONCE, async (ref) =>
     blobs.told.has(ref) && (await isObtained(blobs, ref, signal)) ? [] : [digestMessage(ref)],
   )
   return encode(set(FIND_MISSING_ANSWER.missing, missing.flat()))
 }
 
+/** Those that are neither in the store nor at another endpoint. */
+export async function absentOf(blobs: ReadBlobs, refs: readonly BlobRef[]): Promise<BlobRef[]> {
+  const absent = await missingOf(blobs.store, refs)
+  return absent.length > 0 && (await blobs.gather(absent)) ? missingOf(blobs.store, absent) : absent
+}
+
 async function isObtained(
-  blobs: Blobs,
+  blobs: ReadBlobs,
   { digest, size }: BlobRef,
   signal: AbortSignal,
 ): Promise<boolean> {
@@ -161,8 +186,12 @@ async function updateBatch(
   return encode(set(BATCH_UPDATE_ANSWER.responses, responses))
 }
 
-/** Without compression, which clients have to take: the bytes go no further than this machine. */
-async function readBatch(blobs: Blobs, request: Message, signal: AbortSignal): Promise<Uint8Array> {
+/** Without compression, which clients have to take. */
+async function readBatch(
+  blobs: ReadBlobs,
+  request: Message,
+  signal: AbortSignal,
+): Promise<Uint8Array> {
   const refs = withSha256(request, BATCH_READ).get(BATCH_READ.digests).map(refOf)
   const sizeBytes = refs.reduce((sum, { size }) => sum + size, 0)
   if (sizeBytes > BLOBS_BYTES_MAX)
@@ -184,7 +213,7 @@ async function readBatch(blobs: Blobs, request: Message, signal: AbortSignal): P
 
 /** The bytes of a small blob, from wherever they are. Throws MESH0501. */
 export async function readWhole(
-  blobs: Blobs,
+  blobs: ReadBlobs,
   ref: BlobRef,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
@@ -193,7 +222,7 @@ export async function readWhole(
 }
 
 async function openBlob(
-  blobs: Blobs,
+  blobs: ReadBlobs,
   { digest, size }: BlobRef,
   range: { readonly offsetBytes?: number; readonly lengthBytes?: number },
   signal: AbortSignal,
@@ -207,8 +236,9 @@ async function openBlob(
 }
 
 /** All directories below one, each once, in pages. A page token is the number of directories before that page. */
-async function* getTree(blobs: Blobs, call: Call): AsyncGenerator<Uint8Array> {
+async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8Array> {
   const request = withSha256(await requestOf(call), GET_TREE)
+  const blobs = await packingOf(call, request.get(INSTANCE))
   const [asked, token] = [request.get(GET_TREE.pageSize), request.get(GET_TREE.pageToken)]
   if (asked < 0 || !/^\d{0,15}$/.test(token))
     throw new GrpcError(
@@ -244,7 +274,7 @@ async function* getTree(blobs: Blobs, call: Call): AsyncGenerator<Uint8Array> {
 
 /** Leaves out the directories that no node has, as the API demands. Throws where the root is one of them. */
 async function* directoriesBelow(
-  blobs: Blobs,
+  blobs: ReadBlobs,
   root: BlobRef,
   signal: AbortSignal,
 ): AsyncGenerator<Uint8Array> {
@@ -264,9 +294,10 @@ async function* directoriesBelow(
 
 // ---- one blob as a stream
 
-async function* read(blobs: Packing, call: Call): AsyncGenerator<readonly Uint8Array[]> {
+async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly Uint8Array[]> {
   const request = await requestOf(call)
-  const { blob: ref, isCompressed } = blobToRead(request.get(READ.resource))
+  const { instance, blob: ref, isCompressed } = blobToRead(request.get(READ.resource))
+  const blobs = await packingOf(call, instance)
   const [offset, limit] = [request.get(READ.offset), request.get(READ.limit)]
   if (limit < 0) throw new GrpcError(STATUS.invalidArgument, `a limit of ${limit} bytes`)
   if (offset < 0 || offset > ref.size)
@@ -288,7 +319,7 @@ async function* read(blobs: Packing, call: Call): AsyncGenerator<readonly Uint8A
       yield around(READ_ANSWER.data, piece.subarray(at, at + PIECE_BYTES_MAX))
 }
 
-async function* write(blobs: Packing, call: Call): AsyncGenerator<Uint8Array> {
+async function* write(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8Array> {
   const messages = call.messages[Symbol.asyncIterator]()
   const next = async (): Promise<Message | undefined> => {
     const { done, value } = await messages.next()
@@ -297,7 +328,8 @@ async function* write(blobs: Packing, call: Call): AsyncGenerator<Uint8Array> {
   const first = await next()
   if (first === undefined) throw new GrpcError(STATUS.invalidArgument, 'the upload has no message')
   const name = first.get(WRITE.resource)
-  const { blob: ref, isCompressed } = blobToWrite(name)
+  const { instance, blob: ref, isCompressed } = blobToWrite(name)
+  const blobs = await packingOf(call, instance)
   // By -1 a client is told that its compressed blob was here already.
   let sentBytes = isCompressed ? -1 : ref.size
   if (!(await isStored(blobs.store, ref))) {
@@ -349,8 +381,9 @@ async function* dataOf(
   }
 }
 
-async function queryWrite(blobs: Blobs, request: Message): Promise<Uint8Array> {
-  const { blob: ref } = blobToWrite(request.get(QUERY_WRITE.resource))
+async function queryWrite(packingOf: PackingOf, request: Message, call: Call): Promise<Uint8Array> {
+  const { instance, blob: ref } = blobToWrite(request.get(QUERY_WRITE.resource))
+  const blobs = await packingOf(call, instance)
   if (!(await isStored(blobs.store, ref))) return encode()
   return encode(
     set(QUERY_WRITE_ANSWER.committedBytes, ref.size),

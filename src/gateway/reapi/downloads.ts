@@ -64,7 +64,7 @@ export interface DownloadDeps {
   fetch(urls: readonly string[], path: string, signal: AbortSignal): Promise<string | undefined>
   /** Brings entries into the store. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
-  readonly clientOf: (call: Call) => { readonly requests: Requests }
+  readonly clientOf: (call: Call) => { readonly requests: Requests; readonly isRemote: boolean }
 }
 
 export const downloadMethods = (deps: DownloadDeps): [path: string, Method][] => [
@@ -118,6 +118,15 @@ async function download(
   const digests = checksums
     .filter(({ algorithm }) => algorithm === 'sha256')
     .flatMap(({ hex }) => (isDigest(hex) ? [hex] : []))
+  // This node would fetch any URL of its own network for a client elsewhere.
+  if (digests.length === 0 && deps.clientOf(call).isRemote)
+    throw new MeshError(
+      'MESH0603',
+      `an endpoint downloads only files with a sha256, and ${urls[0]} has none`,
+      {
+        hints: ['declare its sha256, or use --experimental_remote_downloader_local_fallback'],
+      },
+    )
   if (digests.length === 0) return await downloadHere(deps, { urls, checksums }, call.signal)
   for (const digest of digests) {
     const size = await deps.store.sizeOf(digest)

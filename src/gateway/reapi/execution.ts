@@ -15,6 +15,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/derivation.ts'
 import { ImageView } from '../../wire/images.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
+import { TREE_DEPTH_MAX } from '../../wire/tree.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
@@ -23,7 +24,7 @@ import { actionOf, derivationOf, type ActionDerivation } from './action-derivati
 import { ActionResults } from './action-result.ts'
 import { BYTES_AS_LATIN, UNICODE, type ClientText } from './client-text.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
-import { InputRoots } from './input-roots.ts'
+import { InputRoots, MissingBlobs } from './input-roots.ts'
 import { Invocations, type Connection, type Invocation } from './invocations.ts'
 import { cancelJob, JobQueue, type Ending, type Job } from './job-queue.ts'
 import { KnownResults, type Result } from './known-results.ts'
@@ -65,6 +66,8 @@ export interface Client {
   readonly requests: Requests
   readonly headers: Call['headers']
   readonly connection: Connection
+  /** It may be on another machine. */
+  readonly isRemote: boolean
 }
 
 interface Operation {
@@ -280,16 +283,23 @@ export class Executions {
     return speaker
   }
 
-  #derive(
+  /** Inputs that the client has uploaded to another endpoint are found missing one level of directories at a time. */
+  async #derive(
     { action, speaker, caller }: Operation,
     requests: Requests,
     options: { readonly name: string; readonly isFresh: boolean },
   ): Promise<ActionDerivation> {
-    return derivationOf({ ...this.#deps, roots: speaker.roots }, action, {
-      ...options,
-      hasDirectories: caller.makesDirectories,
-      imageNamed: (name) => imageNamed(requests, name),
-    })
+    for (let round = 0; ; round++)
+      try {
+        return await derivationOf({ ...this.#deps, roots: speaker.roots }, action, {
+          ...options,
+          hasDirectories: caller.makesDirectories,
+          imageNamed: (name) => imageNamed(requests, name),
+        })
+      } catch (error) {
+        const mayGather = error instanceof MissingBlobs && round < TREE_DEPTH_MAX
+        if (!mayGather || !(await this.#deps.gather(error.refs))) throw error
+      }
   }
 
   /** Clients that wait for it are told that it was cancelled. Throws as `find` does. */

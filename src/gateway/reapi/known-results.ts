@@ -77,14 +77,14 @@ export class KnownResults {
     this.#forget(keyOf(action, teller))
   }
 
-  async areHere(refs: readonly BlobRef[]): Promise<boolean> {
+  async #areHere(refs: readonly BlobRef[]): Promise<boolean> {
     return (await missingOf(this.#deps.store, refs)).length === 0
   }
 
   async #find(key: string): Promise<Uint8Array | undefined> {
     const result = this.#results.get(key)
     if (result === undefined || result.stamp !== (await this.#stamp())) return undefined
-    return (await this.areHere(result.refs)) ? result.bytes : undefined
+    return (await this.#areHere(result.refs)) ? result.bytes : undefined
   }
 
   #forget(key: string): void {

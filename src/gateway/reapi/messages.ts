@@ -24,6 +24,9 @@ export const OPERATIONS = 'google.longrunning.Operations'
 /** The one digest function of the mesh. */
 export const SHA256 = 1
 
+/** The instance name is the first field of each request that has one. */
+export const INSTANCE = text(1)
+
 const DIGEST = { hash: text(1), sizeBytes: int(2) }
 export const DURATION = { seconds: int(1), nanos: int(2) }
 export const ANY = { typeUrl: text(1), value: bytes(2) }

@@ -21,3 +21,17 @@ export const METHOD_RIGHTS: Readonly<Record<string, OperationName>> = {
   GetOperation: 'own',
   CancelOperation: 'own',
 }
+
+/** The methods that a client of a named cache may call on that cache, without any role. */
+export const CACHE_METHODS: ReadonlySet<string> = new Set([
+  'GetCapabilities',
+  'FindMissingBlobs',
+  'BatchUpdateBlobs',
+  'Write',
+  'QueryWriteStatus',
+  'BatchReadBlobs',
+  'GetTree',
+  'Read',
+  'GetActionResult',
+  'UpdateActionResult',
+])

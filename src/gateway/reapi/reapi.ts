@@ -1,10 +1,18 @@
 /** The Remote Execution API of a node: what Bazel and its kin speak. */
 import assert from 'node:assert/strict'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import type { OpenCache } from '../cache/open-cache.ts'
 import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { requestOf, unary } from '../grpc/unary.ts'
-import { BLOBS_BYTES_MAX, blobMethods, readWhole } from './blob-methods.ts'
+import {
+  absentOf,
+  BLOBS_BYTES_MAX,
+  blobMethods,
+  readWhole,
+  type ClientBlobs,
+} from './blob-methods.ts'
 import { downloadMethods, type DownloadDeps } from './downloads.ts'
 import { Executions, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
 import {
@@ -16,6 +24,7 @@ import {
   EXECUTE,
   EXECUTION_CAPABILITIES,
   GET_ACTION_RESULT,
+  INSTANCE,
   OPERATION_NAME,
   OPERATIONS,
   PRIORITY_CAPABILITIES,
@@ -29,7 +38,8 @@ import {
 } from './messages.ts'
 import { blobsNamedBy } from './named-blobs.ts'
 import { callerOf } from './request-metadata.ts'
-import { METHOD_RIGHTS } from './method-rights.ts'
+import { blobsOfCache, findResult, putResult } from './named-cache.ts'
+import { CACHE_METHODS, METHOD_RIGHTS } from './method-rights.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 
 /** Versions of the API: clients refuse a server that is for none of theirs. */
@@ -38,30 +48,60 @@ const HIGH = encode(set(VERSION.major, 2), set(VERSION.minor, 3))
 /** Absolute targets of links are taken as they are. */
 const SYMLINKS_ALLOWED = 2
 
+/** The caller of a method. */
+export interface Admitted {
+  /** Undefined for the holder of a token that is only for named caches. */
+  readonly client: Client | undefined
+  /** Why its token cannot be verified now. It may be one that allows more. */
+  readonly unverified?: unknown
+  /** A member gets undefined for an instance name that is no cache. Throws for a cache that the caller may not read. */
+  readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
+}
+
 export interface ReapiDeps extends ExecutionDeps, Pick<DownloadDeps, 'fetch'> {
-  /** Rejects for a client that lacks the right. */
-  readonly admit: (call: Call, needs: OperationName) => Promise<Client>
+  /** Rejects for a member that lacks the right, and for a caller that is not authenticated. */
+  readonly admit: (call: Call, needs: OperationName) => Promise<Admitted>
 }
 
 export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
+  const { store } = deps
   const executions = new Executions(deps)
-  const clients = new WeakMap<Call, Client>()
+  const ofMesh: ClientBlobs = { ...deps, told: executions.told }
+  const callers = new WeakMap<Call, Admitted>()
+  const admittedOf = (call: Call): Admitted => {
+    const admitted = callers.get(call)
+    assert(admitted !== undefined)
+    return admitted
+  }
   const clientOf = (call: Call): Client => {
-    const client = clients.get(call)
+    const { client } = admittedOf(call)
     assert(client !== undefined)
     return client
   }
   const nameIn = (request: Message): string => request.get(OPERATION_NAME.name)
   const methods: [string, Method][] = [
-    [`/${API}.Capabilities/GetCapabilities`, unary(async () => capabilities())],
+    [
+      `/${API}.Capabilities/GetCapabilities`,
+      unary(async (request, call) => {
+        const { client, unverified, cacheNamed } = admittedOf(call)
+        const cache = await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
+        const mayUpdate = cache?.mayWrite ?? client !== undefined
+        return capabilities({ mayUpdate, mayExecute: (client ?? unverified) !== undefined })
+      }),
+    ],
     [
       `/${API}.ActionCache/GetActionResult`,
       unary(async (request, call) => {
         const { digest } = refOf(
           withSha256(request, GET_ACTION_RESULT).get(GET_ACTION_RESULT.action),
         )
-        const result = await executions.cached(digest, clientOf(call))
-        if (result !== undefined) return result
+        const { client, cacheNamed } = admittedOf(call)
+        const cache = await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
+        const known = client && (await executions.cached(digest, client))
+        if (known !== undefined) return known
+        const uploaded = cache && (await findResult({ store, cache }, digest))
+        if (client !== undefined) executions.told.add(uploaded?.refs ?? [])
+        if (uploaded !== undefined) return uploaded.bytes
         // The mesh may have it all the same, which is found out when the action is to run.
         throw new GrpcError(STATUS.notFound, `the action cache has no result for ${digest}`)
       }),
@@ -73,17 +113,25 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           withSha256(request, UPDATE_ACTION_RESULT).get(UPDATE_ACTION_RESULT.action),
         )
         const result = request.get(UPDATE_ACTION_RESULT.result) ?? new Message(encode())
-        const refs = await blobsNamedBy(result, (ref) => readWhole(deps, ref, call.signal))
-        if (!(await executions.known.areHere(refs)))
+        const { client, cacheNamed } = admittedOf(call)
+        const cache = await cacheNamed(request.get(INSTANCE))
+        // A member has uploaded its outputs to the store, and others have uploaded them to the cache.
+        const refs =
+          client === undefined
+            ? []
+            : await blobsNamedBy(result, (ref) => readWhole(deps, ref, call.signal))
+        if ((await absentOf(deps, refs)).length > 0)
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
-        const { user } = clientOf(call)
-        if (result.get(ACTION_RESULT.exitCode) === 0)
+        const bytes = result.encoded
+        if (result.get(ACTION_RESULT.exitCode) !== 0) return bytes
+        if (cache !== undefined) await putResult({ store, cache }, digest, { bytes, refs })
+        else
           await executions.known.add(
             digest,
-            { bytes: result.encoded, refs },
-            { text: callerOf(call.headers).text, user },
+            { bytes, refs },
+            { text: callerOf(call.headers).text, user: clientOf(call).user },
           )
-        return result.encoded
+        return bytes
       }),
     ],
     [
@@ -115,28 +163,52 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         return encode()
       }),
     ],
-    ...blobMethods({ ...deps, told: executions.told }),
+    ...blobMethods(async (call, instance) => {
+      const { client, cacheNamed } = admittedOf(call)
+      if (client !== undefined) return ofMesh
+      const cache = await cacheNamed(instance)
+      assert(cache !== undefined)
+      return blobsOfCache({ store, cache })
+    }),
     ...downloadMethods({ ...deps, clientOf }),
   ]
   return new Map(
     methods.map(([path, method]) => {
-      const needs = METHOD_RIGHTS[path.slice(path.lastIndexOf('/') + 1)]
+      const name = path.slice(path.lastIndexOf('/') + 1)
+      const needs = METHOD_RIGHTS[name]
       assert(needs !== undefined, `${path} has no rule`)
-      const admitted: Method = async function* (call) {
-        clients.set(call, await deps.admit(call, needs))
+      const checked: Method = async function* (call) {
+        const admitted = await deps.admit(call, needs)
+        if (admitted.client === undefined && !CACHE_METHODS.has(name))
+          throw (
+            admitted.unverified ??
+            new MeshError('MESH0603', `this token is only for caches, and ${name} needs more`, {
+              hints: ['use --remote_cache, or a token of a member: mesh token pass'],
+            })
+          )
+        callers.set(call, admitted)
         yield* method(call)
       }
-      return [path, admitted]
+      return [path, checked]
     }),
   )
 }
 
-function capabilities(): Uint8Array {
+/** A cache that is down must not fail a build. Wrong credentials do, so that they are noticed. */
+function unlessDenied(error: unknown): undefined {
+  if (hasCode(error, 'MESH0603', 'MESH0607')) throw error
+  return undefined
+}
+
+function capabilities({
+  mayUpdate,
+  mayExecute,
+}: Readonly<Record<'mayUpdate' | 'mayExecute', boolean>>): Uint8Array {
   const range = encode(set(PRIORITY_RANGE.min, -50), set(PRIORITY_RANGE.max, 50))
   const priority = encode(set(PRIORITY_CAPABILITIES.ranges, [range]))
   const cache = encode(
     set(CACHE_CAPABILITIES.digestFunction, SHA256),
-    set(CACHE_CAPABILITIES.update, encode(set(UPDATE_CAPABILITIES.isEnabled, true))),
+    set(CACHE_CAPABILITIES.update, encode(set(UPDATE_CAPABILITIES.isEnabled, mayUpdate))),
     set(CACHE_CAPABILITIES.priority, priority),
     set(CACHE_CAPABILITIES.batchBytesMax, BLOBS_BYTES_MAX),
     set(CACHE_CAPABILITIES.absoluteSymlinks, SYMLINKS_ALLOWED),
@@ -145,7 +217,7 @@ function capabilities(): Uint8Array {
   )
   const execution = encode(
     set(EXECUTION_CAPABILITIES.digestFunction, SHA256),
-    set(EXECUTION_CAPABILITIES.isEnabled, true),
+    set(EXECUTION_CAPABILITIES.isEnabled, mayExecute),
     set(EXECUTION_CAPABILITIES.priority, priority),
     set(EXECUTION_CAPABILITIES.digestFunctions, SHA256),
   )

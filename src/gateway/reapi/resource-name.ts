@@ -12,13 +12,15 @@ const READ = new RegExp(String.raw`(?:^|\/)${BLOB}$`, 'i')
 const WRITE = new RegExp(String.raw`(?:^|\/)uploads\/[^/]+\/${BLOB}(?:\/.*)?$`, 'i')
 
 interface NamedBlob {
+  readonly instance: string
   /** Digest and size are those of the bytes without compression. */
   readonly blob: BlobRef
   readonly isCompressed: boolean
 }
 
 function parse(name: string, form: RegExp): NamedBlob {
-  const [, compressor, hash, size] = form.exec(name) ?? []
+  const found = form.exec(name)
+  const [, compressor, hash, size] = found ?? []
   if (hash === undefined)
     throw new GrpcError(
       STATUS.invalidArgument,
@@ -29,7 +31,8 @@ function parse(name: string, form: RegExp): NamedBlob {
       STATUS.invalidArgument,
       `blobs are compressed with zstd here, not with ${JSON.stringify(compressor)}`,
     )
-  return { blob: parseRef(hash, Number(size)), isCompressed: compressor !== undefined }
+  const instance = name.slice(0, found?.index)
+  return { instance, blob: parseRef(hash, Number(size)), isCompressed: compressor !== undefined }
 }
 
 export const blobToRead = (name: string): NamedBlob => parse(name, READ)

@@ -69,6 +69,8 @@ export interface ApiParts {
   readonly sessions: Sessions
   /** The current URL of the HTTP server, empty if there is none. */
   readonly http: () => string
+  /** What is wrong with the certificate of an endpoint. */
+  readonly listenerProblems: () => readonly string[]
   /** Ends with the node. */
   readonly signal: AbortSignal
 }
@@ -102,6 +104,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       drain: parts.local.ownDrain,
       machineProblems: [
         ...(worker?.problems ?? []),
+        ...parts.listenerProblems(),
         ...(parts.room.now.state === 'full' ? [`${parts.room.now.note}: ${SEE_SPACE}`] : []),
       ],
     })

@@ -2,6 +2,7 @@
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
 import type { Durations, JobTally } from '../coordinator/driver/job-tally.ts'
 import type { Top } from '../../wire/api.ts'
+import type { CacheView, Tool, Traffic } from '../../wire/caches.ts'
 import type { PullStats } from '../../store/mirror/pull-through.ts'
 
 export interface MetricsSource {
@@ -40,6 +41,10 @@ export interface MetricsSource {
   relayedBytes(): number
   /** Of a node with the role `mirror`. */
   mirror(): PullStats | undefined
+  /** Of the root. */
+  caches(): readonly CacheView[]
+  /** What this node's clients did, by cache and tool. */
+  cacheTraffic(): Promise<ReadonlyMap<string, ReadonlyMap<Tool, Traffic>>>
 }
 
 /** Values are read when they are scraped. */
@@ -74,7 +79,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     names: readonly string[],
     help: string,
     labelNames: readonly string[],
-    collect: (counter: Pick<Counter | Gauge, 'inc'>) => void,
+    collect: (counter: Pick<Counter | Gauge, 'inc'>) => void | Promise<void>,
   ): void => {
     for (const name of names)
       registry.registerMetric(
@@ -85,7 +90,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
           registers: [],
           collect() {
             this.reset()
-            collect(this)
+            return collect(this)
           },
         }),
       )
@@ -106,6 +111,39 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     g.set({ state: 'busy' }, busy)
     g.set({ state: 'free' }, Math.max(0, total - busy))
   })
+  for (const [name, field, help] of [
+    ['mesh_named_cache_entries', 'entries', 'Entries of each named cache; at the root.'],
+    [
+      'mesh_named_cache_size_bytes',
+      'bytes',
+      'What counts against the quota of each named cache; at the root.',
+    ],
+    ['mesh_named_cache_quota_bytes', 'quotaBytes', 'The quota of each named cache; at the root.'],
+  ] as const)
+    gauge(name, help, ['cache'], (g) => {
+      g.reset()
+      for (const cache of source.caches()) g.set({ cache: cache.name }, cache[field])
+    })
+  for (const [name, label, help, fields] of [
+    [
+      'mesh_named_cache_requests_total',
+      'result',
+      "Requests of this node's clients to named caches.",
+      { hit: 'hits', miss: 'misses', write: 'writes', refused: 'refused' },
+    ],
+    [
+      'mesh_named_cache_bytes_total',
+      'direction',
+      "Bytes that this node's clients moved from and to named caches.",
+      { read: 'readBytes', written: 'writtenBytes' },
+    ],
+  ] as const)
+    counter([name], help, ['cache', 'tool', label], async (c) => {
+      for (const [cache, tools] of await source.cacheTraffic())
+        for (const [tool, traffic] of tools)
+          for (const [value, field] of Object.entries<keyof Traffic>(fields))
+            c.inc({ cache, tool, [label]: value }, traffic[field])
+    })
   gauge('mesh_requests', 'Active requests of this coordinator.', [], (g) =>
     g.set(source.totals()?.activeRequests ?? 0),
   )

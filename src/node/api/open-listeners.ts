@@ -2,19 +2,25 @@
  * Opens the node's listeners: the TCP port and the unix sockets. The port is opened first, since the node's record
  * contains its number; until `open` is called with the backends, it responds that the node is starting.
  */
+import type { RequestListener } from 'node:http'
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { withLastResult } from '../../base/last-result.ts'
 import { onDemand } from '../../base/on-demand.ts'
 import type { Random } from '../../base/random.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { EndpointUrls } from '../../wire/cache-catalog.ts'
+import { CACHE_PATH } from '../../wire/caches.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { Config } from '../config/config.ts'
-import { isLoopback } from '../config/config-values.ts'
+import { isLoopback, type HostPort } from '../config/config-values.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
+import type { LateCaches } from '../caches/late-caches.ts'
 import type { Members } from '../trust/open-members.ts'
 import { apiBackendOf, type ApiParts } from './api-listener.ts'
 import { lateApi } from './late-api.ts'
+import { PublicCertificate, type ShownCertificate } from './public-certificate.ts'
 import { openPublic, urlOf, type PublicEndpoint, type PublicServer } from './public-server.ts'
 import { listenOnSocket } from './unix-socket.ts'
 import { openWebAccess } from './web/access.ts'
@@ -33,10 +39,15 @@ export interface ListenersDeps extends Pick<PublicEndpoint, 'cas'> {
   readonly ownHosts: () => readonly string[]
   /** mesh itself, for machines that have nothing of it. */
   readonly programs: ProgramFiles
+  readonly store: BlobStore
 }
 
-interface ListenerParts extends Omit<ApiParts, 'web' | 'sessions' | 'http' | 'config'> {
+interface ListenerParts extends Omit<
+  ApiParts,
+  'web' | 'sessions' | 'http' | 'config' | 'listenerProblems'
+> {
   readonly metrics: () => Promise<string>
+  readonly caches: LateCaches
 }
 
 export interface Listeners extends AsyncDisposable {
@@ -44,16 +55,27 @@ export interface Listeners extends AsyncDisposable {
   readonly url: string
   /** All hosts by which other machines reach the HTTP server. */
   readonly hosts: readonly string[]
+  /** Where clients find this node; undefined if it is no endpoint. */
+  readonly endpoint: EndpointUrls | undefined
+  /** The pin of the key that clients other than mesh are shown. */
+  readonly pin: string
   open(parts: ListenerParts, socket: string): Promise<void>
 }
 
-/** Throws MESH0103. */
+/** Throws MESH0103, and MESH0104 for a certificate that cannot be used. */
 export async function openListeners(deps: ListenersDeps, config: Config): Promise<Listeners> {
   const { clock, random, log, plane, members } = deps
   await using stack = new AsyncDisposableStack()
   let opened: ListenerParts | undefined
   /** Loaded for the first client that speaks it. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
+  const ready = Promise.withResolvers<LateCaches>()
+  /** Loaded for the first client of a cache or of the Remote Execution API, which waits until the node has started. */
+  const endpoint = onDemand(async () => {
+    const [{ Endpoint }, caches] = await Promise.all([import('./endpoint.ts'), ready.promise])
+    return new Endpoint({ ...deps, caches, web: access }, config.endpoint)
+  }).get
+  const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)
   const { principals, doorkeeper } = members
   const sessions = await Sessions.open({ clock, random, log, principals }, config.data)
   stack.defer(() => sessions.written())
@@ -67,6 +89,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     signer: deps.signer,
     server: plane.tls.digest,
     programs: deps.programs,
+    isEndpoint: config.endpoint !== undefined,
   })
   let server: PublicServer | undefined
   if (config.http !== undefined) {
@@ -78,6 +101,11 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
           gate: plane.gate,
           web,
           cas: deps.cas,
+          cache: async (request, response, how) =>
+            (await endpoint()).serveCache(request, response, how),
+          binaryCache:
+            config.endpoint &&
+            (async (request, response) => (await endpoint()).serveBinaryCache(request, response)),
           http2(socket) {
             if (reapi === undefined) socket.destroy()
             else
@@ -94,7 +122,11 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
           ownHosts: deps.ownHosts,
           proxied: config.httpUrl,
         },
-        { listen: config.http, tls: plane.tls },
+        {
+          listen: config.http,
+          tls: plane.tls,
+          publicTls: certificate && (() => certificate.current),
+        },
       ),
     )
     if (config.httpOpen)
@@ -108,6 +140,15 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     const address = server?.address
     return address === undefined ? '' : urlAt(address.host, address.port)
   }
+  const withCaches =
+    (api: RequestListener, arrival: 'own' | 'shared'): RequestListener =>
+    (request, response) => {
+      if (request.url?.startsWith(CACHE_PATH) !== true) api(request, response)
+      else
+        endpoint()
+          .then((opened) => opened.serveCache(request, response, arrival))
+          .catch(() => response.destroy())
+    }
   const closing = stack.move()
   return {
     get url() {
@@ -116,18 +157,53 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     get hosts() {
       return server?.hosts ?? []
     },
+    get endpoint() {
+      return (
+        server && config.endpoint && endpointUrlsOf(config, server.address, certificate?.current)
+      )
+    },
+    get pin() {
+      return certificate?.current.pin ?? plane.tls.pin
+    },
     async open(parts, socket) {
       opened = parts
-      const backend = apiBackendOf({ ...parts, config, web: access, sessions, http: url })
+      ready.resolve(parts.caches)
+      const listenerProblems = (): string[] => certificate?.problems() ?? []
+      const backend = apiBackendOf({
+        ...parts,
+        config,
+        web: access,
+        sessions,
+        http: url,
+        listenerProblems,
+      })
       const api = closing.use(lateApi(backend))
-      reapi = onDemand(async () => (await import('./reapi.ts')).openReapi(backend)).get
+      reapi = onDemand(async () =>
+        (await import('./reapi.ts')).openReapi(backend, await endpoint()),
+      ).get
       web.api = api
-      closing.use(await listenOnSocket(api.own, { path: socket }))
+      closing.use(await listenOnSocket(withCaches(api.own, 'own'), { path: socket }))
       if (config.sharedSocket !== undefined)
-        closing.use(await listenOnSocket(api.shared, { path: config.sharedSocket, isShared: true }))
+        closing.use(
+          await listenOnSocket(withCaches(api.shared, 'shared'), {
+            path: config.sharedSocket,
+            isShared: true,
+          }),
+        )
     },
     [Symbol.asyncDispose]: () => closing.disposeAsync(),
   }
+}
+
+function endpointUrlsOf(
+  { httpUrl, endpoint }: Config,
+  { host, port }: HostPort,
+  certificate: ShownCertificate | undefined,
+): EndpointUrls {
+  const named = { host: certificate?.host ?? host, port }
+  const plainUrl = endpoint?.allowsPlain === true ? urlOf('http', named) : undefined
+  const url = httpUrl ?? (certificate === undefined ? plainUrl : urlOf('https', named))
+  return { ...(url && { url }), ...(plainUrl && { plainUrl }) }
 }
 
 /** Why the node can do less than it should. */

@@ -7,13 +7,16 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { READ_ONLY } from '../../store/http-routes.ts'
+import { CACHE_PATH } from '../../wire/caches.ts'
 import { openOwnHosts } from '../links/own-hosts.ts'
 import type { HostPort } from '../config/config-values.ts'
 import { isPrivate, type Gate } from '../blobs/gate.ts'
 import type { TlsIdentity } from '../blobs/tls-identity.ts'
 import { LISTENER_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
 import { pathOf, type WebListener } from './web/listener.ts'
+import { isBuildLog } from './web/pages.ts'
 import { isForwarded } from './local-peer.ts'
+import type { ShownCertificate } from './public-certificate.ts'
 
 export interface PublicEndpoint {
   readonly clock: Clock
@@ -21,7 +24,17 @@ export interface PublicEndpoint {
   readonly gate: Gate
   readonly web: Pick<WebListener, 'isFor' | 'serve'>
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
-  /** Takes connections that speak HTTP/2 without TLS; left out where nobody does. */
+  /** Answers a request for a named cache. `mayBeLocal`: nothing says that a proxy or a web page sent it. */
+  readonly cache?: (
+    request: IncomingMessage,
+    response: ServerResponse,
+    how: { readonly mayBeLocal: boolean },
+  ) => Promise<void>
+  /** On an endpoint: answers a read of the binary caches of Nix and Guix, for a client with a token. */
+  readonly binaryCache?:
+    | ((request: IncomingMessage, response: ServerResponse) => Promise<void>)
+    | undefined
+  /** Takes connections that speak HTTP/2; left out where nobody does. */
   readonly http2?: (socket: Socket) => void
   readonly metrics: () => Promise<string>
   /** Names of failing checks; ready when empty. */
@@ -42,10 +55,14 @@ export interface PublicServer extends AsyncDisposable {
 /** Listens on TCP. Throws MESH0103. */
 export async function openPublic(
   endpoint: PublicEndpoint,
-  options: { readonly listen: HostPort; readonly tls: TlsIdentity },
+  options: {
+    readonly listen: HostPort
+    readonly tls: TlsIdentity
+    readonly publicTls?: (() => ShownCertificate) | undefined
+  },
 ): Promise<PublicServer> {
   const { clock, log, http2, ownHosts = openOwnHosts(endpoint) } = endpoint
-  const { listen, tls } = options
+  const { listen, tls, publicTls } = options
   const listener = (request: IncomingMessage, response: ServerResponse): void => {
     answer(endpoint, request, response).catch((error: unknown) => {
       log.error({ err: error, url: request.url }, 'request failed')
@@ -55,7 +72,7 @@ export async function openPublic(
   const open = (host: string): Promise<Listener> =>
     openListener(
       { clock, log, listener, http2 },
-      { host, port: listen.port, tls, limits: LISTENER_LIMITS },
+      { host, port: listen.port, tls, publicTls, limits: LISTENER_LIMITS },
     )
   const hosts = (): readonly string[] => reachable(listen.host, ownHosts())
   try {
@@ -116,8 +133,20 @@ async function answer(
     )
     return
   }
-  const isForPeople = web.isFor(request)
   const isProxied = comesByProxy(request, endpoint.proxied)
+  if (path.startsWith(CACHE_PATH) && endpoint.cache !== undefined) {
+    const { authorization, origin } = request.headers
+    const mayBeLocal =
+      authorization === undefined &&
+      origin === undefined &&
+      !isProxied &&
+      !isForwarded(request) &&
+      isForUs(request, { gate, isForPeople: true })
+    return endpoint.cache(request, response, { mayBeLocal })
+  }
+  if (endpoint.binaryCache !== undefined && !gate.isOpen && isBinaryCacheRead(request))
+    return endpoint.binaryCache(request, response)
+  const isForPeople = web.isFor(request)
   if (
     !(isProxied || isForUs(request, { gate, isForPeople })) ||
     !isFromHere(request, { isForPeople, proxied: isProxied ? endpoint.proxied : undefined })
@@ -141,11 +170,12 @@ async function answer(
   }
   // A proxy on this machine connects over loopback: what is open to this machine is not open to whoever reaches the proxy.
   const isPassedOn = isProxied || isForwarded(request)
-  if (endpoint.proxied !== undefined && isPassedOn && !gate.isOpen && !isTls(request)) {
+  const hasProxy = endpoint.proxied !== undefined || endpoint.binaryCache !== undefined
+  if (hasProxy && isPassedOn && !gate.isOpen && !isTls(request)) {
     plain(
       response,
       403,
-      `${endpoint.proxied} has the dashboard alone. To let everybody read blobs: mesh-node --http-open\n`,
+      `${endpoint.proxied ?? 'a proxy'} does not serve the store. To let everybody read blobs: mesh-node --http-open\n`,
     )
     return
   }
@@ -155,6 +185,11 @@ async function answer(
   else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY}\n`)
   else plain(response, 404, 'not found\n')
 }
+
+const isBinaryCacheRead = (request: IncomingMessage): boolean =>
+  request.method !== 'PUT' &&
+  /^\/(?:nix|guix)\//.test(pathOf(request)) &&
+  !isBuildLog(pathOf(request))
 
 /**
  * A page elsewhere cannot make a browser ask here under a name of its own (DNS rebinding): browsers have

@@ -1,16 +1,17 @@
-/** The Remote Execution API listener: HTTP/2 on this node's port, for programs on this machine. */
+/** The Remote Execution API listener: HTTP/2 on this node's port, for programs on this machine and clients of an endpoint. */
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
 import * as z from 'zod'
+import { hasCode } from '../../base/errors.ts'
 import { openGrpc, type Call } from '../../gateway/grpc/server.ts'
 import { GrpcError, STATUS } from '../../gateway/grpc/status.ts'
-import { reapiMethods } from '../../gateway/reapi/reapi.ts'
+import { reapiMethods, type ReapiDeps } from '../../gateway/reapi/reapi.ts'
 import { fetchSource } from '../../build/inputs/builtin-fetch.ts'
 import { systemOfKernel } from '../../build/probe/systems.ts'
 import { answered } from '../../wire/answered.ts'
 import { CacheStamp, NodeView } from '../../wire/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { isPrivate } from '../blobs/gate.ts'
+import type { Endpoint } from './endpoint.ts'
 import { requestsOf, type ApiBackend, type Incoming } from './http-server.ts'
 import { isForwarded, isOwnPeer } from './local-peer.ts'
 import type { ApiAnswer } from '../../wire/work-messages.ts'
@@ -33,26 +34,54 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
   return [...new Set(bases)].toSorted().join()
 }
 
-export function openReapi(backend: ApiBackend): (socket: Socket) => void {
+export function openReapi(backend: ApiBackend, endpoint: Endpoint): (socket: Socket) => void {
   const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
-  const incoming = async ({
-    headers,
-    session,
-  }: Pick<Call, 'headers' | 'session'>): Promise<Incoming> => {
-    if (!isPrivate(session.socket))
-      throw new GrpcError(
-        STATUS.permissionDenied,
-        'builds are taken from programs of this machine: use the node of your own machine',
-      )
-    if (headers.authorization !== undefined) return { request: { headers }, by: 'tcp' }
-    const isOwn = own.get(session) ?? isOwnPeer(session.socket)
-    own.set(session, isOwn)
-    if (!isForwarded({ headers }) && (await isOwn)) return { request: { headers }, by: 'own' }
+  /** Undefined for a token that is only for caches. */
+  const incoming = async ({ headers, session }: Call): Promise<Incoming | undefined> => {
+    endpoint.checkReach(session.socket)
+    if (headers.authorization !== undefined) {
+      const ofMember = await endpoint.asMember(headers, session.socket)
+      return ofMember && { request: { headers: ofMember }, by: 'tcp' }
+    }
+    if (!endpoint.isEnabled && !isForwarded({ headers })) {
+      const isOwn = own.get(session) ?? isOwnPeer(session.socket)
+      own.set(session, isOwn)
+      if (await isOwn) return { request: { headers }, by: 'own' }
+    }
+    const reason = endpoint.isEnabled
+      ? 'this node is an endpoint'
+      : 'this program is of another user'
     throw new GrpcError(
       STATUS.unauthenticated,
-      'this program is of another user: show a token, as in --remote_header=authorization="Bearer ..."; mesh token pass prints one',
+      `${reason}: show a token, as in --remote_header=authorization="Bearer ..."; mesh token pass prints one`,
     )
+  }
+  const admit: ReapiDeps['admit'] = async (call, needs) => {
+    const { headers, session } = call
+    const { socket } = session
+    const credential = endpoint.credentialIn(headers) ?? { kind: 'socket', isShared: false }
+    let from: Incoming | undefined
+    try {
+      from = await incoming(call)
+    } catch (error) {
+      // A token that cannot be verified now gets misses from a cache, and nothing else.
+      if (credential.kind !== 'token' || !hasCode(error, 'MESH0120', 'MESH0605')) throw error
+      return { client: undefined, unverified: error, cacheNamed: () => Promise.reject(error) }
+    }
+    if (from === undefined)
+      return { client: undefined, cacheNamed: (name) => endpoint.open(name, credential, socket) }
+    const by = backend.askerOf(from, { ...NO_CALL, route: String(headers[':path']), needs })
+    return {
+      client: {
+        user: by.principal?.user ?? '',
+        requests: requestsOf(backend, from, by),
+        headers,
+        connection: session,
+        isRemote: endpoint.isEnabled,
+      },
+      cacheNamed: (name) => endpoint.openInstance(name, credential, socket),
+    }
   }
   return openGrpc(
     { log: backend.log },
@@ -61,7 +90,16 @@ export function openReapi(backend: ApiBackend): (socket: Socket) => void {
       random,
       store,
       system: systemOfKernel(),
-      obtain: (digest, options, signal) => backend.obtain(digest, options, signal),
+      async obtain(digest, options, signal) {
+        const { size, isTree } = options
+        const isGathered =
+          size !== undefined &&
+          !isTree &&
+          options.isDue !== true &&
+          (await endpoint.gather([{ digest, size }]))
+        if (!isGathered) await backend.obtain(digest, options, signal)
+      },
+      gather: async (refs) => endpoint.isEnabled && (await endpoint.gather(refs)),
       obtainAll: (entries, signal) => backend.obtainAll(entries, signal),
       cacheStamp: () => cacheStampOf(backend),
       async fetch(urls, path, signal) {
@@ -69,20 +107,7 @@ export function openReapi(backend: ApiBackend): (socket: Socket) => void {
         const end = await fetchSource({ clock }, options, () => undefined)
         return end.kind === 'fetched' ? undefined : end.message
       },
-      async admit(call, needs) {
-        const from = await incoming(call)
-        const by = backend.askerOf(from, {
-          ...NO_CALL,
-          route: String(call.headers[':path']),
-          needs,
-        })
-        return {
-          user: by.principal?.user ?? '',
-          requests: requestsOf(backend, from, by),
-          headers: call.headers,
-          connection: call.session,
-        }
-      },
+      admit,
     }),
   )
 }

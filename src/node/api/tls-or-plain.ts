@@ -6,10 +6,17 @@
 import { once } from 'node:events'
 import { createServer as createHttpServer, type RequestListener, type Server } from 'node:http'
 import { createServer, type Socket } from 'node:net'
-import { createServer as createTlsServer, type Server as TlsServer } from 'node:tls'
+import {
+  createServer as createTlsServer,
+  type Server as TlsServer,
+  type TlsOptions,
+  type TLSSocket,
+} from 'node:tls'
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
+import { withLastResult } from '../../base/last-result.ts'
 import { networkOf } from '../../base/network-of.ts'
+import { hasFirstRecord, isMemberHello } from './client-hello.ts'
 import { guarded } from './guarded.ts'
 
 /** Content type of the first record of TLS (RFC 8446, 5.1). */
@@ -44,6 +51,11 @@ export const LISTENER_LIMITS: ListenerLimits = {
 }
 const KEEP_ALIVE_MS = 30_000
 
+interface Pem {
+  readonly key: string
+  readonly certificate: string
+}
+
 export interface Listener extends AsyncDisposable {
   readonly port: number
 }
@@ -54,35 +66,44 @@ export async function openListener(
     readonly clock: Clock
     readonly log: Logger
     readonly listener: RequestListener
-    /** Takes connections that speak HTTP/2 without TLS. */
+    /** Takes connections that speak HTTP/2. */
     readonly http2?: ((socket: Socket) => void) | undefined
   },
   options: {
     readonly host: string
     readonly port: number
-    /** PEM. */
-    readonly tls: { readonly key: string; readonly certificate: string }
+    readonly tls: Pem
+    /** What clients that are no members are shown instead. It returns the same object until that changes. */
+    readonly publicTls?: (() => Pem) | undefined
     readonly limits: ListenerLimits
   },
 ): Promise<Listener> {
   const { limits } = options
   const http = openHttp(deps, limits)
   const halfOpen = new HalfOpen(deps.clock, limits)
-  let tls: TlsServer | undefined
+  const onSecure = (socket: TLSSocket): void => {
+    halfOpen.delete(socket)
+    if (socket.alpnProtocol === 'h2' && deps.http2 !== undefined) deps.http2(socket)
+    else http.emit('connection', socket)
+  }
+  const forMembers = withLastResult((pem: Pem) =>
+    openTls(pem, limits, MEMBERS).on('secureConnection', onSecure),
+  )
+  const forOthers = withLastResult((pem: Pem) =>
+    openTls(pem, limits, OTHERS).on('secureConnection', onSecure),
+  )
   let hasTlsFailed = false
-  const shakeHands = (raw: Socket): void => {
+  const shakeHands = (raw: Socket, hello: Buffer): void => {
     try {
-      tls ??= openTls(options.tls, limits).on('secureConnection', (socket) => {
-        halfOpen.delete(socket)
-        http.emit('connection', socket)
-      })
+      const { tls, publicTls } = options
+      const server =
+        publicTls === undefined || isMemberHello(hello) ? forMembers(tls) : forOthers(publicTls())
+      server.emit('connection', raw)
     } catch (error) {
       if (!hasTlsFailed) deps.log.error({ err: error }, 'TLS cannot be set up: no HTTPS is served')
       hasTlsFailed = true
       raw.destroy()
-      return
     }
-    tls.emit('connection', raw)
   }
   const sockets = new Set<Socket>()
   /** Connections of each address. */
@@ -109,10 +130,14 @@ export async function openListener(
       if (rest > 0) counts.set(network, rest)
       else counts.delete(network)
     })
-    socket.once('data', (first) => {
-      socket.pause()
+    let first = Buffer.alloc(0)
+    socket.on('data', function onFirst(bytes: Buffer) {
+      first = Buffer.concat([first, bytes])
+      if (first[0] === TLS_HANDSHAKE && options.publicTls !== undefined && !hasFirstRecord(first))
+        return
+      socket.off('data', onFirst).pause()
       socket.unshift(first)
-      if (first[0] === TLS_HANDSHAKE) shakeHands(socket)
+      if (first[0] === TLS_HANDSHAKE) shakeHands(socket, first)
       else if (deps.http2 !== undefined && first.toString('latin1', 0, HTTP2.length) === HTTP2) {
         halfOpen.delete(socket)
         deps.http2(socket)
@@ -164,22 +189,31 @@ function openHttp(
   return http
 }
 
+const MEMBERS: TlsOptions = {
+  // Shown by other nodes; tokens are bound to it, so that who signed it does not matter.
+  requestCert: true,
+  rejectUnauthorized: false,
+  minVersion: 'TLSv1.3',
+  ALPNProtocols: ['http/1.1'],
+}
+/** HTTP/2 serves only gRPC, whose clients offer nothing else. */
+const OTHERS: TlsOptions = { minVersion: 'TLSv1.2', ALPNProtocols: ['http/1.1', 'h2'] }
+/** The cheapest first; those for TLS 1.2 come last. */
+const CIPHERS =
+  'TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:ECDHE+AESGCM:ECDHE+CHACHA20'
+
 function openTls(
-  { key, certificate }: { readonly key: string; readonly certificate: string },
+  { key, certificate }: Pem,
   limits: ListenerLimits,
+  options: TlsOptions,
 ): TlsServer {
   return createTlsServer({
+    ...options,
     key,
     cert: certificate,
-    // Shown by other nodes; tokens are bound to it, so that who signed it does not matter.
-    requestCert: true,
-    rejectUnauthorized: false,
     // Node would load all authorities of the web.
     ca: [],
-    minVersion: 'TLSv1.3',
-    // The cheapest first.
-    ciphers: 'TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256',
-    ALPNProtocols: ['http/1.1'],
+    ciphers: CIPHERS,
     handshakeTimeout: limits.openMs,
   })
 }

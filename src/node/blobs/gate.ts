@@ -162,7 +162,7 @@ export const isPrivate = (socket: Socket): boolean =>
   socket instanceof TLSSocket || isOfThisMachine(socket)
 
 /** From one own address to another nothing has left the machine. */
-function isOfThisMachine({ remoteAddress, localAddress }: Socket): boolean {
+export function isOfThisMachine({ remoteAddress, localAddress }: Socket): boolean {
   if (remoteAddress === undefined) return false
   return remoteAddress === localAddress || isLoopback(remoteAddress)
 }

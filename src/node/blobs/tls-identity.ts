@@ -71,10 +71,10 @@ function parse(pem: string, wallMs: number): TlsIdentity | undefined {
   }
 }
 
-function identityOf(key: string, certificate: X509Certificate): TlsIdentity {
-  const spki = certificate.publicKey.export({ format: 'der', type: 'spki' })
-  return {
-    ...{ key, certificate: certificate.toString(), digest: sha256(certificate.raw) },
-    pin: hash('sha256', spki, 'base64'),
-  }
-}
+const identityOf = (key: string, certificate: X509Certificate): TlsIdentity => ({
+  ...{ key, certificate: certificate.toString(), digest: sha256(certificate.raw) },
+  pin: pinOf(certificate),
+})
+
+export const pinOf = ({ publicKey }: X509Certificate): string =>
+  hash('sha256', publicKey.export({ format: 'der', type: 'spki' }), 'base64')

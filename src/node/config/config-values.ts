@@ -142,3 +142,7 @@ export function parsePercent(text: string): number | undefined {
 /** Of a variable of the XDG specification, which says that a relative path is to be ignored. */
 export const parseAbsolutePath = (path: string | undefined): string | undefined =>
   path !== undefined && isAbsolute(path) ? path : undefined
+
+/** Only shells replace `~USER` and `$VARIABLE`; here they would become file names. */
+export const isPath = (path: string): boolean => /^[^~$\0][^\0]*$/.test(path)
+export const PATH_FORM = 'a path, with neither ~USER nor $VARIABLE at its start'

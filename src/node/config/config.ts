@@ -10,6 +10,7 @@ import {
   dialMultiaddr,
   listenMultiaddrs,
 } from './config-values.ts'
+import { endpointConfigOf, type EndpointConfig } from './endpoint-settings.ts'
 import type { DeclaredImage } from './image-settings.ts'
 import type { FilledSettings } from './machine-defaults.ts'
 import { policyConfigOf } from './policy-settings.ts'
@@ -32,6 +33,8 @@ export interface Config {
   readonly httpOpen: boolean
   /** The origin at which browsers reach that port through a reverse proxy. */
   readonly httpUrl: string | undefined
+  /** Undefined for a node that serves caches and remote execution only to its own machine. */
+  readonly endpoint: EndpointConfig | undefined
   /** Multiaddrs in the order of preference; empty for the root of a mesh. */
   readonly parents: readonly string[]
   readonly roles: readonly Role[]
@@ -114,6 +117,7 @@ export function configOf(
     shares,
     trust,
     http,
+    endpoint,
     boot,
     log,
     traces,
@@ -132,6 +136,7 @@ export function configOf(
     httpOpen: http.open,
     proxies: proxiesIn(env),
     httpUrl: http.url && new URL(http.url).origin,
+    endpoint: endpointConfigOf(endpoint),
     boot: bootOf(boot),
     parents: node.parents.map(dialMultiaddr),
     roles: node.roles,

@@ -13,6 +13,7 @@ import type { ConfigIo, Env } from './config-io.ts'
 import { fileProblems, wordsOf } from './config-problems.ts'
 import { configOf, type Config } from './config.ts'
 import { parseTruth } from './config-values.ts'
+import { endpointProblemOf } from './endpoint-settings.ts'
 import { fillIn } from './machine-defaults.ts'
 import { SETTINGS, type SettingSpec } from './setting-table.ts'
 import { Settings } from './settings.ts'
@@ -70,6 +71,11 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
   }
   const found = { file: file?.path, problems, settings: [] }
   if (!parsed.success || !fromFile.success) return { ...found, config: undefined }
+
+  const misfit = endpointProblemOf(parsed.data.endpoint, {
+    hasHttp: parsed.data.http.listen !== 'none',
+  })
+  if (misfit !== undefined) problems.push(new MeshError('MESH0104', misfit))
 
   const sourceOf = ({ section, key }: SettingSpec): string =>
     overrides.get(`${section}.${key}`)?.source ?? file?.whereOf([section, key]) ?? 'default'

@@ -13,13 +13,16 @@ import { AnySystem, KNOWN_SYSTEMS, SYSTEM_FORM } from '../../wire/systems.ts'
 import {
   isHttpUrl,
   isOrigin,
+  isPath,
   parseDialAddress,
   isLoopback,
   parseHostPort,
   parseListenAddress,
   parsePercent,
+  PATH_FORM,
   withLoopback,
 } from './config-values.ts'
+import { EndpointSettings } from './endpoint-settings.ts'
 import { DeclaredImages } from './image-settings.ts'
 import { OwnerSettings, PolicyName, Windows } from './policy-settings.ts'
 import { ShareSettings } from './share-settings.ts'
@@ -45,10 +48,6 @@ const written = (isRight: (value: string) => boolean, form: string) =>
 /** A port alone is kept as it is understood, so that it is also shown so. */
 const address = (isRight: (value: string) => boolean, form: string) =>
   z.string(`expected ${form}`).max(4096).overwrite(withLoopback).refine(isRight, `expected ${form}`)
-
-/** Only shells replace `~USER` and `$VARIABLE`; here they would become file names. */
-const isPath = (path: string): boolean => /^[^~$\0][^\0]*$/.test(path)
-const PATH_FORM = 'a path, with neither ~USER nor $VARIABLE at its start'
 
 const isBootAddress = (text: string): boolean => {
   const { host = text } = parseHostPort(text) ?? {}
@@ -266,9 +265,10 @@ export const Settings = z.strictObject({
         'an http or https URL without a path such as "https://mesh.example": the dashboard needs a host name of its own',
       )
         .optional()
-        .describe('URL of the dashboard behind a reverse proxy'),
+        .describe('URL of this port behind a proxy or load balancer'),
     })
     .prefault({}),
+  endpoint: EndpointSettings.prefault({}),
   boot: z
     .strictObject({
       listen: written(isBootAddress, 'an IPv4 address of this machine, such as "10.0.0.1"')

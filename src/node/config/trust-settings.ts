@@ -4,6 +4,7 @@ import { parseDuration } from '../../base/units.ts'
 import { VERIFY_MAX } from '../../wire/derivation.ts'
 import { Tag, TAGS_MAX } from '../../wire/trust/certificate.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
+import { oidcRulesOf, OidcSettings, type OidcRule } from './oidc-settings.ts'
 
 const CERTIFICATE_MS_MIN = 60_000
 const CERTIFICATE_MS_MAX = 3650 * 24 * 3600 * 1000
@@ -19,6 +20,11 @@ export const TrustSettings = z.strictObject({
     .max(TAGS_MAX)
     .default([])
     .describe('accept results only from workers with one of these tags'),
+  'cache-tags': z
+    .array(Tag)
+    .max(TAGS_MAX)
+    .default([])
+    .describe('keep caches only on nodes with one of these tags'),
   agree: z
     .int({ error: `expected a whole number from 1 to ${VERIFY_MAX}` })
     .min(1)
@@ -35,12 +41,16 @@ export const TrustSettings = z.strictObject({
     .refine(isLife, 'expected a duration from 1m to 3650d such as "30d"')
     .default('30d')
     .describe('certificate validity: how long a member may be offline'),
+  oidc: OidcSettings,
 })
 export type TrustSettings = z.infer<typeof TrustSettings>
 
 export interface TrustConfig {
   readonly policy: Pick<Policy, 'builders' | 'agree' | 'openLogs'>
   readonly certificateMs: number
+  /** A store node needs one of these to hold caches; empty allows all. */
+  readonly cacheTags: readonly string[]
+  readonly oidc: readonly OidcRule[]
 }
 
 export function trustConfigOf(settings: TrustSettings): TrustConfig {
@@ -50,5 +60,7 @@ export function trustConfigOf(settings: TrustSettings): TrustConfig {
   return {
     policy: { builders: [...new Set(builders)].toSorted(), agree, openLogs },
     certificateMs,
+    cacheTags: settings['cache-tags'],
+    oidc: oidcRulesOf(settings.oidc),
   }
 }

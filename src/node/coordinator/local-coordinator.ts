@@ -34,6 +34,7 @@ import {
   type Watching,
 } from './calls/coordinator.ts'
 import type { Blobs } from '../blobs/blobs.ts'
+import type { CachesApi } from './caches/caches-api.ts'
 import { Children } from './children/children.ts'
 import { EphemeralMembers } from './fleet/ephemeral-members.ts'
 import { eventsOf, linesOf } from './driver/event-feed.ts'
@@ -97,6 +98,8 @@ export interface LocalDeps {
   readonly shares: ShareOptions
   readonly members: Members
   readonly membersApi: MembersApi
+  /** Throws MESH0120 at a node that is not the root. */
+  readonly caches: () => CachesApi
 }
 
 /** The way up of a node that has parents. */
@@ -331,6 +334,7 @@ class LocalCoordinator implements Coordinator {
       secrets: deps.members.secrets,
       onTags: () => deps.ownNode.changed(),
       machines: deps.members.machines,
+      caches: deps.caches,
       clock,
       tellPower: (node) => void this.calls.tellPower(node),
       onLeft: (request) => this.#sourceCopies.make(request),

@@ -1,9 +1,12 @@
 /** Opens this node's coordinator: its own scheduler and, if it has parents, the uplink to them. */
 import type { Logger } from 'pino'
+import { MeshError } from '../../base/errors.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
 import { may } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { Links, PROTOCOLS } from '../links/links.ts'
+import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
 import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
 import { openLocalCoordinator, type LocalCoordinator, type LocalDeps } from './local-coordinator.ts'
@@ -12,7 +15,7 @@ import { openTreeCoordinator } from './tree-coordinator.ts'
 
 export interface OpenCoordinatorDeps extends Omit<
   LocalDeps,
-  'onWork' | 'traces' | 'hasParents' | 'takesChildren' | 'auditShare' | 'shares'
+  'onWork' | 'traces' | 'hasParents' | 'takesChildren' | 'auditShare' | 'shares' | 'caches'
 > {
   readonly log: Logger
   readonly host: Host
@@ -20,6 +23,8 @@ export interface OpenCoordinatorDeps extends Omit<
   readonly onParent: () => void
   readonly version: string
   readonly boot: string
+  /** Ends when the node stops. */
+  readonly signal: AbortSignal
 }
 
 export interface OpenedCoordinator {
@@ -29,6 +34,8 @@ export interface OpenedCoordinator {
   readonly local: LocalCoordinator
   readonly links: Links
   readonly traces: TraceExport | undefined
+  /** At the root alone. */
+  readonly cachesApi: CachesApi | undefined
 }
 
 /** The stack closes what this opens. Throws MESH0105, MESH0106, MESH0109. */
@@ -44,10 +51,23 @@ export async function openCoordinator(
     config.otlp === undefined
       ? undefined
       : stack.use(new TraceExport({ clock, log, name: config.name, version }, config.otlp))
-  const local = await openLocalCoordinator(
+  const recordOf = (peerId: string): PeerRecord | undefined => local.calls.recordOf(peerId)
+  const cachesApi =
+    trust.registrar &&
+    stack.use(
+      await openCachesApi(
+        { ...deps, log: log.child({ component: 'caches' }), trust, principals, recordOf },
+        { data: config.data, settings: config.trust },
+      ),
+    )
+  const local: LocalCoordinator = await openLocalCoordinator(
     {
       ...deps,
       traces,
+      caches() {
+        if (cachesApi !== undefined) return cachesApi
+        throw new MeshError('MESH0120', 'caches are managed by the root, which is unreachable')
+      },
       onWork: (peer, jobCount) => host.worked(peer, jobCount),
       hasParents: config.parents.length > 0,
       takesChildren: config.listen.length > 0,
@@ -65,7 +85,8 @@ export async function openCoordinator(
     { clock, log, host, rules: members.rules },
     { mesh: version, boot, record: self, epoch: () => local.epoch },
   )
-  if (config.parents.length === 0) return { coordinator: stack.use(local), local, links, traces }
+  if (config.parents.length === 0)
+    return { coordinator: stack.use(local), local, links, traces, cachesApi }
   const coordinator = await openTreeCoordinator(
     {
       ...deps,
@@ -86,5 +107,5 @@ export async function openCoordinator(
     },
     { directory: paths.outbox, addresses: config.parents },
   )
-  return { coordinator: stack.use(coordinator), local, links, traces }
+  return { coordinator: stack.use(coordinator), local, links, traces, cachesApi }
 }

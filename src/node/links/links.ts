@@ -10,6 +10,7 @@ import {
 } from '../../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import {
+  CACHE_PROTOCOL,
   CAS_PROTOCOL,
   FEATURE_ANNOUNCE,
   FEATURE_IMAGES,
@@ -24,7 +25,7 @@ import {
 import type { Host } from './libp2p-host.ts'
 import { openPeerLink, type LinkHandlers, type PeerLink } from './peer-link.ts'
 
-export const PROTOCOLS = [WORK_PROTOCOL, CAS_PROTOCOL, LOG_PROTOCOL]
+export const PROTOCOLS = [WORK_PROTOCOL, CAS_PROTOCOL, LOG_PROTOCOL, CACHE_PROTOCOL]
 /** Streams that one peer may open of each protocol. */
 const WORK_STREAMS_MAX = 4
 const BULK_STREAMS_MAX = 64

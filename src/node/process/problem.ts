@@ -38,6 +38,7 @@ const STATUS: Partial<Record<ErrorCode, number>> = {
   MESH0601: 404,
   MESH0604: 409,
   MESH0605: 429,
+  MESH0607: 401,
 }
 
 function statusOf(error: MeshError): number {

@@ -223,7 +223,7 @@ async function openRetention(
       log,
       meter,
       collect: (request, signal) => collector.collect(request, signal),
-      drop: (entries, signal) => collector.drop(entries, signal),
+      drop: (entries, reason, signal) => collector.drop(entries, reason, signal),
       emptyTrash: () => trash.empty(),
       measure: async () => void (await partials.measure()),
     },

@@ -11,6 +11,7 @@ import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import {
   bucketOf,
+  BUSY_MS,
   classOf,
   mayGo,
   planGc,
@@ -38,7 +39,8 @@ export interface GcReport extends GcPlan {
   readonly evicted: Amount
 }
 
-type Kept = Pick<KeptEntry, 'digest' | 'kind'>
+export type Kept = Pick<KeptEntry, 'digest' | 'kind'>
+export type DropReason = 'evicted' | 'moved'
 
 interface Marking {
   readonly pinned: Marker
@@ -53,7 +55,7 @@ export interface CollectorDeps {
   readonly useTimeMs: () => number
   readonly read: ReadBlob
   /** Takes them out of the index at once, in the turn of the call. */
-  readonly remove: (digests: readonly Digest[], reason: 'evicted' | 'moved') => Promise<void>
+  readonly remove: (digests: readonly Digest[], reason: DropReason) => Promise<void>
 }
 
 export class Collector {
@@ -107,11 +109,11 @@ export class Collector {
   }
 
   /**
-   * Removes entries that other nodes keep now, with all their contents, except blobs that are still needed here. Like
-   * `collect`, one call at a time.
+   * Removes entries with all their contents, except blobs that are pinned or leased. `moved`: other nodes keep them now.
+   * `evicted` also spares blobs that were used a moment ago. Like `collect`, one call at a time.
    */
-  async drop(entries: readonly Kept[], signal: AbortSignal): Promise<Amount> {
-    const { index, read, remove } = this.#deps
+  async drop(entries: readonly Kept[], reason: DropReason, signal: AbortSignal): Promise<Amount> {
+    const { index, read, remove, useTimeMs } = this.#deps
     const marking = await this.#mark()
     try {
       const candidates: Digest[] = []
@@ -126,10 +128,11 @@ export class Collector {
           const record = index.find(digest)
           if (record === undefined) continue
           if (marking.pinned.marks.has(digest) || marking.leased.marks.has(digest)) continue
+          if (reason === 'evicted' && useTimeMs() - record.usedAtMs < BUSY_MS) continue
           removed.push(digest)
           dropped = { count: dropped.count + 1, bytes: dropped.bytes + record.sizeBytes }
         }
-        await remove(removed, 'moved')
+        await remove(removed, reason)
       }
       return dropped
     } finally {

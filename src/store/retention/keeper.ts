@@ -8,9 +8,8 @@
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
-import type { GcReport, GcRequest } from './collector.ts'
+import type { DropReason, GcReport, GcRequest, Kept } from './collector.ts'
 import type { Amount } from './gc-plan.ts'
-import type { KeptEntry } from './kept.ts'
 import type { Reservation, Space, SpaceMeter } from './space.ts'
 
 const CHECK_MS = 30_000
@@ -26,7 +25,11 @@ export interface KeeperDeps {
   readonly log: Logger
   readonly meter: SpaceMeter
   readonly collect: (request: GcRequest, signal: AbortSignal) => Promise<GcReport>
-  readonly drop: (entries: readonly KeptEntry[], signal: AbortSignal) => Promise<Amount>
+  readonly drop: (
+    entries: readonly Kept[],
+    reason: DropReason,
+    signal: AbortSignal,
+  ) => Promise<Amount>
   /** Resolves when the disk has the room of all that was removed. */
   readonly emptyTrash: () => Promise<void>
   /** Looks at what others write into the store's directory. */
@@ -133,11 +136,11 @@ export class Keeper implements AsyncDisposable {
     return collecting
   }
 
-  /** Removes entries that other nodes keep now, after the running collection has ended. */
-  async drop(entries: readonly KeptEntry[]): Promise<Amount> {
+  /** Removes these entries after the running collection has ended. */
+  async drop(entries: readonly Kept[], reason: DropReason): Promise<Amount> {
     const { meter, drop, emptyTrash } = this.#deps
     const dropping = this.#collecting.then(async () => {
-      const dropped = await drop(entries, this.#lifetime.signal)
+      const dropped = await drop(entries, reason, this.#lifetime.signal)
       if (dropped.count > 0) await emptyTrash()
       return dropped
     })

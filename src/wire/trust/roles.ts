@@ -56,6 +56,7 @@ const TABLE = {
     'store',
   ]),
   power: row('power nearby machines on and off for the root', ['root', 'relay', 'worker', 'store']),
+  holdCaches: row('keep the entries of named caches', ['store']),
   // What people do, and nodes for them.
   look: row('see nodes, the queue, and why something waits', [
     'root',
@@ -74,6 +75,10 @@ const TABLE = {
   steerOthers: row('cancel, hold, boost and retry requests of others', ['operator']),
   nameImages: row('give an image a new name', ['worker', 'client', 'operator']),
   replaceImages: row('replace or remove an image that somebody else named', ['operator']),
+  readCaches: row('read named caches, and make tokens that do', ['client', 'operator']),
+  writeCaches: row('create, write and clear named caches, and manage all of their tokens', [
+    'operator',
+  ]),
   drain: row('drain nodes', ['operator']),
   slots: row("set the CPUs of nodes, and of other users' jobs", ['operator']),
   machines: row('add machines, and switch them on and off', ['operator']),

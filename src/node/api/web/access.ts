@@ -82,15 +82,18 @@ export class WebAccess {
       : { ...shown, principal: this.#deps.principals.judge(shown, subject, purpose) }
   }
 
-  #find({ authorization: header = '', cookie }: IncomingHttpHeaders): Caller | undefined {
-    const { principals, sessions } = this.#deps
-    const authorization = withoutName(header)
-    const proof = PROOF.exec(authorization)?.[1]
+  #find({ authorization = '', cookie }: IncomingHttpHeaders): Caller | undefined {
+    return this.callerOf(authorization) ?? this.#deps.sessions.find(cookie)
+  }
+
+  /** Whom the header `authorization` claims to be; a proof in it is not checked yet. */
+  callerOf(header: string): Caller | undefined {
+    const bearer = bearerTokenIn(header)
+    const proof = PROOF.exec(bearer === undefined ? header : `Bearer ${bearer}`)?.[1]
     if (proof !== undefined) return { proof: decodeProof(proof) }
-    const bearer = /^Bearer +([\w-]+)$/i.exec(authorization)?.[1]
     if (bearer !== undefined && isEqual(sha256(bearer), this.#bearer))
-      return { principal: principals.local }
-    return sessions.find(cookie)
+      return { principal: this.#deps.principals.local }
+    return undefined
   }
 
   #shownIn(headers: IncomingHttpHeaders): Caller {
@@ -131,12 +134,12 @@ export class WebAccess {
 }
 
 /** Some programs know passwords alone, as Nix does by its netrc: theirs is the token, and the name is any. */
-function withoutName(authorization: string): string {
+export function bearerTokenIn(authorization: string): string | undefined {
   const [, basic] = /^Basic +([\w+/]+=*)$/i.exec(authorization) ?? []
-  if (basic === undefined) return authorization
-  return `Bearer ${Buffer.from(basic, 'base64')
+  if (basic === undefined) return /^Bearer +(\S+)$/i.exec(authorization)?.[1]
+  return Buffer.from(basic, 'base64')
     .toString('latin1')
-    .replace(/^[^:]*:/, '')}`
+    .replace(/^[^:]*:/, '')
 }
 
 const decodeProof = (text: string): Uint8Array<ArrayBuffer> =>

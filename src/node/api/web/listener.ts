@@ -63,6 +63,8 @@ export interface WebListenerDeps {
   /** sha256 of the certificate that this server shows. */
   readonly server: Digest
   readonly programs: Pick<ProgramFiles, 'find'>
+  /** A reverse proxy looks like a program of this machine, so an endpoint lets none in without a token. */
+  readonly isEndpoint?: boolean
 }
 
 export class WebListener {
@@ -111,6 +113,7 @@ export class WebListener {
 
   /** `nix log` of the node's own user needs no password, as that user's Bazel needs no token. */
   async #isOwnNix(path: string, request: IncomingMessage): Promise<boolean> {
+    if (this.#deps.isEndpoint === true) return false
     const isAnonymous = !this.#deps.access.isUser(request) && !isForwarded(request)
     return isBuildLog(path) && isAnonymous && (await isOwnPeer(request.socket))
   }

@@ -53,8 +53,8 @@ export interface MembersApiDeps {
   /** Whether this node was started to be reached from other machines, whatever addresses its own machine has now. */
   readonly isForOthers?: { readonly nodes: boolean; readonly http: boolean } | undefined
   readonly self: { readonly name: string; readonly peerId: string }
-  /** Of the key that this node shows in TLS: see TlsIdentity. */
-  readonly tlsPin: string
+  /** Of the key that this node shows to curl: see TlsIdentity. */
+  readonly tlsPin: () => string
 }
 
 export class MembersApi {
@@ -208,7 +208,7 @@ export class MembersApi {
     const [host, , port] = places.find(([, , https]) => https !== 0) ?? []
     if (host === undefined) return {}
     const name = host.includes(':') ? `[${host}]` : host
-    return { install: { url: `https://${name}:${port}/install/`, pin: this.#deps.tlsPin } }
+    return { install: { url: `https://${name}:${port}/install/`, pin: this.#deps.tlsPin() } }
   }
 
   /** Addresses that other machines reach come first. */

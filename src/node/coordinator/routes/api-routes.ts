@@ -22,6 +22,7 @@ import type { MachineBook } from '../../power/machine-book.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LogTickets } from '../../trust/log-tickets.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
+import type { CachesApi } from '../caches/caches-api.ts'
 import type { ApiRules, Rule } from './api-rules.ts'
 import { auditsView, jobDiff } from '../queries/comparison-views.ts'
 import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../queries/dry-run.ts'
@@ -58,6 +59,8 @@ export interface CoordinatorApiDeps extends Pick<
   /** Called when a secret was set or removed. */
   readonly onTags: () => void
   readonly machines: MachineBook | undefined
+  /** Throws MESH0120 at a node that is not the root. */
+  readonly caches: () => CachesApi
   readonly clock: Clock
   /** The client of a request will not take its outputs, and may be gone soon. */
   readonly onLeft: (request: Request) => void
@@ -426,6 +429,55 @@ const ROUTES: readonly Route[] = [
     answer: ({ secretsApi }, { id }) => secretsApi.remove(id),
   },
 
+  // Named caches.
+  { name: 'GET caches', needs: 'look', answer: ({ caches }) => caches().list() },
+  {
+    name: 'GET caches/ID',
+    needs: 'look',
+    answer: ({ caches }, { id, query }) => caches().show(id, query),
+  },
+  {
+    name: 'POST caches/ID',
+    needs: 'writeCaches',
+    deed: 'cache create',
+    answer: ({ caches }, { id, call }) => caches().create(id, call),
+  },
+  {
+    name: 'POST caches/ID/set',
+    needs: 'writeCaches',
+    deed: 'cache set',
+    answer: ({ caches }, { id, call }) => caches().set(id, call),
+  },
+  {
+    name: 'POST caches/ID/clear',
+    needs: 'writeCaches',
+    deed: 'cache clear',
+    answer: ({ caches }, { id, call }) => caches().clear(id, call),
+  },
+  {
+    name: 'POST caches/ID/remove',
+    needs: 'writeCaches',
+    deed: 'cache rm',
+    answer: ({ caches }, { id }) => caches().remove(id),
+  },
+  {
+    name: 'GET cache-tokens',
+    needs: 'readCaches',
+    answer: ({ caches }, { call }) => caches().tokens.list(call.principal),
+  },
+  {
+    name: 'POST cache-tokens',
+    needs: 'readCaches',
+    deed: 'token pass',
+    answer: ({ caches }, { call }) => caches().tokens.create(call),
+  },
+  {
+    name: 'POST cache-tokens/ID/revoke',
+    needs: 'readCaches',
+    deed: 'token revoke',
+    answer: ({ caches }, { id, call }) => caches().tokens.revoke(id, call),
+  },
+
   // Machines that can be switched.
   { name: 'GET machines', needs: 'look', answer: ({ power }) => power.machines() },
   {
@@ -479,6 +531,17 @@ const ROUTES: readonly Route[] = [
   },
 
   // Orders of nodes.
+  { name: 'POST cache-sync', needs: 'look', answer: ({ caches }, { call }) => caches().sync(call) },
+  {
+    name: 'POST cache-report',
+    needs: 'look',
+    answer: ({ caches }, { call }) => caches().report(call),
+  },
+  {
+    name: 'POST oidc-grants',
+    needs: 'look',
+    answer: ({ caches }, { call }) => caches().grant(call),
+  },
   {
     name: 'POST power-work',
     needs: 'power',

@@ -1,0 +1,104 @@
+/** What differs between the tools that use a cache over HTTP: how they are recognised, their keys, and the statuses they survive. */
+import type { IncomingHttpHeaders } from 'node:http'
+import { KEPT_HEADER_CHARS_MAX, type CacheValue } from '../../wire/cache-messages.ts'
+import type { Tool } from '../../wire/caches.ts'
+import { isDigest, type Digest } from '../../wire/digest.ts'
+
+const TURBO = /(?:^|\/)v8\/artifacts(?:\/|$)/
+/** Turborepo verifies the tag of an artifact with a key of its own, and shows the duration as time saved. */
+const TURBO_HEADERS = ['x-artifact-duration', 'x-artifact-tag'] as const
+const BY_PATH: readonly (readonly [RegExp, Tool])[] = [
+  [TURBO, 'turbo'],
+  [/(?:^|\/)v1\/cache\/[^/]+$/, 'nx'],
+  [/^go\//, 'go'],
+  // sccache sends no user agent, and spreads its keys over directories named after their first digits.
+  [
+    /(?:^|\/)(?:([0-9a-f])\/([0-9a-f])\/([0-9a-f])\/\1\2\3[0-9a-f]{61}|\.sccache_check)$/,
+    'sccache',
+  ],
+]
+const BY_AGENT: readonly (readonly [RegExp, Tool])[] = [
+  [/^ccache\b/i, 'ccache'],
+  [/^bazel\b/i, 'bazel'],
+  [/^gradle\b/i, 'gradle'],
+  [/^(?:sccache|opendal)\b/i, 'sccache'],
+]
+
+/** `path` is the part of the URL's path after the name of the cache. */
+export const toolOf = (path: string, agent = ''): Tool =>
+  (BY_AGENT.find(([form]) => form.test(agent)) ?? BY_PATH.find(([form]) => form.test(path)))?.[1] ??
+  'other'
+
+/** Turborepo's hashes have only 64 bits, so its team is a part of the key. No other query counts. */
+export function keyOf(path: string, query: string, tool: Tool): string {
+  if (tool !== 'turbo') return path
+  const asked = new URLSearchParams(query)
+  return `${path}?${asked.get('teamId') ?? asked.get('slug') ?? ''}`
+}
+
+/** The parts of a key in Bazel's layout. ccache can put entries of its own format at `ac/` too. */
+export function bazelKeyOf(
+  key: string,
+): { readonly prefix: string; readonly kind: string; readonly digest: Digest } | undefined {
+  const [, prefix = '', kind = '', hex = ''] = /^(.*\/)?(ac|cas)\/([0-9a-f]{64})$/.exec(key) ?? []
+  return isDigest(hex) ? { prefix, kind, digest: hex } : undefined
+}
+
+export function keptHeadersOf(
+  headers: IncomingHttpHeaders,
+  tool: Tool,
+): Pick<CacheValue, 'headers'> {
+  if (tool !== 'turbo') return {}
+  return {
+    headers: TURBO_HEADERS.flatMap((name): [string, string][] => {
+      const value = headers[name]
+      return typeof value === 'string' && value.length <= KEPT_HEADER_CHARS_MAX
+        ? [[name, value]]
+        : []
+    }),
+  }
+}
+
+/** The headers of a stored value that are sent. Another node may have stored any. */
+export const sentHeadersOf = ({ headers = [] }: CacheValue): Record<string, string> =>
+  Object.fromEntries(
+    headers.filter(
+      ([name, value]) => TURBO_HEADERS.some((kept) => kept === name) && /^[ -~]*$/.test(value),
+    ),
+  )
+
+/** Nx fails its build on a refused write, unless the status is 403. */
+export const refusedWriteStatus = (status: number, tool: Tool): number =>
+  tool === 'nx' && status !== 401 ? 403 : status
+
+export interface FixedAnswer {
+  readonly status: number
+  readonly type: string
+  readonly body: string
+}
+
+const json = (value: unknown): FixedAnswer => ({
+  status: 200,
+  type: 'application/json',
+  body: JSON.stringify(value),
+})
+const empty = (status: number): FixedAnswer => ({ status, type: 'text/plain', body: '' })
+
+/** sccache asks for the directory of a key before each write, and stores nothing unless it is a collection. */
+const COLLECTION: FixedAnswer = {
+  status: 207,
+  type: 'application/xml; charset=utf-8',
+  body: '<?xml version="1.0" encoding="utf-8"?><D:multistatus xmlns:D="DAV:"><D:response><D:href>/</D:href><D:propstat><D:prop><D:resourcetype><D:collection/></D:resourcetype><D:getlastmodified>Thu, 01 Jan 1970 00:00:00 GMT</D:getlastmodified></D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat></D:response></D:multistatus>',
+}
+
+/** The answer to a call that concerns no entry. It tells nothing about the cache, so it needs no rights. */
+export function fixedAnswerOf(method: string, path: string): FixedAnswer | undefined {
+  if (method === 'PROPFIND') return COLLECTION
+  if (method === 'MKCOL') return empty(201)
+  if (method === 'GET' && path.endsWith('v8/artifacts/status')) return json({ status: 'enabled' })
+  if (method === 'POST' && path.endsWith('v8/artifacts/events')) return json({})
+  return undefined
+}
+
+/** sccache reads and writes this key at its start, to learn whether it may write. */
+export const isProbe = (path: string): boolean => path.endsWith('.sccache_check')

@@ -1,0 +1,239 @@
+/**
+ * Named caches over HTTP: GET, HEAD and PUT of `/cache/NAME/KEY`, as Bazel, ccache, sccache, Gradle, Turborepo and Nx
+ * send them. Several of these fail their build on a status other than 200 and 404, so whatever keeps a read from
+ * succeeding is a miss, unless the client lacks the right.
+ */
+import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
+import type { Logger } from 'pino'
+import { hasCode, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
+import { sent } from '../../io/async/drained.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { CacheValue } from '../../wire/cache-messages.ts'
+import { CACHE_PATH, type Tool } from '../../wire/caches.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import { outputsOf } from './bazel-results.ts'
+import {
+  bazelKeyOf,
+  fixedAnswerOf,
+  isProbe,
+  keptHeadersOf,
+  keyOf,
+  refusedWriteStatus,
+  sentHeadersOf,
+  toolOf,
+} from './dialects.ts'
+import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
+
+export const KEY_CHARS_MAX = 1_024
+/** Uploads under way; one more is refused. */
+const UPLOADS_MAX = 512
+/** A value up to this size is read in one piece, and leaves with its headers in one write. */
+const WHOLE_BYTES_MAX = 64 * 1024
+const REASON_CHARS_MAX = 300
+/** A writer chooses the bytes of a value, and the dashboard has the same origin. */
+const NEVER_A_PAGE = {
+  'content-type': 'application/octet-stream',
+  'content-disposition': 'attachment',
+  'content-security-policy': 'sandbox',
+  'x-content-type-options': 'nosniff',
+  'cache-control': 'no-store',
+} as const
+const STATUS: Partial<Record<ErrorCode, number>> = {
+  MESH0210: 400,
+  MESH0211: 413,
+  MESH0502: 400,
+  MESH0503: 507,
+  MESH0601: 404,
+  MESH0603: 403,
+  MESH0605: 429,
+  MESH0607: 401,
+}
+
+/** Opens a cache for the client of one request. Throws MESH0607 for unknown credentials, MESH0603 and MESH0601. */
+export type CacheOpener = (name: string) => Promise<OpenCache>
+
+interface Exchange {
+  readonly request: IncomingMessage
+  readonly response: ServerResponse
+  readonly path: string
+  readonly key: string
+  readonly tool: Tool
+}
+
+export class HttpCache {
+  readonly #store: BlobStore
+  readonly #log: Logger
+  #uploadCount = 0
+
+  constructor({ store, log }: { readonly store: BlobStore; readonly log: Logger }) {
+    this.#store = store
+    this.#log = log
+  }
+
+  /** Answers a request whose path begins with CACHE_PATH. Never rejects. */
+  async serve(
+    request: IncomingMessage,
+    response: ServerResponse,
+    open: CacheOpener,
+  ): Promise<void> {
+    const { method = '', url = '', headers } = request
+    const [, name = '', path = '', query = ''] =
+      /^([^/?]*)\/*([^?]*)\??(.*)$/s.exec(url.slice(CACHE_PATH.length)) ?? []
+    const tool = toolOf(path, headers['user-agent'])
+    const exchange = { request, response, path, key: keyOf(path, query, tool), tool }
+    try {
+      const fixed = fixedAnswerOf(method, path)
+      if (fixed !== undefined) send(response, fixed.status, fixed.type, fixed.body)
+      else if (method === 'PUT') await this.#write(await open(name), exchange)
+      else if (method !== 'GET' && method !== 'HEAD')
+        send(response, 405, 'text/plain', 'a cache takes GET, HEAD and PUT\n', {
+          allow: 'GET, HEAD, PUT',
+        })
+      else if (path !== '') await this.#read(await open(name), exchange)
+      else {
+        const { user, mayWrite } = await open(name)
+        send(response, 200, 'application/json', JSON.stringify({ cache: name, user, mayWrite }))
+      }
+    } catch (error) {
+      if (!(error instanceof MeshError) && !request.destroyed && !response.destroyed)
+        this.#log.warn({ err: error, cache: name }, 'request for a cache failed')
+      // Only an ended connection tells the client that a value is not whole.
+      if (response.headersSent) response.destroy()
+      else refuse(exchange, error)
+    }
+  }
+
+  async #read(cache: OpenCache, exchange: Exchange): Promise<void> {
+    const { request, response, path, key, tool } = exchange
+    const bazel = bazelKeyOf(key)
+    const isCounted = request.method === 'GET' && bazel?.kind !== 'cas' && !isProbe(path)
+    let isHit = false
+    try {
+      checkKey(key)
+      const [value] = await cache.find([key], { isRead: true })
+      isHit =
+        value !== undefined &&
+        (bazel?.kind !== 'ac' ||
+          tool === 'ccache' ||
+          (await this.#isWholeResult(cache, value.blob, bazel.prefix))) &&
+        (await this.#sendValue(value, exchange))
+      if (!isHit) send(response, 404, 'text/plain', 'not in the cache\n')
+      else if (request.method === 'GET') cache.count(tool, { readBytes: value?.blob.size ?? 0 })
+    } finally {
+      if (isCounted) cache.count(tool, isHit ? { hits: 1 } : { misses: 1 })
+    }
+  }
+
+  /** Bytes that are no `ActionResult` are a value like any other. */
+  async #isWholeResult(cache: OpenCache, blob: BlobRef, prefix: string): Promise<boolean> {
+    try {
+      return (await outputsOf({ store: this.#store, cache }, blob, prefix)) !== undefined
+    } catch (error) {
+      if (hasCode(error, 'MESH0210', 'MESH0211')) return true
+      throw error
+    }
+  }
+
+  /** False, with nothing sent, if the store has lost the blob. */
+  async #sendValue(value: CacheValue, { request, response }: Exchange): Promise<boolean> {
+    const { digest, size } = value.blob
+    const headers = {
+      ...sentHeadersOf(value),
+      ...NEVER_A_PAGE,
+      'content-length': size,
+      etag: `"${digest}"`,
+    }
+    if (request.method === 'HEAD') {
+      response.writeHead(200, headers).end()
+      return true
+    }
+    if (size <= WHOLE_BYTES_MAX) {
+      const bytes = await this.#store.read(digest, size)
+      if (bytes !== undefined) response.writeHead(200, headers).end(bytes)
+      return bytes !== undefined
+    }
+    await using reader = await this.#store.open(digest)
+    if (reader?.sizeBytes !== size) return false
+    response.writeHead(200, headers)
+    if (reader.pour === undefined) for await (const bytes of reader) await sent(response, bytes)
+    else await reader.pour((bytes) => sent(response, bytes))
+    response.end()
+    return true
+  }
+
+  async #write(cache: OpenCache, { request, response, path, key, tool }: Exchange): Promise<void> {
+    if (isProbe(path)) {
+      checkWrite(cache, 0)
+      return send(response, 200, 'application/json', '{}')
+    }
+    const bazel = bazelKeyOf(key)
+    const digest = bazel?.kind === 'cas' ? bazel.digest : undefined
+    this.#uploadCount += 1
+    try {
+      checkWrite(cache, Number(request.headers['content-length'] ?? 0))
+      checkKey(key)
+      if (request.headers['content-range'] !== undefined)
+        throw new MeshError('MESH0210', 'a value is written whole, without content-range')
+      if (this.#uploadCount > UPLOADS_MAX)
+        throw new MeshError('MESH0605', `${UPLOADS_MAX} uploads are under way`)
+      // The connection has to outlive a refusal in the middle of the body.
+      const body = request.iterator({ destroyOnReturn: false })
+      const blob = await receiveValue({ store: this.#store, cache }, body, digest)
+      await cache.put([[key, { blob, ...keptHeadersOf(request.headers, tool) }]])
+      cache.count(tool, { writes: digest === undefined ? 1 : 0, writtenBytes: blob.size })
+    } catch (error) {
+      cache.count(tool, { refused: 1 })
+      throw error
+    } finally {
+      this.#uploadCount -= 1
+    }
+    send(response, 200, 'application/json', '{}')
+  }
+}
+
+function checkKey(key: string): void {
+  if (key === '' || key.length > KEY_CHARS_MAX)
+    throw new MeshError('MESH0210', `a key has 1 to ${KEY_CHARS_MAX} characters, not ${key.length}`)
+}
+
+function refuse({ request, response, path, tool }: Exchange, error: unknown): void {
+  const { code, hints } =
+    error instanceof MeshError ? error : { code: 'MESH0505' as const, hints: [] }
+  const detail = messageOf(error)
+  const text = [`${code}: ${detail}`, ...hints].join('; ')
+  const headers: OutgoingHttpHeaders = {}
+  let status = STATUS[code] ?? 503
+  if (request.method === 'PUT') status = refusedWriteStatus(status, tool)
+  else if (path !== '' && status !== 401 && status !== 403) {
+    status = 404
+    headers['mesh-miss'] = text.replaceAll(/[^ -~]/g, '?').slice(0, REASON_CHARS_MAX)
+  }
+  // Nix, curl and Java send a password only after this challenge.
+  if (status === 401) headers['www-authenticate'] = 'Basic realm="mesh cache"'
+  request.resume()
+  if (path === '') {
+    const problem = JSON.stringify({ status, code, title: detail, detail, hints })
+    send(response, status, 'application/problem+json', problem, headers)
+  } else if (tool === 'turbo') {
+    const body = JSON.stringify({ code: 'forbidden', message: text })
+    send(response, status, 'application/json', body, headers)
+  } else send(response, status, 'text/plain', `${text}\n`, headers)
+}
+
+function send(
+  response: ServerResponse,
+  status: number,
+  type: string,
+  body: string,
+  headers: OutgoingHttpHeaders = {},
+): void {
+  response
+    .writeHead(status, {
+      'content-type': type,
+      'content-length': Buffer.byteLength(body),
+      'x-content-type-options': 'nosniff',
+      'cache-control': 'no-store',
+      ...headers,
+    })
+    .end(body)
+}

@@ -1,0 +1,102 @@
+/** A named cache behind the Remote Execution API, for calls that have its name as their instance name. */
+import type { BlobStore } from '../../store/blob-store.ts'
+import { checkDigest } from '../../store/check-digest.ts'
+import { EMPTY_DIGEST, type Digest } from '../../wire/digest.ts'
+import { outputsOf } from '../cache/bazel-results.ts'
+import { checkWrite, receiveValue, type OpenCache } from '../cache/open-cache.ts'
+import type { ClientBlobs } from './blob-methods.ts'
+import type { Result } from './known-results.ts'
+import { readStored } from './stored-blobs.ts'
+
+interface Deps {
+  readonly store: BlobStore
+  readonly cache: OpenCache
+}
+
+const casKey = (digest: Digest): string => `cas/${digest}`
+
+/** The `ActionResult` that a writer of the cache has uploaded. A cache that cannot be asked has none. */
+export async function findResult(deps: Deps, action: Digest): Promise<Result | undefined> {
+  const { store, cache } = deps
+  const find = async (): Promise<Result | undefined> => {
+    const [value] = await cache.find([`ac/${action}`], { isRead: true })
+    const refs = value && (await outputsOf(deps, value.blob))
+    const bytes = value && refs && (await readStored(store, value.blob))
+    return refs && bytes && { bytes, refs }
+  }
+  const result = await find().catch(() => undefined)
+  cache.count('bazel', result ? { hits: 1, readBytes: result.bytes.byteLength } : { misses: 1 })
+  return result
+}
+
+/** The `refs` are blobs of the store that become values of the cache with the result. */
+export async function putResult(
+  deps: Deps,
+  action: Digest,
+  { bytes, refs }: Result,
+): Promise<void> {
+  const { cache } = deps
+  await counted(cache, async () => {
+    for (const { size } of refs) checkWrite(cache, size)
+    const result = await receiveValue(deps, bytes, undefined)
+    const blobs = refs.filter(({ digest }) => digest !== EMPTY_DIGEST)
+    await cache.put([
+      ...blobs.map((blob) => [casKey(blob.digest), { blob }] as const),
+      [`ac/${action}`, { blob: result }],
+    ])
+    const writtenBytes = blobs.reduce((sum, { size }) => sum + size, result.size)
+    cache.count('bazel', { writes: 1, writtenBytes })
+  })
+}
+
+async function counted<T>(cache: OpenCache, write: () => Promise<T>): Promise<T> {
+  try {
+    return await write()
+  } catch (error) {
+    cache.count('bazel', { refused: 1 })
+    throw error
+  }
+}
+
+/** The blobs of the cache and no others, for one call of a client that has no other rights in the mesh. */
+export function blobsOfCache(deps: Deps): ClientBlobs {
+  const { store, cache } = deps
+  const sizes = new Map<Digest, number | undefined>()
+  const look = async (digests: readonly Digest[], isRead: boolean): Promise<void> => {
+    const found = await cache.find(digests.map(casKey), { isRead })
+    for (const [at, digest] of digests.entries()) sizes.set(digest, found[at]?.blob.size)
+  }
+  return {
+    store: {
+      async sizeOf(digest) {
+        if (!sizes.has(digest)) await look([digest], false)
+        return sizes.get(digest)
+      },
+      async missing(refs) {
+        await look(
+          refs.map(({ digest }) => digest),
+          false,
+        )
+        return refs.filter(({ digest }) => sizes.get(digest) === undefined)
+      },
+      async open(digest, range) {
+        await look([digest], true)
+        const reader = sizes.get(digest) === undefined ? undefined : await store.open(digest, range)
+        cache.count('bazel', { readBytes: reader?.sizeBytes ?? 0 })
+        return reader
+      },
+      put: (source, expected) =>
+        counted(cache, async () => {
+          checkWrite(cache, expected?.size ?? 0)
+          const blob = await receiveValue(deps, source, expected?.digest)
+          checkDigest(blob, expected)
+          await cache.put([[casKey(blob.digest), { blob }]])
+          cache.count('bazel', { writtenBytes: blob.size })
+          return blob
+        }),
+    },
+    obtain: async () => undefined,
+    gather: async () => false,
+    told: { has: () => false },
+  }
+}

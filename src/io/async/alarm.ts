@@ -1,0 +1,43 @@
+/** Lets loops and callers sleep until something happens, for a bounded time. */
+import type { Clock } from '../../base/clock.ts'
+
+export class Alarm {
+  readonly #clock: Clock
+  readonly #sleepers = new Set<() => void>()
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  /** Wakes those that wait now. */
+  ring(): void {
+    for (const wake of this.#sleepers) wake()
+  }
+
+  /** Resolves at the next ring, after `limitMs`, or when the signal aborts. */
+  wait(limitMs: number, signal?: AbortSignal): Promise<void> {
+    if (signal?.aborted === true) return Promise.resolve()
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        timer.cancel()
+        signal?.removeEventListener('abort', wake)
+        this.#sleepers.delete(wake)
+        resolve()
+      }
+      const timer = this.#clock.setTimer(limitMs, wake)
+      signal?.addEventListener('abort', wake)
+      this.#sleepers.add(wake)
+    })
+  }
+
+  /** Waits until the condition holds, which is tested at each ring. False if it does not hold in time. */
+  async until(holds: () => boolean, limitMs: number, signal?: AbortSignal): Promise<boolean> {
+    const endMs = this.#clock.nowMs() + limitMs
+    while (!holds()) {
+      const leftMs = endMs - this.#clock.nowMs()
+      if (leftMs <= 0 || signal?.aborted === true) return false
+      await this.wait(leftMs, signal)
+    }
+    return true
+  }
+}

@@ -1,0 +1,39 @@
+/**
+ * Tells members of the mesh from other TLS clients by their first message (RFC 8446, 4.1.2), since the two expect
+ * different certificates on one port. Members of all versions name no server, and offer only TLS 1.3 and HTTP/1.1.
+ * The name alone would not do: other clients name no server either when they connect to an IP address.
+ */
+
+const RECORD_HEAD_BYTES = 5
+const EXTENSION = { serverName: 0, alpn: 16, versions: 43 } as const
+const ONLY_TLS_1_3 = '\x02\x03\x04'
+const ONLY_HTTP_1_1 = '\x00\x09\x08http/1.1'
+
+/** Whether these first bytes of a connection hold its whole first record, which has at most 64 KiB. */
+export const hasFirstRecord = (bytes: Buffer): boolean =>
+  bytes.byteLength >= RECORD_HEAD_BYTES &&
+  bytes.byteLength >= RECORD_HEAD_BYTES + bytes.readUInt16BE(3)
+
+export function isMemberHello(bytes: Buffer): boolean {
+  const extensions = new Map<number, string>()
+  try {
+    // The message's type and length, the legacy version and the random bytes come first.
+    let at = RECORD_HEAD_BYTES + 4 + 2 + 32
+    // Then come the session id, the cipher suites and the compression methods, each after its length.
+    for (const lengthBytes of [1, 2, 1]) at += lengthBytes + bytes.readUIntBE(at, lengthBytes)
+    const end = at + 2 + bytes.readUInt16BE(at)
+    for (at += 2; at < end;) {
+      const next = at + 4 + bytes.readUInt16BE(at + 2)
+      extensions.set(bytes.readUInt16BE(at), bytes.toString('latin1', at + 4, next))
+      at = next
+    }
+  } catch (error) {
+    if (error instanceof RangeError) return false
+    throw error
+  }
+  return (
+    !extensions.has(EXTENSION.serverName) &&
+    extensions.get(EXTENSION.versions) === ONLY_TLS_1_3 &&
+    extensions.get(EXTENSION.alpn) === ONLY_HTTP_1_1
+  )
+}

@@ -1,0 +1,216 @@
+/**
+ * Serves clients that are not mesh itself: named caches over HTTP on every node, and on an endpoint also the tokens of
+ * clients on other machines. An endpoint takes no client for a local user, since a reverse proxy looks like one.
+ */
+import type { IncomingHttpHeaders, IncomingMessage, ServerResponse } from 'node:http'
+import type { Socket } from 'node:net'
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { networkOf } from '../../base/network-of.ts'
+import { TokenBuckets } from '../../base/token-bucket.ts'
+import { HttpCache } from '../../gateway/cache/http-cache.ts'
+import type { OpenCache } from '../../gateway/cache/open-cache.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { OIDC_TOKEN_CHARS_MAX } from '../../wire/cache-catalog.ts'
+import type { Credential } from '../../wire/cache-messages.ts'
+import { CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import { isOfThisMachine, isPrivate } from '../blobs/gate.ts'
+import type { LateCaches } from '../caches/late-caches.ts'
+import type { EndpointConfig } from '../config/endpoint-settings.ts'
+import { problemOf } from '../process/problem.ts'
+import { isOwnPeer } from './local-peer.ts'
+import { bearerTokenIn, type WebAccess } from './web/access.ts'
+
+/** Requests of one user at one node; more are misses, or refused writes. */
+const REQUESTS = { perSecond: 50_000, burst: 200_000 }
+/** Tokens that are not valid, of one address; each may cost a question to the root. */
+const FAILURES = { perSecond: 10, burst: 200 }
+/** Bazel's instance name is mostly no cache, so the root is asked about it at most this often. */
+const INSTANCE_MS = 5_000
+
+/** How a request has arrived. `mayBeLocal`: nothing says that a proxy or a web page sent it. */
+export type Arrival = 'own' | 'shared' | { readonly mayBeLocal: boolean }
+
+interface EndpointDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly store: BlobStore
+  readonly caches: LateCaches
+  readonly web: Pick<WebAccess, 'callerOf' | 'admit'>
+  /** Answers reads of the store and of the binary caches. */
+  readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
+}
+
+export class Endpoint {
+  readonly #deps: EndpointDeps
+  readonly #config: EndpointConfig | undefined
+  readonly #http: HttpCache
+  readonly #requests = new TokenBuckets(REQUESTS)
+  readonly #failures = new TokenBuckets(FAILURES)
+  readonly #ownPeers = new WeakMap<Socket, Promise<boolean>>()
+
+  constructor(deps: EndpointDeps, config: EndpointConfig | undefined) {
+    this.#deps = deps
+    this.#config = config
+    this.#http = new HttpCache(deps)
+  }
+
+  get isEnabled(): boolean {
+    return this.#config !== undefined
+  }
+
+  /** Answers a request for `/cache/`. Never rejects. */
+  serveCache(request: IncomingMessage, response: ServerResponse, arrival: Arrival): Promise<void> {
+    return this.#http.serve(request, response, async (name) => {
+      const credential = await this.#credentialOf(request, arrival)
+      return this.open(name, credential, request.socket)
+    })
+  }
+
+  async #credentialOf({ headers, socket }: IncomingMessage, arrival: Arrival): Promise<Credential> {
+    if (typeof arrival === 'object') this.checkReach(socket)
+    const shown = this.credentialIn(headers)
+    if (shown !== undefined) return shown
+    if (typeof arrival === 'string') return { kind: 'socket', isShared: arrival === 'shared' }
+    if (arrival.mayBeLocal && this.#config === undefined) {
+      const isOwn = this.#ownPeers.get(socket) ?? isOwnPeer(socket)
+      this.#ownPeers.set(socket, isOwn)
+      if (await isOwn) return { kind: 'socket', isShared: false }
+    }
+    throw new MeshError('MESH0607', 'a cache needs a token, as bearer token or as password', {
+      hints: ['make one: mesh token pass --cache NAME'],
+    })
+  }
+
+  /** Throws MESH0603 for a connection from another machine that this node does not serve. */
+  checkReach(socket: Socket): void {
+    const config = this.#config
+    if (config === undefined ? isOfThisMachine(socket) : config.allowsPlain || isPrivate(socket))
+      return
+    throw config === undefined
+      ? new MeshError(
+          'MESH0603',
+          'this node is no endpoint, and serves only programs of its own machine',
+          {
+            hints: [
+              'use the node of your own machine, or start this one with --tls-cert FILE --tls-key FILE',
+            ],
+          },
+        )
+      : new MeshError('MESH0603', 'this endpoint takes only TLS from other machines', {
+          hints: [
+            'use https:// or grpcs://; ccache needs the node of its own machine, or --endpoint-plain here',
+          ],
+        })
+  }
+
+  /** Undefined without the header. A browser's cookie never counts. Throws MESH0607. */
+  credentialIn({ authorization }: IncomingHttpHeaders): Credential | undefined {
+    if (authorization === undefined) return undefined
+    const text = bearerTokenIn(authorization) ?? ''
+    const isToken = text.startsWith(CACHE_TOKEN_PREFIX) || text.includes('.')
+    if (isToken && text.length <= OIDC_TOKEN_CHARS_MAX) return { kind: 'token', text }
+    const caller = this.#deps.web.callerOf(authorization)
+    if (caller?.proof !== undefined) return { kind: 'pass', proof: caller.proof }
+    if (caller !== undefined) return { kind: 'socket', isShared: false }
+    throw new MeshError('MESH0607', 'the header authorization has no token of this mesh', {
+      hints: ['make one: mesh token pass --cache NAME'],
+    })
+  }
+
+  /** Throws MESH0605, and what `Caches.open` throws. */
+  async open(name: string, credential: Credential, socket: Socket): Promise<OpenCache> {
+    const caches = await this.#deps.caches.get()
+    const cache = await this.#guarded(credential, socket, () => caches.open(name, credential))
+    if (this.#requests.take(cache.user, this.#deps.clock.nowMs()) === 0) return cache
+    throw new MeshError(
+      'MESH0605',
+      `${cache.user} sends over ${REQUESTS.perSecond} requests a second`,
+    )
+  }
+
+  /** The cache that a member's instance name stands for, if there is one. */
+  async openInstance(
+    instance: string,
+    credential: Credential,
+    socket: Socket,
+  ): Promise<OpenCache | undefined> {
+    const { catalog } = this.#deps.caches
+    if (instance === '' || !CacheName.safeParse(instance).success) return undefined
+    if (catalog.current?.byName.has(instance) !== true) await catalog.refresh(INSTANCE_MS)
+    return catalog.current?.byName.has(instance) === true
+      ? this.open(instance, credential, socket)
+      : undefined
+  }
+
+  /**
+   * The headers as the API understands them, with a member's bearer token for an OIDC token that may submit. Undefined
+   * for a token that is only for caches. Throws as `open` does.
+   */
+  async asMember(
+    headers: IncomingHttpHeaders,
+    socket: Socket,
+  ): Promise<IncomingHttpHeaders | undefined> {
+    const credential = this.credentialIn(headers)
+    if (credential?.kind !== 'token') return headers
+    const { access } = await this.#deps.caches.get()
+    const { pass } = await this.#guarded(credential, socket, () => access.identify(credential))
+    return pass === undefined ? undefined : { ...headers, authorization: `Bearer ${pass}` }
+  }
+
+  /** An address that has shown many wrong tokens is served only with those that this node already knows. */
+  async #guarded<T>(credential: Credential, socket: Socket, check: () => Promise<T>): Promise<T> {
+    const { clock, caches } = this.#deps
+    const network = networkOf(socket.remoteAddress ?? '')
+    if (
+      this.#failures.waitMs(network, clock.nowMs()) > 0 &&
+      !(await caches.get()).access.knows(credential)
+    )
+      throw new MeshError(
+        'MESH0605',
+        `${socket.remoteAddress} has shown too many tokens that are not valid`,
+      )
+    try {
+      return await check()
+    } catch (error) {
+      if (hasCode(error, 'MESH0607')) this.#failures.take(network, clock.nowMs())
+      throw error
+    }
+  }
+
+  /** Answers a read of the binary caches for a member, or for an OIDC token that may submit. */
+  async serveBinaryCache(request: IncomingMessage, response: ServerResponse): Promise<void> {
+    const { web, cas } = this.#deps
+    const { socket } = request
+    try {
+      this.checkReach(socket)
+      const headers = await this.asMember(request.headers, socket)
+      if (headers?.authorization === undefined)
+        throw new MeshError(
+          'MESH0607',
+          'the binary cache needs the token of a member as its password in netrc',
+          {
+            hints: ['make one: mesh token pass'],
+          },
+        )
+      web.admit({ headers })
+    } catch (error) {
+      const problem = problemOf(error)
+      const challenge = problem.status === 401 ? { 'www-authenticate': 'Basic realm="mesh"' } : {}
+      response.writeHead(problem.status, {
+        'content-type': 'application/problem+json',
+        ...challenge,
+      })
+      return void response.end(JSON.stringify(problem))
+    }
+    await cas(request, response)
+  }
+
+  /** Fetches those of the blobs that other nodes with caches have. False if it got none. Opens nothing. */
+  async gather(refs: readonly BlobRef[]): Promise<boolean> {
+    const caches = await this.#deps.caches.ifOpen()
+    return caches !== undefined && (await caches.peers.gather(refs).catch(() => 0)) > 0
+  }
+}

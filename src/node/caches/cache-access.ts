@@ -1,0 +1,184 @@
+/** Tells who a client of the caches is and what it may do: by a cache token, an OIDC token, or its roles as a member. */
+import { deadline, type Clock } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { remember } from '../../base/oldest.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { GRANT, GrantMade, type Grant } from '../../wire/cache-catalog.ts'
+import type { Credential } from '../../wire/cache-messages.ts'
+import { CACHE_TOKEN_PREFIX } from '../../wire/caches.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { sha256, type Digest } from '../../wire/digest.ts'
+import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import { may } from '../../wire/trust/roles.ts'
+import type { Principal, Principals } from '../trust/principals.ts'
+import type { Standing } from '../trust/standing.ts'
+import type { CatalogFollower } from './catalog-follower.ts'
+
+/** Grants and checked bearer tokens that are remembered. */
+const KNOWN_MAX = 10_000
+/** The signature of a member's bearer token is checked again after this time, and with it the member's revocation. */
+const PASS_MS = 1_000
+/** A failure to get a grant is repeated to the token's holder for this time, without asking the root. */
+const FAILURE_MS = 2_000
+const GRANT_MS_MAX = 5_000
+
+export interface CacheIdentity {
+  readonly user: string
+  mayRead(cache: string): boolean
+  mayWrite(cache: string): boolean
+  /** A member's bearer token that stands for an OIDC token, where a rule lets it submit. */
+  readonly pass?: string | undefined
+}
+
+/** Another node that asks for its client. */
+export interface Forwarder {
+  readonly peerId: string
+  readonly name: string
+  readonly standing: Standing
+}
+
+interface AccessDeps {
+  readonly clock: Clock
+  readonly catalog: Pick<CatalogFollower, 'current' | 'refresh' | 'openSigned'>
+  readonly principals: Pick<Principals, 'identify' | 'local' | 'shared'>
+  readonly ask: (path: string, body: string) => Promise<unknown>
+}
+
+interface Exchange {
+  readonly grant: Promise<Grant>
+  failedAtMs?: number
+}
+
+export class CacheAccess {
+  readonly #deps: AccessDeps
+  readonly #passes = new Map<Digest, { readonly identity: CacheIdentity; readonly atMs: number }>()
+  readonly #exchanges = new Map<Digest, Exchange>()
+
+  constructor(deps: AccessDeps) {
+    this.#deps = deps
+  }
+
+  /** Throws MESH0607 for a credential that is not valid, and MESH0120 if only the root could tell. */
+  async identify(credential: Credential, from?: Forwarder): Promise<CacheIdentity> {
+    switch (credential.kind) {
+      case 'socket':
+        return ofMember(this.#atSocket(credential.isShared, from))
+      case 'pass':
+        return this.#ofPass(credential.proof, from)
+      case 'token':
+        return credential.text.startsWith(CACHE_TOKEN_PREFIX)
+          ? await this.#ofCacheToken(sha256(credential.text))
+          : await this.#ofOidcToken(credential.text)
+    }
+  }
+
+  /** Whether the credential can be checked without a question to the root. */
+  knows(credential: Credential): boolean {
+    if (credential.kind !== 'token') return true
+    const digest = sha256(credential.text)
+    const exchange = this.#exchanges.get(digest)
+    if (exchange !== undefined) return exchange.failedAtMs === undefined
+    return this.#deps.catalog.current?.tokens.has(digest) === true
+  }
+
+  #atSocket(isShared: boolean, from: Forwarder | undefined): Pick<Principal, 'user' | 'roles'> {
+    const { principals } = this.#deps
+    if (from === undefined) return isShared ? principals.shared : principals.local
+    const { roles, certificate } = from.standing
+    return {
+      user: `${certificate?.name ?? from.name}/${isShared ? 'shared' : 'local'}`,
+      roles: isShared ? roles.filter((role) => role === 'client') : roles,
+    }
+  }
+
+  #ofPass(proof: Uint8Array, from: Forwarder | undefined): CacheIdentity {
+    const { clock, principals } = this.#deps
+    const digest = sha256(Buffer.concat([proof, Buffer.from(from?.peerId ?? '')]))
+    const known = this.#passes.get(digest)
+    if (known !== undefined && clock.nowMs() - known.atMs < PASS_MS) return known.identity
+    try {
+      const { said, principal } = principals.identify(proof, from?.peerId)
+      if (said.subject !== null) throw new Error(`${said.user} has signed a single call`)
+      const identity = ofMember(principal)
+      remember(this.#passes, digest, { identity, atMs: clock.nowMs() }, KNOWN_MAX)
+      return identity
+    } catch (error) {
+      throw new MeshError('MESH0607', `the bearer token is not valid: ${messageOf(error)}`)
+    }
+  }
+
+  async #ofCacheToken(digest: Digest): Promise<CacheIdentity> {
+    const { clock, catalog } = this.#deps
+    if (catalog.current?.tokens.has(digest) !== true && !(await catalog.refresh()))
+      throw new MeshError('MESH0120', 'this node does not know the token, and cannot ask the root')
+    const token = catalog.current?.tokens.get(digest)
+    const hints = ['make another: mesh token pass --cache NAME']
+    if (token === undefined)
+      throw new MeshError('MESH0607', 'the cache token is unknown or revoked', { hints })
+    const { user, cache, mayWrite, notAfterWallMs } = token
+    if (clock.wallMs() > notAfterWallMs) {
+      const expired = `the cache token expired at ${new Date(notAfterWallMs).toISOString()}`
+      throw new MeshError('MESH0607', expired, { hints })
+    }
+    return {
+      user,
+      mayRead: (name) => name === cache,
+      mayWrite: (name) => mayWrite && name === cache,
+    }
+  }
+
+  async #ofOidcToken(token: string): Promise<CacheIdentity> {
+    const { clock, catalog } = this.#deps
+    const digest = sha256(token)
+    let exchange = this.#exchanges.get(digest)
+    if (exchange === undefined || clock.nowMs() - (exchange.failedAtMs ?? Infinity) > FAILURE_MS)
+      exchange = this.#exchange(token, digest)
+    let grant = await exchange.grant
+    const isOutdated =
+      clock.wallMs() > grant.notAfterWallMs || grant.version < (catalog.current?.rulesVersion ?? 0)
+    if (isOutdated) {
+      const newer = this.#exchanges.get(digest)
+      grant = await (
+        newer === undefined || newer === exchange ? this.#exchange(token, digest) : newer
+      ).grant
+    }
+    return {
+      user: grant.user,
+      mayRead: (name) => grant.read.includes(name),
+      mayWrite: (name) => grant.write.includes(name),
+      pass: grant.pass ?? undefined,
+    }
+  }
+
+  #exchange(token: string, digest: Digest): Exchange {
+    const exchange: Exchange = { grant: this.#askRoot(token, digest) }
+    exchange.grant.catch(() => (exchange.failedAtMs = this.#deps.clock.nowMs()))
+    remember(this.#exchanges, digest, exchange, KNOWN_MAX)
+    return exchange
+  }
+
+  async #askRoot(token: string, digest: Digest): Promise<Grant> {
+    const { clock, catalog, ask } = this.#deps
+    using limit = deadline(clock, GRANT_MS_MAX, () => new Error('the root is slow'))
+    try {
+      const answer = await orAborted(
+        ask('/api/oidc-grants', JSON.stringify({ token })),
+        limit.signal,
+      )
+      const signed = Buffer.from(parseWith(GrantMade, answer, 'grant').grant, 'base64')
+      const grant = catalog.openSigned(GRANT, signed)
+      if (grant.token !== digest || clock.wallMs() > grant.notAfterWallMs + SKEW_MS)
+        throw new Error('the grant is for another token, or has expired')
+      return grant
+    } catch (error) {
+      if (hasCode(error, 'MESH0607')) throw error
+      throw new MeshError('MESH0120', `the OIDC token cannot be verified now: ${messageOf(error)}`)
+    }
+  }
+}
+
+const ofMember = ({ user, roles }: Pick<Principal, 'user' | 'roles'>): CacheIdentity => ({
+  user,
+  mayRead: () => may(roles, 'readCaches'),
+  mayWrite: () => may(roles, 'writeCaches'),
+})

@@ -1,0 +1,173 @@
+/** Keeps a link to each of the other nodes that serve caches, and fetches blobs from those that are connected. */
+import type { Logger } from 'pino'
+import { backoffMs } from '../../base/backoff.ts'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import type { Random } from '../../base/random.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import type { CatalogNode } from '../../wire/cache-catalog.ts'
+import { CACHE_FRAME_BYTES_MAX, CACHE_ITEMS_MAX, Held } from '../../wire/cache-messages.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import { CACHE_PROTOCOL } from '../../wire/work-messages.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import type { DataPlane } from '../blobs/data-plane.ts'
+import type { Host } from '../links/libp2p-host.ts'
+import { CacheLink } from './cache-link.ts'
+
+const REDIAL = { firstMs: 200, maxMs: 10_000 }
+/** A client waits this long for the first connections of this node. */
+const FIRST_DIAL_MS = 2_000
+const HAS_MS = 3_000
+
+export interface Peer {
+  readonly node: CatalogNode
+  readonly link: CacheLink
+}
+
+interface Wanted {
+  node: CatalogNode
+  link: CacheLink | undefined
+  /** A dial has ended, with or without a link. */
+  wasDialled: boolean
+  readonly unwanted: AbortController
+}
+
+export interface CachePeersDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly log: Logger
+  readonly host: Pick<Host, 'open'>
+  readonly plane: Pick<DataPlane, 'find'>
+  readonly blobs: Pick<Blobs, 'fetcher' | 'sourcesOf'>
+  /** Called for each new link. */
+  readonly onLink: (peer: Peer) => void
+}
+
+export class CachePeers implements Disposable {
+  readonly #deps: CachePeersDeps
+  readonly #wanted = new Map<string, Wanted>()
+  readonly #redial: Alarm
+  readonly #dialled: Alarm
+  readonly #lifetime = new AbortController()
+
+  constructor(deps: CachePeersDeps) {
+    this.#deps = deps
+    this.#redial = new Alarm(deps.clock)
+    this.#dialled = new Alarm(deps.clock)
+  }
+
+  /** Connects to these nodes, and to no others. */
+  want(nodes: readonly CatalogNode[]): void {
+    const ids = new Set(nodes.map(({ record }) => record.peerId))
+    for (const [peerId, { unwanted, link }] of this.#wanted) {
+      if (ids.has(peerId)) continue
+      unwanted.abort()
+      link?.close()
+      this.#wanted.delete(peerId)
+    }
+    for (const node of this.#lifetime.signal.aborted ? [] : nodes) {
+      const known = this.#wanted.get(node.record.peerId)
+      if (known !== undefined) known.node = node
+      else
+        void this.#keepLinked({
+          node,
+          link: undefined,
+          wasDialled: false,
+          unwanted: new AbortController(),
+        })
+    }
+    this.redial()
+  }
+
+  /** To be called when a node has connected to this one, which may have no other way to it. */
+  redial(): void {
+    this.#redial.ring()
+  }
+
+  /** The nodes that have a link now, in the order in which they were wanted. */
+  get connected(): Peer[] {
+    return [...this.#wanted.values()].flatMap(({ node, link }) => (link ? [{ node, link }] : []))
+  }
+
+  get unreached(): CatalogNode[] {
+    return [...this.#wanted.values()].flatMap(({ node, link }) => (link ? [] : [node]))
+  }
+
+  /** Like `connected`, but a node that has just begun to dial waits for a link that `fits`. */
+  async firstConnected(fits: (node: CatalogNode) => boolean): Promise<Peer[]> {
+    const fitting = (): Peer[] => this.connected.filter(({ node }) => fits(node))
+    const isKnown = (): boolean =>
+      fitting().length > 0 || this.#wanted.values().every(({ wasDialled }) => wasDialled)
+    await this.#dialled.until(isKnown, FIRST_DIAL_MS)
+    return fitting()
+  }
+
+  async #keepLinked(wanted: Wanted): Promise<void> {
+    const { clock, random, log, host, plane, onLink } = this.#deps
+    const { signal } = wanted.unwanted
+    const { peerId, name } = wanted.node.record
+    this.#wanted.set(peerId, wanted)
+    for (let failures = 1; !signal.aborted; failures++) {
+      try {
+        const addresses = plane.find(wanted.node.record)?.addresses ?? []
+        const options = { frameBytesMax: CACHE_FRAME_BYTES_MAX, signal }
+        const channel = await host.open({ peerId, addresses }, CACHE_PROTOCOL, options)
+        wanted.link = new CacheLink(clock, channel, name)
+      } catch (error) {
+        log.debug({ node: name, reason: messageOf(error) }, 'node with caches was not reached')
+      }
+      wanted.wasDialled = true
+      this.#dialled.ring()
+      if (wanted.link !== undefined) {
+        const sinceMs = clock.nowMs()
+        if (signal.aborted) wanted.link.close()
+        else onLink({ node: wanted.node, link: wanted.link })
+        await wanted.link.closed
+        wanted.link = undefined
+        if (clock.nowMs() - sinceMs > REDIAL.maxMs) failures = 1
+      }
+      await this.#redial.wait(backoffMs(random, failures, REDIAL), signal)
+    }
+  }
+
+  /**
+   * Fetches those of the blobs that a connected node has, and returns how many that were. Nodes are asked directly, since
+   * the root's index lacks small blobs and may be down. Throws what the store throws, and MESH0501.
+   */
+  async gather(refs: readonly BlobRef[]): Promise<number> {
+    const peers = await this.firstConnected(() => true)
+    let count = 0
+    for (let at = 0; at < refs.length && peers.length > 0; at += CACHE_ITEMS_MAX)
+      count += await this.#gatherFrom(peers, refs.slice(at, at + CACHE_ITEMS_MAX))
+    return count
+  }
+
+  /** Blobs are fetched from the first node that says it has them, so a silent node delays only what no other one has. */
+  async #gatherFrom(peers: readonly Peer[], refs: readonly BlobRef[]): Promise<number> {
+    const { blobs } = this.#deps
+    const rest = new Map(refs.map((ref) => [ref.digest, ref]))
+    const wantedCount = rest.size
+    const answers = new Map(
+      peers.map((peer) => {
+        const asked = peer.link.call({ method: 'has', blobs: [...refs] }, Held, HAS_MS)
+        const answer = asked.catch(() => ({ digests: [] }))
+        return [peer, answer.then(({ digests }) => ({ peer, digests }))]
+      }),
+    )
+    while (rest.size > 0 && answers.size > 0) {
+      const { peer, digests } = await Promise.race(answers.values())
+      answers.delete(peer)
+      const held = digests.flatMap((digest) => rest.get(digest) ?? [])
+      if (held.length === 0) continue
+      const hints = blobs.sourcesOf([peer.node.record])
+      await blobs.fetcher.fetchAll(held, { hints, signal: this.#lifetime.signal })
+      for (const { digest } of held) rest.delete(digest)
+    }
+    return wantedCount - rest.size
+  }
+
+  [Symbol.dispose](): void {
+    this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
+    this.want([])
+  }
+}

@@ -1,0 +1,109 @@
+/** Counts what this node's clients do with caches, and reports it to the root with the state of its replica. */
+import type { Logger } from 'pino'
+import type { Clock, Timer } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import {
+  COUNTS_REPORTED_MAX,
+  type CacheReport,
+  type Counted,
+  type ReplicaState,
+} from '../../wire/cache-catalog.ts'
+import { addTraffic, noTraffic, OTHER_USERS, type Tool, type Traffic } from '../../wire/caches.ts'
+
+const DELAY_MS = 200
+/** The time between two reports. There are few replicas, and there may be thousands of other nodes. */
+const REPLICA_GAP_MS = 1_000
+const GAP_MS = 5_000
+const RETRY_MS = 10_000
+/** Beyond it users are counted together, which leaves one row for each cache and tool. */
+const USERS_MAX = COUNTS_REPORTED_MAX / 5
+
+interface ReporterDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly replicaState: () => Promise<ReplicaState | undefined>
+}
+
+export class CacheReporter implements Disposable {
+  /** Traffic since the start, by cache and tool. */
+  readonly totals = new Map<string, Map<Tool, Traffic>>()
+  readonly #deps: ReporterDeps
+  readonly #selfId: string
+  #counts = new Map<string, Counted>()
+  #timer: Timer | undefined
+  #isSending = false
+  #isDue = false
+  #isClosed = false
+  #notBeforeMs = 0
+
+  constructor(deps: ReporterDeps, selfId: string) {
+    this.#deps = deps
+    this.#selfId = selfId
+  }
+
+  count(of: Omit<Counted, 'traffic'>, traffic: Partial<Traffic>): void {
+    const tools = this.totals.get(of.cache) ?? new Map<Tool, Traffic>()
+    this.totals.set(
+      of.cache,
+      tools.set(of.tool, addTraffic(tools.get(of.tool) ?? noTraffic(), traffic)),
+    )
+    this.#add(of, traffic)
+    this.due()
+  }
+
+  #add({ cache, tool, user }: Omit<Counted, 'traffic'>, traffic: Partial<Traffic>): void {
+    const key = `${cache} ${tool} ${user}`
+    const known = this.#counts.get(key)
+    if (known !== undefined) addTraffic(known.traffic, traffic)
+    else if (this.#counts.size >= USERS_MAX && user !== OTHER_USERS)
+      this.#add({ cache, tool, user: OTHER_USERS }, traffic)
+    else if (this.#counts.size < COUNTS_REPORTED_MAX)
+      this.#counts.set(key, { cache, tool, user, traffic: addTraffic(noTraffic(), traffic) })
+  }
+
+  /** Reports soon. */
+  due(): void {
+    this.#isDue = true
+    if (this.#timer !== undefined || this.#isSending || this.#isClosed) return
+    const { clock } = this.#deps
+    const delayMs = Math.max(DELAY_MS, this.#notBeforeMs - clock.nowMs())
+    this.#timer = clock.setTimer(delayMs, () => void this.#send())
+  }
+
+  async #send(): Promise<void> {
+    const { clock, log, ask, replicaState } = this.#deps
+    const counts = [...this.#counts.values()]
+    this.#counts = new Map()
+    this.#timer = undefined
+    this.#isDue = false
+    this.#isSending = true
+    try {
+      const replica = await replicaState()
+      const report: CacheReport = { node: this.#selfId, counts, ...(replica && { replica }) }
+      if (counts.length > 0 || replica !== undefined)
+        await ask('/api/cache-report', JSON.stringify(report))
+      this.#notBeforeMs = clock.nowMs() + (replica === undefined ? GAP_MS : REPLICA_GAP_MS)
+    } catch (error) {
+      log.debug({ reason: messageOf(error) }, 'the use of caches was not reported')
+      for (const counted of counts) this.#add(counted, counted.traffic)
+      this.#notBeforeMs = clock.nowMs() + RETRY_MS
+      this.#isDue = true
+    }
+    this.#isSending = false
+    if (this.#isDue) this.due()
+  }
+
+  /** The root has a new catalog, so it is there again. */
+  rootAnswered(): void {
+    this.#timer?.cancel()
+    this.#timer = undefined
+    this.#notBeforeMs = 0
+    this.due()
+  }
+
+  [Symbol.dispose](): void {
+    this.#isClosed = true
+    this.#timer?.cancel()
+  }
+}

@@ -1,0 +1,225 @@
+/**
+ * The named caches as this node serves them, to its own clients and to other nodes. It is opened when the node first has
+ * something to do with a cache.
+ */
+import { existsSync } from 'node:fs'
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import { onDemand } from '../../base/on-demand.ts'
+import { checkWrite, type CacheRights, type OpenCache } from '../../gateway/cache/open-cache.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import type { CatalogCache } from '../../wire/cache-catalog.ts'
+import {
+  Changes,
+  Found,
+  Held,
+  Stored,
+  type CacheCall,
+  type Credential,
+  type KeyedValue,
+} from '../../wire/cache-messages.ts'
+import { VALUE_BYTES_MAX } from '../../wire/caches.ts'
+import { encodeObject } from '../../wire/codec/cbor.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import { sha256 } from '../../wire/digest.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { Principals } from '../trust/principals.ts'
+import type { Standing } from '../trust/standing.ts'
+import { CacheAccess, type CacheIdentity, type Forwarder } from './cache-access.ts'
+import { serveCalls } from './cache-link.ts'
+import { CachePeers, type CachePeersDeps } from './cache-peers.ts'
+import { CacheReporter } from './cache-reporter.ts'
+import type { CatalogFollower } from './catalog-follower.ts'
+import { openReplica, type OpenReplica } from './open-replica.ts'
+import { RemoteIndex } from './remote-index.ts'
+
+/** A node that the catalog does not list connects to so many of those with an index, keepers first. */
+const CONTACTS_MAX = 4
+
+export interface CachesDeps extends Omit<CachePeersDeps, 'onLink'> {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly store: FsBlobStore
+  readonly catalog: CatalogFollower
+  readonly principals: Principals
+  /** Of a connected node; undefined once it is revoked. */
+  readonly standingOf: (peerId: string) => Standing | undefined
+  readonly self: () => PeerRecord
+  /** Sends a command to the root in this node's name. */
+  readonly ask: (path: string, body: string) => Promise<unknown>
+}
+
+export class Caches implements AsyncDisposable {
+  readonly access: CacheAccess
+  readonly peers: CachePeers
+  readonly reporter: CacheReporter
+  readonly #deps: CachesDeps
+  readonly #directory: string
+  readonly #remote: RemoteIndex
+  readonly #replica = onDemand(() => this.#openReplica())
+
+  /** `directory` is that of the index, which most nodes never have. */
+  constructor(deps: CachesDeps, { directory }: { readonly directory: string }) {
+    this.#deps = deps
+    this.#directory = directory
+    this.access = new CacheAccess(deps)
+    this.peers = new CachePeers({
+      ...deps,
+      onLink: (peer) => void this.#replica.ifOpen().then((open) => open?.onLink(peer)),
+    })
+    const replicaState = async () =>
+      deps.catalog.self?.hasIndex === true ? (await this.#replica.get()).state() : undefined
+    this.reporter = new CacheReporter({ ...deps, replicaState }, deps.self().peerId)
+    this.#remote = new RemoteIndex({ ...deps, peers: this.peers })
+  }
+
+  async #openReplica(): Promise<OpenReplica> {
+    const { peers } = this
+    const onChange = (): void => this.reporter.due()
+    const open = await openReplica(
+      { ...this.#deps, peers, onChange },
+      { directory: this.#directory },
+    )
+    for (const peer of peers.connected) open.onLink(peer)
+    return open
+  }
+
+  /** Brings links and replica in line with the catalog. */
+  async apply(): Promise<void> {
+    const { catalog } = this.#deps
+    const { self, current } = catalog
+    if (current === undefined) return
+    const others = [...current.nodes.values()].filter((node) => node !== self)
+    const contacts = others
+      .filter(({ hasIndex }) => hasIndex)
+      .toSorted((a, b) => Number(b.isKeeper) - Number(a.isKeeper))
+    this.peers.want(self === undefined ? contacts.slice(0, CONTACTS_MAX) : others)
+    for (const name of this.reporter.totals.keys())
+      if (!current.byName.has(name)) this.reporter.totals.delete(name)
+    const isNeeded = self?.hasIndex === true && current.byId.size > 0
+    if (isNeeded || existsSync(this.#directory)) (await this.#replica.get()).onCatalog()
+    this.reporter.rootAnswered()
+  }
+
+  /** Throws MESH0603 if the client may not read the cache, MESH0601 if there is none, and what `identify` throws. */
+  async open(name: string, credential: Credential): Promise<OpenCache> {
+    const { catalog } = this.#deps
+    const identity = await this.access.identify(credential)
+    const cache = await this.#readable(name, identity)
+    const { user } = identity
+    const asker = { cache: name, credential }
+    const hasIndex = catalog.self?.hasIndex === true
+    return {
+      ...rightsOf(cache, identity),
+      find: async (keys, how) =>
+        hasIndex
+          ? (await this.#replica.get()).replica.find(cache, keys.map(sha256))
+          : this.#remote.find(asker, keys.map(sha256), how),
+      put: (named) => {
+        const values = named.map(([key, value]) => ({ ...value, key: sha256(key) }))
+        return hasIndex ? this.#put(name, values, credential) : this.#remote.put(asker, values)
+      },
+      count: (tool, traffic) => this.reporter.count({ cache: name, tool, user }, traffic),
+    }
+  }
+
+  async #readable(name: string, identity: CacheIdentity): Promise<CatalogCache> {
+    const { catalog } = this.#deps
+    if (!identity.mayRead(name))
+      throw new MeshError(
+        'MESH0603',
+        `${identity.user} may not read the cache ${JSON.stringify(name)}`,
+        {
+          hints: ['a cache token is valid for one cache: mesh token ls'],
+        },
+      )
+    if (catalog.current?.byName.has(name) !== true && !(await catalog.refresh()))
+      throw new MeshError('MESH0120', 'this node does not know the cache, and cannot ask the root')
+    const cache = catalog.current?.byName.get(name)
+    if (cache !== undefined) return cache
+    throw new MeshError('MESH0601', `this mesh has no cache ${JSON.stringify(name)}`, {
+      hints: ['list them: mesh cache ls'],
+    })
+  }
+
+  /** An upload may outlast the revocation of its token and the `clear` after it, so the right is checked again. */
+  async #put(
+    name: string,
+    values: readonly KeyedValue[],
+    credential: Credential,
+    from?: Forwarder,
+  ): Promise<void> {
+    const { replica, replication } = await this.#replica.get()
+    const identity = await this.access.identify(credential, from)
+    const cache = await this.#readable(name, identity)
+    checkWrite(rightsOf(cache, identity), 0)
+    await replica.put(cache, values, identity.user)
+    await replication.untilReplicated()
+  }
+
+  /** Answers a node that opened a stream. */
+  serve(channel: FrameChannel): Promise<void> {
+    this.peers.redial()
+    return serveCalls(channel, (call, signal) => this.#answer(call, channel.remotePeer, signal))
+  }
+
+  async #answer(
+    call: CacheCall,
+    peerId: string,
+    signal: AbortSignal,
+  ): Promise<Uint8Array<ArrayBuffer>> {
+    const { store, catalog, blobs, standingOf, self } = this.#deps
+    const standing = standingOf(peerId)
+    if (standing === undefined) throw new MeshError('MESH0603', `${peerId} is no member any more`)
+    if (call.method === 'has') {
+      const missing = new Set((await store.missing(call.blobs)).map(({ digest }) => digest))
+      const digests = call.blobs.flatMap(({ digest }) => (missing.has(digest) ? [] : [digest]))
+      return encodeObject(Held, { digests })
+    }
+    if (catalog.self?.hasIndex !== true)
+      throw new MeshError('MESH0604', `${self().name} has no index of the caches`)
+    const { replica, replication } = await this.#replica.get()
+    if (call.method === 'changes') {
+      if (catalog.current?.nodes.get(peerId)?.hasIndex !== true)
+        throw new MeshError('MESH0603', `the root has not given ${peerId} an index of the caches`)
+      return encodeObject(Changes, await replication.changes(call, signal))
+    }
+    const from = { peerId, name: call.from.name, standing }
+    const identity = await this.access.identify(call.credential, from)
+    const cache = await this.#readable(call.cache, identity)
+    if (call.method === 'find') {
+      const found = await replica.find(cache, call.keys)
+      const values = found.flatMap((entry) => (entry ? [valueOf(entry)] : []))
+      return encodeObject(Found, { values })
+    }
+    const refs = call.values.map(({ blob }) => blob)
+    for (const { digest, size } of refs) {
+      checkWrite(rightsOf(cache, identity), size)
+      if (((await store.sizeOf(digest)) ?? size) !== size)
+        throw new MeshError('MESH0210', `the value ${digest} does not have ${size} bytes`)
+    }
+    await blobs.fetcher.fetchAll(refs, { hints: blobs.sourcesOf([call.from]), signal })
+    await this.#put(call.cache, call.values, call.credential, from)
+    return encodeObject(Stored, {})
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.reporter[Symbol.dispose]()
+    this.peers[Symbol.dispose]()
+    await (await this.#replica.ifOpen())?.[Symbol.asyncDispose]()
+  }
+}
+
+const valueOf = ({ key, blob, headers }: KeyedValue): KeyedValue => ({
+  key,
+  blob,
+  ...(headers && { headers }),
+})
+
+const rightsOf = ({ name, quotaBytes }: CatalogCache, identity: CacheIdentity): CacheRights => ({
+  name,
+  user: identity.user,
+  mayWrite: identity.mayWrite(name),
+  valueBytesMax: Math.min(VALUE_BYTES_MAX, quotaBytes),
+})

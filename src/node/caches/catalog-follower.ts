@@ -1,0 +1,227 @@
+/**
+ * This node's copy of the root's catalog of caches. The copy is kept on disk, so caches are served while the root is
+ * down. Nodes that serve caches wait at the root for the next change; the root tells others to ask rarely.
+ */
+import { mkdirSync, readFileSync } from 'node:fs'
+import { dirname } from 'node:path'
+import type { Logger } from 'pino'
+import { deadline, sleep, type Clock } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import { replaceFileLater } from '../../io/fs/replace-file.ts'
+import {
+  CATALOG,
+  Synced,
+  type Catalog,
+  type CatalogCache,
+  type CatalogNode,
+  type CatalogToken,
+  type EndpointUrls,
+  type SignedByRoot,
+  type SyncOrder,
+} from '../../wire/cache-catalog.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { openObject, type StatementKind } from '../../wire/signed-object.ts'
+import { readCertificate } from '../../wire/trust/certificate.ts'
+import type { TrustBook } from '../../wire/trust/trust-book.ts'
+
+const RETRY_MS = 5_000
+/** A root of version 0.1 has no catalog. */
+const OLD_ROOT_MS = 10 * 60_000
+/** A client waits at most this long for the root, and the root is asked at most this often for clients. */
+const REFRESH_MS_MAX = 2_000
+const REFRESH_GAP_MS = 200
+
+/** A catalog, indexed for look-ups. */
+export interface KnownCatalog {
+  readonly signed: Uint8Array
+  readonly version: number
+  readonly rulesVersion: number
+  readonly byName: ReadonlyMap<string, CatalogCache>
+  readonly byId: ReadonlyMap<string, CatalogCache>
+  readonly tokens: ReadonlyMap<Digest, CatalogToken>
+  readonly nodes: ReadonlyMap<string, CatalogNode>
+}
+
+interface FollowerDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  /** Undefined on a node that was admitted without a certificate, and believes its parent. */
+  readonly book: TrustBook | undefined
+  /** Sends a command to the root in this node's name. */
+  readonly ask: (path: string, body: string) => Promise<unknown>
+}
+
+export class CatalogFollower implements AsyncDisposable {
+  readonly #deps: FollowerDeps
+  readonly #file: string
+  readonly #selfId: string
+  readonly #lifetime = new AbortController()
+  readonly #alarm: Alarm
+  #current: KnownCatalog | undefined
+  #endpoint: () => EndpointUrls | undefined = () => undefined
+  #onChange: () => Promise<void> = async () => undefined
+  #isFollowing = false
+  /** A call waits at the root, so the copy is current. */
+  #isWaiting = false
+  #askedAtMs = -Infinity
+  #refreshing: Promise<boolean> | undefined
+  #applied: Promise<void> = Promise.resolve()
+
+  constructor(deps: FollowerDeps, options: { readonly file: string; readonly selfId: string }) {
+    this.#deps = deps
+    this.#file = options.file
+    this.#selfId = options.selfId
+    this.#alarm = new Alarm(deps.clock)
+    this.#current = this.#read()
+  }
+
+  get current(): KnownCatalog | undefined {
+    return this.#current
+  }
+
+  /** This node as the catalog lists it; undefined if it is neither an endpoint nor a keeper. */
+  get self(): CatalogNode | undefined {
+    return this.#current?.nodes.get(this.#selfId)
+  }
+
+  /** The root is told that a catalog is applied once `onChange` has resolved for it. */
+  connect(to: {
+    readonly endpoint: () => EndpointUrls | undefined
+    readonly onChange: () => Promise<void>
+  }): void {
+    this.#endpoint = to.endpoint
+    this.#onChange = to.onChange
+  }
+
+  /** Keeps the copy current from now on. */
+  follow(): void {
+    if (this.#isFollowing) return
+    this.#isFollowing = true
+    void this.#follow()
+  }
+
+  /** To be called with each new parent. */
+  wake(): void {
+    this.#alarm.ring()
+  }
+
+  /**
+   * For a client that names a cache or token that the copy lacks. False if the root cannot say whether it is new. With
+   * `ageMsMax` the root is not asked again so soon.
+   */
+  async refresh(ageMsMax = 0): Promise<boolean> {
+    if (this.#isWaiting) return true
+    const isRecent = this.#deps.clock.nowMs() - this.#askedAtMs < ageMsMax
+    if (isRecent && this.#refreshing === undefined) return false
+    return await (this.#refreshing ??= this.#refresh().finally(
+      () => (this.#refreshing = undefined),
+    ))
+  }
+
+  async #refresh(): Promise<boolean> {
+    const { clock } = this.#deps
+    const late = (): Error => new Error('the root is slow')
+    using limit = deadline(clock, REFRESH_MS_MAX, late, this.#lifetime.signal)
+    try {
+      const gapMs = this.#askedAtMs + REFRESH_GAP_MS - clock.nowMs()
+      if (gapMs > 0) await sleep(clock, gapMs, limit.signal)
+      await orAborted(this.#sync({ mayWait: false }), limit.signal)
+      return true
+    } catch {
+      return false
+    }
+  }
+
+  async #follow(): Promise<void> {
+    const { signal } = this.#lifetime
+    while (!signal.aborted) {
+      let againMs: number
+      try {
+        againMs = await orAborted(this.#sync({ mayWait: this.#isWaiting }), signal)
+      } catch (error) {
+        this.#deps.log.debug({ reason: messageOf(error) }, 'the catalog of caches was not read')
+        againMs = hasCode(error, 'MESH0601') ? OLD_ROOT_MS : RETRY_MS
+      }
+      this.#isWaiting = againMs === 0
+      if (againMs > 0) await this.#alarm.wait(againMs, signal)
+    }
+  }
+
+  async #sync({ mayWait }: { readonly mayWait: boolean }): Promise<number> {
+    const { clock, ask } = this.#deps
+    const endpoint = this.#endpoint()
+    const version = this.#current?.version ?? 0
+    const order: SyncOrder = { node: this.#selfId, version, mayWait, ...(endpoint && { endpoint }) }
+    this.#askedAtMs = clock.nowMs()
+    await this.#applied
+    const answer = await ask('/api/cache-sync', JSON.stringify(order))
+    const { catalog, againMs } = parseWith(Synced, answer, 'catalog of caches')
+    if (catalog !== undefined) await this.take(Buffer.from(catalog, 'base64'))
+    return againMs
+  }
+
+  /** Applies a catalog that is newer than the copy, from whichever node. Throws for one that the root did not sign. */
+  async take(signed: Uint8Array): Promise<void> {
+    const catalog = indexed(signed, this.openSigned(CATALOG, signed))
+    if (catalog.version <= (this.#current?.version ?? 0) || this.#lifetime.signal.aborted) return
+    // Most meshes have no cache, and their nodes write no file.
+    const isKept = catalog.byId.size > 0 || (this.#current?.byId.size ?? 0) > 0
+    this.#current = catalog
+    this.#applied = this.#applied.then(async () => {
+      const done = await Promise.allSettled([isKept && this.#write(signed), this.#onChange()])
+      for (const one of done)
+        if (one.status === 'rejected')
+          this.#deps.log.warn({ err: one.reason }, 'the catalog of caches was not fully applied')
+    })
+    await this.#applied
+  }
+
+  /** Throws MESH0210, MESH0603 and the errors of `TrustBook.admit`. */
+  openSigned<T extends SignedByRoot>(kind: StatementKind<T>, signed: Uint8Array): T {
+    const { book, clock } = this.#deps
+    const said = openObject(kind, signed)
+    const { certificate, root } = said
+    if (book === undefined) return said
+    if (certificate && book.admit(certificate, root, clock.wallMs()).roles.includes('root'))
+      return said
+    throw new MeshError('MESH0603', `${kind.what} is signed by ${root}, which is not the root`)
+  }
+
+  async #write(signed: Uint8Array): Promise<void> {
+    mkdirSync(dirname(this.#file), { recursive: true, mode: 0o700 })
+    await replaceFileLater(this.#file, signed, 0o600)
+  }
+
+  /** The root's certificate in the file may have expired while this node was off. */
+  #read(): KnownCatalog | undefined {
+    const { book, log } = this.#deps
+    try {
+      const signed = readFileSync(this.#file)
+      const catalog = openObject(CATALOG, signed)
+      const mesh = catalog.certificate && readCertificate(catalog.certificate).mesh
+      return book === undefined || mesh === book.mesh ? indexed(signed, catalog) : undefined
+    } catch (error) {
+      if (!hasCode(error, 'ENOENT')) log.warn({ err: error }, 'the catalog of caches is read anew')
+      return undefined
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
+    await this.#applied
+  }
+}
+
+function indexed(signed: Uint8Array, catalog: Catalog): KnownCatalog {
+  const { version, rulesVersion, caches, tokens, nodes } = catalog
+  return {
+    ...{ signed, version, rulesVersion },
+    byName: new Map(caches.map((cache) => [cache.name, cache])),
+    byId: new Map(caches.map((cache) => [cache.id, cache])),
+    tokens: new Map(tokens.map((token) => [token.digest, token])),
+    nodes: new Map(nodes.map((node) => [node.record.peerId, node])),
+  }
+}

@@ -1,0 +1,84 @@
+/** Opens the parts of a node that has a replica of the caches' index, or has one left to remove. */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { shortened } from '../../base/shortened.ts'
+import { openEntryTable } from '../../store/caches/entry-table.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { WRITERS_REPORTED_MAX, type Holding, type ReplicaState } from '../../wire/cache-catalog.ts'
+import type { CachePeers, Peer } from './cache-peers.ts'
+import type { CatalogFollower } from './catalog-follower.ts'
+import { Replica } from './replica.ts'
+import { Replication } from './replication.ts'
+import { CacheSweeper } from './sweeper.ts'
+import { ValueCopier } from './value-copier.ts'
+
+/** Writers of one cache among which the largest are looked for. */
+const WRITERS_READ_MAX = 10_000
+const PROBLEM_CHARS_MAX = 1_000
+
+export interface OpenReplica extends AsyncDisposable {
+  readonly replica: Replica
+  readonly replication: Replication
+  onCatalog(): void
+  onLink(peer: Peer): void
+  state(): Promise<ReplicaState>
+}
+
+export async function openReplica(
+  deps: {
+    readonly clock: Clock
+    readonly log: Logger
+    readonly store: FsBlobStore
+    readonly catalog: CatalogFollower
+    readonly peers: CachePeers
+    /** Called when `state` may have changed. */
+    readonly onChange: () => void
+  },
+  options: { readonly directory: string },
+): Promise<OpenReplica> {
+  const { catalog, peers } = deps
+  const table = await openEntryTable(deps, options)
+  const replica = new Replica({ ...deps, table, gather: (refs) => peers.gather(refs) })
+  const copier = new ValueCopier({ ...deps, table, grown: replica.grown })
+  const replication = new Replication({ ...deps, table, replica, copier })
+  const sweeper = new CacheSweeper({ ...deps, table, replica })
+  const lifetime = new AbortController()
+  const running = [copier.run(lifetime.signal), sweeper.run(lifetime.signal)]
+  const followed = new WeakSet<Peer['link']>()
+  const holdingOf = async (cache: string): Promise<Holding> => {
+    const writers = await table.writersOf(cache, WRITERS_READ_MAX)
+    const largest = writers.toSorted((a, b) => b.bytes - a.bytes).slice(0, WRITERS_REPORTED_MAX)
+    return { cache, ...table.usageOf(cache), writers: largest }
+  }
+  return {
+    replica,
+    replication,
+    onCatalog() {
+      sweeper.wake()
+      copier.retry()
+    },
+    onLink(peer) {
+      if (followed.has(peer.link)) return
+      followed.add(peer.link)
+      void replication.follow(peer)
+      copier.retry()
+    },
+    async state() {
+      const problem = replica.problem ?? copier.problem
+      return {
+        holdings: await Promise.all([...(catalog.current?.byId.keys() ?? [])].map(holdingOf)),
+        copiedFrom: problem === undefined ? replication.copiedFrom : [],
+        unreached: peers.unreached.flatMap(({ hasIndex, record }) =>
+          hasIndex ? [record.peerId] : [],
+        ),
+        ...(problem && { problem: shortened(problem, PROBLEM_CHARS_MAX).toWellFormed() }),
+      }
+    },
+    async [Symbol.asyncDispose]() {
+      lifetime.abort()
+      await Promise.all(running)
+      await replica[Symbol.asyncDispose]()
+      await table[Symbol.asyncDispose]()
+    },
+  }
+}

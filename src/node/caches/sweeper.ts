@@ -1,0 +1,93 @@
+/**
+ * Frees the space of entries that look-ups already ignore: expired and cleared ones, and those of removed caches. Then
+ * it removes the values that no entry has any more from the store.
+ */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import type { EntryTable } from '../../store/caches/entry-table.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { CatalogFollower } from './catalog-follower.ts'
+import type { Replica } from './replica.ts'
+
+const SWEEP_MS = 60_000
+/** The store walks all of its pins and leases for each batch. */
+const VALUES_BATCH = 10_000
+
+interface SweeperDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly table: EntryTable
+  readonly replica: Pick<Replica, 'trim'>
+  readonly store: Pick<FsBlobStore, 'evict' | 'has'>
+  readonly catalog: Pick<CatalogFollower, 'current' | 'self'>
+  /** Called when entries were removed. */
+  readonly onChange: () => void
+}
+
+export class CacheSweeper {
+  readonly #deps: SweeperDeps
+  readonly #alarm: Alarm
+  #isDue = false
+
+  constructor(deps: SweeperDeps) {
+    this.#deps = deps
+    this.#alarm = new Alarm(deps.clock)
+  }
+
+  /** To be called when the catalog has changed. */
+  wake(): void {
+    this.#isDue = true
+    this.#alarm.ring()
+  }
+
+  /** Runs until the signal aborts. Never rejects. */
+  async run(signal: AbortSignal): Promise<void> {
+    while (!signal.aborted) {
+      this.#isDue = false
+      try {
+        await this.#sweepEntries(signal)
+        await this.#sweepValues(signal)
+      } catch (error) {
+        if (!signal.aborted) this.#deps.log.warn({ err: error }, 'caches were not swept')
+      }
+      await this.#alarm.until(() => this.#isDue, SWEEP_MS, signal)
+    }
+  }
+
+  async #sweepEntries(signal: AbortSignal): Promise<void> {
+    const { table, replica, catalog, onChange } = this.#deps
+    for (const id of await table.caches()) {
+      const { current, self } = catalog
+      if (current === undefined) return
+      const cache = self?.hasIndex === true ? current.byId.get(id) : undefined
+      const { entries } = table.usageOf(id)
+      const swept = `swept ${id}`
+      if (cache === undefined) {
+        await table.removeAll(id, signal)
+        // A node that gets an index again has to read the other logs from their beginning.
+        await (self?.hasIndex === true ? table.setMark(swept, 0) : table.removeMarks())
+      } else {
+        if (cache.cleared.some(({ version }) => version > table.markOf(swept))) {
+          await table.removeCleared(cache, signal)
+          await table.setMark(swept, current.version)
+        }
+        await replica.trim(cache)
+      }
+      if (table.usageOf(id).entries !== entries) onChange()
+    }
+  }
+
+  async #sweepValues(signal: AbortSignal): Promise<void> {
+    const { table, store } = this.#deps
+    for (let after: Digest | undefined; !signal.aborted;) {
+      const unused = await table.unusedValues(after, VALUES_BATCH)
+      if (unused.length === 0) return
+      after = unused.at(-1)
+      await store.evict(unused)
+      const isHere = await Promise.all(unused.map((digest) => store.has(digest)))
+      await table.forgetValues(unused.filter((_, at) => isHere[at] !== true))
+    }
+  }
+}

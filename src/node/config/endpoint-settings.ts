@@ -1,0 +1,41 @@
+/** The section `[endpoint]` of the configuration: whether the HTTP port serves caches and remote execution to other machines. */
+import * as z from 'zod'
+import { isPath, PATH_FORM } from './config-values.ts'
+
+const File = z.string(`expected ${PATH_FORM}`).max(4096).refine(isPath, `expected ${PATH_FORM}`)
+const Switch = z.boolean('expected true or false').default(false)
+
+export const EndpointSettings = z.strictObject({
+  enabled: Switch.describe('be an endpoint behind a proxy on this machine'),
+  'tls-cert': File.optional().describe('be an endpoint with this certificate chain (PEM)'),
+  'tls-key': File.optional().describe('private key of that certificate (PEM)'),
+  plain: Switch.describe('be an endpoint that also takes plain HTTP'),
+})
+
+export interface EndpointConfig {
+  /** Paths; undefined behind a reverse proxy. */
+  readonly tls: { readonly certificate: string; readonly key: string } | undefined
+  /** Clients on other machines need no TLS, although their tokens can then be read on the way. */
+  readonly allowsPlain: boolean
+}
+
+/** Undefined for a node that is no endpoint. */
+export function endpointConfigOf(
+  settings: z.infer<typeof EndpointSettings>,
+): EndpointConfig | undefined {
+  const { enabled, 'tls-cert': certificate, 'tls-key': key, plain } = settings
+  const tls = certificate === undefined || key === undefined ? undefined : { certificate, key }
+  return enabled || plain || tls !== undefined ? { tls, allowsPlain: plain } : undefined
+}
+
+/** Why these settings, each of which is right, do not go together. */
+export function endpointProblemOf(
+  settings: z.infer<typeof EndpointSettings>,
+  { hasHttp }: { readonly hasHttp: boolean },
+): string | undefined {
+  if ((settings['tls-cert'] === undefined) !== (settings['tls-key'] === undefined))
+    return 'an endpoint needs both --tls-cert and --tls-key; they may name the same file'
+  if (!hasHttp && endpointConfigOf(settings) !== undefined)
+    return 'an endpoint needs an HTTP port, and --http is none'
+  return undefined
+}

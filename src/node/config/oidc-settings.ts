@@ -1,0 +1,87 @@
+/** The tables `[[trust.oidc]]` of the root's configuration: which tokens of CI systems count, and for what. */
+import * as z from 'zod'
+import { parseDuration } from '../../base/units.ts'
+import { CacheName, CACHES_MAX, WriterName } from '../../wire/caches.ts'
+import { isHttpUrl, isLoopback } from './config-values.ts'
+
+const RULES_MAX = 256
+const PATTERNS_MAX = 64
+export const VALID_MS_MAX = 24 * 3600_000
+
+/** Whoever answers at the URL decides whose tokens count, so plain HTTP is taken only on this machine. */
+export function isIssuerUrl(text: string): boolean {
+  if (!isHttpUrl(text)) return false
+  const { protocol, hostname } = new URL(text)
+  return protocol === 'https:' || isLoopback(hostname.replace(/^\[|\]$/g, ''))
+}
+
+const Pattern = z.union([z.string().min(1).max(512), z.number(), z.boolean()])
+const Caches = z.union([CacheName, z.array(CacheName).max(CACHES_MAX)]).default([])
+
+const Rule = z.strictObject({
+  name: WriterName.describe('name of the rule; its tokens appear as oidc:NAME/SUBJECT'),
+  issuer: z
+    .string()
+    .max(512)
+    .refine(isIssuerUrl, 'expected an https URL such as "https://gitlab.com"')
+    .describe('the claim iss; the keys come from its discovery document'),
+  audience: z.string().min(1).max(512).describe('the claim aud'),
+  claims: z
+    .record(z.string().max(256), z.union([Pattern, z.array(Pattern).min(1).max(PATTERNS_MAX)]))
+    // All repositories of a CI service share one issuer, and a job chooses its audience.
+    .refine(
+      (claims) =>
+        Object.values(claims).some((patterns) =>
+          [patterns].flat().every((one) => /[^*?]/.test(String(one))),
+        ),
+      'expected a claim that only your jobs have, such as { repository = "org/app" }',
+    )
+    .describe('claims that must all match; each is a value or a list, with * for any text'),
+  read: Caches.describe('caches that the token may read'),
+  write: Caches.describe('caches that it may read and write'),
+  submit: z
+    .boolean('expected true or false')
+    .default(false)
+    .describe('allow remote execution and the Nix cache, as the role client does'),
+  'valid-for': z
+    .string()
+    .max(64)
+    .refine(
+      (text) => (parseDuration(text) ?? Infinity) <= VALID_MS_MAX,
+      'expected a duration up to 24h such as "6h"',
+    )
+    .default('6h')
+    .describe('how long a token counts after its first use, even if it expires earlier'),
+})
+
+export const OidcSettings = z
+  .array(Rule)
+  .max(RULES_MAX)
+  .refine(
+    (rules) => new Set(rules.map(({ name }) => name)).size === rules.length,
+    'two rules have one name',
+  )
+  .default([])
+  .describe('rights of OIDC tokens from CI systems; a token gets those of all rules that match')
+
+export interface OidcRule {
+  readonly name: string
+  readonly issuer: string
+  readonly audience: string
+  /** For each claim, the patterns of which one has to match. */
+  readonly claims: Readonly<Record<string, readonly string[]>>
+  readonly read: readonly string[]
+  readonly write: readonly string[]
+  readonly maySubmit: boolean
+  readonly validMs: number
+}
+
+export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
+  rules.map(({ name, issuer, audience, claims, read, write, submit, 'valid-for': validFor }) => ({
+    ...{ name, issuer, audience, maySubmit: submit, validMs: parseDuration(validFor) ?? 0 },
+    claims: Object.fromEntries(
+      Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
+    ),
+    read: [read].flat(),
+    write: [write].flat(),
+  }))

@@ -1,0 +1,154 @@
+/** What the root keeps about named caches: their settings, their tokens and the nodes that serve them, in one private file. */
+import { join } from 'node:path'
+import * as z from 'zod'
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError, messageOf } from '../../../base/errors.ts'
+import { readPrivateObject, writePrivate } from '../../../io/fs/private-file.ts'
+import {
+  CACHE_NODES_MAX,
+  CACHE_TOKENS_MAX,
+  CatalogCache,
+  CatalogNode,
+  CatalogVersion,
+  EndpointUrls,
+} from '../../../wire/cache-catalog.ts'
+import { CacheName, CACHES_MAX, CacheTokenId, WriterName } from '../../../wire/caches.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
+import { DigestBytes } from '../../../wire/digest.ts'
+import { text } from '../../../wire/names.ts'
+import { WallMs } from '../../../wire/trust/certificate.ts'
+
+const FILE = 'caches'
+
+const StoredCache = CatalogCache.extend({ by: text(256), atWallMs: WallMs })
+export type StoredCache = z.infer<typeof StoredCache>
+
+const StoredCacheToken = z.object({
+  id: CacheTokenId,
+  name: WriterName,
+  digest: DigestBytes,
+  cache: CacheName,
+  mayWrite: z.boolean(),
+  by: text(256),
+  atWallMs: WallMs,
+  notAfterWallMs: WallMs,
+  isRevoked: z.boolean(),
+})
+export type StoredCacheToken = z.infer<typeof StoredCacheToken>
+
+const StoredNode = CatalogNode.extend({
+  endpoint: EndpointUrls.optional(),
+  /** When the root noticed that it was gone; absent while it is there. */
+  goneAtWallMs: WallMs.optional(),
+})
+export type StoredNode = z.infer<typeof StoredNode>
+
+const Stored = z.object({
+  v: z.literal(1),
+  version: CatalogVersion,
+  caches: z.array(StoredCache).max(CACHES_MAX),
+  /** The oldest first. */
+  tokens: z.array(StoredCacheToken).max(CACHE_TOKENS_MAX),
+  /** The longest serving first. */
+  nodes: z.array(StoredNode).max(CACHE_NODES_MAX),
+})
+export type CacheState = Readonly<z.infer<typeof Stored>>
+
+/** Returns the parts that change, or throws to change nothing. `version` is that of the state afterwards. */
+type Change = (
+  state: CacheState,
+  version: number,
+) => Partial<Pick<CacheState, 'caches' | 'tokens' | 'nodes'>>
+
+export class CacheBook {
+  readonly #clock: Clock
+  readonly #directory: string
+  #state: CacheState
+  #hasFile: boolean
+  #isStored = true
+  #last: Promise<unknown> = Promise.resolve()
+  #onChange: () => void = () => undefined
+
+  private constructor(clock: Clock, directory: string, stored: CacheState | undefined) {
+    this.#clock = clock
+    this.#directory = directory
+    this.#hasFile = stored !== undefined
+    const state = stored ?? { v: 1, version: 0, caches: [], tokens: [], nodes: [] }
+    // Nodes may know a later version than a file that was restored from a backup.
+    this.#state = { ...state, version: Math.max(state.version + 1, clock.wallMs()) }
+  }
+
+  /** `directory` is the private one of the node. Throws MESH0104 and MESH0109. */
+  static async open(
+    { clock }: { readonly clock: Clock },
+    { directory }: { readonly directory: string },
+  ): Promise<CacheBook> {
+    const stored = await readPrivateObject(Stored, join(directory, FILE), {
+      holds: 'the named caches and their tokens',
+      without: 'all caches are then removed, and `mesh cache create` makes them anew',
+    })
+    return new CacheBook(clock, directory, stored)
+  }
+
+  get state(): CacheState {
+    return this.#state
+  }
+
+  onChange(listener: () => void): void {
+    this.#onChange = listener
+  }
+
+  /** Makes a change that counts once it is on disk. Throws MESH0503 with nothing changed. */
+  grant(change: Change): Promise<CacheState> {
+    return this.#inTurn(change, { isUrgent: false })
+  }
+
+  /** Makes a change that takes rights or entries away. It counts even if it cannot be stored, which then throws MESH0503. */
+  restrict(change: Change): Promise<CacheState> {
+    return this.#inTurn(change, { isUrgent: true })
+  }
+
+  /** Stores a restriction that could not be stored before. */
+  async storeAgain(): Promise<void> {
+    if (!this.#isStored) await this.grant(() => ({}))
+  }
+
+  #inTurn(change: Change, { isUrgent }: { readonly isUrgent: boolean }): Promise<CacheState> {
+    const done = this.#last.then(async () => {
+      const version = Math.max(this.#state.version + 1, this.#clock.wallMs())
+      const next = { ...this.#state, ...change(this.#state, version), version }
+      const failure = await this.#write(next).then(() => undefined, messageOf)
+      if (failure === undefined || isUrgent) {
+        this.#state = next
+        this.#isStored = failure === undefined
+        this.#onChange()
+      }
+      if (failure === undefined) return next
+      const effect = isUrgent
+        ? 'is in force until the root restarts, but'
+        : 'was not made, because it'
+      throw new MeshError('MESH0503', `the change ${effect} could not be stored: ${failure}`, {
+        where: join(this.#directory, FILE),
+        hints: ['free disk space at the root'],
+      })
+    })
+    this.#last = done.catch(() => undefined)
+    return done
+  }
+
+  /** A mesh that never had a cache has no file. */
+  async #write(state: CacheState): Promise<void> {
+    if (!this.#hasFile && state.caches.length === 0) return
+    await writePrivate(this.#directory, FILE, encodeObject(Stored, state))
+    this.#hasFile = true
+  }
+}
+
+/** Throws MESH0601. */
+export function cacheNamed({ caches }: CacheState, name: string): StoredCache {
+  const cache = caches.find((one) => one.name === name)
+  if (cache !== undefined) return cache
+  throw new MeshError('MESH0601', `this mesh has no cache ${JSON.stringify(name)}`, {
+    hints: ['list them: mesh cache ls', 'make one: mesh cache create NAME'],
+  })
+}

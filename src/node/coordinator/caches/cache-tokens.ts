@@ -1,0 +1,119 @@
+/** The root's API for the tokens of named caches: see wire/caches.ts. */
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { randomId, type Random } from '../../../base/random.ts'
+import { memberOf } from '../../../scheduler/state/crowding.ts'
+import { CACHE_TOKENS_MAX } from '../../../wire/cache-catalog.ts'
+import {
+  CacheTokenOrder,
+  type CacheTokenChanged,
+  type CacheTokenView,
+} from '../../../wire/caches.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
+import { may } from '../../../wire/trust/roles.ts'
+import type { Revocation } from '../../../wire/trust/trust-fact.ts'
+import { denied, isOf } from '../../trust/denied.ts'
+import type { Principal } from '../../trust/principals.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { cacheNamed, type CacheBook, type StoredCacheToken } from './cache-book.ts'
+import type { CatalogFeed } from './catalog-feed.ts'
+
+/** Usable tokens of one member who is no operator. */
+const MEMBER_TOKENS_MAX = 50
+
+interface TokensDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly book: CacheBook
+  readonly feed: Pick<CatalogFeed, 'confirmed'>
+}
+
+const mayManage = (principal: Principal, { by }: StoredCacheToken): boolean =>
+  may(principal.roles, 'writeCaches') || isOf(by, principal)
+
+export class CacheTokens {
+  readonly #deps: TokensDeps
+
+  constructor(deps: TokensDeps) {
+    this.#deps = deps
+  }
+
+  list(principal: Principal): CacheTokenView[] {
+    const own = this.#deps.book.state.tokens.filter((token) => mayManage(principal, token))
+    return own.map((token) => this.#viewOf(token)).toReversed()
+  }
+
+  async create(call: UserCall): Promise<CacheTokenChanged> {
+    const { clock, random, book, feed } = this.#deps
+    const { name, ttlMs, ...order } = parseWith(CacheTokenOrder, bodyOf(call), 'cache token')
+    const isOperator = may(call.principal.roles, 'writeCaches')
+    if (order.mayWrite && !isOperator) throw denied(call.principal, 'writeCaches')
+    const id = randomId(random, 'c', 8)
+    const atWallMs = clock.wallMs()
+    const times = { atWallMs, notAfterWallMs: atWallMs + ttlMs }
+    const token = { ...order, ...times, id, name: name ?? id, by: byOf(call), isRevoked: false }
+    await book.grant((state) => {
+      cacheNamed(state, token.cache)
+      // Every member can read the digests in the catalog, and could otherwise shadow the token of another.
+      if (state.tokens.some(({ digest }) => digest === token.digest))
+        throw new MeshError('MESH0604', 'a cache token with this digest exists already')
+      const usable = state.tokens.filter((one) => this.#viewOf(one).state === 'usable')
+      const own = usable.filter(({ by }) => memberOf(by) === memberOf(token.by))
+      if (usable.length >= CACHE_TOKENS_MAX || (!isOperator && own.length >= MEMBER_TOKENS_MAX))
+        throw new MeshError(
+          'MESH0211',
+          `the mesh has ${usable.length} usable cache tokens of at most ${CACHE_TOKENS_MAX}, and ${token.by} has ${own.length}; a client may have ${MEMBER_TOKENS_MAX}`,
+          {
+            hints: ['revoke some: mesh token ls, then mesh token revoke ID'],
+          },
+        )
+      const isFull = state.tokens.length >= CACHE_TOKENS_MAX
+      const dropped = isFull && state.tokens.find((one) => this.#viewOf(one).state !== 'usable')
+      return { tokens: [...state.tokens.filter((one) => one !== dropped), token] }
+    })
+    return { token: this.#viewOf(token), unconfirmed: await feed.confirmed() }
+  }
+
+  async revoke(id: string, { principal }: UserCall): Promise<CacheTokenChanged> {
+    const { book, feed } = this.#deps
+    const token = book.state.tokens.find((one) => one.id === id)
+    if (token === undefined)
+      throw new MeshError('MESH0601', `there is no cache token ${JSON.stringify(id)}`, {
+        hints: ['list them: mesh token ls'],
+      })
+    if (!mayManage(principal, token)) throw denied(principal, 'writeCaches', token.by)
+    await this.#revokeAll((one) => one.id === id)
+    return {
+      token: this.#viewOf({ ...token, isRevoked: true }),
+      unconfirmed: await feed.confirmed(),
+    }
+  }
+
+  /** A revoked member may have kept the tokens that it made. A later member may have its name. */
+  revokeOf(revocations: readonly Revocation[]): Promise<void> {
+    return this.#revokeAll(({ by, atWallMs }) =>
+      revocations.some(
+        (revoked) => isOf(by, { user: revoked.name }) && atWallMs <= revoked.atWallMs,
+      ),
+    )
+  }
+
+  async #revokeAll(isMeant: (token: StoredCacheToken) => boolean): Promise<void> {
+    const { book } = this.#deps
+    if (!book.state.tokens.some((token) => !token.isRevoked && isMeant(token)))
+      return book.storeAgain()
+    await book.restrict(({ tokens }) => ({
+      tokens: tokens.map((token) => (isMeant(token) ? { ...token, isRevoked: true } : token)),
+    }))
+  }
+
+  #viewOf({ id, name, cache, mayWrite, by, ...token }: StoredCacheToken): CacheTokenView {
+    const isExpired = this.#deps.clock.wallMs() > token.notAfterWallMs
+    return {
+      ...{ id, name, cache, mayWrite, by },
+      createdAt: new Date(token.atWallMs).toISOString(),
+      expiresAt: new Date(token.notAfterWallMs).toISOString(),
+      state: token.isRevoked ? 'revoked' : isExpired ? 'expired' : 'usable',
+    }
+  }
+}

@@ -1,0 +1,95 @@
+/** What users see of named caches, from the root's book, its history and the reports of the nodes. */
+import { listSome } from '../../../base/units.ts'
+import type { Holding } from '../../../wire/cache-catalog.ts'
+import type { CacheDetail, CacheNodeView, CacheView, Span } from '../../../wire/caches.ts'
+import type { CacheBook, StoredCache, StoredNode } from './cache-book.ts'
+import type { CatalogFeed } from './catalog-feed.ts'
+import { KEEPERS } from './placement.ts'
+import type { TrafficHistory } from './traffic-history.ts'
+
+interface ViewsDeps {
+  readonly book: Pick<CacheBook, 'state'>
+  readonly feed: Pick<CatalogFeed, 'isOnline' | 'replicaOf'>
+  readonly history: Pick<TrafficHistory, 'view'>
+}
+
+export class CacheViews {
+  readonly #deps: ViewsDeps
+
+  constructor(deps: ViewsDeps) {
+    this.#deps = deps
+  }
+
+  /** The fullest of the replicas: one that is catching up has less. */
+  holdingOf(cache: StoredCache): Holding | undefined {
+    const holdings = this.#deps.book.state.nodes.flatMap(
+      (node) => this.#holdingAt(node, cache) ?? [],
+    )
+    return holdings.toSorted((a, b) => b.entries - a.entries)[0]
+  }
+
+  #holdingAt(node: StoredNode, { id }: StoredCache): Holding | undefined {
+    return this.#deps.feed.replicaOf(node)?.holdings.find(({ cache }) => cache === id)
+  }
+
+  view(cache: StoredCache): CacheView {
+    const { name, quotaBytes, ageMs, by, atWallMs } = cache
+    const { entries = 0, bytes = 0 } = this.holdingOf(cache) ?? {}
+    const { traffic } = this.#deps.history.view(name, '1d').all
+    return {
+      name,
+      quotaBytes,
+      ageMs,
+      by,
+      createdAt: new Date(atWallMs).toISOString(),
+      entries,
+      bytes,
+      traffic,
+    }
+  }
+
+  detail(cache: StoredCache, span: Span): CacheDetail {
+    const { book, feed, history } = this.#deps
+    return {
+      ...this.view(cache),
+      history: history.view(cache.name, span),
+      writers: this.holdingOf(cache)?.writers ?? [],
+      nodes: book.state.nodes.map((node): CacheNodeView => ({
+        name: node.record.name,
+        isOnline: feed.isOnline(node),
+        isKeeper: node.isKeeper,
+        isEndpoint: node.endpoint !== undefined,
+        ...node.endpoint,
+        entries: this.#holdingAt(node, cache)?.entries ?? null,
+      })),
+      problems: this.problems(),
+    }
+  }
+
+  problems(): string[] {
+    const { book, feed } = this.#deps
+    const online = book.state.nodes.filter((node) => feed.isOnline(node))
+    const keepers = online.filter(({ isKeeper }) => isKeeper).map(({ record }) => record.name)
+    const ofNodes = online.flatMap((node) => {
+      const { problem, unreached = [] } = feed.replicaOf(node) ?? {}
+      const names = online.flatMap(({ record }) =>
+        unreached.includes(record.peerId) ? [record.name] : [],
+      )
+      const { name } = node.record
+      return [
+        ...(problem === undefined ? [] : [`${name} cannot store entries: ${problem}`]),
+        ...(names.length === 0
+          ? []
+          : [
+              `${name} has no connection to ${listSome(names)}, so their entries may differ; one of the two has to accept connections (--listen :7421)`,
+            ]),
+      ]
+    })
+    if (keepers.length >= KEEPERS) return ofNodes
+    const few =
+      keepers.length === 0
+        ? 'no node that stores the caches is online, so every read is a miss'
+        : `only ${keepers.join()} stores the caches, so they would not survive its loss`
+    return [`${few}; start another node with the role store`, ...ofNodes]
+  }
+}

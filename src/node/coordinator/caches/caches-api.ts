@@ -1,0 +1,307 @@
+/** The root's API for named caches: see wire/caches.ts for users, and wire/cache-catalog.ts for nodes. */
+import { join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
+import { MeshError } from '../../../base/errors.ts'
+import { onDemand, type OnDemand } from '../../../base/on-demand.ts'
+import { randomId, type Random } from '../../../base/random.ts'
+import { listSome } from '../../../base/units.ts'
+import { isWriter } from '../../../store/caches/entry-rules.ts'
+import {
+  CacheReport,
+  CLEARED_WRITERS_MAX,
+  GRANT,
+  GrantOrder,
+  SyncOrder,
+  type Synced,
+} from '../../../wire/cache-catalog.ts'
+import {
+  AGE_MS_DEFAULT,
+  CacheName,
+  CacheOrder,
+  CACHES_MAX,
+  ClearOrder,
+  QUOTA_BYTES_DEFAULT,
+  Span,
+  SPAN_DEFAULT,
+  type CacheChanged,
+  type CacheDetail,
+  type CacheView,
+} from '../../../wire/caches.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
+import { signObject } from '../../../wire/signed-object.ts'
+import type { TrustConfig } from '../../config/trust-settings.ts'
+import { identityDirectory } from '../../process/identity.ts'
+import type { Principals } from '../../trust/principals.ts'
+import type { Trust } from '../../trust/trust.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { CacheBook, cacheNamed, type CacheState, type StoredCache } from './cache-book.ts'
+import { CacheTokens } from './cache-tokens.ts'
+import { CacheViews } from './cache-views.ts'
+import { CatalogFeed, type FeedDeps } from './catalog-feed.ts'
+import type { OidcGrants } from './oidc-grants.ts'
+import { TrafficHistory } from './traffic-history.ts'
+
+export interface CachesApiDeps extends Pick<
+  FeedDeps,
+  'clock' | 'log' | 'signer' | 'recordOf' | 'signal'
+> {
+  readonly random: Random
+  readonly trust: Trust
+  readonly principals: Principals
+}
+
+type Settings = Pick<TrustConfig, 'oidc' | 'cacheTags'>
+
+/** Throws MESH0104 and MESH0109. */
+export async function openCachesApi(
+  deps: CachesApiDeps,
+  options: { readonly data: string; readonly settings: Settings },
+): Promise<CachesApi> {
+  const book = await CacheBook.open(deps, { directory: identityDirectory(options.data) })
+  const history = new TrafficHistory(deps, join(options.data, 'cache-history.json'))
+  if (book.state.caches.length > 0) await history.load()
+  const api = new CachesApi(deps, { ...options, book, history })
+  await api.followRevocations()
+  return api
+}
+
+class CachesApi implements AsyncDisposable {
+  readonly tokens: CacheTokens
+  readonly #deps: CachesApiDeps
+  readonly #book: CacheBook
+  readonly #history: TrafficHistory
+  readonly #feed: CatalogFeed
+  readonly #views: CacheViews
+  readonly #grants: OnDemand<OidcGrants>
+  readonly #following: Disposable
+  #settings: Settings
+  #rulesVersion: number
+
+  constructor(
+    deps: CachesApiDeps,
+    {
+      book,
+      history,
+      data,
+      settings,
+    }: { book: CacheBook; history: TrafficHistory; data: string; settings: Settings },
+  ) {
+    const { trust } = deps
+    this.#deps = deps
+    this.#book = book
+    this.#history = history
+    this.#settings = settings
+    this.#rulesVersion = book.state.version
+    const feed = (this.#feed = new CatalogFeed({
+      ...deps,
+      book,
+      certificate: () => trust.certificateBytes,
+      isRevoked: (peerId) => trust.book?.revocationOf(peerId) !== undefined,
+      holderTags: () => this.#settings.cacheTags,
+      rulesVersion: () => this.#rulesVersion,
+    }))
+    this.#views = new CacheViews({ book, feed, history })
+    this.tokens = new CacheTokens({ ...deps, book, feed })
+    this.#grants = onDemand(async () =>
+      (await import('./oidc-grants.ts')).openOidcGrants(
+        { ...deps, rules: () => this.#settings.oidc },
+        { directory: identityDirectory(data) },
+      ),
+    )
+    this.#following = trust.onFacts(() => void this.followRevocations())
+  }
+
+  /** Revokes the tokens of revoked members. Never rejects: what cannot be stored is in force all the same. */
+  async followRevocations(): Promise<void> {
+    const { trust, log } = this.#deps
+    await this.tokens
+      .revokeOf(trust.book?.revocations ?? [])
+      .catch((error: unknown) => log.warn({ err: error }, 'revoked cache tokens were not stored'))
+  }
+
+  async reload(settings: Settings): Promise<void> {
+    const areRulesNew = !isDeepStrictEqual(settings.oidc, this.#settings.oidc)
+    this.#settings = settings
+    if (areRulesNew)
+      await this.#book.restrict((_, version) => {
+        this.#rulesVersion = version
+        return {}
+      })
+    await this.#feed.place()
+    await this.#feed.confirmed()
+  }
+
+  beat(): void {
+    void this.#feed.place()
+    this.#book.storeAgain().catch(() => undefined)
+    this.#history.beat()
+  }
+
+  list(): CacheView[] {
+    const views = this.#book.state.caches.map((cache) => this.#views.view(cache))
+    return views.toSorted((a, b) => (a.name < b.name ? -1 : 1))
+  }
+
+  show(name: string, query: URLSearchParams): CacheDetail {
+    const span = parseWith(Span, query.get('span') ?? SPAN_DEFAULT, 'span')
+    return this.#views.detail(cacheNamed(this.#book.state, name), span)
+  }
+
+  async create(asked: string, call: UserCall): Promise<CacheChanged> {
+    const name = parseWith(CacheName, asked, 'name of a cache')
+    const order = parseWith(CacheOrder, bodyOf(call), 'cache')
+    const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = AGE_MS_DEFAULT } = order
+    const made = { by: byOf(call), atWallMs: this.#deps.clock.wallMs() }
+    const cache = { id: this.#newId(), name, quotaBytes, ageMs, cleared: [], ...made }
+    await this.#book.grant(({ caches }) => {
+      if (caches.some((other) => other.name === name))
+        throw new MeshError('MESH0604', `the cache ${name} exists already`, {
+          hints: [`change it: mesh cache set ${name} --quota SIZE`],
+        })
+      if (caches.length >= CACHES_MAX)
+        throw new MeshError('MESH0211', `the mesh has ${CACHES_MAX} caches, and that is the limit`)
+      return { caches: [...caches, cache] }
+    })
+    this.#history.noteSize(name, 0)
+    await this.#feed.place()
+    return this.#changed(cache)
+  }
+
+  async set(name: string, call: UserCall): Promise<CacheChanged> {
+    const { quotaBytes, ageMs } = parseWith(CacheOrder, bodyOf(call), 'cache')
+    const state = await this.#book.grant((before) =>
+      withCache(before, name, (cache) => ({
+        quotaBytes: quotaBytes ?? cache.quotaBytes,
+        ageMs: ageMs ?? cache.ageMs,
+      })),
+    )
+    return this.#changed(cacheNamed(state, name))
+  }
+
+  async clear(name: string, call: UserCall): Promise<CacheChanged> {
+    const { by } = parseWith(ClearOrder, bodyOf(call), 'clearing of a cache')
+    const cache = cacheNamed(this.#book.state, name)
+    if (by !== undefined) return this.#clearWriter(cache, this.#writerNamed(cache, by))
+    const { entries, bytes } = this.#views.view(cache)
+    const state = await this.#book.restrict((before) =>
+      withCache(before, name, () => ({ id: this.#newId(), cleared: [] })),
+    )
+    return { ...(await this.#changed(cacheNamed(state, name))), removed: { entries, bytes } }
+  }
+
+  async #clearWriter(cache: StoredCache, writer: string): Promise<CacheChanged> {
+    const shares = (this.#views.holdingOf(cache)?.writers ?? []).filter((one) =>
+      isWriter(writer, one.writer),
+    )
+    const sumOf = (field: 'entries' | 'bytes'): number =>
+      shares.reduce((sum, share) => sum + share[field], 0)
+    const state = await this.#book.restrict((before, version) =>
+      withCache(before, cache.name, ({ cleared, ageMs }) => {
+        // A version is a time, and what was cleared an age ago has expired everywhere.
+        const isFull = cleared.length >= CLEARED_WRITERS_MAX
+        const kept = cleared.filter(
+          (mark) => !isWriter(writer, mark.writer) && (!isFull || version - mark.version < ageMs),
+        )
+        if (kept.length < CLEARED_WRITERS_MAX) return { cleared: [...kept, { writer, version }] }
+        throw new MeshError(
+          'MESH0211',
+          `the entries of ${CLEARED_WRITERS_MAX} writers were cleared lately, and that is the limit`,
+          {
+            hints: [`clear all of the cache: mesh cache clear ${cache.name}`],
+          },
+        )
+      }),
+    )
+    this.#feed.forgetWriter(cache.id, writer)
+    const removed = { entries: sumOf('entries'), bytes: sumOf('bytes'), writer }
+    return { ...(await this.#changed(cacheNamed(state, cache.name))), removed }
+  }
+
+  /** Throws MESH0601 for a name that is nobody's, since the entries of the writer that was meant would stay. */
+  #writerNamed(cache: StoredCache, by: string): string {
+    const writers = (this.#views.holdingOf(cache)?.writers ?? []).map(({ writer }) => writer)
+    const tokens = this.#book.state.tokens.filter((one) => one.cache === cache.name && one.mayWrite)
+    const token = tokens.find(({ id, name }) => [id, name, `token:${name}`].includes(by))
+    if (writers.some((writer) => isWriter(by, writer))) return by
+    if (token !== undefined) return `token:${token.name}`
+    const members = this.#deps.trust.registrar?.members ?? []
+    const names = [
+      ...members.map(({ name }) => name),
+      ...this.#settings.oidc.map(({ name }) => `oidc:${name}`),
+    ]
+    if (names.some((name) => isWriter(name, by))) return by
+    throw new MeshError(
+      'MESH0601',
+      `${JSON.stringify(by)} is no writer of the cache ${cache.name}`,
+      {
+        hints: [
+          writers.length === 0 ? 'the cache is empty' : `its writers are ${listSome(writers)}`,
+        ],
+      },
+    )
+  }
+
+  async remove(name: string): Promise<CacheChanged> {
+    const cache = this.#views.view(cacheNamed(this.#book.state, name))
+    await this.#book.restrict(({ caches, tokens }) => ({
+      caches: caches.filter((one) => one.name !== name),
+      tokens: tokens.filter((one) => one.cache !== name),
+    }))
+    this.#history.remove(name)
+    const removed = { entries: cache.entries, bytes: cache.bytes }
+    return { cache, removed, unconfirmed: await this.#feed.confirmed(), problems: [] }
+  }
+
+  async #changed(cache: StoredCache): Promise<CacheChanged> {
+    const unconfirmed = await this.#feed.confirmed()
+    return { cache: this.#views.view(cache), unconfirmed, problems: this.#views.problems() }
+  }
+
+  #newId(): string {
+    return randomId(this.#deps.random, '').slice(1)
+  }
+
+  sync(call: UserCall): Promise<Synced> {
+    return this.#feed.sync(
+      parseWith(SyncOrder, bodyOf(call), 'question for caches'),
+      call.principal,
+    )
+  }
+
+  report(call: UserCall): object {
+    const { node, counts, replica } = parseWith(CacheReport, bodyOf(call), 'report of caches')
+    const { caches } = this.#book.state
+    if (replica !== undefined) this.#feed.report(node, replica, call.principal)
+    for (const counted of counts)
+      if (caches.some(({ name }) => name === counted.cache)) this.#history.count(counted)
+    for (const cache of caches) {
+      const holding = this.#views.holdingOf(cache)
+      if (holding !== undefined) this.#history.noteSize(cache.name, holding.bytes)
+    }
+    return {}
+  }
+
+  async grant(call: UserCall): Promise<{ grant: string }> {
+    const { token } = parseWith(GrantOrder, bodyOf(call), 'OIDC token')
+    // The head is taken first: the rules may change while the token is verified.
+    const { head } = this.#feed
+    const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }
+    return { grant: Buffer.from(signObject(GRANT, grant, this.#deps.signer)).toString('base64') }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#following[Symbol.dispose]()
+    await this.#history.store()
+  }
+}
+
+export type { CachesApi }
+
+function withCache(
+  state: CacheState,
+  name: string,
+  change: (cache: StoredCache) => Partial<StoredCache>,
+): Pick<CacheState, 'caches'> {
+  const cache = cacheNamed(state, name)
+  return { caches: state.caches.with(state.caches.indexOf(cache), { ...cache, ...change(cache) }) }
+}

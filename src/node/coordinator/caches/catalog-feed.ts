@@ -1,0 +1,239 @@
+/** Gives the root's catalog of caches to the nodes that ask, takes their reports, and decides which of them serve caches. */
+import { isDeepStrictEqual } from 'node:util'
+import type { Logger } from 'pino'
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { withLastResult } from '../../../base/last-result.ts'
+import { Alarm } from '../../../io/async/alarm.ts'
+import { isWriter } from '../../../store/caches/entry-rules.ts'
+import {
+  CATALOG,
+  type EndpointUrls,
+  type ReplicaState,
+  type SignedByRoot,
+  type Synced,
+  type SyncOrder,
+} from '../../../wire/cache-catalog.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { Signer } from '../../../wire/signature.ts'
+import { signObject } from '../../../wire/signed-object.ts'
+import { may } from '../../../wire/trust/roles.ts'
+import { isLoopback } from '../../config/config-values.ts'
+import type { Principal } from '../../trust/principals.ts'
+import type { CacheBook, CacheState, StoredNode } from './cache-book.ts'
+import { KEEPERS, placed, rankedKeepers, type Candidate } from './placement.ts'
+
+/** A call waits this long for a change. Nodes on its way give the root 15 s. */
+const HOLD_MS = 10_000
+/** Nodes that serve no cache ask this often. */
+const IDLE_MS = 2 * 60_000
+/** A node that the root does not know yet, because it has just connected to a relay. */
+const UNKNOWN_MS = 1_000
+/** A command waits this long for the nodes to apply its change. */
+const CONFIRM_MS = 3_000
+/** The next keepers wait for changes too, so that they begin at once when they are chosen. */
+const WAITING_KEEPERS = KEEPERS + 1
+const EAGER_ASKERS_MAX = 64
+
+interface Asker {
+  principal: Principal
+  endpoint: EndpointUrls | undefined
+  version: number
+  replica?: ReplicaState
+}
+
+export interface FeedDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly signer: Signer
+  readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
+  readonly book: CacheBook
+  /** Of a node that is connected, or of the root itself. */
+  readonly recordOf: (peerId: string) => PeerRecord | undefined
+  readonly isRevoked: (peerId: string) => boolean
+  /** A node needs one of these tags to hold caches; empty allows every store node. */
+  readonly holderTags: () => readonly string[]
+  readonly rulesVersion: () => number
+  readonly signal: AbortSignal
+}
+
+export class CatalogFeed {
+  readonly #deps: FeedDeps
+  /** Store nodes and endpoints, as long as they are connected. */
+  readonly #askers = new Map<string, Asker>()
+  readonly #changed: Alarm
+  readonly #confirmed: Alarm
+  #waiting = new Set<string>()
+  #placing: Promise<void> = Promise.resolve()
+  readonly #sign = withLastResult((state: CacheState, ..._changes: readonly unknown[]) =>
+    this.#signed(state),
+  )
+
+  constructor(deps: FeedDeps) {
+    this.#deps = deps
+    this.#changed = new Alarm(deps.clock)
+    this.#confirmed = new Alarm(deps.clock)
+    deps.book.onChange(() => this.#changed.ring())
+  }
+
+  /** The head of whatever the root signs about caches. */
+  get head(): SignedByRoot {
+    const { signer, certificate, book } = this.#deps
+    return {
+      v: 1,
+      root: signer.peerId,
+      certificate: certificate() ?? null,
+      version: book.state.version,
+    }
+  }
+
+  async sync(
+    { node, version, endpoint, mayWait }: SyncOrder,
+    principal: Principal,
+  ): Promise<Synced> {
+    const { book, certificate, rulesVersion, signal } = this.#deps
+    const record = this.#recordOf(node, principal)
+    const mayServe = endpoint === undefined || may(principal.roles, 'answer')
+    if (
+      record !== undefined &&
+      mayServe &&
+      (endpoint !== undefined || record.roles.includes('store'))
+    ) {
+      const known = this.#askers.get(node)
+      this.#askers.set(node, { ...known, principal, endpoint, version })
+      if (this.#isNews(record, endpoint, known)) await this.place()
+      this.#confirmed.ring()
+    }
+    if (mayWait && this.#waiting.has(node))
+      await this.#changed.until(() => book.state.version !== version, HOLD_MS, signal)
+    signal.throwIfAborted()
+    const againMs = record === undefined ? UNKNOWN_MS : this.#waiting.has(node) ? 0 : IDLE_MS
+    if (version >= book.state.version) return { againMs }
+    return { catalog: this.#sign(book.state, certificate(), rulesVersion()), againMs }
+  }
+
+  /** Whether the node may change the placement now. A thousand workers that connect at once are left to the next beat. */
+  #isNews(
+    record: PeerRecord,
+    endpoint: EndpointUrls | undefined,
+    known: Asker | undefined,
+  ): boolean {
+    const listed = this.#deps.book.state.nodes.find((one) => one.record.peerId === record.peerId)
+    if (listed !== undefined)
+      return known === undefined || !isDeepStrictEqual(listed.record, record)
+    if (endpoint !== undefined) return true
+    return known === undefined && this.#askers.size <= EAGER_ASKERS_MAX
+  }
+
+  report(node: string, replica: ReplicaState, principal: Principal): void {
+    const asker = this.#recordOf(node, principal) && this.#askers.get(node)
+    if (asker !== undefined) asker.replica = replica
+  }
+
+  /** Takes a cleared writer out of the reports, which the nodes correct only when they have removed its entries. */
+  forgetWriter(cache: string, name: string): void {
+    for (const { replica } of this.#askers.values())
+      for (const holding of replica?.holdings.filter((one) => one.cache === cache) ?? []) {
+        for (const { writer, entries, bytes } of holding.writers) {
+          if (!isWriter(name, writer)) continue
+          holding.entries -= entries
+          holding.bytes -= bytes
+        }
+        holding.writers = holding.writers.filter(({ writer }) => !isWriter(name, writer))
+      }
+  }
+
+  /** Undefined for a node that is not connected. Throws MESH0603 if the caller is another member. */
+  #recordOf(peerId: string, { user }: Principal): PeerRecord | undefined {
+    const record = this.#deps.recordOf(peerId)
+    if (record === undefined || user === record.name) return record
+    // The name of a node without a certificate is below that of the node that admitted it.
+    if (record.certificate === undefined && user.endsWith(`/${record.name}`)) return record
+    throw new MeshError('MESH0603', `${user} speaks for the node ${record.name}`)
+  }
+
+  #signed({ caches, tokens, nodes }: CacheState): string {
+    const catalog = {
+      ...this.head,
+      caches: caches.map(({ by: _by, atWallMs: _at, ...cache }) => cache),
+      tokens: tokens.flatMap(({ isRevoked, name, digest, cache, mayWrite, notAfterWallMs }) =>
+        isRevoked ? [] : [{ digest, user: `token:${name}`, cache, mayWrite, notAfterWallMs }],
+      ),
+      nodes: nodes.map(({ record, hasIndex, isKeeper }) => ({ record, hasIndex, isKeeper })),
+      rulesVersion: this.#deps.rulesVersion(),
+    }
+    return Buffer.from(signObject(CATALOG, catalog, this.#deps.signer)).toString('base64')
+  }
+
+  /** Chooses the nodes anew. Never rejects. */
+  place(): Promise<void> {
+    const { log } = this.#deps
+    this.#placing = this.#placing
+      .then(() => this.#place())
+      .catch((error: unknown) => log.warn({ err: error }, 'the nodes for caches were not stored'))
+    return this.#placing
+  }
+
+  async #place(): Promise<void> {
+    const { clock, book, isRevoked } = this.#deps
+    const candidates = this.#candidates()
+    const members = book.state.nodes.filter(({ record }) => !isRevoked(record.peerId))
+    const now = { hasCaches: book.state.caches.length > 0, nowWallMs: clock.wallMs() }
+    const nodes = placed(members, candidates, now)
+    const next = rankedKeepers(nodes, candidates).slice(0, WAITING_KEEPERS)
+    this.#waiting = new Set([...nodes, ...next].map(({ record }) => record.peerId))
+    if (!isDeepStrictEqual(nodes, book.state.nodes)) await book.restrict(() => ({ nodes }))
+  }
+
+  #candidates(): Map<string, Candidate> {
+    const { signer, recordOf, holderTags } = this.#deps
+    const tags = holderTags()
+    const rootLoopback = recordOf(signer.peerId)?.loopback
+    const candidates = new Map<string, Candidate>()
+    for (const [peerId, { principal, endpoint, replica }] of this.#askers) {
+      const record = recordOf(peerId)
+      if (record === undefined) {
+        this.#askers.delete(peerId)
+        continue
+      }
+      const isRoot = peerId === signer.peerId
+      const hasTag = isRoot || tags.length === 0 || tags.some((tag) => principal.tags.includes(tag))
+      candidates.set(peerId, {
+        ...{ record, endpoint, isRoot },
+        mayHold: hasTag && record.roles.includes('store') && may(principal.roles, 'holdCaches'),
+        isReachable: record.addresses.some(
+          (address) => record.loopback === rootLoopback || !isLoopback(address.split('/')[2] ?? ''),
+        ),
+        copiedFrom: replica?.copiedFrom ?? [],
+      })
+    }
+    return candidates
+  }
+
+  isOnline({ record }: StoredNode): boolean {
+    return this.#askers.has(record.peerId) && this.#deps.recordOf(record.peerId) !== undefined
+  }
+
+  /** What a node with an index has last reported; undefined while it is offline. */
+  replicaOf(node: StoredNode): ReplicaState | undefined {
+    return node.hasIndex && this.isOnline(node)
+      ? this.#askers.get(node.record.peerId)?.replica
+      : undefined
+  }
+
+  /** Waits for the nodes to apply the current catalog, and returns the names of those that did not. */
+  async confirmed(): Promise<string[]> {
+    const { book, signal } = this.#deps
+    const { version } = book.state
+    const late = (): StoredNode[] =>
+      book.state.nodes.filter(
+        ({ record }) => (this.#askers.get(record.peerId)?.version ?? 0) < version,
+      )
+    await this.#confirmed.until(
+      () => !late().some((node) => this.isOnline(node)),
+      CONFIRM_MS,
+      signal,
+    )
+    return late().map(({ record }) => record.name)
+  }
+}

@@ -1,0 +1,156 @@
+/**
+ * Exchanges OIDC tokens for grants at the root. Tokens of CI systems expire within minutes, and clients of a cache cannot
+ * renew theirs. So the root remembers when it first verified a token, and honours it from then on for as long as its
+ * rule says, at any endpoint and across restarts.
+ */
+import { join } from 'node:path'
+import { decodeJwt } from 'jose'
+import type { Logger } from 'pino'
+import * as z from 'zod'
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError, messageOf } from '../../../base/errors.ts'
+import { forgetOldest } from '../../../base/oldest.ts'
+import { shortened } from '../../../base/shortened.ts'
+import { PrivateFile, readPrivateObject } from '../../../io/fs/private-file.ts'
+import type { Grant, SignedByRoot } from '../../../wire/cache-catalog.ts'
+import { CACHES_MAX } from '../../../wire/caches.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
+import { DigestBytes, sha256, type Digest } from '../../../wire/digest.ts'
+import { WallMs } from '../../../wire/trust/certificate.ts'
+import { PASS_PREFIX } from '../../../wire/trust/proof.ts'
+import { VALID_MS_MAX, type OidcRule } from '../../config/oidc-settings.ts'
+import type { Principals } from '../../trust/principals.ts'
+import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
+import { isIssuer, mismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
+
+const FILE = 'oidc-tokens'
+/** Tokens whose first use is remembered; of more the oldest is valid only until it expires. */
+const SEEN_MAX = 20_000
+const USER_CHARS_MAX = 180
+const REASONS_CHARS_MAX = 600
+const Seen = z.array(z.tuple([DigestBytes, WallMs])).max(SEEN_MAX)
+
+interface GrantsDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly principals: Pick<Principals, 'prove' | 'node'>
+  readonly rules: () => readonly OidcRule[]
+}
+
+export async function openOidcGrants(
+  deps: GrantsDeps,
+  { directory }: { readonly directory: string },
+): Promise<OidcGrants> {
+  const seen = await readPrivateObject(Seen, join(directory, FILE), {
+    holds: 'the OIDC tokens that were used',
+    without: 'builds whose tokens have expired then lose their access',
+  })
+  return new OidcGrants(deps, new PrivateFile(directory, FILE), new Map(seen))
+}
+
+class OidcGrants {
+  readonly #deps: GrantsDeps
+  readonly #file: PrivateFile
+  readonly #seen: Map<Digest, number>
+  /** Only issuers that a rule has named. */
+  readonly #issuers = new Map<string, OidcIssuer>()
+
+  constructor(deps: GrantsDeps, file: PrivateFile, seen: Map<Digest, number>) {
+    this.#deps = deps
+    this.#file = file
+    this.#seen = seen
+  }
+
+  /** Throws MESH0607, or MESH0504 while the issuer cannot be reached. */
+  async grant(token: string): Promise<Omit<Grant, keyof SignedByRoot>> {
+    const { clock, principals } = this.#deps
+    const digest = sha256(token)
+    const claims = claimsIn(token)
+    const matching = await this.#verified(token, claims, this.#seen.has(digest))
+    const nowWallMs = clock.wallMs()
+    const firstSeenWallMs = this.#seen.get(digest) ?? (await this.#note(digest, nowWallMs))
+    // No token counts for longer than the longest rule may, whatever its issuer says.
+    const expiresWallMs = Math.min(
+      Math.floor(Number(claims['exp']) * 1000) + CLOCK_TOLERANCE_MS,
+      nowWallMs + VALID_MS_MAX,
+    )
+    const rights = rightsOf(matching, { expiresWallMs, firstSeenWallMs, nowWallMs })
+    if (rights === undefined)
+      throw new MeshError(
+        'MESH0607',
+        `the OIDC token has expired; it was first used at ${new Date(firstSeenWallMs).toISOString()}`,
+        {
+          hints: ['for longer builds, raise valid-for in the rule'],
+        },
+      )
+    const { rule, read, write, maySubmit, notAfterWallMs } = rights
+    const subject = typeof claims['sub'] === 'string' ? `/${claims['sub']}` : ''
+    const user = `oidc:${rule}${subject}`
+      .replaceAll(/\p{C}/gu, '?')
+      .slice(0, USER_CHARS_MAX)
+      .toWellFormed()
+    const principal = {
+      user: `${principals.node.user}/${user}`,
+      roles: ['client'] as const,
+      tags: [],
+    }
+    const proof = maySubmit
+      ? principals.prove({ principal }, null, notAfterWallMs - nowWallMs)
+      : undefined
+    return {
+      ...{ token: digest, user, notAfterWallMs },
+      read: read.slice(0, CACHES_MAX),
+      write: write.slice(0, CACHES_MAX),
+      pass: proof ? `${PASS_PREFIX}${Buffer.from(proof).toString('base64url')}` : null,
+    }
+  }
+
+  /** The rules that match. Only the holder of a genuine token learns which of its claims matches none. */
+  async #verified(token: string, claims: Claims, isKnown: boolean): Promise<OidcRule[]> {
+    const { clock, rules } = this.#deps
+    const ofIssuer = rules().filter(({ issuer }) => isIssuer(issuer, String(claims['iss'])))
+    const [{ issuer: url } = {}] = ofIssuer
+    if (url === undefined)
+      throw new MeshError(
+        'MESH0607',
+        `no rule of [[trust.oidc]] at the root names the issuer ${shortened(JSON.stringify(claims['iss']) ?? '', REASONS_CHARS_MAX)}`,
+      )
+    const issuer = this.#issuers.get(url) ?? new OidcIssuer(clock, url)
+    this.#issuers.set(url, issuer)
+    if (!isKnown) await issuer.verify(token)
+    const matching = ofIssuer.filter((rule) => mismatchOf(rule, claims) === undefined)
+    if (matching.length > 0) return matching
+    const reasons = [...new Set(ofIssuer.map((rule) => mismatchOf(rule, claims)))].join(', ')
+    throw new MeshError(
+      'MESH0607',
+      `no rule of [[trust.oidc]] at the root matches the OIDC token: ${shortened(reasons, REASONS_CHARS_MAX)}`,
+    )
+  }
+
+  async #note(digest: Digest, nowWallMs: number): Promise<number> {
+    for (const [old, atWallMs] of this.#seen) {
+      if (nowWallMs - atWallMs <= VALID_MS_MAX) break
+      this.#seen.delete(old)
+    }
+    forgetOldest(this.#seen.set(digest, nowWallMs), SEEN_MAX)
+    await this.#file
+      .write(() => encodeObject(Seen, [...this.#seen]))
+      .catch((error: unknown) =>
+        this.#deps.log.warn({ err: error }, 'the use of an OIDC token was not stored'),
+      )
+    return nowWallMs
+  }
+}
+
+export type { OidcGrants }
+
+function claimsIn(token: string): Claims {
+  try {
+    return decodeJwt(token)
+  } catch (error) {
+    throw new MeshError(
+      'MESH0607',
+      `the token is neither one of mesh nor a JWT: ${messageOf(error)}`,
+    )
+  }
+}

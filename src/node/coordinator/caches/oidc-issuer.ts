@@ -1,0 +1,107 @@
+/** Verifies the tokens of one OIDC issuer, with the keys that its discovery document names. */
+import { createLocalJWKSet, errors, jwtVerify, type JWTVerifyGetKey } from 'jose'
+import * as z from 'zod'
+import { sleep, type Clock } from '../../../base/clock.ts'
+import { MeshError, messageOf } from '../../../base/errors.ts'
+import { collectBytes } from '../../../io/async/collect-bytes.ts'
+import { openOutward } from '../../../store/outward.ts'
+import { isIssuerUrl } from '../../config/oidc-settings.ts'
+import { isIssuer } from './oidc-rules.ts'
+
+/** Keys are fetched again after the first time, and used until the second while the issuer is down. */
+const FRESH_MS = 10 * 60_000
+const STALE_MS = 24 * 3600_000
+/** The least time between two fetches, however many tokens name an unknown key. */
+const GAP_MS = 1_000
+const ANSWER_MS = 4_000
+const DOCUMENT_BYTES_MAX = 1024 * 1024
+/** The clocks of issuer and root may differ by this much. */
+export const CLOCK_TOLERANCE_MS = 60_000
+
+const Discovery = z.object({ issuer: z.string(), jwks_uri: z.string().refine(isIssuerUrl) })
+const KeySet = z.object({ keys: z.array(z.looseObject({ kty: z.string() })).max(256) })
+
+interface Keys {
+  readonly find: JWTVerifyGetKey
+  readonly atMs: number
+}
+
+export class OidcIssuer {
+  readonly #clock: Clock
+  readonly #url: string
+  #keys: Keys | undefined
+  #fetching: Promise<Keys> | undefined
+  #fetchedAtMs = -Infinity
+
+  constructor(clock: Clock, url: string) {
+    this.#clock = clock
+    this.#url = url.replace(/\/+$/, '')
+  }
+
+  /** Checks signature and times, but no other claim. Throws MESH0607, or MESH0504 if the issuer's keys cannot be had. */
+  async verify(token: string): Promise<void> {
+    const keyOf: JWTVerifyGetKey = async (...asked) => {
+      const known = this.#keys
+      const ageMs = this.#clock.nowMs() - (known?.atMs ?? -Infinity)
+      if (known === undefined || ageMs > STALE_MS) return (await this.#fetch()).find(...asked)
+      if (ageMs > FRESH_MS) this.#fetch().catch(() => undefined)
+      try {
+        return await known.find(...asked)
+      } catch (error) {
+        if (!(error instanceof errors.JWKSNoMatchingKey)) throw error
+        return (await this.#fetch()).find(...asked)
+      }
+    }
+    try {
+      await jwtVerify(token, keyOf, {
+        requiredClaims: ['exp'],
+        clockTolerance: CLOCK_TOLERANCE_MS / 1000,
+        currentDate: new Date(this.#clock.wallMs()),
+      })
+    } catch (error) {
+      if (error instanceof MeshError) throw error
+      const hints =
+        error instanceof errors.JWTExpired ? ['a token has to be used once before it expires'] : []
+      throw new MeshError('MESH0607', `the OIDC token is not valid: ${messageOf(error)}`, { hints })
+    }
+  }
+
+  #fetch(): Promise<Keys> {
+    return (this.#fetching ??= this.#fetchKeys().finally(() => (this.#fetching = undefined)))
+  }
+
+  async #fetchKeys(): Promise<Keys> {
+    const gapMs = this.#fetchedAtMs + GAP_MS - this.#clock.nowMs()
+    if (gapMs > 0) await sleep(this.#clock, gapMs)
+    this.#fetchedAtMs = this.#clock.nowMs()
+    try {
+      const found = Discovery.parse(await readJson(`${this.#url}/.well-known/openid-configuration`))
+      if (!isIssuer(found.issuer, this.#url)) throw new Error(`it calls itself ${found.issuer}`)
+      const find = createLocalJWKSet(KeySet.parse(await readJson(found.jwks_uri)))
+      return (this.#keys = { find, atMs: this.#clock.nowMs() })
+    } catch (error) {
+      throw new MeshError(
+        'MESH0504',
+        `the keys of the issuer ${this.#url} cannot be read: ${messageOf(error)}`,
+      )
+    }
+  }
+}
+
+async function readJson(url: string): Promise<unknown> {
+  const limits = { connectMs: ANSWER_MS, headersTimeout: ANSWER_MS, bodyTimeout: ANSWER_MS }
+  const dispatcher = openOutward(url, limits)
+  try {
+    const { origin, pathname, search } = new URL(url)
+    const { statusCode, body } = await dispatcher.request({
+      origin,
+      path: pathname + search,
+      method: 'GET',
+    })
+    const bytes = await collectBytes(body, DOCUMENT_BYTES_MAX)
+    if (statusCode !== 200) throw new Error(`${url} answered ${statusCode}`)
+    return JSON.parse(Buffer.from(bytes).toString())
+  } finally {
+    await dispatcher.destroy()
+  }
+}

@@ -1,0 +1,61 @@
+/** What the rules of `[[trust.oidc]]` allow the holder of a verified token. Pure. */
+import { matchesGlob } from '../../../base/glob.ts'
+import type { OidcRule } from '../../config/oidc-settings.ts'
+
+export type Claims = Readonly<Record<string, unknown>>
+
+/** Issuers are written with and without a last slash. */
+export const isIssuer = (a: string, b: string): boolean =>
+  a.replace(/\/+$/, '') === b.replace(/\/+$/, '')
+
+/** A claim may be a list, and GitLab writes truth values as text where others do not. */
+const textsOf = (claim: unknown): string[] =>
+  [claim]
+    .flat()
+    .flatMap((one) => (['string', 'number', 'boolean'].includes(typeof one) ? [String(one)] : []))
+
+/** Why the rule is not for these claims, with the token's value and without the rule's; undefined if it is. */
+export function mismatchOf(rule: OidcRule, claims: Claims): string | undefined {
+  const shown = (name: string): string => `${name} is ${JSON.stringify(claims[name]) ?? 'absent'}`
+  if (!textsOf(claims['iss']).some((issuer) => isIssuer(issuer, rule.issuer))) return shown('iss')
+  if (!textsOf(claims['aud']).includes(rule.audience)) return shown('aud')
+  for (const [name, patterns] of Object.entries(rule.claims)) {
+    const values = textsOf(Object.hasOwn(claims, name) ? claims[name] : undefined)
+    if (!patterns.some((pattern) => values.some((value) => matchesGlob(pattern, value))))
+      return shown(name)
+  }
+  return undefined
+}
+
+export interface OidcRights {
+  /** The first rule that lets the holder write, or else the first that matches. */
+  readonly rule: string
+  readonly read: string[]
+  readonly write: string[]
+  readonly maySubmit: boolean
+  /** The end of the rule that ends first. */
+  readonly notAfterWallMs: number
+}
+
+/** The rights of all matching rules together; undefined once all of them have ended for this token. */
+export function rightsOf(
+  matching: readonly OidcRule[],
+  times: {
+    readonly expiresWallMs: number
+    readonly firstSeenWallMs: number
+    readonly nowWallMs: number
+  },
+): OidcRights | undefined {
+  const endOf = ({ validMs }: OidcRule): number =>
+    Math.max(times.expiresWallMs, times.firstSeenWallMs + validMs)
+  const rules = matching.filter((rule) => times.nowWallMs <= endOf(rule))
+  const named = rules.find(({ write }) => write.length > 0) ?? rules[0]
+  if (named === undefined) return undefined
+  return {
+    rule: named.name,
+    read: [...new Set(rules.flatMap(({ read, write }) => [...read, ...write]))],
+    write: [...new Set(rules.flatMap(({ write }) => write))],
+    maySubmit: rules.some(({ maySubmit }) => maySubmit),
+    notAfterWallMs: Math.min(...rules.map(endOf)),
+  }
+}

@@ -1,0 +1,84 @@
+/**
+ * Chooses the nodes that serve the caches. Pure. Every endpoint that may hold caches has a replica of the index. Two
+ * keepers also store all values. A keeper that is replaced stays one until its successors have copied its entries.
+ */
+import { CACHE_NODES_MAX, type EndpointUrls } from '../../../wire/cache-catalog.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { StoredNode } from './cache-book.ts'
+
+export const KEEPERS = 2
+/** A keeper that is gone for this long is replaced: a restart or an upgrade takes less. */
+export const REPLACE_MS = 10 * 60_000
+/** A node that is gone for this long is no longer listed. Until then it may come back with entries that no other has. */
+export const FORGET_MS = 7 * 24 * 3600_000
+
+/** A node that is connected, and has asked for the catalog. */
+export interface Candidate {
+  readonly record: PeerRecord
+  readonly endpoint: EndpointUrls | undefined
+  /** Its roles and tags allow it to hold caches. */
+  readonly mayHold: boolean
+  readonly isRoot: boolean
+  /** Other machines can dial it. */
+  readonly isReachable: boolean
+  /** The nodes whose entries and values it has copied. */
+  readonly copiedFrom: readonly string[]
+}
+
+/** Endpoints come first, since they serve the values. The root comes late, to keep it out of the data path. */
+function rankOf({ record, endpoint, isRoot, isReachable }: Candidate): number {
+  if (endpoint !== undefined) return 0
+  if (!isReachable) return 4
+  return isRoot ? 3 : record.roles.includes('worker') ? 2 : 1
+}
+
+/** Those that may be keepers, the best first. Among equals the order of `nodes` counts. */
+export function rankedKeepers(
+  nodes: readonly StoredNode[],
+  candidates: ReadonlyMap<string, Candidate>,
+): Candidate[] {
+  const keepers = nodes.flatMap(({ isKeeper, record }) =>
+    isKeeper ? (candidates.get(record.peerId) ?? []) : [],
+  )
+  return [...new Set([...keepers, ...candidates.values()])]
+    .filter(({ mayHold }) => mayHold)
+    .toSorted((a, b) => rankOf(a) - rankOf(b))
+}
+
+export function placed(
+  nodes: readonly StoredNode[],
+  candidates: ReadonlyMap<string, Candidate>,
+  { hasCaches, nowWallMs }: { readonly hasCaches: boolean; readonly nowWallMs: number },
+): StoredNode[] {
+  const goneMs = ({ goneAtWallMs = nowWallMs }: StoredNode): number => nowWallMs - goneAtWallMs
+  const gone = nodes
+    .filter((node) => !candidates.has(node.record.peerId) && goneMs(node) < FORGET_MS)
+    .map((node) => ({ ...node, goneAtWallMs: node.goneAtWallMs ?? nowWallMs }))
+  const awaited = gone.filter((node) => node.isKeeper && goneMs(node) < REPLACE_MS)
+  const count = hasCaches ? Math.max(1, KEEPERS - awaited.length) : 0
+  const chosen = rankedKeepers(nodes, candidates).slice(0, count)
+  const isNeeded = ({ record: { peerId } }: StoredNode): boolean =>
+    hasCaches &&
+    (chosen.length < KEEPERS || chosen.some(({ copiedFrom }) => !copiedFrom.includes(peerId)))
+  const known = new Map(nodes.map((node) => [node.record.peerId, node]))
+  const present = [...candidates.values()].flatMap((candidate): StoredNode[] => {
+    const { record, endpoint, mayHold } = candidate
+    const before = known.get(record.peerId)
+    const stays = mayHold && before?.hasIndex === true && isNeeded(before)
+    const isKeeper = chosen.includes(candidate) || (stays && before.isKeeper)
+    const hasIndex = isKeeper || stays || (mayHold && endpoint !== undefined)
+    return hasIndex || endpoint
+      ? [{ record, hasIndex, isKeeper, ...(endpoint && { endpoint }) }]
+      : []
+  })
+  const order = [...known.keys()]
+  const seniority = ({ record }: StoredNode): number =>
+    known.has(record.peerId) ? order.indexOf(record.peerId) : order.length
+  // Beyond the limit, nodes that are gone give way first, and keepers never do.
+  return [
+    ...present.toSorted((a, b) => Number(b.isKeeper) - Number(a.isKeeper)),
+    ...gone.toSorted((a, b) => goneMs(a) - goneMs(b)),
+  ]
+    .slice(0, CACHE_NODES_MAX)
+    .toSorted((a, b) => seniority(a) - seniority(b))
+}

@@ -1,0 +1,176 @@
+/**
+ * The traffic and size of each cache over time, by tool and by user, at the root. It is written to a file once a minute,
+ * so a crash loses a minute of counts.
+ */
+import { readFile } from 'node:fs/promises'
+import type { Logger } from 'pino'
+import * as z from 'zod'
+import type { Clock } from '../../../base/clock.ts'
+import { hasCode } from '../../../base/errors.ts'
+import { replaceFileLater } from '../../../io/fs/replace-file.ts'
+import type { Counted } from '../../../wire/cache-catalog.ts'
+import {
+  addTraffic,
+  noTraffic,
+  OTHER_USERS,
+  Span,
+  SPANS,
+  Traffic,
+  type CacheDetail,
+  type Series,
+} from '../../../wire/caches.ts'
+
+const MINUTE_MS = 60_000
+const STEPS: Readonly<Record<Span, { readonly stepMs: number; readonly count: number }>> = {
+  '2h': { stepMs: MINUTE_MS, count: 120 },
+  '1d': { stepMs: 15 * MINUTE_MS, count: 96 },
+  '30d': { stepMs: 360 * MINUTE_MS, count: 120 },
+}
+/** Users with counts of their own in one step, and in one view. The rest are counted together. */
+const USERS_MAX = 32
+const STORE_MS = MINUTE_MS
+
+const Sums = z.array(z.tuple([z.string(), Traffic]))
+/** `at` is the number of the step since the epoch, and `bytes` the last size that was reported in it. */
+const Step = z.object({ at: z.int(), tools: Sums, users: Sums, bytes: z.int().optional() })
+type Step = z.infer<typeof Step>
+const Stored = z.array(z.tuple([z.string(), z.record(Span, z.array(Step))]))
+
+export class TrafficHistory {
+  readonly #clock: Clock
+  readonly #log: Logger
+  readonly #file: string
+  /** By the name of the cache. Only steps in which something happened are kept, the oldest first. */
+  #caches = new Map<string, Record<Span, Step[]>>()
+  #changedAtMs: number | undefined
+  #storing: Promise<void> = Promise.resolve()
+
+  constructor({ clock, log }: { readonly clock: Clock; readonly log: Logger }, file: string) {
+    this.#clock = clock
+    this.#log = log
+    this.#file = file
+  }
+
+  /** A file that cannot be read is an empty history. */
+  async load(): Promise<void> {
+    try {
+      this.#caches = new Map(Stored.parse(JSON.parse(await readFile(this.#file, 'utf8'))))
+    } catch (error) {
+      if (!hasCode(error, 'ENOENT')) this.#log.warn({ err: error }, 'the history of caches is lost')
+    }
+  }
+
+  count({ cache, tool, user, traffic }: Counted): void {
+    for (const { tools, users } of this.#currentSteps(cache)) {
+      addTraffic(sumOf(tools, tool), traffic)
+      const hasRoom = users.length < USERS_MAX || users.some(([name]) => name === user)
+      addTraffic(sumOf(users, hasRoom ? user : OTHER_USERS), traffic)
+    }
+  }
+
+  noteSize(cache: string, bytes: number): void {
+    const last = this.#caches.get(cache)?.['2h'].findLast((step) => step.bytes !== undefined)
+    if (last?.bytes !== bytes) for (const step of this.#currentSteps(cache)) step.bytes = bytes
+  }
+
+  remove(cache: string): void {
+    this.#caches.delete(cache)
+    this.#changedAtMs ??= this.#clock.nowMs()
+  }
+
+  #currentSteps(cache: string): Step[] {
+    const spans = this.#caches.get(cache) ?? { '2h': [], '1d': [], '30d': [] }
+    this.#caches.set(cache, spans)
+    this.#changedAtMs ??= this.#clock.nowMs()
+    return SPANS.map((span) => {
+      const { stepMs, count } = STEPS[span]
+      const at = Math.floor(this.#clock.wallMs() / stepMs)
+      const steps = spans[span]
+      const last = steps.at(-1)
+      if (last !== undefined && last.at >= at) return last
+      const step: Step = { at, tools: [], users: [], bytes: last?.bytes }
+      // One step more than the span shows holds the size at its beginning.
+      spans[span] = [...steps.slice(-count), step]
+      return step
+    })
+  }
+
+  view(cache: string, span: Span): CacheDetail['history'] {
+    const { stepMs, count } = STEPS[span]
+    const first = Math.floor(this.#clock.wallMs() / stepMs) - count + 1
+    const known = this.#caches.get(cache)?.[span] ?? []
+    const steps = known.filter(({ at }) => at >= first && at < first + count)
+    const seriesOf = (
+      sums: (step: Step) => Step['tools'],
+      nameOf = (name: string): string => name,
+    ): Series[] => {
+      const all = new Map<string, Series>()
+      for (const step of steps)
+        for (const [name, traffic] of sums(step)) {
+          const series = all.get(nameOf(name)) ?? emptySeries(nameOf(name), count)
+          all.set(series.name, series)
+          const at = step.at - first
+          addTraffic(series.traffic, traffic)
+          series.hits[at] = (series.hits[at] ?? 0) + traffic.hits
+          series.misses[at] = (series.misses[at] ?? 0) + traffic.misses
+        }
+      return [...all.values()].toSorted((a, b) => callsOf(b) - callsOf(a))
+    }
+    const busiest = new Set(
+      seriesOf(({ users }) => users)
+        .slice(0, USERS_MAX)
+        .map(({ name }) => name),
+    )
+    return {
+      ...{ span, stepMs, from: new Date(first * stepMs).toISOString() },
+      all:
+        seriesOf(
+          ({ tools }) => tools,
+          () => 'all',
+        )[0] ?? emptySeries('all', count),
+      tools: seriesOf(({ tools }) => tools),
+      users: seriesOf(
+        ({ users }) => users,
+        (name) => (busiest.has(name) ? name : OTHER_USERS),
+      ),
+      bytes: Array.from(
+        { length: count },
+        (_, index) => known.findLast(({ at }) => at <= first + index)?.bytes ?? null,
+      ),
+    }
+  }
+
+  /** Writes the file if it has been out of date for a while. */
+  beat(): void {
+    if (this.#clock.nowMs() - (this.#changedAtMs ?? Infinity) >= STORE_MS) void this.store()
+  }
+
+  /** Never rejects. */
+  store(): Promise<void> {
+    if (this.#changedAtMs === undefined) return this.#storing
+    this.#changedAtMs = undefined
+    this.#storing = this.#storing
+      .then(() => replaceFileLater(this.#file, JSON.stringify([...this.#caches]), 0o600))
+      .catch((error: unknown) =>
+        this.#log.warn({ err: error }, 'the history of caches was not stored'),
+      )
+    return this.#storing
+  }
+}
+
+function sumOf(sums: Step['tools'], name: string): Traffic {
+  const known = sums.find(([other]) => other === name)?.[1]
+  if (known !== undefined) return known
+  const traffic = noTraffic()
+  sums.push([name, traffic])
+  return traffic
+}
+
+const callsOf = ({ traffic: { hits, misses, writes } }: Series): number => hits + misses + writes
+
+const emptySeries = (name: string, count: number): Series => ({
+  name,
+  traffic: noTraffic(),
+  hits: Array.from({ length: count }, () => 0),
+  misses: Array.from({ length: count }, () => 0),
+})

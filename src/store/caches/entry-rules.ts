@@ -1,0 +1,36 @@
+/**
+ * The pure rules for entries of named caches. `merged` is commutative, associative and idempotent, so replicas that see
+ * the same entries in any order end with the same ones.
+ */
+import type { CatalogCache } from '../../wire/cache-catalog.ts'
+import type { CacheEntry } from '../../wire/cache-messages.ts'
+
+/** Each value is a file, which takes whole blocks of the disk. This also bounds the number of entries in a quota. */
+const BLOCK_BYTES = 4096
+
+/** What a value counts against the quota. */
+export const chargeOf = (sizeBytes: number): number =>
+  Math.max(1, Math.ceil(sizeBytes / BLOCK_BYTES)) * BLOCK_BYTES
+
+/** Whether `name` stands for the writer: `ann` also stands for `ann/local`. */
+export const isWriter = (name: string, writer: string): boolean =>
+  writer === name || writer.startsWith(`${name}/`)
+
+export const isCleared = ({ writer, version }: CacheEntry, { cleared }: CatalogCache): boolean =>
+  cleared.some((mark) => version < mark.version && isWriter(mark.writer, writer))
+
+export const isLive = (entry: CacheEntry, cache: CatalogCache, nowWallMs: number): boolean =>
+  nowWallMs - entry.usedAtWallMs < cache.ageMs && !isCleared(entry, cache)
+
+/** Of two entries for one key the later write wins, with its latest use. Returns `known` itself if `told` adds nothing. */
+export function merged(known: CacheEntry, told: CacheEntry): CacheEntry {
+  const order =
+    told.writtenAtWallMs - known.writtenAtWallMs ||
+    compare(told.blob.digest, known.blob.digest) ||
+    compare(told.writer, known.writer) ||
+    told.version - known.version ||
+    told.usedAtWallMs - known.usedAtWallMs
+  return order > 0 ? told : known
+}
+
+const compare = (a: string, b: string): number => (a < b ? -1 : Number(a > b))

@@ -1,0 +1,266 @@
+/**
+ * One node's replica of the index of all named caches, in Level. Nothing of it is in memory, so its size costs neither
+ * start-up time nor heap. Every change keeps these rows consistent in one write:
+ *
+ * | row | value |
+ * |---|---|
+ * | `e` cache key | the entry, and its position in the change log |
+ * | `l` position | cache and key: the change log, with one row for each entry, at its last change |
+ * | `u` cache time key | nothing: the entries in the order of their last use |
+ * | `t` cache; `w` cache writer | number and size of the entries |
+ * | `v` digest | the number of entries with this value |
+ * | `g` digest | nothing: a value that no entry has any more |
+ * | `m` name | a number that the caller keeps, such as its position in another node's log |
+ */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import type { CatalogCache, Usage } from '../../wire/cache-catalog.ts'
+import { CacheEntry } from '../../wire/cache-messages.ts'
+import { decodeObject, encodeBriefly } from '../../wire/codec/cbor.ts'
+import { digestFromBytes, type Digest } from '../../wire/digest.ts'
+import { openCache } from '../open-level.ts'
+import { chargeOf, isCleared, isLive, merged } from './entry-rules.ts'
+import { RowStore, type Rows } from './row-store.ts'
+
+const NUMBER_BYTES = 8
+const BATCH = 1_000
+/** A cache over its quota is trimmed to this share of it, so that not every write evicts. */
+const TRIMMED_SHARE = 0.99
+const NOTHING = new Uint8Array()
+const HEAD = 'mhead'
+
+const packed = (digest: Digest): string => Buffer.from(digest, 'hex').toString('latin1')
+const digestAtEnd = (row: string): Digest => digestFromBytes(Buffer.from(row.slice(-32), 'latin1'))
+
+/** Doubles that are not negative sort as their big-endian bytes do. */
+function numbers(...values: readonly number[]): Buffer {
+  const bytes = Buffer.allocUnsafe(values.length * NUMBER_BYTES)
+  for (const [at, value] of values.entries()) bytes.writeDoubleBE(value, at * NUMBER_BYTES)
+  return bytes
+}
+const numberIn = (bytes: Uint8Array | undefined, at = 0): number =>
+  bytes === undefined
+    ? 0
+    : new DataView(bytes.buffer, bytes.byteOffset).getFloat64(at * NUMBER_BYTES)
+const sortable = (value: number): string => numbers(value).toString('latin1')
+const usageIn = (bytes: Uint8Array | undefined): Usage => ({
+  entries: numberIn(bytes),
+  bytes: numberIn(bytes, 1),
+})
+
+const entryRow = (cache: string, key: Digest): string => `e${cache}${packed(key)}`
+const useRow = ({ cache, usedAtWallMs, key }: CacheEntry): string =>
+  `u${cache}${sortable(usedAtWallMs)}${packed(key)}`
+const entryIn = (bytes: Uint8Array): CacheEntry =>
+  decodeObject(CacheEntry, bytes.subarray(NUMBER_BYTES), 'entry of a cache')
+
+/** A damaged database is made anew, and fills again from the other replicas. */
+export function openEntryTable(
+  deps: { readonly clock: Clock; readonly log: Logger },
+  options: { readonly directory: string },
+): Promise<EntryTable> {
+  return openCache(deps, options, async (db) => new EntryTable(deps.clock, new RowStore(db)))
+}
+
+class EntryTable implements AsyncDisposable {
+  readonly #clock: Clock
+  readonly #rows: RowStore
+  #seq: number
+
+  constructor(clock: Clock, rows: RowStore) {
+    this.#clock = clock
+    this.#rows = rows
+    // Other nodes remember positions. The clock keeps them from being used again after a power cut or a lost database.
+    this.#seq = Math.max(this.head, clock.wallMs() * 1000)
+  }
+
+  /** The position of the last change. */
+  get head(): number {
+    return numberIn(this.#rows.get(HEAD))
+  }
+
+  /** The entry as it is stored, which may be expired or cleared. */
+  find(cache: string, key: Digest): CacheEntry | undefined {
+    const bytes = this.#rows.get(entryRow(cache, key))
+    return bytes && entryIn(bytes)
+  }
+
+  /** Merges entries of any origin. Those of unknown caches, and those that are expired or cleared, are left out. */
+  merge(entries: readonly CacheEntry[], caches: ReadonlyMap<string, CatalogCache>): Promise<void> {
+    return this.#rows.transact((rows) => {
+      const nowWallMs = this.#clock.wallMs()
+      for (const told of entries) {
+        const cache = caches.get(told.cache)
+        if (cache === undefined || !isLive(told, cache, nowWallMs)) continue
+        const row = entryRow(told.cache, told.key)
+        const bytes = rows.get(row)
+        const known = bytes && entryIn(bytes)
+        if (known && isLive(known, cache, nowWallMs) && merged(known, told) === known) continue
+        this.#remove(rows, row)
+        this.#add(rows, row, told)
+      }
+    })
+  }
+
+  #add(rows: Rows, row: string, entry: CacheEntry): void {
+    const seq = ++this.#seq
+    rows.set(row, Buffer.concat([numbers(seq), encodeBriefly(CacheEntry, entry)]))
+    rows.set(`l${sortable(seq)}`, Buffer.from(row, 'latin1'))
+    rows.set(useRow(entry), NOTHING)
+    rows.set(HEAD, numbers(seq))
+    count(rows, entry, 1)
+  }
+
+  #remove(rows: Rows, row: string): void {
+    const bytes = rows.get(row)
+    if (bytes === undefined) return
+    const entry = entryIn(bytes)
+    rows.set(row, undefined)
+    rows.set(`l${sortable(numberIn(bytes))}`, undefined)
+    rows.set(useRow(entry), undefined)
+    count(rows, entry, -1)
+  }
+
+  /** The entries that changed after a position, the earliest change first. */
+  async changes(
+    after: number,
+    countMax: number,
+  ): Promise<{ entries: CacheEntry[]; upTo: number; hasMore: boolean }> {
+    const { head } = this
+    // A position beyond the head is one of a log that was lost.
+    const from = after > head ? 0 : after
+    const log = await this.#rows.range({ prefix: 'l', after: `l${sortable(from)}`, countMax })
+    const entries = log.flatMap(([, row]) => {
+      const bytes = this.#rows.get(Buffer.from(row).toString('latin1'))
+      return bytes === undefined ? [] : [entryIn(bytes)]
+    })
+    const [lastRow] = log.at(-1) ?? []
+    const last = lastRow === undefined ? 0 : numberIn(Buffer.from(lastRow.slice(1), 'latin1'))
+    const hasMore = log.length === countMax
+    return { entries, upTo: hasMore ? last : Math.max(head, last), hasMore }
+  }
+
+  usageOf(cache: string): Usage {
+    return usageIn(this.#rows.get(`t${cache}`))
+  }
+
+  async writersOf(cache: string, countMax: number): Promise<(Usage & { writer: string })[]> {
+    const prefix = `w${cache}`
+    return (await this.#rows.range({ prefix, countMax })).map(([row, usage]) => ({
+      writer: Buffer.from(row.slice(prefix.length), 'latin1').toString(),
+      ...usageIn(usage),
+    }))
+  }
+
+  /** The ids of the caches that have entries here. */
+  async caches(): Promise<string[]> {
+    return (await this.#rows.range({ prefix: 't', countMax: BATCH })).map(([row]) => row.slice(1))
+  }
+
+  /** Evicts expired entries, and the least recently used ones if the cache is over its quota. */
+  async trim({
+    id,
+    quotaBytes,
+    ageMs,
+  }: Pick<CatalogCache, 'id' | 'quotaBytes' | 'ageMs'>): Promise<void> {
+    const bytesMax = this.usageOf(id).bytes > quotaBytes ? quotaBytes * TRIMMED_SHARE : Infinity
+    const expired = `u${id}${sortable(Math.max(0, this.#clock.wallMs() - ageMs))}`
+    for (let after: string | undefined, isDone = false; !isDone;) {
+      const oldest = await this.#rows.range({ prefix: `u${id}`, after, countMax: BATCH })
+      after = oldest.at(-1)?.[0]
+      isDone = oldest.length < BATCH
+      await this.#rows.transact((rows) => {
+        for (const [row] of oldest) {
+          const { entries, bytes } = usageIn(rows.get(`t${id}`))
+          const isOver = bytes > quotaBytes || (bytes > bytesMax && entries > 1)
+          if (!isOver && row >= expired) {
+            isDone = true
+            return
+          }
+          // The row is gone if the entry was used since it was listed.
+          if (rows.get(row) !== undefined) this.#remove(rows, entryRow(id, digestAtEnd(row)))
+        }
+      })
+    }
+  }
+
+  /** Removes the entries of cleared writers. It reads all entries of the cache. */
+  async removeCleared(cache: CatalogCache, signal: AbortSignal): Promise<void> {
+    const prefix = `e${cache.id}`
+    for (let after: string | undefined; ;) {
+      signal.throwIfAborted()
+      const some = await this.#rows.range({ prefix, after, countMax: BATCH })
+      if (some.length === 0) return
+      after = some.at(-1)?.[0]
+      const isVoid = (bytes: Uint8Array | undefined): boolean =>
+        bytes !== undefined && isCleared(entryIn(bytes), cache)
+      const listed = some.filter(([, bytes]) => isVoid(bytes))
+      await this.#rows.transact((rows) => {
+        for (const [row] of listed) if (isVoid(rows.get(row))) this.#remove(rows, row)
+      })
+    }
+  }
+
+  async removeAll(cache: string, signal: AbortSignal): Promise<void> {
+    for (let after: string | undefined; ;) {
+      signal.throwIfAborted()
+      const some = await this.#rows.range({ prefix: `e${cache}`, after, countMax: BATCH })
+      if (some.length === 0) return
+      after = some.at(-1)?.[0]
+      await this.#rows.transact((rows) => {
+        for (const [row] of some) this.#remove(rows, row)
+      })
+    }
+  }
+
+  /** Values that no entry has any more, in the order of their digests. */
+  async unusedValues(after: Digest | undefined, countMax: number): Promise<Digest[]> {
+    const range = { prefix: 'g', after: after && `g${packed(after)}`, countMax }
+    return (await this.#rows.range(range)).map(([row]) => digestAtEnd(row))
+  }
+
+  /** To be called when these unused values are no longer in the store. */
+  forgetValues(digests: readonly Digest[]): Promise<void> {
+    return this.#rows.transact((rows) => {
+      for (const digest of digests) rows.set(`g${packed(digest)}`, undefined)
+    })
+  }
+
+  /** 0 for a name that has no mark. */
+  markOf(name: string): number {
+    return numberIn(this.#rows.get(`m:${name}`))
+  }
+
+  /** A mark is never stored before the changes that were begun earlier. */
+  setMark(name: string, value: number): Promise<void> {
+    return this.#rows.transact((rows) =>
+      rows.set(`m:${name}`, value === 0 ? undefined : numbers(value)),
+    )
+  }
+
+  async removeMarks(): Promise<void> {
+    const marks = await this.#rows.range({ prefix: 'm:', countMax: Infinity })
+    await this.#rows.transact((rows) => {
+      for (const [row] of marks) rows.set(row, undefined)
+    })
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#rows[Symbol.asyncDispose]()
+  }
+}
+
+export type { EntryTable }
+
+/** Adds an entry to the sums of its cache, its writer and its value, or takes it out of them. */
+function count(rows: Rows, { cache, writer, blob }: CacheEntry, sign: 1 | -1): void {
+  for (const row of [`t${cache}`, `w${cache}${Buffer.from(writer).toString('latin1')}`]) {
+    const { entries, bytes } = usageIn(rows.get(row))
+    const sums = numbers(entries + sign, bytes + sign * chargeOf(blob.size))
+    rows.set(row, entries + sign === 0 ? undefined : sums)
+  }
+  const value = packed(blob.digest)
+  const useCount = numberIn(rows.get(`v${value}`)) + sign
+  rows.set(`v${value}`, useCount === 0 ? undefined : numbers(useCount))
+  rows.set(`g${value}`, useCount === 0 ? NOTHING : undefined)
+}

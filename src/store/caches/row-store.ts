@@ -1,0 +1,96 @@
+/** Transactions on a Level database. They run one after the other, and those that wait together share one write. */
+import { LevelHealer } from '../level-healer.ts'
+import { condemnCache, isDamage, type Database } from '../open-level.ts'
+
+/** Keys are Latin-1 text, one character for each byte. */
+export interface Rows {
+  get(key: string): Uint8Array | undefined
+  /** Undefined removes the row. */
+  set(key: string, value: Uint8Array | undefined): void
+}
+
+export interface RowRange {
+  readonly prefix: string
+  /** The whole key after which the range begins. */
+  readonly after?: string | undefined
+  readonly countMax: number
+}
+
+const bytesOf = (key: string): Buffer => Buffer.from(key, 'latin1')
+/** This sorts after every key with the same prefix: no key is as long. */
+const LAST = '\xff'.repeat(64)
+
+export class RowStore implements AsyncDisposable {
+  readonly #db: Database
+  readonly #healer: LevelHealer
+  #waiting: ((rows: Rows) => void)[] = []
+  /** The write that the waiting transactions will be part of. */
+  #next: Promise<void> | undefined
+  #last: Promise<unknown> = Promise.resolve()
+
+  constructor(db: Database) {
+    this.#db = db
+    this.#healer = new LevelHealer(db)
+  }
+
+  /** Reads what is committed. */
+  get(key: string): Uint8Array | undefined {
+    this.#healer.check()
+    try {
+      return this.#db.getSync(bytesOf(key))
+    } catch (error) {
+      throw this.#noted(error)
+    }
+  }
+
+  async range({ prefix, after, countMax }: RowRange): Promise<[string, Uint8Array][]> {
+    this.#healer.check()
+    const from = after === undefined ? { gte: bytesOf(prefix) } : { gt: bytesOf(after) }
+    const options = { ...from, lt: bytesOf(prefix + LAST), limit: countMax, fillCache: false }
+    try {
+      const rows = await this.#db.iterator(options).all()
+      return rows.map(([key, value]) => [Buffer.from(key).toString('latin1'), value])
+    } catch (error) {
+      throw this.#noted(error)
+    }
+  }
+
+  /** Resolves when a killed process does not lose the changes. Throws MESH0503 on a full disk, with nothing changed. */
+  transact(change: (rows: Rows) => void): Promise<void> {
+    this.#waiting.push(change)
+    if (this.#next !== undefined) return this.#next
+    const next = this.#last.then(() => this.#commit())
+    this.#last = next.catch(() => undefined)
+    return (this.#next = next)
+  }
+
+  async #commit(): Promise<void> {
+    const changes = this.#waiting
+    this.#waiting = []
+    this.#next = undefined
+    const changed = new Map<string, Uint8Array | undefined>()
+    const rows: Rows = {
+      get: (key) => (changed.has(key) ? changed.get(key) : this.get(key)),
+      set: (key, value) => void changed.set(key, value),
+    }
+    for (const change of changes) change(rows)
+    if (changed.size === 0) return
+    await this.#healer.write(() => {
+      const batch = this.#db.batch()
+      for (const [key, value] of changed)
+        if (value === undefined) batch.del(bytesOf(key))
+        else batch.put(bytesOf(key), value)
+      return batch.write()
+    })
+  }
+
+  #noted(error: unknown): unknown {
+    if (isDamage(error)) condemnCache(this.#db)
+    return error
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#last
+    await this.#db.close()
+  }
+}
