@@ -12,18 +12,12 @@ import { printJson, printLines, type Context } from '../invocation/context.ts'
 import { imageLines, imageShowLines } from '../image/image-views.ts'
 import { LeftOut } from '../../files/image/left-out.ts'
 import { describeImage } from '../../files/image/describe.ts'
+import type { ImageSink, ReadImage } from '../../files/image/files-reader.ts'
 import { checkImageName, nameImage, readerOf, systemOption } from '../image/name-image.ts'
 import { FileProgress } from '../image/progress.ts'
-import type { WantedImage } from '../image/oci/choose-image.ts'
-import {
-  archiveAt,
-  isLayout,
-  readArchive,
-  readLayout,
-  type ImageSink,
-  type ReadImage,
-} from '../image/read-archive.ts'
-import { Spool } from '../image/spool.ts'
+import type { WantedImage } from '../image/choose-image.ts'
+import { archiveAt, isLayout, readArchive, readLayout } from '../image/read-archive.ts'
+import { Spool } from '../../files/image/spool.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
 import { viewOptions } from '../views/query-views.ts'
 import { thisSystem } from '../submit/submission.ts'
@@ -87,7 +81,7 @@ async function readImage(
     client,
     args,
   }: { readonly context: Context; readonly client: Client; readonly args: Arguments },
-  to: ImageSink,
+  to: ImageSink & { readonly upload: Upload },
   path: string,
   wanted: WantedImage,
 ): Promise<ReadImage> {

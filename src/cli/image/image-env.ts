@@ -5,31 +5,9 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import { hostsOf, type Derivation } from '../../wire/derivation.ts'
-import { ImageEnv, type ImageView } from '../../wire/images.ts'
-import { VariableName } from '../../wire/names.ts'
+import type { ImageView } from '../../wire/images.ts'
 
 type Env = Derivation['env']
-
-/** Reads `NAME=VALUE`. Throws MESH0211 for more than an image may have. */
-export function parseEnv(entries: readonly string[]): {
-  readonly env: Env
-  readonly warnings: readonly string[]
-} {
-  const env: Env = {}
-  const warnings: string[] = []
-  for (const entry of entries) {
-    const [name = '', ...value] = entry.split('=')
-    if (value.length > 0 && VariableName.safeParse(name).success) env[name] = value.join('=')
-    else
-      warnings.push(
-        `builds do not get ${JSON.stringify(name)} of the image's Env: it is not a valid variable`,
-      )
-  }
-  const { error } = ImageEnv.safeParse(env)
-  if (error !== undefined)
-    throw new MeshError('MESH0211', `the Env of the image: ${error.issues[0]?.message}`)
-  return { env, warnings }
-}
 
 /** The variables of layers, which come with the uppermost first. An upper one overrides a lower one. */
 export function envOfLayers(layers: readonly Pick<ImageView, 'env'>[]): Env {

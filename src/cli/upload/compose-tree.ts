@@ -1,7 +1,7 @@
 /** Builds one tree from entries at relative paths, for the inputs of `mesh run` and a derivation's `files`. */
 import { MeshError } from '../../base/errors.ts'
 import { isSegment, type Entry } from '../../wire/tree.ts'
-import { encodeFolder, type Folder } from './folder.ts'
+import { encodeFolder, type Folder } from '../../files/folder.ts'
 import type { Upload } from './upload.ts'
 
 /** The segments of a relative path without `.`; undefined for an absolute or escaping one. */

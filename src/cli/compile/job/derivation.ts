@@ -13,7 +13,7 @@ import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../../wire/de
 import { sha256, type Digest } from '../../../wire/digest.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { thisSystem } from '../../submit/submission.ts'
-import { encodeFolder, type Folder } from '../../upload/folder.ts'
+import { encodeFolder, type Folder } from '../../../files/folder.ts'
 import { Upload } from '../../upload/upload.ts'
 import { STDERR, STDOUT } from './result.ts'
 

@@ -1,6 +1,6 @@
 /** One layer of an image over those below it, as "Applying Changesets" in layer.md of the OCI image specification has it. */
 import type { Entry } from '../../wire/tree.ts'
-import type { Folder } from '../upload/folder.ts'
+import type { Folder } from '../folder.ts'
 
 /** Links that follow each other; Linux allows 40. */
 const LINKS_MAX = 40

@@ -1,9 +1,9 @@
 /** The parts of a container image (indexes, manifests, configs, layers), checked against their digests and sizes. */
 import { createHash, type Hash } from 'node:crypto'
 import * as z from 'zod'
-import { hasCode, MeshError } from '../../../base/errors.ts'
-import { formatSize } from '../../../base/units.ts'
-import { collectBytes } from '../../../io/async/collect-bytes.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { formatSize } from '../../base/units.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
 
 /** Of an index, a manifest or a config. Registries have the same limit for manifests. */
 const DOCUMENT_BYTES_MAX = 4 * 1024 * 1024

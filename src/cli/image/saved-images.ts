@@ -6,9 +6,9 @@
  * - `dir:` of skopeo, podman and buildah: `manifest.json` is a manifest or an index, and all else lies beside it.
  */
 import * as z from 'zod'
-import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
-import { readDocument, type Content } from './content.ts'
+import { MeshError } from '../../base/errors.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { readDocument, type Content } from '../../files/oci/content.ts'
 import {
   imageOfParts,
   imagesBelow,
@@ -16,7 +16,7 @@ import {
   type ContainerImage,
   type ContentSource,
   type Descriptor,
-} from './manifests.ts'
+} from '../../files/oci/manifests.ts'
 
 /** The bytes at a path, which are read when they are asked for; undefined where there is no file. */
 export type OpenFile = (path: string) => AsyncIterable<Uint8Array> | undefined

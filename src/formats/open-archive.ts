@@ -7,8 +7,8 @@ import { once } from 'node:events'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { createGunzip } from 'node:zlib'
-import { hasCode, MeshError } from '../../base/errors.ts'
-import { unzstd } from '../../formats/unzstd.ts'
+import { hasCode, MeshError } from '../base/errors.ts'
+import { unzstd } from './unzstd.ts'
 
 const MAGIC_BYTES = 6
 const PROGRAMS: Readonly<Record<'xz' | 'bzip2', readonly string[]>> = {
@@ -16,8 +16,16 @@ const PROGRAMS: Readonly<Record<'xz' | 'bzip2', readonly string[]>> = {
   bzip2: ['--decompress', '--stdout'],
 }
 
+export interface ArchiveOptions {
+  /** Refuses archives that only another program can decompress. */
+  readonly refusesPrograms?: boolean
+}
+
 /** What `source` holds, decompressed. Throws MESH0207 for bytes that no decompressor takes. */
-export async function* openArchive(source: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+export async function* openArchive(
+  source: AsyncIterable<Uint8Array>,
+  options: ArchiveOptions = {},
+): AsyncGenerator<Uint8Array> {
   const iterator = source[Symbol.asyncIterator]()
   const first: Uint8Array[] = []
   let length = 0
@@ -37,7 +45,7 @@ export async function* openArchive(source: AsyncIterable<Uint8Array>): AsyncGene
   })()
   const magic = Buffer.concat(first).subarray(0, MAGIC_BYTES)
   try {
-    yield* decompressed(magic.toString('hex'), all)
+    yield* decompressed(magic.toString('hex'), all, options)
   } catch (error) {
     if (error instanceof MeshError || !isDamaged(error)) throw error
     throw new MeshError('MESH0207', 'the archive cannot be read: its compression is damaged', {
@@ -50,13 +58,22 @@ export async function* openArchive(source: AsyncIterable<Uint8Array>): AsyncGene
 const isDamaged = (error: unknown): boolean =>
   error instanceof Error && 'code' in error && /^(?:Z|ZSTD)_/.test(String(error.code))
 
-function decompressed(magic: string, source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+function decompressed(
+  magic: string,
+  source: AsyncIterable<Uint8Array>,
+  { refusesPrograms = false }: ArchiveOptions,
+): AsyncIterable<Uint8Array> {
   if (magic.startsWith('1f8b')) return through(source, createGunzip())
   // Some archives begin with a frame that is to be skipped.
   if (magic.startsWith('28b52ffd') || /^5.2a4d18/.test(magic)) return unzstd(source)
-  if (magic === 'fd377a585a00') return byProgram('xz', source)
-  if (magic.startsWith('425a68')) return byProgram('bzip2', source)
-  return source
+  const program = magic === 'fd377a585a00' ? 'xz' : magic.startsWith('425a68') ? 'bzip2' : undefined
+  if (program === undefined) return source
+  if (refusesPrograms)
+    throw new MeshError(
+      'MESH0207',
+      `the archive is compressed with ${program}, expected gzip or zstd`,
+    )
+  return byProgram(program, source)
 }
 
 async function* through(

@@ -7,20 +7,29 @@ import { formatSize } from '../../base/units.ts'
 import { readAt, writeAllAt, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { Hasher } from '../../wire/digest.ts'
 import { IMAGE_BYTES_MAX } from '../../wire/images.ts'
-import type { Upload } from '../upload/upload.ts'
+import type { IngestedBlob } from '../ingest.ts'
 
 /** Contents gather up to so much before they are written. */
 const WRITE_BYTES = 4 * 1024 * 1024
 
+export interface SpoolOptions {
+  /** Where the file is made. It has no name, so it ends with the process. */
+  readonly directory?: string
+  /** Awaited before so many more bytes are written; it throws to refuse them. */
+  readonly admit?: (sizeBytes: number) => Promise<void>
+}
+
 /** Dispose of it when the contents have been sent. */
 export class Spool implements Disposable {
   readonly #file: number
+  readonly #admit: SpoolOptions['admit']
   #pieces: Uint8Array[] = []
   #gatheredBytes = 0
   #writtenBytes = 0
 
-  constructor() {
-    const directory = mkdtempSync(join(tmpdir(), 'mesh-image-'))
+  constructor({ directory: parent = tmpdir(), admit }: SpoolOptions = {}) {
+    this.#admit = admit
+    const directory = mkdtempSync(join(parent, 'mesh-image-'))
     const path = join(directory, 'contents')
     this.#file = openSync(path, 'wx+', 0o600)
     unlinkSync(path)
@@ -28,7 +37,7 @@ export class Spool implements Disposable {
   }
 
   /** Throws MESH0211 beyond what an image may have. */
-  async add(body: AsyncIterable<Uint8Array>): Promise<Parameters<Upload['add']>[0]> {
+  async add(body: AsyncIterable<Uint8Array>): Promise<IngestedBlob> {
     const at = this.#writtenBytes + this.#gatheredBytes
     const hasher = new Hasher()
     for await (const piece of body) {
@@ -47,9 +56,11 @@ export class Spool implements Disposable {
   async flush(): Promise<void> {
     const pieces = this.#pieces
     const at = this.#writtenBytes
-    this.#writtenBytes += this.#gatheredBytes
+    const sizeBytes = this.#gatheredBytes
+    this.#writtenBytes += sizeBytes
     this.#pieces = []
     this.#gatheredBytes = 0
+    await this.#admit?.(sizeBytes)
     await writeAllAt(this.#file, pieces, at)
   }
 

@@ -1,6 +1,6 @@
 /** Reads the layers of an image, each once, and checks them before and after decompression. */
-import { MeshError } from '../../../base/errors.ts'
-import { openArchive } from '../open-archive.ts'
+import { MeshError } from '../../base/errors.ts'
+import { openArchive, type ArchiveOptions } from '../../formats/open-archive.ts'
 import { DigestCheck } from './content.ts'
 import type { ContainerImage } from './manifests.ts'
 
@@ -10,6 +10,7 @@ import type { ContainerImage } from './manifests.ts'
  */
 export async function readLayers(
   { layers, diffIds }: ContainerImage,
+  options: ArchiveOptions,
   take: (tar: AsyncIterable<Uint8Array>) => Promise<void>,
 ): Promise<void> {
   if (layers.length !== diffIds.length)
@@ -20,7 +21,7 @@ export async function readLayers(
   for (const [at, layer] of layers.entries()) {
     const packed = new DigestCheck(layer.open(), layer)
     const what = `the content of ${layer.what}`
-    const tar = new DigestCheck(openArchive(packed), { what, digest: diffIds[at] })
+    const tar = new DigestCheck(openArchive(packed, options), { what, digest: diffIds[at] })
     try {
       await take(tar)
     } catch (error) {

@@ -5,8 +5,8 @@
  * end or an archive that ends inside a file is MESH0207. Source: pax(1) of POSIX.1-2024; the manual of GNU
  * tar, "Basic Tar Format".
  */
-import { MeshError } from '../../base/errors.ts'
-import { formatSize } from '../../base/units.ts'
+import { MeshError } from '../base/errors.ts'
+import { formatSize } from '../base/units.ts'
 import { expandSparse, isRightMap, type SparseMap } from './sparse-file.ts'
 
 export interface TarItem {

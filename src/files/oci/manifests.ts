@@ -3,9 +3,9 @@
  * Source: https://github.com/opencontainers/image-spec
  */
 import * as z from 'zod'
-import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
-import { systemNamed } from '../../../wire/systems.ts'
+import { MeshError } from '../../base/errors.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { systemNamed } from '../../wire/systems.ts'
 import { OciDigest, readDocument, type Content } from './content.ts'
 
 /** Layers of one image, and entries of one index. */

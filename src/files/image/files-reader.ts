@@ -1,0 +1,233 @@
+/**
+ * Makes the tree of an image from tar archives. No path of an archive ever becomes one of the file system: contents go
+ * to a spool, and the tree is made in memory.
+ *
+ * So a hostile archive can neither climb out nor follow a link out; what it may cost is bounded.
+ */
+import { join } from 'node:path'
+import { MeshError } from '../../base/errors.ts'
+import { formatSize } from '../../base/units.ts'
+import type { ArchiveOptions } from '../../formats/open-archive.ts'
+import { readTar, type TarItem } from '../../formats/tar-reader.ts'
+import { nextTurn } from '../../io/async/map-limited.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { IMAGE_ENTRIES_MAX } from '../../wire/images.ts'
+import { isSegment, TARGET_BYTES_MAX, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
+import { encodeInSteps, type Folder, type ListingSink } from '../folder.ts'
+import type { IngestedBlob } from '../ingest.ts'
+import { systemOf, type ContainerImage } from '../oci/manifests.ts'
+import { parseEnv } from '../oci/parse-env.ts'
+import { readLayers } from '../oci/read-layers.ts'
+import { isOfSystem, type LeftOut } from './left-out.ts'
+import { overlay, throughLinks } from './overlay.ts'
+import type { Spool } from './spool.ts'
+
+/** Other work gets its turn after this many entries. */
+const ENTRIES_PER_TURN = 500
+
+export interface ImageSink {
+  /** Gets the blobs of the finished tree. */
+  readonly upload: ListingSink & { add(blob: IngestedBlob): void }
+  readonly leftOut: LeftOut
+  /** Told of each file that was read. */
+  readonly progress: { add(sizeBytes: number): void | Promise<void> }
+  readonly spool: Spool
+}
+
+/** The counts are of all layers together. */
+export interface ReadLimits extends ArchiveOptions {
+  readonly entriesMax?: number
+  /** Of paths and targets of links, which stay in memory. */
+  readonly pathBytesMax?: number
+}
+
+export interface ReadImage {
+  readonly entry: Entry
+  readonly warnings: readonly string[]
+  /** What the config of a container image says. */
+  readonly env?: Readonly<Record<string, string>>
+  readonly system?: string | undefined
+}
+
+export class FilesReader {
+  readonly #to: ImageSink
+  readonly #limits: ReadLimits
+  readonly #blobs = new Map<Digest, IngestedBlob>()
+  #count = 0
+  #pathBytes = 0
+
+  constructor(to: ImageSink, limits: ReadLimits = {}) {
+    this.#to = to
+    this.#limits = limits
+  }
+
+  /** Those that the archive leaves out count as well: one path may make a hundred of them. */
+  readonly #onEntry = (): void => {
+    const { entriesMax = IMAGE_ENTRIES_MAX } = this.#limits
+    if (++this.#count > entriesMax)
+      throw new MeshError('MESH0211', `the archive has more than ${entriesMax} entries`)
+  }
+
+  #onPaths({ path, target }: TarItem): void {
+    const { pathBytesMax = Infinity } = this.#limits
+    this.#pathBytes += Buffer.byteLength(path) + Buffer.byteLength(target)
+    if (this.#pathBytes > pathBytesMax)
+      throw new MeshError(
+        'MESH0211',
+        `the paths in the archive have more than ${formatSize(pathBytesMax)} together`,
+      )
+  }
+
+  /** With `lower` the archive is a layer: its paths go through links, and its hard links may name files of `lower`. */
+  async read(
+    tar: AsyncIterable<Uint8Array>,
+    { lower, warn }: { readonly lower?: Folder; readonly warn?: (text: string) => void },
+  ): Promise<Folder> {
+    const { leftOut, progress, spool } = this.#to
+    const root: Folder = new Map()
+    const placeOf = (path: string): string[] =>
+      lower === undefined
+        ? segmentsOf(path)
+        : segmentsOf(throughLinks(segmentsOf(path), { upper: root, lower }).join('/'))
+    for await (const { item, body } of readTar(tar, warn)) {
+      const segments = placeOf(item.path)
+      const relative = segments.join('/')
+      this.#onEntry()
+      this.#onPaths(item)
+      if (isOfSystem(relative)) {
+        leftOut.add('system', relative)
+        continue
+      }
+      const name = segments.pop()
+      if (name === undefined) continue // the root itself
+      const folder = folderAt(root, segments, item.path, this.#onEntry)
+      switch (item.kind) {
+        case 'dir':
+          if (!(folder.get(name) instanceof Map)) folder.set(name, new Map())
+          break
+        case 'symlink':
+          folder.set(name, { kind: 'symlink', target: targetOf(item) })
+          break
+        case 'hardlink':
+          folder.set(name, linkedEntry([root, lower], placeOf(item.target), item))
+          break
+        case 'device':
+        case 'pipe':
+        case 'special':
+          leftOut.add(item.kind, relative)
+          break
+        case 'file': {
+          const blob = await spool.add(body)
+          this.#blobs.set(blob.ref.digest, blob)
+          await progress.add(item.size)
+          folder.set(name, { kind: 'file', ...blob.ref, executable: item.executable })
+        }
+      }
+    }
+    await spool.flush()
+    return root
+  }
+
+  open(root: Folder, path: string): AsyncIterable<Uint8Array> | undefined {
+    let entry = find(root, segmentsOf(path))
+    // `docker save` writes a layer that comes twice as a link to the first one.
+    if (!(entry instanceof Map) && entry?.kind === 'symlink')
+      entry = find(root, segmentsOf(join(path, '..', entry.target)))
+    return entry instanceof Map || entry?.kind !== 'file'
+      ? undefined
+      : this.#blobs.get(entry.digest)?.open()
+  }
+
+  /** Puts the layers together. Throws MESH0207, MESH0210 and MESH0211. */
+  async unpack(image: ContainerImage): Promise<ReadImage> {
+    const { env, warnings } = parseEnv(image.env)
+    let root: Folder = new Map()
+    await readLayers(image, this.#limits, async (tar) => {
+      root = overlay(root, await this.read(tar, { lower: root }))
+    })
+    if (root.size === 0) throw new MeshError('MESH0207', 'the image is empty')
+    const system = systemOf({ ...image.platform, variant: undefined })
+    return { entry: await this.finish(root), warnings, env, system }
+  }
+
+  /** Sends what the tree has, and nothing that only a lower layer had. */
+  async finish(root: Folder): Promise<Entry> {
+    const { upload } = this.#to
+    const steps = encodeInSteps(upload, root)
+    for (let count = 0; ;) {
+      const step = steps.next()
+      if (step.done === true) return step.value
+      for (const entry of step.value.values()) {
+        const isFile = !(entry instanceof Map) && entry.kind === 'file'
+        const blob = isFile ? this.#blobs.get(entry.digest) : undefined
+        if (blob !== undefined) upload.add(blob)
+        if (++count % ENTRIES_PER_TURN === 0) await nextTurn()
+      }
+    }
+  }
+}
+
+function find(root: Folder | undefined, segments: readonly string[]): Entry | Folder | undefined {
+  let found: Entry | Folder | undefined = root
+  for (const segment of segments) found = found instanceof Map ? found.get(segment) : undefined
+  return found
+}
+
+/** Throws MESH0207 for a path that climbs out, or has what no tree holds. */
+export function segmentsOf(path: string): string[] {
+  const segments = path.split('/').filter((segment) => segment !== '' && segment !== '.')
+  if (segments.length > TREE_DEPTH_MAX || !segments.every(isSegment))
+    throw new MeshError(
+      'MESH0207',
+      `the archive has the path ${JSON.stringify(path.slice(0, 200))}, which no image may have`,
+    )
+  return segments
+}
+
+/** Folders that an archive leaves out are made. What is no folder is not gone through, whatever it points to. */
+function folderAt(
+  root: Folder,
+  segments: readonly string[],
+  path: string,
+  onMade: () => void,
+): Folder {
+  let folder = root
+  for (const segment of segments) {
+    const known = folder.get(segment)
+    if (known === undefined) onMade()
+    const below = known ?? new Map<string, Entry | Folder>()
+    if (!(below instanceof Map))
+      throw new MeshError(
+        'MESH0207',
+        `the archive has ${JSON.stringify(path.slice(0, 200))} below ${JSON.stringify(segment)}, which is a ${below.kind === 'symlink' ? 'symbolic link' : 'file'} in it`,
+      )
+    folder.set(segment, below)
+    folder = below
+  }
+  return folder
+}
+
+function targetOf({ path, target }: TarItem): string {
+  if (target === '' || Buffer.byteLength(target) > TARGET_BYTES_MAX || target.includes('\0'))
+    throw new MeshError(
+      'MESH0207',
+      `the link ${JSON.stringify(path)} has no target that a tree holds`,
+    )
+  return target
+}
+
+/** A hard link becomes an equal file, of the first of the trees that has it. */
+function linkedEntry(
+  trees: readonly (Folder | undefined)[],
+  place: readonly string[],
+  { path, target }: TarItem,
+): Entry {
+  for (const tree of trees) {
+    const found = find(tree, place)
+    if (found !== undefined && !(found instanceof Map)) return found
+  }
+  throw new MeshError(
+    'MESH0207',
+    `${JSON.stringify(path)} is a hard link to ${JSON.stringify(target)}, which does not come before it`,
+  )
+}
