@@ -339,6 +339,18 @@ const TABLE = {
     true,
     'Several nodes were lost or restarted while they ran the job, so no other node gets it for a day. The message names the nodes. Check them: often they ran out of memory. `mesh retry JOB` tries the job again at once.',
   ),
+  MESH0598: entry(
+    'an image registry is unavailable',
+    EXIT.temporary,
+    true,
+    'The root could not connect to the registry, or the registry answered with an error or a rate limit, also when it was asked again. The message has the last answer. Builds go on with an image that the mesh has pulled before.',
+  ),
+  MESH0599: entry(
+    'an image registry sent a damaged image',
+    EXIT.temporary,
+    false,
+    'A manifest, the config or a layer does not match its digest or size, or is in a format that mesh does not read. Nothing of the image was kept. Push it to the registry again; a registry may keep a damaged blob until that is deleted.',
+  ),
   MESH0601: entry(
     'not found',
     EXIT.notFound,
@@ -380,6 +392,24 @@ const TABLE = {
     EXIT.denied,
     false,
     'A named cache or an endpoint got no token, or one that is unknown, expired or revoked, or an OIDC token that fails verification. The message says which. `mesh token pass --cache NAME` makes a token for a cache.',
+  ),
+  MESH0697: entry(
+    'the registry does not have the image',
+    EXIT.notFound,
+    false,
+    'The registry has no such repository, tag, digest or layer, or no image for the wanted system. The message lists the platforms that it has.',
+  ),
+  MESH0698: entry(
+    'the registry refused access to the image',
+    EXIT.denied,
+    false,
+    'The image is private, or does not exist. The root logs in with the secret that registries.secrets names for the registry, and only for users who may use that secret: see `mesh secret ls`.',
+  ),
+  MESH0699: entry(
+    'the root may not pull from this host',
+    EXIT.denied,
+    false,
+    "The image is not in registries.allow. Or the registry, its token service or a host that it redirects to has a private address or no TLS, and is not in registries.internal. An operator changes these settings in the root's configuration, and runs `mesh-node reload`.",
   ),
 } as const satisfies Record<string, ErrorEntry>
 

@@ -12,6 +12,7 @@ const HASH_CHARS = 24
 const REFERENCE =
   /^(?:docker:\/\/)?(?<repository>(?:[a-z0-9][a-z0-9.-]*:\d+\/)?[a-z0-9][a-z0-9_.-]*(?:\/[a-z0-9][a-z0-9_.-]*)*)(?::(?<tag>\w[\w.-]{0,127}))?(?:@(?<digest>sha256:[0-9a-f]{64}))?$/
 const DOCKER_HUB = /^(?:(?:index\.)?docker\.io\/)?(?:library\/(?=[^/]+$))?/
+const WITH_HOST = /^(localhost|[^/.:]*[.:][^/]*)\/(.*)$/
 
 const isName = (text: string): boolean => ImageName.safeParse(text).success
 
@@ -48,8 +49,46 @@ export function parseReference(reference: string): ParsedReference {
 export function imageNameOf(reference: string): string {
   if (!ImageReference.safeParse(reference).success) return reference
   const { text } = parseReference(reference)
-  const name = text.replaceAll('/', '++').replaceAll(':', '+')
-  if (isName(name)) return name
-  const start = name.toLowerCase().replace(/@.*/, '')
-  return `${start.slice(0, NAME_CHARS_MAX - HASH_CHARS - 1)}+${sha256(text).slice(0, HASH_CHARS)}`
+  const name = spelled(text)
+  return isName(name) ? name : hashedName(text, text)
 }
+
+/** The name of an image that was pulled. Each system and each login has its own, apart from an image that was put. */
+export const pulledNameOf = (text: string, system: string, secret: string | undefined): string =>
+  hashedName(text, [text, system, secret].join(' '))
+
+const spelled = (text: string): string => text.replaceAll('/', '++').replaceAll(':', '+')
+
+function hashedName(text: string, hashed: string): string {
+  const start = spelled(text).toLowerCase().replace(/@.*/, '')
+  return `${start.slice(0, NAME_CHARS_MAX - HASH_CHARS - 1)}+${sha256(hashed).slice(0, HASH_CHARS)}`
+}
+
+export const DOCKER_HUB_HOST = 'docker.io'
+
+export interface RegistryReference extends ParsedReference {
+  /** With its port, if it has one. */
+  readonly host: string
+  /** Of the repository at that host: `library/debian`. */
+  readonly name: string
+}
+
+/** Where Docker would pull it from; undefined for a text that is no reference. */
+export function registryReferenceOf(reference: string): RegistryReference | undefined {
+  if (!ImageReference.safeParse(reference).success) return undefined
+  const parsed = parseReference(reference)
+  const { repository, text } = parsed
+  if (!REFERENCE.test(reference) || !ImageReference.safeParse(text).success) return undefined
+  const [, host, name = ''] = WITH_HOST.exec(repository) ?? []
+  if (host !== undefined) return { ...parsed, host, name }
+  return {
+    ...parsed,
+    host: DOCKER_HUB_HOST,
+    name: repository.includes('/') ? repository : `library/${repository}`,
+  }
+}
+
+/** Whether it is a reference that begins with a host, as `docker.io/debian:12` does and `debian:12` does not. */
+export const namesRegistry = (reference: string): boolean =>
+  registryReferenceOf(reference) !== undefined &&
+  WITH_HOST.test(REFERENCE.exec(reference)?.groups?.['repository'] ?? '')

@@ -6,14 +6,14 @@
  * | method and path | body → answer |
  * |---|---|
  * | GET /api/images | → ImageView[], by name and without `env` |
- * | GET /api/images/NAME | → ImageView |
+ * | GET /api/images/NAME | → ImageView; `?system=SYSTEM` chooses among pulled ones |
  * | POST /api/images/NAME | ImageOrder → ImageView, once the name is durable |
  * | POST /api/images/NAME/remove | → ImageView, the one that was removed |
  */
 import * as z from 'zod'
 import { DigestBytes, DigestHex, Size, type Digest } from './digest.ts'
 import { ImageReference } from './image-reference.ts'
-import { ImageName, NodeName, PeerId, System, text, VariableName } from './names.ts'
+import { CredentialName, ImageName, NodeName, PeerId, System, text, VariableName } from './names.ts'
 
 /** Names that an owner keeps. */
 export const IMAGES_MAX = 1_000
@@ -50,12 +50,23 @@ const about = <D extends z.ZodType<Digest>>(digest: D) => ({
   from: z.object({ peerId: PeerId, name: NodeName }),
 })
 
+/** Where an image that the root has pulled comes from. */
+const Pulled = z.object({
+  /** Of the index or manifest that its reference meant. */
+  digest: text(256),
+  /** The digest of its config, which covers its files and variables. */
+  config: text(256),
+  /** The secret that the root logged in with. The image is only for those who may use that. */
+  secret: CredentialName.optional(),
+})
+
 /** An image in the journal. */
 export const NamedImage = z.object({
   name: ImageName,
   /** What people call it, where the name was made from a reference. */
   reference: ImageReference.optional(),
   ...about(DigestBytes),
+  pulled: Pulled.optional(),
   /** Counts the trees that the name has had. */
   version: z.int().min(1),
   by: text(256),
@@ -75,6 +86,7 @@ export const ImageView = z.object({
   name: ImageName,
   reference: ImageReference.optional(),
   ...about(DigestHex),
+  pulled: Pulled.optional(),
   cid: z.string(),
   version: z.int().min(1),
   by: z.string(),

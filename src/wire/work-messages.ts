@@ -597,7 +597,17 @@ export const Call = z.discriminatedUnion('method', [
   z.object({
     method: z.literal('images'),
     owner: PeerId,
-    images: z.array(z.object({ name: ImageName, digest: DigestBytes, size: Size })).max(IMAGES_MAX),
+    images: z
+      .array(
+        z.object({
+          name: ImageName,
+          digest: DigestBytes,
+          size: Size,
+          /** The node does not list its pin, since the digest gives access to the files. */
+          isPrivate: z.boolean().optional(),
+        }),
+      )
+      .max(IMAGES_MAX),
   }),
 ])
 export type Call = z.infer<typeof Call>

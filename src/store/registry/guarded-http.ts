@@ -1,0 +1,155 @@
+/**
+ * HTTP requests to servers that a member or another server has named. They go over TLS to public addresses, unless an
+ * operator has listed the origin. Each redirect is checked like a first request.
+ */
+import type { LookupAddress } from 'node:dns'
+import { lookup } from 'node:dns/promises'
+import { isIP, type LookupFunction } from 'node:net'
+import { networkInterfaces } from 'node:os'
+import type { Dispatcher } from 'undici'
+import { MeshError } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { openAgent } from '../outward.ts'
+import { isPublicAddress } from './public-address.ts'
+
+const REDIRECTS_MAX = 5
+const CONNECT_MS = 10_000
+/** A server may send nothing for this long. */
+const SILENCE_MS = 30_000
+const REDIRECT_STATUSES = [301, 302, 303, 307, 308]
+
+export interface GuardedHttpDeps {
+  /** Whether an origin such as `http://registry.lan:5000` may have any address. */
+  readonly isListed: (origin: string) => boolean
+  /** The default is the resolver of the machine. */
+  readonly resolve?: (host: string) => Promise<LookupAddress[]>
+}
+
+export interface HttpRequest {
+  readonly method: 'GET' | 'HEAD'
+  readonly headers: Readonly<Record<string, string>>
+  /** It is sent to the origin of the URL only. */
+  readonly authorization: string | undefined
+  /** It also ends the body of the response. */
+  readonly signal: AbortSignal
+}
+
+export interface HttpResponse extends Pick<
+  Dispatcher.ResponseData,
+  'statusCode' | 'headers' | 'body'
+> {
+  /** Of the server that answered. The rest of a redirect's URL may hold a signature, and is never shown. */
+  readonly origin: string
+}
+
+export class GuardedHttp implements AsyncDisposable {
+  readonly #deps: GuardedHttpDeps
+  /** One for each listed origin, and one for all others. */
+  readonly #agents = new Map<string | undefined, Dispatcher>()
+
+  constructor(deps: GuardedHttpDeps) {
+    this.#deps = deps
+  }
+
+  /** Throws MESH0699 for a server that is not allowed, MESH0598 for bad redirects, and the errors of connections. */
+  async request(first: URL, request: HttpRequest): Promise<HttpResponse> {
+    const { method, signal } = request
+    let { authorization } = request
+    let url = first
+    for (let redirectCount = 0; redirectCount <= REDIRECTS_MAX; redirectCount++) {
+      const { origin, pathname, search } = url
+      if (origin !== first.origin) authorization = undefined
+      const agent = await this.#agentFor(url, signal)
+      const headers = { ...request.headers, authorization }
+      const response = await agent.request({
+        origin,
+        path: pathname + search,
+        method,
+        headers,
+        signal,
+      })
+      if (!REDIRECT_STATUSES.includes(response.statusCode)) return { ...response, origin }
+      await response.body.dump()
+      const { location } = response.headers
+      const next = typeof location === 'string' ? URL.parse(location, url.href) : null
+      if (next === null)
+        throw new MeshError(
+          'MESH0598',
+          `${origin} answered ${response.statusCode} without a valid location`,
+        )
+      url = next
+    }
+    throw new MeshError('MESH0598', `${first.origin} redirected more than ${REDIRECTS_MAX} times`)
+  }
+
+  async #agentFor(url: URL, signal: AbortSignal): Promise<Dispatcher> {
+    const { origin, protocol } = url
+    const isListed = this.#deps.isListed(origin)
+    if (!isListed) {
+      if (protocol !== 'https:' && protocol !== 'http:')
+        throw new MeshError(
+          'MESH0598',
+          `the registry named a URL of ${protocol.slice(0, 20)}, expected https:`,
+        )
+      if (protocol === 'http:') throw notListed(origin, `${origin} does not use TLS`)
+      // Sockets look up no literal address, and none at all behind a proxy, which may know names that this machine does not.
+      const host = url.hostname.replace(/^\[|\]$/g, '')
+      const addresses = await orAborted(
+        this.#resolve(host).catch(() => []),
+        signal,
+      )
+      checkAddresses(url.host, addresses)
+    }
+    const key = isListed ? origin : undefined
+    const agent =
+      this.#agents.get(key) ??
+      openAgent(origin, {
+        connectMs: CONNECT_MS,
+        headersTimeout: SILENCE_MS,
+        bodyTimeout: SILENCE_MS,
+        ...(isListed ? {} : { lookup: this.#lookUpPublic }),
+      })
+    this.#agents.set(key, agent)
+    return agent
+  }
+
+  async #resolve(host: string): Promise<LookupAddress[]> {
+    const family = isIP(host)
+    if (family !== 0) return [{ address: host, family }]
+    return (await this.#deps.resolve?.(host)) ?? lookup(host, { all: true })
+  }
+
+  /** A name may have other addresses each time: the socket connects to those that were checked here. */
+  readonly #lookUpPublic: LookupFunction = (host, { all }, callback) => {
+    this.#resolve(host)
+      .then((addresses) => checkAddresses(host, addresses))
+      .then(
+        (addresses) =>
+          all === true
+            ? callback(null, addresses)
+            : callback(null, addresses[0]?.address ?? '', addresses[0]?.family),
+        (error: Error) => callback(error, []),
+      )
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([...this.#agents.values()].map((agent) => agent.destroy()))
+  }
+}
+
+/** Throws MESH0699 unless all of them are public. */
+function checkAddresses(host: string, addresses: LookupAddress[]): LookupAddress[] {
+  const own = Object.values(networkInterfaces()).flatMap((all = []) =>
+    all.flatMap(({ cidr }) => cidr ?? []),
+  )
+  const inner = addresses.find(({ address }) => !isPublicAddress(address, own))
+  if (inner === undefined) return addresses
+  throw notListed(host, `${host} has the address ${inner.address}, which is not public`)
+}
+
+const notListed = (entry: string, why: string): MeshError =>
+  new MeshError('MESH0699', `${why}, and is not in registries.internal`, {
+    hints: [
+      `an operator who trusts it adds "${entry}" to registries.internal at the root${entry.includes('://') ? '' : `, or "http://${entry}" if it has no TLS`}`,
+    ],
+  })

@@ -1,0 +1,94 @@
+/** Finds the image that a tag or a digest means in a repository, for one system. Its layers are not read yet. */
+import { MeshError } from '../../base/errors.ts'
+import { shortened } from '../../base/shortened.ts'
+import { formatSize, listSome } from '../../base/units.ts'
+import {
+  imagesBelow,
+  platformText,
+  systemOf,
+  type ContainerImage,
+  type ContentSource,
+} from '../../files/oci/manifests.ts'
+import { IMAGE_BYTES_MAX } from '../../wire/images.ts'
+import type { Repository } from './repository.ts'
+
+/** Manifests and configs that one pull reads; they stay in memory together. */
+const DOCUMENTS_MAX = 16
+const PLATFORMS_SHOWN_MAX = 20
+const PLATFORM_CHARS_MAX = 64
+
+export interface ResolvedImage extends ContainerImage {
+  /** Of the index or manifest that the reference means. */
+  readonly digest: string
+  /** Of its layers, as they are downloaded. */
+  readonly packedBytes: number
+}
+
+/** Throws MESH0697 where there is none for the system, the errors of `Repository`, and those of `imagesBelow`. */
+export async function resolveImage(
+  repository: Pick<Repository, 'manifest' | 'blob'>,
+  wanted: { readonly tag: string; readonly digest: string | undefined; readonly system: string },
+): Promise<ResolvedImage> {
+  const { system } = wanted
+  const version = wanted.digest ?? wanted.tag
+  const otherPlatforms = new Set<string>()
+  let documentCount = 1
+  const source: ContentSource = {
+    // This is asked only for other platforms than the wanted one, which are not to be read.
+    has({ platform }) {
+      if (platform) otherPlatforms.add(platformText(platform))
+      return false
+    },
+    async *open({ digest }, kind) {
+      if (kind !== 'layer' && ++documentCount > DOCUMENTS_MAX)
+        throw new MeshError(
+          'MESH0211',
+          `the image has more than ${DOCUMENTS_MAX} manifests and configs for ${system}`,
+        )
+      yield* kind === 'manifest'
+        ? (await repository.manifest(digest)).bytes
+        : repository.blob(digest)
+    },
+  }
+  const top = await repository.manifest(version)
+  const content = {
+    what: `the manifest ${version}`,
+    digest: wanted.digest ?? top.digest,
+    open: () => top.bytes,
+  }
+  const found = await imagesBelow(source, content, system)
+  const image =
+    found.find(({ platform }) => systemOf(platform) === system) ??
+    found.find(({ platform }) => ['linux', ''].includes(platform.os))
+  if (image === undefined) {
+    const others = [...otherPlatforms, ...found.map(({ platform }) => platformText(platform))]
+    throw others.length === 0
+      ? new MeshError('MESH0697', 'it is not a container image')
+      : new MeshError(
+          'MESH0697',
+          `it has no image for ${system}, only for ${listSome(
+            others.map((one) => JSON.stringify(shortened(one, PLATFORM_CHARS_MAX))),
+            PLATFORMS_SHOWN_MAX,
+          )}`,
+          {
+            hints: [
+              'choose a platform of Linux with --system, "system" in a derivation, or the platform property ISA',
+            ],
+          },
+        )
+  }
+  const packedBytes = image.layers.reduce(
+    (sum, { what, size }) => sum + (size ?? sizeless(what)),
+    0,
+  )
+  if (packedBytes > IMAGE_BYTES_MAX)
+    throw new MeshError(
+      'MESH0211',
+      `its layers have ${formatSize(packedBytes)}, the limit is ${formatSize(IMAGE_BYTES_MAX)}`,
+    )
+  return { ...image, digest: image.digests[0] ?? image.id, packedBytes }
+}
+
+function sizeless(what: string): never {
+  throw new MeshError('MESH0207', `the manifest gives no size for ${what}`)
+}

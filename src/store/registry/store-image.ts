@@ -1,0 +1,105 @@
+/**
+ * Downloads the layers of an image and stores its tree. Contents wait in a nameless file until every digest has been
+ * checked, so a pull that fails or is killed before that leaves nothing in the store.
+ */
+import { describeImage, type Described } from '../../files/image/describe.ts'
+import { FilesReader } from '../../files/image/files-reader.ts'
+import { LeftOut } from '../../files/image/left-out.ts'
+import { Spool } from '../../files/image/spool.ts'
+import type { IngestedBlob } from '../../files/ingest.ts'
+import type { Content } from '../../files/oci/content.ts'
+import type { ContainerImage } from '../../files/oci/manifests.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { PullProgress } from '../../wire/image-pull.ts'
+import type { ImageOrder } from '../../wire/images.ts'
+import { blobOf } from '../../wire/tree.ts'
+import type { FsBlobStore } from '../fs-blob-store.ts'
+import { readerOf } from '../read-blob.ts'
+
+/** The tree is made in the memory of a daemon, so these are below the limits of `mesh image put`. */
+const PULLED_ENTRIES_MAX = 1_000_000
+const PULLED_PATH_BYTES_MAX = 128 * 1024 * 1024
+/** Blobs that are stored at once share a write of the index. */
+const PUTS_AT_ONCE = 8
+/** Larger blobs are stored as streams. */
+const WHOLE_BYTES_MAX = 256 * 1024
+
+export interface StoreImageDeps {
+  readonly store: Pick<FsBlobStore, 'put' | 'open' | 'reserve' | 'leases'>
+  /** A directory on the disk of the store. */
+  readonly temporary: string
+}
+
+/** The store keeps the tree until this is disposed of. */
+export interface StoredImage extends Disposable {
+  readonly described: Described & Pick<ImageOrder, 'env'>
+  readonly warnings: readonly string[]
+}
+
+/** Updates `progress` as it goes. Throws MESH0503 for an image that does not fit, and what `FilesReader.unpack` does. */
+export async function storeImage(
+  { store, temporary }: StoreImageDeps,
+  image: ContainerImage,
+  { progress, signal }: { readonly progress: PullProgress; readonly signal: AbortSignal },
+): Promise<StoredImage> {
+  using reserved = new DisposableStack()
+  using spool = new Spool({
+    directory: temporary,
+    async admit(sizeBytes) {
+      signal.throwIfAborted()
+      reserved.use(await store.reserve(sizeBytes))
+    },
+  })
+  const files = new Map<Digest, IngestedBlob>()
+  const listings = new Map<Digest, Uint8Array>()
+  const reader = new FilesReader(
+    {
+      upload: {
+        add: (blob) => void files.set(blob.ref.digest, blob),
+        addBytes: (digest, bytes) => void listings.set(digest, bytes),
+      },
+      leftOut: new LeftOut(),
+      progress: { add: () => void progress.fileCount++ },
+      spool,
+    },
+    { entriesMax: PULLED_ENTRIES_MAX, pathBytesMax: PULLED_PATH_BYTES_MAX, refusesPrograms: true },
+  )
+  progress.step = 'downloading'
+  const layers = image.layers.map((layer) => counted(layer, progress))
+  const { entry, env = {}, system, warnings } = await reader.unpack({ ...image, layers })
+
+  progress.step = 'storing'
+  // From here on each blob reserves its own room.
+  reserved.dispose()
+  using held = new DisposableStack()
+  // A lease keeps what the listings in the store lead to, so they come first, from the top.
+  for (const [digest, bytes] of [...listings].toReversed()) {
+    signal.throwIfAborted()
+    await store.put(bytes, { digest, size: bytes.byteLength })
+  }
+  const top = blobOf(entry)
+  if (top !== undefined) held.use(store.leases.use([{ ...top, kind: 'dir' }]))
+  await mapLimited([...files.values()], PUTS_AT_ONCE, async ({ ref, open }) => {
+    signal.throwIfAborted()
+    await store.put(ref.size > WHOLE_BYTES_MAX ? open() : await collectBytes(open(), ref.size), ref)
+  })
+  const described = await describeImage(readerOf(store), entry, undefined, system ?? 'any')
+  const lease = held.move()
+  return {
+    described: { ...described, ...(Object.keys(env).length === 0 ? {} : { env }) },
+    warnings,
+    [Symbol.dispose]: () => lease.dispose(),
+  }
+}
+
+const counted = (layer: Content, progress: PullProgress): Content => ({
+  ...layer,
+  async *open() {
+    for await (const piece of layer.open()) {
+      progress.receivedBytes += piece.byteLength
+      yield piece
+    }
+  },
+})
