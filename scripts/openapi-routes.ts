@@ -305,7 +305,13 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
   },
   Images: {
     'GET /api/images': get('List images', 'ImageView[]'),
-    'GET /api/images/{id}': get('Get an image', 'ImageView'),
+    'GET /api/images/{id}': get('Get an image', 'ImageView', {
+      query: z.object({ system: text('Chooses among the pulled images of a reference.') }),
+    }),
+    'POST /api/images/{id}/pull': post('Pull an image from a registry', 'PullOrder', 'PullState', {
+      description:
+        'The id is a reference. Repeat the call until the response has the image; until then it has the progress.',
+    }),
     'POST /api/images/{id}': post('Name a tree as an image', 'ImageOrder', 'ImageView', {
       description: 'Only an operator can replace an image that another user named.',
     }),

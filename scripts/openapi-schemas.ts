@@ -10,6 +10,7 @@ import { GraphJson } from '../src/wire/derivation.ts'
 import { BlobRefJson, DigestHex } from '../src/wire/digest.ts'
 import { Doubt, Doubted } from '../src/wire/doubt.ts'
 import { EnvironmentJson } from '../src/wire/environment.ts'
+import { PullOrder, PullState } from '../src/wire/image-pull.ts'
 import { ImageOrder, ImageView } from '../src/wire/images.ts'
 import { LocalBuild, LocalShare } from '../src/wire/local-build.ts'
 import { LogTarget } from '../src/wire/log-messages.ts'
@@ -26,6 +27,7 @@ import { ReleaseAnswer, ReleaseOrder, SecretOrder, SecretView } from '../src/wir
 const SCHEMAS = {
   ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
   ...{ Graph: GraphJson, Audits, JobDiff, Deed, Doubt, Doubted, History, Timeline, Totals },
+  ...{ PullOrder, PullState },
   ...{ ImageOrder, ImageView, LocalBuild, LocalShare, LogTarget, Invitation },
   ...{ MirrorTest, MirrorTestQuery, MirrorView, JobSlotsOrder, SlotsOrder, SlotsView },
   ...{ ReleaseAnswer, ReleaseOrder, SecretOrder, SecretView },

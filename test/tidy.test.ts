@@ -111,6 +111,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'queries',
     'fleet',
     'caches',
+    'pulls',
     'routes',
     'uplink',
   ],

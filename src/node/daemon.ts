@@ -9,6 +9,7 @@ import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { deadline, type Clock, type Timer } from '../base/clock.ts'
 import { onDemand } from '../base/on-demand.ts'
+import { FsLayout } from '../store/fs/layout.ts'
 import { NODE_FILE, type NodeFile } from '../wire/node-file.ts'
 import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
@@ -74,6 +75,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
       ...parts,
       self: record,
       membersApi,
+      temporary: new FsLayout(join(config.data, 'store')).temporary,
       onParent() {
         plane.tokens.renew()
         parts.catalog.wake()
@@ -292,7 +294,7 @@ async function publish(
 function daemonOf(
   { clock, log, config, stack }: Ground,
   { directory, members, worker, ownNode, copies, storeNodes, power }: NodeParts,
-  { cachesApi }: OpenedCoordinator,
+  { cachesApi, local }: OpenedCoordinator,
   ready: NodeFile,
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
@@ -309,6 +311,7 @@ function daemonOf(
       await members.trust.reload()
       await members.trust.registrar?.setPolicy(next.trust.policy)
       await cachesApi?.reload(next.trust)
+      local.pulls.reload(next.registries)
       await worker?.reload(next)
     },
     async drain(signal) {

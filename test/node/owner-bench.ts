@@ -104,6 +104,8 @@ export class Bench implements AsyncDisposable {
       wallMs: () => clock.wallMs(),
       record: (fact) => owner.applyDurably({ type: 'image', fact }),
       keeper: { of: () => ({ stores: [], problem: undefined }) },
+      mayUseSecret: () => false,
+      system: 'x86_64-linux',
       onChange() {},
     })
     this.#api = new CoordinatorApi({
@@ -112,6 +114,7 @@ export class Bench implements AsyncDisposable {
       self,
       survey,
       images,
+      pulls: { answer: async () => ({ warnings: [] }) },
       objects: { find: async () => ({ objects: [] }), take: async () => undefined },
       members: (this.#members ??= await this.#openMembers()),
       machines: await MachineBook.open(

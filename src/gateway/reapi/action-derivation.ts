@@ -69,9 +69,10 @@ export async function derivationOf(
     readonly isFresh: boolean
     /** Whether outputs that are to be directories are there when the action begins. */
     readonly hasDirectories: boolean
-    /** Throws MESH0210 where there is none. */
+    /** `system` chooses among the platforms of a registry's image. Throws MESH0210 where there is none. */
     readonly imageNamed: (
       name: string,
+      system: string,
     ) => Promise<Pick<ImageView, 'digest' | 'size' | 'system' | 'env'>>
   },
 ): Promise<ActionDerivation> {
@@ -101,7 +102,10 @@ export async function derivationOf(
     (one) => one !== undefined && one.encoded.byteLength > 0,
   )
   const imageName = imageIn(platform)
-  const image = imageName === undefined ? undefined : await imageNamed(imageName)
+  const image =
+    imageName === undefined
+      ? undefined
+      : await imageNamed(imageName, wantedBy(platform, system).system)
   const words = [
     ...Object.entries(image?.env ?? {}).map(([variable, value]) => `${variable}=${value}`),
     ...[...environment, ...envCommand(command.get(COMMAND.arguments))].map(read),

@@ -8,12 +8,12 @@
 import assert from 'node:assert/strict'
 import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { PRIORITY_DEFAULT, RequestView } from '../../wire/api.ts'
 import { answered } from '../../wire/answered.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/derivation.ts'
-import { ImageView } from '../../wire/images.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/tree.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
@@ -21,6 +21,7 @@ import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import type { Requests } from '../requests.ts'
 import { actionOf, derivationOf, type ActionDerivation } from './action-derivation.ts'
+import { ActionImages } from './action-images.ts'
 import { ActionResults } from './action-result.ts'
 import { BYTES_AS_LATIN, UNICODE, type ClientText } from './client-text.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
@@ -104,23 +105,12 @@ interface Speaker {
   readonly results: ActionResults
 }
 
-async function imageNamed(requests: Requests, name: string): Promise<ImageView> {
-  try {
-    const answer = await requests.ask(`/api/images/${encodeURIComponent(name)}`)
-    return parseWith(ImageView, answered(answer), 'image')
-  } catch (error) {
-    // Clients take "not found" for a blob that they have to send, and try again.
-    if (error instanceof MeshError && error.code === 'MESH0601')
-      throw new MeshError('MESH0210', `${error.message}; mesh image ls lists all`, { cause: error })
-    throw error
-  }
-}
-
 export class Executions {
   readonly #deps: ExecutionDeps
   readonly #speakers: ReadonlyMap<ClientText, Speaker>
   readonly known: KnownResults
   readonly #invocations: Invocations
+  readonly #images = new ActionImages()
   readonly told = new ToldBlobs()
   readonly #operations = new Map<string, Operation>()
   /** Names of those that have ended, the first one first. */
@@ -285,7 +275,7 @@ export class Executions {
 
   /** Inputs that the client has uploaded to another endpoint are found missing one level of directories at a time. */
   async #derive(
-    { action, speaker, caller }: Operation,
+    { action, speaker, caller, user, abort }: Operation,
     requests: Requests,
     options: { readonly name: string; readonly isFresh: boolean },
   ): Promise<ActionDerivation> {
@@ -294,7 +284,11 @@ export class Executions {
         return await derivationOf({ ...this.#deps, roots: speaker.roots }, action, {
           ...options,
           hasDirectories: caller.makesDirectories,
-          imageNamed: (name) => imageNamed(requests, name),
+          imageNamed: (name, system) =>
+            orAborted(
+              this.#images.obtain({ user, requests }, name, { system, build: caller.invocation }),
+              abort.signal,
+            ),
         })
       } catch (error) {
         const mayGather = error instanceof MissingBlobs && round < TREE_DEPTH_MAX

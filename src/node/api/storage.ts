@@ -50,9 +50,12 @@ export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void 
   })
 }
 
-/** The newest first. */
+/** The newest first, without those of private images. */
 export const pinsOf = ({ store }: Pick<StorageDeps, 'store'>): Pin[] =>
-  store.pins.list().toSorted((a, b) => (a.atWall < b.atWall ? 1 : -1))
+  store.pins
+    .list()
+    .filter(({ isPrivate }) => isPrivate !== true)
+    .toSorted((a, b) => (a.atWall < b.atWall ? 1 : -1))
 
 export async function storageOf({
   store,

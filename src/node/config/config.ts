@@ -14,6 +14,7 @@ import { endpointConfigOf, type EndpointConfig } from './endpoint-settings.ts'
 import type { DeclaredImage } from './image-settings.ts'
 import type { FilledSettings } from './machine-defaults.ts'
 import { policyConfigOf } from './policy-settings.ts'
+import { registryConfigOf, type RegistryConfig } from './registry-settings.ts'
 import type { Settings } from './settings.ts'
 import { shareConfigOf, type ShareConfig } from './share-settings.ts'
 import { trustConfigOf, type TrustConfig } from './trust-settings.ts'
@@ -80,6 +81,8 @@ export interface Config {
   readonly systems: readonly string[] | undefined
   /** Directories of this machine that are images. */
   readonly images: readonly DeclaredImage[]
+  /** Of a root: where it pulls images from. */
+  readonly registries: RegistryConfig
   /** Of the finished jobs of this owner those that are built again on idle nodes, from 0 to 1. */
   readonly auditShare: number
   /** Of an owner: where the traces of its requests go. */
@@ -113,6 +116,7 @@ export function configOf(
     worker,
     store,
     nix,
+    registries,
     audit,
     shares,
     trust,
@@ -162,6 +166,7 @@ export function configOf(
     features: worker.features,
     systems: worker.systems,
     images: worker.image,
+    registries: registryConfigOf(registries),
     auditShare: checked(parsePercent(audit.share)),
     otlp: traces.otlp,
     shares: shareConfigOf(shares),

@@ -25,6 +25,7 @@ import {
 import { EndpointSettings } from './endpoint-settings.ts'
 import { DeclaredImages } from './image-settings.ts'
 import { OwnerSettings, PolicyName, Windows } from './policy-settings.ts'
+import { RegistrySettings } from './registry-settings.ts'
 import { ShareSettings } from './share-settings.ts'
 import { TrustSettings } from './trust-settings.ts'
 
@@ -236,6 +237,7 @@ export const Settings = z.strictObject({
         .describe('secret key of Nix to sign objects with, for all nodes that have it'),
     })
     .prefault({}),
+  registries: RegistrySettings.prefault({}),
   audit: z
     .strictObject({
       share: written(

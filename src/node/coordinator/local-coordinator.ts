@@ -3,11 +3,14 @@ import type { Logger } from 'pino'
 import { exactMs, threadMs, type Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { MeshError } from '../../base/errors.ts'
+import { systemOfKernel } from '../../build/probe/systems.ts'
 import type { ShareOptions } from '../../scheduler/queue/shares.ts'
 import { standingView, type StandingView } from '../../scheduler/explain/standing-view.ts'
 import { totals } from '../../scheduler/explain/views.ts'
+import type { ImageFact } from '../../scheduler/state/images.ts'
 import type { Step } from '../../scheduler/state/model.ts'
 import type { ActionCache } from '../../store/action-cache.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Top } from '../../wire/api.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { RequestWire } from '../../wire/facts.ts'
@@ -43,7 +46,9 @@ import { openJournal, type Journal } from './journal/journal.ts'
 import { ImageApi } from './fleet/image-api.ts'
 import { ImageController } from './blobs/image-controller.ts'
 import { LocalBlobIndex } from './blobs/local-blob-index.ts'
-import type { CaredStore } from '../blobs/look-after-blobs.ts'
+import { openPulls, type Pulls } from './pulls/open-pulls.ts'
+import { mayUseSecret } from './pulls/registry-access.ts'
+import type { RegistryConfig } from '../config/registry-settings.ts'
 import { KnownNodes } from './journal/known-nodes.ts'
 import { LeaseSets } from './blobs/lease-sets.ts'
 import { Replicator, type ReplicatorDeps } from './blobs/replicator.ts'
@@ -79,7 +84,10 @@ export interface LocalDeps {
   readonly actions: ActionCache
   readonly objects: ObjectIndex
   readonly blobs: Blobs
-  readonly store: CaredStore
+  readonly store: FsBlobStore
+  /** A directory on the disk of the store, which is emptied at each start. */
+  readonly temporary: string
+  readonly registries: RegistryConfig
   readonly signer: Signer
   readonly ownNode: OwnNode
   readonly self: () => PeerRecord
@@ -141,6 +149,7 @@ export async function openLocalCoordinator(
 class LocalCoordinator implements Coordinator {
   readonly driver: Driver
   readonly calls: NodeCalls
+  readonly pulls: Pulls
   readonly #deps: LocalDeps
   readonly #journal: Journal
   readonly #knownNodes: KnownNodes
@@ -314,24 +323,36 @@ class LocalCoordinator implements Coordinator {
       subtrees: () => this.#children.subtrees,
       refusalOf: (peerId) => deps.members.doorkeeper.refusalOf(peerId),
     })
+    const { secrets, audit } = deps.members
+    const naming = {
+      images: this.driver.scheduler.state.images,
+      record: (fact: ImageFact) => this.driver.applyDurably({ type: 'image', fact }),
+      keeper: this.#imageKeeper,
+      onChange: () => this.#imageKeeper.changed(this.#lifetime.signal),
+    }
+    const images = new ImageApi({
+      ...naming,
+      wallMs: () => clock.wallMs(),
+      mayUseSecret: (secret, user) => mayUseSecret(secrets, secret, user),
+      system: systemOfKernel(),
+    })
+    this.pulls = openPulls(
+      { ...deps, ...naming, log: log.child({ component: 'images' }), api: images, secrets, audit },
+      deps.registries,
+    )
     this.#api = new CoordinatorApi({
       driver: this.driver,
       actions,
       self,
       survey: this.#survey,
-      images: new ImageApi({
-        images: this.driver.scheduler.state.images,
-        wallMs: () => clock.wallMs(),
-        record: (fact) => this.driver.applyDurably({ type: 'image', fact }),
-        keeper: this.#imageKeeper,
-        onChange: () => this.#imageKeeper.changed(this.#lifetime.signal),
-      }),
+      images,
+      pulls: this.pulls,
       objects: {
         find: (hashes, mayRead) => this.#objects.find(hashes, mayRead),
         take: (objects) => this.#objects.take(objects, this.#lifetime.signal),
       },
       members: deps.membersApi,
-      secrets: deps.members.secrets,
+      secrets,
       onTags: () => deps.ownNode.changed(),
       machines: deps.members.machines,
       caches: deps.caches,
@@ -352,7 +373,7 @@ class LocalCoordinator implements Coordinator {
         }
         return saveOutputs({ ...copying, ...lasting }, node, this.#lifetime.signal)
       },
-      audit: deps.members.audit,
+      audit,
       tickets: deps.members.tickets,
       openLogs: () => this.#rules.policy?.openLogs ?? false,
       signal: this.#lifetime.signal,
@@ -585,6 +606,7 @@ class LocalCoordinator implements Coordinator {
     this.#sourceCopies.makeAll()
     this.#leaseSets.beat(this.#lifetime.signal)
     this.#imageKeeper.beat(this.#lifetime.signal)
+    this.pulls.beat()
   }
 
   #standingOf(peerId: string): Standing {
@@ -605,6 +627,7 @@ class LocalCoordinator implements Coordinator {
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     this.#replicator[Symbol.dispose]()
     this.#children.close()
+    await this.pulls[Symbol.asyncDispose]()
     await this.driver.stop()
     await this.#journal[Symbol.asyncDispose]()
   }

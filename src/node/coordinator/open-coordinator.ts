@@ -15,7 +15,14 @@ import { openTreeCoordinator } from './tree-coordinator.ts'
 
 export interface OpenCoordinatorDeps extends Omit<
   LocalDeps,
-  'onWork' | 'traces' | 'hasParents' | 'takesChildren' | 'auditShare' | 'shares' | 'caches'
+  | 'onWork'
+  | 'traces'
+  | 'hasParents'
+  | 'takesChildren'
+  | 'auditShare'
+  | 'shares'
+  | 'caches'
+  | 'registries'
 > {
   readonly log: Logger
   readonly host: Host
@@ -73,6 +80,7 @@ export async function openCoordinator(
       takesChildren: config.listen.length > 0,
       auditShare: config.auditShare,
       shares: config.shares,
+      registries: config.registries,
     },
     {
       directory: paths.journal,

@@ -15,6 +15,7 @@ import type { ReloadOutcome } from './reload-outcome.ts'
 /** Settings that a running node takes up, by section. */
 const LIVE: Readonly<Record<string, readonly string[]>> = {
   worker: ['cpus', 'memory', 'facts', 'features', 'systems', 'policy'],
+  registries: ['allow', 'internal', 'secrets', 'refresh'],
   trust: ['builders', 'agree', 'open-logs', 'cache-tags'],
 }
 

@@ -43,6 +43,8 @@ class Names {
       this.images.evolve(fact)
     },
     keeper: { of: () => ({ stores: ['s1'], problem: undefined }) },
+    mayUseSecret: (_secret, user) => user === 'ann',
+    system: 'x86_64-linux',
     onChange: () => (this.changes += 1),
   })
 }

@@ -18,18 +18,27 @@ export function holdImages(
   const { clock, pins } = deps
   const suffix = ` for ${owner}`
   const wanted = new Set(images.map(({ digest }) => digest))
+  const listed = new Set(
+    images.flatMap(({ digest, isPrivate }) => (isPrivate === true ? [] : [digest])),
+  )
   for (const { digest, label } of pins.list())
     if (label.endsWith(suffix) && !wanted.has(digest)) pins.remove(digest)
   try {
-    for (const { name, digest, size } of images)
-      if (pins.find(digest)?.kind !== 'dir')
+    for (const { name, digest, size } of images) {
+      const pin = pins.find(digest)
+      const isPrivate = !listed.has(digest)
+      const isOutdated =
+        pin?.label.endsWith(suffix) === true && (pin.isPrivate ?? false) !== isPrivate
+      if (pin?.kind !== 'dir' || isOutdated)
         pins.add({
           digest,
           size,
           kind: 'dir',
           label: `image ${name}${suffix}`,
           atWall: new Date(clock.wallMs()).toISOString(),
+          ...(isPrivate ? { isPrivate } : {}),
         })
+    }
   } catch (error) {
     // A node may have as many pins as it can hold; the owner then tries another one.
     if (!(error instanceof MeshError)) throw error

@@ -164,7 +164,12 @@ export class ImageController {
     const hold: Hold = {
       method: 'images',
       owner: selfId,
-      images: images.map(({ name, digest, size }) => ({ name, digest, size })),
+      images: images.map(({ name, digest, size, pulled }) => ({
+        name,
+        digest,
+        size,
+        ...(pulled?.secret === undefined ? {} : { isPrivate: true }),
+      })),
     }
     const told = images.map(({ name, digest }) => `${name} ${digest}`).join()
     try {

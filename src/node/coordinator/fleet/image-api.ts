@@ -5,10 +5,17 @@ import { nearestOf } from '../../../base/nearest.ts'
 import type { ImageFact, Images } from '../../../scheduler/state/images.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { cidOf } from '../../../wire/digest.ts'
-import { imageNameOf, ImageReference, parseReference } from '../../../wire/image-reference.ts'
+import {
+  DOCKER_HUB_HOST,
+  imageNameOf,
+  ImageReference,
+  namesRegistry,
+  parseReference,
+} from '../../../wire/image-reference.ts'
 import { ImageOrder, IMAGES_MAX, type ImageView, type NamedImage } from '../../../wire/images.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import { denied, isOf } from '../../trust/denied.ts'
+import type { Principal } from '../../trust/principals.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageController } from '../blobs/image-controller.ts'
 
@@ -18,14 +25,29 @@ export interface ImageApiDeps {
   /** Resolves when the fact is on disk. */
   readonly record: (fact: ImageFact) => Promise<void>
   readonly keeper: Pick<ImageController, 'of'>
+  readonly mayUseSecret: (secret: string, user: string) => boolean
+  /** Of this node: it chooses among the pulled images of a reference where the caller does not. */
+  readonly system: string
   /** Called after each change. */
   readonly onChange: () => void
 }
 
-/** Builds elsewhere go by the name: who did not give it needs more to change what it means. Throws MESH0603. */
-function mayChange({ by }: { readonly by: string }, { principal }: UserCall): void {
-  if (isOf(by, principal) || may(principal.roles, 'replaceImages')) return
-  throw denied(principal, 'replaceImages', by)
+/**
+ * Builds elsewhere go by the name: who did not give it needs more to change what it means. A pulled image does not belong
+ * to the user who happened to ask first. Throws MESH0603.
+ */
+function mayChange({ by, pulled }: NamedImage, { principal }: UserCall): void {
+  if ((pulled === undefined && isOf(by, principal)) || may(principal.roles, 'replaceImages')) return
+  throw denied(principal, 'replaceImages', pulled === undefined ? by : 'a registry')
+}
+
+const isPulledAs = ({ pulled, reference }: NamedImage, text: string): boolean =>
+  pulled !== undefined && reference === text
+
+interface Viewer {
+  /** Absent for the coordinator itself. */
+  readonly principal?: Principal
+  readonly system?: string | undefined
 }
 
 export class ImageApi {
@@ -35,14 +57,20 @@ export class ImageApi {
     this.#deps = deps
   }
 
-  list(): ImageView[] {
+  list(viewer: Viewer = {}): ImageView[] {
     // With their variables, all images would not fit into one answer.
-    return this.#deps.images.list().map((image) => this.#view({ ...image, env: undefined }))
+    return this.#seenBy(viewer).map((image) => this.viewOf({ ...image, env: undefined }))
   }
 
   /** Throws MESH0601 with the nearest names. */
-  find(name: string): ImageView {
-    return this.#view(this.#found(name))
+  find(name: string, viewer: Viewer = {}): ImageView {
+    return this.viewOf(this.#found(name, viewer))
+  }
+
+  /** The image that somebody has put under this name. It goes before those of a registry. */
+  findPut(name: string): NamedImage | undefined {
+    const image = this.#deps.images.find(imageNameOf(name))
+    return image?.pulled === undefined ? image : undefined
   }
 
   async put(name: string, call: UserCall): Promise<ImageView> {
@@ -51,6 +79,9 @@ export class ImageApi {
     const stored = imageNameOf(known)
     const { isNew = false, ...order } = parseWith(ImageOrder, bodyOf(call), 'image')
     const before = images.find(stored)
+    // The new image would take the place of a pulled one, or hide it.
+    const pulled = before ?? images.list().find((one) => isPulledAs(one, known))
+    if (pulled?.pulled !== undefined) mayChange(pulled, call)
     if (isNew && before !== undefined && before.digest !== order.digest)
       throw new MeshError(
         'MESH0604',
@@ -84,29 +115,65 @@ export class ImageApi {
   }
 
   async remove(name: string, call: UserCall): Promise<ImageView> {
-    const { wallMs, record, onChange } = this.#deps
-    const view = this.find(name)
-    mayChange(view, call)
+    const { images, wallMs, record, onChange } = this.#deps
+    const image = this.#found(name, call)
+    const view = this.viewOf(image)
+    const { reference = image.name } = image
+    // A reference stands for all its systems and logins.
+    const isReference = image.pulled !== undefined && name !== image.name
+    mayChange(image, call)
     const by = byOf(call)
-    await record({ type: 'image-removed', name: view.name, by, atWall: wallMs() })
+    for (const one of isReference
+      ? images.list().filter((other) => isPulledAs(other, reference))
+      : [image])
+      await record({ type: 'image-removed', name: one.name, by, atWall: wallMs() })
     onChange()
     return view
   }
 
-  #found(name: string): NamedImage {
-    const { images } = this.#deps
-    const image = images.find(imageNameOf(name))
-    if (image !== undefined) return image
-    const names = images.list().map((one) => one.reference ?? one.name)
-    throw new MeshError('MESH0601', `there is no image ${JSON.stringify(name)}`, {
-      hints:
-        names.length === 0
-          ? ['no image has a name yet: mesh image put NAME PATH']
-          : [`did you mean ${nearestOf(name, names, 3).join(' or ')}?`, 'list them: mesh image ls'],
-    })
+  /** The digest of a tree lets any member read it, so others must not learn that of a private image. */
+  #maySee({ pulled }: NamedImage, { principal }: Viewer): boolean {
+    if (principal === undefined || pulled?.secret === undefined) return true
+    return (
+      may(principal.roles, 'readOthers') || this.#deps.mayUseSecret(pulled.secret, principal.user)
+    )
   }
 
-  #view(image: NamedImage): ImageView {
+  #seenBy(viewer: Viewer): NamedImage[] {
+    return this.#deps.images.list().filter((image) => this.#maySee(image, viewer))
+  }
+
+  #found(name: string, viewer: Viewer): NamedImage {
+    const named = this.#deps.images.find(imageNameOf(name))
+    if (named !== undefined && this.#maySee(named, viewer)) return named
+    const seen = this.#seenBy(viewer)
+    const { text } = parseReference(name)
+    const pulled = seen.filter((one) => isPulledAs(one, text))
+    const image =
+      pulled.find(({ system }) => system === (viewer.system ?? this.#deps.system)) ?? pulled[0]
+    if (image !== undefined) return image
+    const missing = `there is no image ${JSON.stringify(name)}`
+    // The nodes of older versions show clients of Bazel no hints.
+    if (namesRegistry(name))
+      throw new MeshError('MESH0601', `${missing} until it is pulled: mesh image pull ${name}`)
+    const names = [...new Set(seen.map((one) => one.reference ?? one.name))]
+    const isOfHub = /[:/]/.test(name) && namesRegistry(`${DOCKER_HUB_HOST}/${text}`)
+    throw new MeshError(
+      'MESH0601',
+      isOfHub ? `${missing}; that of Docker Hub is ${DOCKER_HUB_HOST}/${text}` : missing,
+      {
+        hints:
+          names.length === 0
+            ? ['no image has a name yet: mesh image put NAME PATH']
+            : [
+                `did you mean ${nearestOf(name, names, 3).join(' or ')}?`,
+                'list them: mesh image ls',
+              ],
+      },
+    )
+  }
+
+  viewOf(image: NamedImage): ImageView {
     const { atWall, ...rest } = image
     const { stores, problem } = this.#deps.keeper.of(image.digest)
     return {
@@ -121,6 +188,7 @@ export class ImageApi {
       fileCount: rest.fileCount,
       ...(rest.env === undefined ? {} : { env: rest.env }),
       from: rest.from,
+      ...(rest.pulled === undefined ? {} : { pulled: rest.pulled }),
       version: rest.version,
       by: rest.by,
       at: new Date(atWall).toISOString(),

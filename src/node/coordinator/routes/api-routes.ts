@@ -28,6 +28,7 @@ import { auditsView, jobDiff } from '../queries/comparison-views.ts'
 import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../queries/dry-run.ts'
 import { forgetNodes } from '../fleet/forget-nodes.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
+import type { ImagePulls } from '../pulls/image-pulls.ts'
 import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
 import { OPERATOR_VERBS, type OperatorApi, type OperatorVerb } from './operator-api.ts'
 import { listJobs, listRequests, type Lists } from '../queries/lists.ts'
@@ -52,6 +53,7 @@ export interface CoordinatorApiDeps extends Pick<
   /** For what only nodes further below can say. */
   readonly survey: Survey
   readonly images: ImageApi
+  readonly pulls: Pick<ImagePulls, 'answer'>
   readonly objects: Pick<BuiltObjects, 'find'> & { take(objects: NewObjects): Promise<void> }
   readonly members: MembersApi
   /** At the root alone. */
@@ -370,8 +372,19 @@ const ROUTES: readonly Route[] = [
   },
 
   // Images. To change what a name means may need more: see ImageApi.
-  { name: 'GET images', needs: 'look', answer: ({ images }) => images.list() },
-  { name: 'GET images/ID', needs: 'look', answer: ({ images }, { id }) => images.find(id) },
+  { name: 'GET images', needs: 'look', answer: ({ images }, { call }) => images.list(call) },
+  {
+    name: 'GET images/ID',
+    needs: 'look',
+    answer: ({ images }, { id, query, call: { principal } }) =>
+      images.find(id, { principal, system: query.get('system') ?? undefined }),
+  },
+  // Clients repeat this call, so the audit log gets a line only when an image was pulled.
+  {
+    name: 'POST images/ID/pull',
+    needs: 'submit',
+    answer: ({ pulls }, { id, call }) => pulls.answer(id, call),
+  },
   {
     name: 'POST images/ID',
     needs: 'nameImages',

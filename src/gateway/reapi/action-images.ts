@@ -1,0 +1,58 @@
+/** The images that actions name in `container-image`. Actions of a build that wait for one pull share the calls to the root. */
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { answered } from '../../wire/answered.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { obtainImage, type ImageCalls, type PullOrder } from '../../wire/image-pull.ts'
+import type { ImageView } from '../../wire/images.ts'
+import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
+import type { Requests } from '../requests.ts'
+
+/** The root has tried again where that helps. After most other statuses a client would do so without a word to its user. */
+const FINAL_CODES = [
+  'MESH0121',
+  'MESH0503',
+  'MESH0598',
+  'MESH0599',
+  'MESH0697',
+  'MESH0698',
+  'MESH0699',
+]
+
+export class ActionImages {
+  /** At most one for each operation under way. */
+  readonly #asking = new Map<string, Promise<ImageView>>()
+
+  /** Throws MESH0210 for a name that no image has, and FAILED_PRECONDITION for a pull that failed. */
+  obtain(
+    { user, requests }: { readonly user: string; readonly requests: Pick<Requests, 'ask'> },
+    name: string,
+    order: PullOrder,
+  ): Promise<ImageView> {
+    const key = JSON.stringify([user, name, order])
+    const asking =
+      this.#asking.get(key) ?? ask(requests, name, order).finally(() => this.#asking.delete(key))
+    this.#asking.set(key, asking)
+    return asking
+  }
+}
+
+async function ask(
+  requests: Pick<Requests, 'ask'>,
+  name: string,
+  order: PullOrder,
+): Promise<ImageView> {
+  const calls: ImageCalls = {
+    ask: async (schema, path, body) =>
+      parseWith(schema, answered(await requests.ask(path, body && JSON.stringify(body))), 'image'),
+  }
+  try {
+    return (await obtainImage(calls, name, order)).image
+  } catch (error) {
+    // Clients take "not found" for a blob that they have to send, and try again.
+    if (error instanceof MeshError && error.code === 'MESH0601')
+      throw new MeshError('MESH0210', `${error.message}; mesh image ls lists all`, { cause: error })
+    if (hasCode(error, ...FINAL_CODES))
+      throw new GrpcError(STATUS.failedPrecondition, grpcErrorOf(error).message)
+    throw error
+  }
+}

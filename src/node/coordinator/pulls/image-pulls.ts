@@ -1,0 +1,233 @@
+/**
+ * The coordinator's API for images of registries: see wire/image-pull.ts. It decides when a registry is asked, lets all
+ * who want one image share one pull, and answers with the image that the mesh has while the registry fails.
+ */
+import type { Logger } from 'pino'
+import type { Clock } from '../../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
+import { remember } from '../../../base/oldest.ts'
+import { memberOf } from '../../../scheduler/state/crowding.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
+import { PullOrder, type PullProgress, type PullState } from '../../../wire/image-pull.ts'
+import { pulledNameOf, registryReferenceOf } from '../../../wire/image-reference.ts'
+import type { RegistryConfig } from '../../config/registry-settings.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import type { ImageApi } from '../fleet/image-api.ts'
+import type { PulledImage, PulledImages } from './pulled-images.ts'
+import type { Puller, WantedPull } from './puller.ts'
+import { accessTo, type Secrets } from './registry-access.ts'
+
+/** A call waits this long for a pull, and then answers with its progress. */
+const POLL_MS = 500
+/** A build whose image the mesh has waits this long to hear whether the tag has moved. */
+const RESOLVE_WAIT_MS = 5_000
+/** A failure is kept for those who wait for the pull, and spares the registry the retries of a build's actions. */
+const FAILURE_MS = 5_000
+const PULLS_MAX = 64
+const PULLS_OF_MEMBER_MAX = 16
+const OUTCOMES_MAX = 1_000
+/** Builds whose images are remembered, and for how long: a client may use the name of a build again. */
+const BUILD_IMAGES_MAX = 10_000
+const BUILD_IMAGE_MS = 12 * 60 * 60_000
+
+export interface ImagePullsDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly api: Pick<ImageApi, 'findPut' | 'viewOf'>
+  readonly pulled: Pick<PulledImages, 'find' | 'used'>
+  readonly puller: Pick<Puller, 'pull'>
+  readonly secrets: Secrets
+  readonly config: () => RegistryConfig
+}
+
+interface Pull {
+  readonly member: string
+  readonly beganAtMs: number
+  readonly progress: PullProgress
+  /** Calls that wait for its end. */
+  readonly waiters: Set<() => void>
+  /** Never rejects. */
+  readonly ended: Promise<void>
+}
+
+interface Outcome {
+  readonly atMs: number
+  readonly warnings: readonly string[]
+  readonly failure?: { readonly error: unknown }
+}
+
+type Found =
+  | { readonly image: PulledImage; readonly warnings: readonly string[] }
+  | { readonly progress: PullProgress }
+
+export class ImagePulls implements AsyncDisposable {
+  readonly #deps: ImagePullsDeps
+  readonly #lifetime = new AbortController()
+  /** These two are by the name of the image. */
+  readonly #running = new Map<string, Pull>()
+  readonly #outcomes = new Map<string, Outcome>()
+  readonly #ofBuilds = new Map<string, { readonly image: PulledImage; readonly untilMs: number }>()
+
+  constructor(deps: ImagePullsDeps) {
+    this.#deps = deps
+  }
+
+  /** Throws MESH0604, MESH0605, and as `accessTo` and `Puller.pull` do. */
+  async answer(text: string, call: UserCall): Promise<PullState> {
+    const { clock, api, pulled, secrets, config } = this.#deps
+    const { system, build, maxAgeMs } = parseWith(PullOrder, bodyOf(call), 'order to pull')
+    const put = api.findPut(text)
+    if (put !== undefined) {
+      if (maxAgeMs === undefined) return { image: api.viewOf(put), warnings: [] }
+      throw new MeshError(
+        'MESH0604',
+        `${text} is the name of an image that ${put.by} has put, and builds use that one`,
+        {
+          hints: [`remove the name first: mesh image rm ${text}`],
+        },
+      )
+    }
+    const reference = registryReferenceOf(text)
+    if (reference === undefined)
+      throw new MeshError(
+        'MESH0210',
+        `${JSON.stringify(text.slice(0, 512))} is not a reference such as ghcr.io/acme/tools:1`,
+      )
+    const by = byOf(call)
+    const access = accessTo({ config: config(), secrets }, reference, call.principal.user)
+    const name = pulledNameOf(reference.text, system, access.secret)
+    const key = build === undefined ? undefined : JSON.stringify([by, build, name])
+
+    const found =
+      this.#ofBuild(key) ?? (await this.#find({ name, reference, system, access, by }, maxAgeMs))
+    if ('progress' in found) return { progress: found.progress, warnings: [] }
+    // Another call of the build may have got its image meanwhile.
+    const settled = this.#ofBuild(key)
+    const { image, warnings } = settled ?? found
+    if (key !== undefined && settled === undefined)
+      remember(
+        this.#ofBuilds,
+        key,
+        { image, untilMs: clock.nowMs() + BUILD_IMAGE_MS },
+        BUILD_IMAGES_MAX,
+      )
+    pulled.used(image)
+    return { image: api.viewOf(image), warnings: [...warnings] }
+  }
+
+  #ofBuild(key: string | undefined): Extract<Found, { image: unknown }> | undefined {
+    const settled = key === undefined ? undefined : this.#ofBuilds.get(key)
+    if (settled === undefined || settled.untilMs <= this.#deps.clock.nowMs()) return undefined
+    return { image: settled.image, warnings: [] }
+  }
+
+  async #find(wanted: WantedPull, maxAgeMs: number | undefined): Promise<Found> {
+    const { clock, pulled } = this.#deps
+    const { name, reference, system } = wanted
+    const earlier =
+      maxAgeMs === undefined
+        ? (pulled.find(name) ?? pulled.find(pulledNameOf(reference.text, system, undefined)))
+        : undefined
+    const fallBack = (error: unknown): Found => {
+      if (earlier === undefined) throw withHints(error, wanted)
+      const at = new Date(earlier.atWall).toISOString()
+      return {
+        image: earlier,
+        warnings: [`using the image that was pulled at ${at}, since ${messageOf(error)}`],
+      }
+    }
+
+    if (!this.#running.has(name) && this.#isDue(name, maxAgeMs, earlier)) {
+      const refusal = this.#crowding(memberOf(wanted.by))
+      if (refusal !== undefined) return fallBack(refusal)
+      this.#start(wanted)
+    }
+    const pull = this.#running.get(name)
+    if (pull !== undefined) {
+      const { progress, beganAtMs } = pull
+      const isSilent = progress.step === 'resolving' && clock.nowMs() - beganAtMs >= RESOLVE_WAIT_MS
+      if (isSilent && earlier !== undefined)
+        return fallBack(`${reference.host} did not answer within ${RESOLVE_WAIT_MS / 1000} s`)
+      await this.#awhile(pull)
+      if (this.#running.has(name)) return { progress }
+    }
+    const outcome = this.#outcomes.get(name)
+    if (outcome?.failure !== undefined) return fallBack(outcome.failure.error)
+    const image = pulled.find(name)
+    if (image === undefined)
+      throw new MeshError('MESH0605', `${reference.text} was removed right after its pull`)
+    return { image, warnings: outcome?.warnings ?? [] }
+  }
+
+  #isDue(name: string, maxAgeMs: number | undefined, earlier: PulledImage | undefined): boolean {
+    const { clock, pulled, config } = this.#deps
+    const outcome = this.#outcomes.get(name)
+    if (outcome === undefined) return true
+    if (outcome.failure === undefined && pulled.find(name) === undefined) return true
+    const lifeMs = maxAgeMs ?? (earlier === undefined ? FAILURE_MS : config().refreshMs)
+    return clock.nowMs() - outcome.atMs >= lifeMs
+  }
+
+  #crowding(member: string): MeshError | undefined {
+    const ownCount = [...this.#running.values()].filter((pull) => pull.member === member).length
+    if (this.#running.size < PULLS_MAX && ownCount < PULLS_OF_MEMBER_MAX) return undefined
+    return new MeshError(
+      'MESH0605',
+      `${this.#running.size} images are being pulled, ${ownCount} of them for ${member}; the limits are ${PULLS_MAX} and ${PULLS_OF_MEMBER_MAX}`,
+      { hints: ['try again when they have ended'] },
+    )
+  }
+
+  #start(wanted: WantedPull): void {
+    const { clock, log, puller } = this.#deps
+    const { signal } = this.#lifetime
+    const { name, reference, by } = wanted
+    const progress = { step: 'resolving', receivedBytes: 0, totalBytes: 0, fileCount: 0 }
+    const waiters = new Set<() => void>()
+    const end = (outcome: Omit<Outcome, 'atMs'>): void => {
+      remember(this.#outcomes, name, { ...outcome, atMs: clock.nowMs() }, OUTCOMES_MAX)
+      this.#running.delete(name)
+      for (const wake of waiters) wake()
+    }
+    const ended = puller.pull(wanted, { progress, signal }).then(
+      (warnings) => end({ warnings }),
+      (error: unknown) => {
+        if (!signal.aborted)
+          log.warn({ err: error, image: reference.text, user: by }, 'image was not pulled')
+        end({ warnings: [], failure: { error } })
+      },
+    )
+    this.#running.set(name, {
+      member: memberOf(by),
+      beganAtMs: clock.nowMs(),
+      progress,
+      waiters,
+      ended,
+    })
+  }
+
+  /** Resolves when the pull has ended, or when it is time to tell its progress. */
+  #awhile({ waiters }: Pull): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        timer.cancel()
+        waiters.delete(wake)
+        resolve()
+      }
+      const timer = this.#deps.clock.setTimer(POLL_MS, wake)
+      waiters.add(wake)
+    })
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
+    await Promise.all([...this.#running.values()].map(({ ended }) => ended))
+  }
+}
+
+/** Users share a pull without a login, and each has other reasons for having none. */
+function withHints(error: unknown, { access }: WantedPull): unknown {
+  return hasCode(error, 'MESH0698')
+    ? new MeshError('MESH0698', messageOf(error), { hints: access.hints })
+    : error
+}

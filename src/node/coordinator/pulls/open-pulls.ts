@@ -1,0 +1,34 @@
+/** Puts together the parts by which a coordinator pulls images. */
+import { GuardedHttp } from '../../../store/registry/guarded-http.ts'
+import type { RegistryConfig } from '../../config/registry-settings.ts'
+import { ImagePulls, type ImagePullsDeps } from './image-pulls.ts'
+import { PulledImages, type PulledImagesDeps } from './pulled-images.ts'
+import { Puller, type PullerDeps } from './puller.ts'
+
+export type PullsDeps = PulledImagesDeps &
+  Omit<PullerDeps, 'http' | 'pulled' | 'store'> &
+  Omit<ImagePullsDeps, 'pulled' | 'puller' | 'config'>
+
+export interface Pulls extends AsyncDisposable, Pick<ImagePulls, 'answer'> {
+  beat(): void
+  reload(config: RegistryConfig): void
+}
+
+export function openPulls(deps: PullsDeps, first: RegistryConfig): Pulls {
+  let config = first
+  const stack = new AsyncDisposableStack()
+  const http = stack.use(
+    new GuardedHttp({ isListed: (origin) => config.internal.includes(origin) }),
+  )
+  const pulled = stack.use(new PulledImages(deps))
+  const puller = new Puller({ ...deps, http, pulled })
+  const pulls = stack.use(new ImagePulls({ ...deps, pulled, puller, config: () => config }))
+  return {
+    answer: (reference, call) => pulls.answer(reference, call),
+    beat: () => pulled.holdOnlyCopies(),
+    reload(next) {
+      config = next
+    },
+    [Symbol.asyncDispose]: () => stack.disposeAsync(),
+  }
+}

@@ -1,0 +1,117 @@
+/**
+ * The images that were pulled, among the named images of the journal. They are a cache: the least recently used one
+ * loses its name when there are too many.
+ */
+import type { Clock } from '../../../base/clock.ts'
+import { hasCode, MeshError } from '../../../base/errors.ts'
+import type { ImageFact, Images } from '../../../scheduler/state/images.ts'
+import { blobsBelow } from '../../../store/blobs-below.ts'
+import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
+import type { Digest } from '../../../wire/digest.ts'
+import { parseReference } from '../../../wire/image-reference.ts'
+import { IMAGES_MAX, type NamedImage } from '../../../wire/images.ts'
+import type { ImageController } from '../blobs/image-controller.ts'
+
+export const PULLED_IMAGES_MAX = 100
+
+export interface PulledImagesDeps {
+  readonly clock: Clock
+  readonly images: Images
+  readonly store: FsBlobStore
+  readonly keeper: Pick<ImageController, 'of'>
+  /** Resolves when the fact is on disk. */
+  readonly record: (fact: ImageFact) => Promise<void>
+  readonly onChange: () => void
+}
+
+export type PulledImage = NamedImage & { readonly pulled: NonNullable<NamedImage['pulled']> }
+
+const isPulled = (image: NamedImage | undefined): image is PulledImage =>
+  image?.pulled !== undefined
+
+export class PulledImages implements Disposable {
+  readonly #deps: PulledImagesDeps
+  /** The last use since this node started. */
+  readonly #usedAtWallMs = new WeakMap<NamedImage, number>()
+  /** Trees that no store node keeps: this node has the only copy. */
+  readonly #held = new Map<Digest, Disposable>()
+
+  constructor(deps: PulledImagesDeps) {
+    this.#deps = deps
+  }
+
+  find(name: string): PulledImage | undefined {
+    const image = this.#deps.images.find(name)
+    return isPulled(image) ? image : undefined
+  }
+
+  /** All versions, systems and logins. */
+  ofRepository(repository: string): PulledImage[] {
+    return this.#all().filter(
+      ({ reference = '' }) => parseReference(reference).repository === repository,
+    )
+  }
+
+  used(image: PulledImage): void {
+    this.#usedAtWallMs.set(image, this.#deps.clock.wallMs())
+  }
+
+  /** Whether a store node or this node still has all of its files. */
+  async isComplete({ digest, size }: PulledImage): Promise<boolean> {
+    const { keeper, store } = this.#deps
+    if (keeper.of(digest).stores.length > 0) return true
+    try {
+      const blobs = await blobsBelow(store, [{ kind: 'dir', digest, size }])
+      return (await store.missing(blobs)).length === 0
+    } catch (error) {
+      if (hasCode(error, 'MESH0501')) return false
+      throw error
+    }
+  }
+
+  /** Resolves when the name is durable. Throws MESH0211 where images that were put have taken all names. */
+  async set(image: Omit<PulledImage, 'version' | 'atWall'>): Promise<void> {
+    const { clock, images, record, onChange } = this.#deps
+    const { name, by } = image
+    while (images.find(name) === undefined) {
+      const all = this.#all()
+      if (all.length < PULLED_IMAGES_MAX && images.size < IMAGES_MAX) break
+      const [oldest] = all.toSorted((a, b) => this.#lastUseOf(a) - this.#lastUseOf(b))
+      if (oldest === undefined)
+        throw new MeshError('MESH0211', `${IMAGES_MAX} images have names, and that is the limit`, {
+          hints: ['remove a name: mesh image rm NAME'],
+        })
+      await record({ type: 'image-removed', name: oldest.name, by, atWall: clock.wallMs() })
+    }
+    const version = (images.find(name)?.version ?? 0) + 1
+    await record({ ...image, type: 'image-set', version, atWall: clock.wallMs() })
+    this.holdOnlyCopies()
+    onChange()
+  }
+
+  /** To be called from time to time. */
+  holdOnlyCopies(): void {
+    const { keeper, store } = this.#deps
+    const alone = this.#all().filter(({ digest }) => keeper.of(digest).stores.length === 0)
+    for (const [digest, lease] of this.#held) {
+      if (alone.some((image) => image.digest === digest)) continue
+      lease[Symbol.dispose]()
+      this.#held.delete(digest)
+    }
+    for (const { digest, size } of alone)
+      if (!this.#held.has(digest))
+        this.#held.set(digest, store.leases.use([{ digest, size, kind: 'dir' }]))
+  }
+
+  #all(): PulledImage[] {
+    return this.#deps.images.list().filter(isPulled)
+  }
+
+  #lastUseOf(image: PulledImage): number {
+    return this.#usedAtWallMs.get(image) ?? image.atWall
+  }
+
+  [Symbol.dispose](): void {
+    for (const lease of this.#held.values()) lease[Symbol.dispose]()
+  }
+}

@@ -1,0 +1,182 @@
+/** Brings one pulled image up to date with its registry, and downloads only what the mesh does not have. */
+import { deadline } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { formatLimit } from '../../../base/units.ts'
+import { Repository, type RepositoryDeps } from '../../../store/registry/repository.ts'
+import { resolveImage, type ResolvedImage } from '../../../store/registry/resolve-image.ts'
+import { storeImage, type StoreImageDeps } from '../../../store/registry/store-image.ts'
+import type { PullProgress } from '../../../wire/image-pull.ts'
+import type { RegistryReference } from '../../../wire/image-reference.ts'
+import type { NamedImage } from '../../../wire/images.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
+import type { PulledImage, PulledImages } from './pulled-images.ts'
+import type { Access } from './registry-access.ts'
+
+/** Each has the tree of its image in memory. Further ones wait, in the order in which they came. */
+const DOWNLOADS_MAX = 2
+/** Of one pull, with its wait for others. */
+const PULL_MS = 2 * 60 * 60_000
+
+export interface PullerDeps extends RepositoryDeps, StoreImageDeps {
+  readonly pulled: PulledImages
+  readonly audit: Pick<AuditLog, 'add'>
+  readonly self: () => NamedImage['from']
+}
+
+export interface WantedPull {
+  /** The name of the image in the journal. */
+  readonly name: string
+  readonly reference: RegistryReference
+  readonly system: string
+  readonly access: Access
+  /** The user who asked first. */
+  readonly by: string
+}
+
+type Files = Pick<
+  NamedImage,
+  'digest' | 'size' | 'system' | 'label' | 'sizeBytes' | 'fileCount' | 'env' | 'from'
+>
+type Running = { readonly progress: PullProgress; readonly signal: AbortSignal }
+
+export class Puller {
+  readonly #deps: PullerDeps
+  #downloadCount = 0
+  /** As many as there are pulls, which the caller bounds. */
+  readonly #waiting: (() => void)[] = []
+
+  constructor(deps: PullerDeps) {
+    this.#deps = deps
+  }
+
+  /** Resolves with warnings when the name is durable. Throws MESH0211, MESH0503, MESH0598, MESH0599, MESH0697 to MESH0699. */
+  async pull(wanted: WantedPull, { progress, signal }: Running): Promise<readonly string[]> {
+    const late = (): Error =>
+      new MeshError('MESH0598', `the pull took longer than ${formatLimit(PULL_MS)}`)
+    using limit = deadline(this.#deps.clock, PULL_MS, late, signal)
+    const ended = new AbortController()
+    try {
+      return await this.#pull(wanted, {
+        progress,
+        signal: AbortSignal.any([limit.signal, ended.signal]),
+      })
+    } catch (error) {
+      signal.throwIfAborted()
+      throw aboutImage(error, wanted.reference.text)
+    } finally {
+      ended.abort()
+    }
+  }
+
+  async #pull(wanted: WantedPull, running: Running): Promise<readonly string[]> {
+    const { pulled } = this.#deps
+    const { reference, system, access } = wanted
+    const repository = new Repository(this.#deps, access.place, running.signal)
+    const known = pulled.find(wanted.name)
+
+    const digest = reference.digest ?? (known && (await repository.digestOf(reference.tag)))
+    // The registry was not asked whether this user may read a digest, so only images with the same login or none count.
+    const same = await this.#complete(
+      wanted,
+      (image) =>
+        image.pulled.digest === digest &&
+        (image === known || image.system === system) &&
+        [undefined, access.secret].includes(image.pulled.secret),
+    )
+    if (same !== undefined) {
+      if (same !== known) await this.#name(wanted, same, same.pulled)
+      return []
+    }
+
+    const image = await resolveImage(repository, { ...reference, system })
+    const origin = { digest: image.digest, config: image.id }
+    // A config has the digests of all layers, and the registry has just let this login read the repository.
+    const equal = await this.#complete(wanted, (one) => one.pulled.config === image.id)
+    if (equal === undefined) return this.#download(wanted, image, running)
+    if (equal !== known || known.pulled.digest !== image.digest)
+      await this.#name(wanted, equal, origin)
+    return []
+  }
+
+  /** Such an image of the same repository whose files the mesh has; the one with the wanted name before others. */
+  async #complete(
+    { name, reference }: WantedPull,
+    isSuch: (image: PulledImage) => boolean,
+  ): Promise<PulledImage | undefined> {
+    const { pulled } = this.#deps
+    const such = pulled.ofRepository(reference.repository).filter(isSuch)
+    const image = such.find((one) => one.name === name) ?? such[0]
+    return image !== undefined && (await pulled.isComplete(image)) ? image : undefined
+  }
+
+  async #download(
+    wanted: WantedPull,
+    image: ResolvedImage,
+    running: Running,
+  ): Promise<readonly string[]> {
+    Object.assign(running.progress, { step: 'waiting', totalBytes: image.packedBytes })
+    using _ = await this.#turn()
+    using stored = await storeImage(this.#deps, image, running)
+    const { peerId, name } = this.#deps.self()
+    await this.#name(
+      wanted,
+      { ...stored.described, from: { peerId, name } },
+      { digest: image.digest, config: image.id },
+    )
+    return stored.warnings
+  }
+
+  /** It needs no signal: those that have a turn began earlier, and end by the same signal or an earlier deadline. */
+  async #turn(): Promise<Disposable> {
+    if (this.#downloadCount < DOWNLOADS_MAX) this.#downloadCount += 1
+    else await new Promise<void>((resolve) => this.#waiting.push(resolve))
+    return {
+      [Symbol.dispose]: () => {
+        const next = this.#waiting.shift()
+        if (next === undefined) this.#downloadCount -= 1
+        else next()
+      },
+    }
+  }
+
+  async #name(
+    { name, reference, access: { secret }, by }: WantedPull,
+    { digest, size, system, label, sizeBytes, fileCount, env, from }: Files,
+    origin: { readonly digest: string; readonly config: string },
+  ): Promise<void> {
+    await this.#deps.pulled.set({
+      ...{
+        name,
+        reference: reference.text,
+        digest,
+        size,
+        system,
+        label,
+        sizeBytes,
+        fileCount,
+        from,
+        by,
+      },
+      ...(env === undefined ? {} : { env }),
+      pulled: {
+        digest: origin.digest,
+        config: origin.config,
+        ...(secret === undefined ? {} : { secret }),
+      },
+    })
+    await this.#deps.audit.add({ by, did: 'image pull', to: reference.text, note: origin.digest })
+  }
+}
+
+/** Adds the reference. The readers of archives blame the user's file, where here the registry is at fault. */
+function aboutImage(error: unknown, reference: string): unknown {
+  if (!(error instanceof MeshError)) return error
+  const message = `${reference} cannot be pulled: ${error.message}`
+  if (error.code !== 'MESH0207' && error.code !== 'MESH0210')
+    return new MeshError(error.code, message, { hints: error.hints })
+  return new MeshError('MESH0599', message, {
+    hints: [
+      'nothing of it was kept; push the image to the registry again, as an OCI or Docker v2 image',
+    ],
+  })
+}

@@ -1,0 +1,90 @@
+/** Applies `[registries]` and the rights of secrets to a reference: whether a user may pull it, and with which login. */
+import { MeshError } from '../../../base/errors.ts'
+import { listSome } from '../../../base/units.ts'
+import type { RepositoryPlace } from '../../../store/registry/repository.ts'
+import { DOCKER_HUB_HOST, type RegistryReference } from '../../../wire/image-reference.ts'
+import type { RegistryConfig } from '../../config/registry-settings.ts'
+import type { SecretStore } from '../../trust/secret-store.ts'
+
+const DOCKER_HUB_API = 'registry-1.docker.io'
+const ALLOWED_SHOWN_MAX = 10
+
+/** Undefined at a node that is not the root. */
+export type Secrets = Pick<SecretStore, 'release'> | undefined
+
+export interface Access {
+  readonly place: RepositoryPlace
+  /** The name of the secret that holds the login; undefined for a pull without one. */
+  readonly secret: string | undefined
+  /** What this user can do if the registry refuses. */
+  readonly hints: readonly string[]
+}
+
+/** A user who may not use the registry's secret pulls without a login. Throws MESH0699, MESH0698 and MESH0210. */
+export function accessTo(
+  { config, secrets }: { readonly config: RegistryConfig; readonly secrets: Secrets },
+  { host, name }: RegistryReference,
+  user: string,
+): Access {
+  const isBelow = (prefix: string): boolean => `${host}/${name}/`.startsWith(`${prefix}/`)
+  const { allow, internal, logins } = config
+  if (allow !== 'any' && !allow.some(isBelow))
+    throw new MeshError(
+      'MESH0699',
+      `${host}/${name} is not in registries.allow, which has ${listSome(allow, ALLOWED_SHOWN_MAX) || 'no registry'}`,
+      {
+        hints: [`an operator adds "${host}" or "${host}/${name}" to registries.allow at the root`],
+      },
+    )
+  const server = host === DOCKER_HUB_HOST ? DOCKER_HUB_API : host
+  const [plain, secure] = ['http', 'https'].map(
+    (scheme) => URL.parse(`${scheme}://${server}`)?.origin,
+  )
+  if (plain === undefined || secure === undefined)
+    throw new MeshError('MESH0210', `${host} is not a valid host and port`)
+  const place = { origin: internal.includes(plain) ? plain : secure, name, login: undefined }
+  const secret = logins.find(({ prefix }) => isBelow(prefix))?.secret
+  if (secret === undefined) {
+    const hints = [
+      'check the name: registries answer like this for an image that does not exist',
+      `for a private image, an operator stores USER:PASSWORD with mesh secret set NAME, and adds "${host}=NAME" to registries.secrets at the root`,
+    ]
+    return { place, secret, hints }
+  }
+  const login = loginFor(secrets, secret, user)
+  if (login instanceof MeshError)
+    return {
+      place,
+      secret: undefined,
+      hints: [`the pull had no login: ${login.message}`, ...login.hints],
+    }
+  if (!login.includes(':'.charCodeAt(0)))
+    throw new MeshError(
+      'MESH0698',
+      `the secret ${secret} for ${host} has no colon, expected USER:PASSWORD`,
+      {
+        hints: [`an operator sets it again: mesh secret set ${secret} --tag TAG`],
+      },
+    )
+  const hints = [
+    `check the name, and whether the login in the secret ${secret} is valid and may read it`,
+  ]
+  return { place: { ...place, login }, secret, hints }
+}
+
+export const mayUseSecret = (secrets: Secrets, secret: string, user: string): boolean =>
+  !(loginFor(secrets, secret, user) instanceof MeshError)
+
+/** The value of the secret, or why the user does not get it. */
+function loginFor(secrets: Secrets, secret: string, user: string): Uint8Array | MeshError {
+  try {
+    const [released] = secrets?.release([secret], { name: user, tags: 'all', users: [user] }) ?? []
+    return (
+      released?.value ??
+      new MeshError('MESH0120', 'secrets are kept by the root, which is unreachable')
+    )
+  } catch (error) {
+    if (error instanceof MeshError) return error
+    throw error
+  }
+}
