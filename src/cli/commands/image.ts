@@ -1,10 +1,12 @@
-/** `mesh image`: root file systems that builds run in: put, ls, show, rm, and capture, which makes one of this machine's tools. */
+/** `mesh image`: root file systems that builds run in: put, pull, ls, show, rm, and capture, which makes one of this machine's tools. */
 import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
 import * as z from 'zod'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { parseCid } from '../../wire/digest.ts'
+import { imagePath } from '../../wire/image-pull.ts'
+import { registryReferenceOf } from '../../wire/image-reference.ts'
 import { ImageView } from '../../wire/images.ts'
 import { openClient, type Client } from '../client/client.ts'
 import type { Arguments } from '../invocation/command.ts'
@@ -13,7 +15,14 @@ import { imageLines, imageShowLines } from '../image/image-views.ts'
 import { LeftOut } from '../../files/image/left-out.ts'
 import { describeImage } from '../../files/image/describe.ts'
 import type { ImageSink, ReadImage } from '../../files/image/files-reader.ts'
-import { checkImageName, nameImage, readerOf, systemOption } from '../image/name-image.ts'
+import {
+  checkImageName,
+  nameImage,
+  readerOf,
+  systemOption,
+  untilStored,
+} from '../image/name-image.ts'
+import { pullNow } from '../image/obtain-image.ts'
 import { FileProgress } from '../image/progress.ts'
 import type { WantedImage } from '../image/choose-image.ts'
 import { archiveAt, isLayout, readArchive, readLayout } from '../image/read-archive.ts'
@@ -24,7 +33,7 @@ import { thisSystem } from '../submit/submission.ts'
 import { Upload } from '../upload/upload.ts'
 import { entryOfCid } from '../client/entry-cid.ts'
 
-const VERBS = { put, ls, show, rm, capture } as const
+const VERBS = { put, pull, ls, show, rm, capture } as const
 
 export function image(context: Context, args: Arguments): Promise<number> {
   const [verb = '', ...operands] = args.operands
@@ -118,6 +127,27 @@ function isDirectoryAt(path: string): boolean | undefined {
   }
 }
 
+async function pull(context: Context, args: Arguments): Promise<number> {
+  const [reference = ''] = operandsOf(args, 'pull', ['REFERENCE'])
+  if (registryReferenceOf(reference) === undefined)
+    throw new MeshError(
+      'MESH0002',
+      `${JSON.stringify(reference)}: expected HOST/NAME:TAG or HOST/NAME@sha256:DIGEST, with host and name in lower case`,
+    )
+  const system = systemOption(args.text('system'))
+  using client = await openClient(context, args)
+  const { image: pulled, warnings } = await pullNow(client, reference, system ?? thisSystem())
+  if (system !== undefined && ![system, 'any'].includes(pulled.system))
+    throw new MeshError(
+      'MESH0697',
+      `${reference} has one platform, which is ${pulled.system} and not ${system}`,
+    )
+  const view = await untilStored({ client, context }, pulled)
+  if (args.flag('json')) await printJson(context.stdout, { ...view, warnings })
+  else await printLines(context.stdout, imageShowLines(view))
+  return EXIT.ok
+}
+
 async function ls(context: Context, args: Arguments): Promise<number> {
   operandsOf(args, 'ls', [])
   using client = await openClient(context, args)
@@ -129,8 +159,10 @@ async function ls(context: Context, args: Arguments): Promise<number> {
 
 async function show(context: Context, args: Arguments): Promise<number> {
   const [name = ''] = operandsOf(args, 'show', ['NAME'])
+  const system = systemOption(args.text('system'))
   using client = await openClient(context, args)
-  const view = await client.json(ImageView, `/api/images/${encodeURIComponent(name)}`)
+  const query = system === undefined ? '' : `?system=${system}`
+  const view = await client.json(ImageView, imagePath(name) + query)
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, imageShowLines(view))
   return EXIT.ok
@@ -139,8 +171,7 @@ async function show(context: Context, args: Arguments): Promise<number> {
 async function rm(context: Context, args: Arguments): Promise<number> {
   const [name = ''] = operandsOf(args, 'rm', ['NAME'])
   using client = await openClient(context, args)
-  const path = `/api/images/${encodeURIComponent(name)}/remove`
-  const view = await client.send(ImageView, 'POST', path)
+  const view = await client.send(ImageView, 'POST', `${imagePath(name)}/remove`)
   if (args.flag('json')) await printJson(context.stdout, view)
   else
     await context.stdout.write(

@@ -22,7 +22,7 @@ import { composeTree, segmentsOf } from '../upload/compose-tree.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
 import { ingestPath } from '../graph-file/ingest-plan.ts'
 import { inImages } from '../image/in-images.ts'
-import { imageOf } from '../image/name-image.ts'
+import { imageOf } from '../image/obtain-image.ts'
 import { errorJson } from '../../base/error-report.ts'
 import { errorLines, reportOf } from '../invocation/report-error.ts'
 import { checkWritable } from '../outputs/output-place.ts'
@@ -84,7 +84,8 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     ...commandFiles(context.cwd, args.operands).filter((path) => !outputs.includes(path)),
   ]
   const names = args.all('image')
-  const images = await Promise.all(names.map((name) => imageOf(client, name)))
+  const system = systemOf(args)
+  const images = await Promise.all(names.map((name) => imageOf(client, name, { system })))
   const say = (text: string): void =>
     void context.stderr.write(
       `${paint(context.stderr.style, 'dim', `mesh: ${printableLine(text)}`)}\n`,
@@ -172,6 +173,9 @@ async function packInputs(
   return entries.size === 0 ? undefined : composeTree(upload, entries)
 }
 
+const systemOf = (args: Arguments): string =>
+  args.parsed('system', systemNamed, SYSTEM_FORM) ?? thisSystem()
+
 function describe(
   args: Arguments,
   outputs: readonly string[],
@@ -209,7 +213,7 @@ function describe(
     env,
     inputs: inputs === undefined ? {} : { inputs: { kind: 'entry', entry: inputs } },
     outputs: ['out'],
-    system: args.parsed('system', systemNamed, SYSTEM_FORM) ?? thisSystem(),
+    system: systemOf(args),
     hosts: [],
     variants: [],
     network: args.flag('network'),

@@ -1023,25 +1023,26 @@ export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'image',
     process: 'always',
-    operands: 'put NAME PATH | ls | show NAME | rm NAME | capture TOOL...',
-    completes: 'put IMAGE PATH | ls | show|rm IMAGE | capture TOOL...',
+    operands: 'put NAME PATH | pull REF | ls | show NAME | rm NAME | capture TOOL...',
+    completes: 'put IMAGE PATH | ls | pull|show|rm IMAGE | capture TOOL...',
     operandsMin: 1,
     operandsMax: Infinity,
     sentence:
-      'Upload and name the root file systems that builds run in, or capture one from local tools.',
+      'Upload, pull and name the root file systems that builds run in, or capture one from local tools.',
     examples: [
       [
         'mesh image put debian-12 rootfs.tar.zst',
         'a directory, tar, docker save, OCI layout, - or CID',
       ],
       ['docker save debian:12 | mesh image put debian:12 -', 'builds in it get its Env'],
+      ['mesh image pull ghcr.io/acme/tools:1', 'the root asks the registry now'],
       ['mesh image capture gcc make --name cc', 'local tools with their dependencies'],
     ],
     options: [
       {
         name: 'system',
         value: 'SYSTEM',
-        text: 'put: its system; selects one of several platforms',
+        text: 'put, pull, show: selects one of several platforms',
       },
       { name: 'skip-unreadable', text: 'put: leave out what this user may not read' },
       {
@@ -1055,7 +1056,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       { name: 'no-base', text: 'capture: no shell, coreutils and the like' },
       { name: 'dry-run', text: 'capture: only list what would be included' },
     ],
-    exit: '0 ok, 2 bad usage or file, 5 no such image, 69 no daemon, 77 denied.',
+    exit: '0 ok, 2 bad usage or file, 5 no such image, 69 no daemon, 75 registry failed, 77 denied.',
     load: async () => (await import('../commands/image.ts')).image,
   },
   {

@@ -103,13 +103,14 @@ export interface LayerContext {
   readonly upload: Upload
   readonly entryOfCid: (cid: string) => Promise<Entry>
   /** Throws MESH0601 for a name that no image has. */
-  readonly imageOf: (name: string) => Promise<ImageView>
+  readonly imageOf: (name: string, system: string | undefined) => Promise<ImageView>
 }
 
-/** A layer with its tree, and the system and the variables of a named one. */
+/** A layer with its tree, and the system and the variables of a named one. `host` chooses among the platforms of a registry's image. */
 export async function readLayer(
   context: LayerContext,
   layer: PlannedLayer,
+  host: string | undefined,
 ): Promise<
   { readonly ref: InputRef; readonly system: string | undefined } & Pick<ImageView, 'env'>
 > {
@@ -118,7 +119,7 @@ export async function readLayer(
     return { ref: { kind: 'output', derivation, output }, system: undefined }
   }
   if (layer.kind === 'image') {
-    const { digest, size, system, env } = await context.imageOf(layer.name)
+    const { digest, size, system, env } = await context.imageOf(layer.name, host)
     return { ref: { kind: 'entry', entry: { kind: 'dir', digest, size } }, system, env }
   }
   const { at } = layer

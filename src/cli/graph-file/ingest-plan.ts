@@ -7,13 +7,12 @@ import { matchesAny } from '../../files/path-globs.ts'
 import { ChangedFile } from '../../files/refusal.ts'
 import { hostsOf, type Graph, type InputRef } from '../../wire/derivation.ts'
 import { TREE_ENTRIES_MAX, type Entry } from '../../wire/tree.ts'
-import type { ImageView } from '../../wire/images.ts'
 import { composeTree } from '../upload/compose-tree.ts'
 import { envOfLayers, withImageEnv } from '../image/image-env.ts'
 import type { Upload } from '../upload/upload.ts'
 import { checkSystems } from './check-systems.ts'
 import type { Input } from './description.ts'
-import { readLayer, type PlannedLayer } from './image-plan.ts'
+import { readLayer, type LayerContext, type PlannedLayer } from './image-plan.ts'
 import { errorAt, type Located } from './located.ts'
 import type { Plan, PlannedInput, PlannedInputs } from './plan.ts'
 
@@ -25,7 +24,7 @@ export interface IngestContext {
   /** The entry that a CID stands for: its size is asked of the daemon. */
   readonly entryOfCid: (cid: string) => Promise<Entry>
   /** The image of a name, asked of the daemon. Throws MESH0601 with the nearest names. */
-  readonly imageOf: (name: string) => Promise<ImageView>
+  readonly imageOf: LayerContext['imageOf']
 }
 
 /** Throws MESH0203, MESH0205, MESH0207 with the line of the input. */
@@ -59,8 +58,8 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
     const refs: InputRef[] = []
     for (const layer of layers) {
       const { path } = layer
-      const key = keyOf(layer)
-      const reading = knownLayers.get(key) ?? readLayer(context, layer)
+      const key = keyOf(layer, hosts)
+      const reading = knownLayers.get(key) ?? readLayer(context, layer, hostOf(hosts))
       knownLayers.set(key, reading)
       try {
         const { ref, system } = await reading
@@ -78,8 +77,9 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
   /** What `convertLayers` has read of them. */
   const readOf = (
     layers: readonly PlannedLayer[],
+    hosts: readonly string[],
   ): Promise<Awaited<ReturnType<typeof readLayer>>[]> =>
-    Promise.all(layers.flatMap((layer) => knownLayers.get(keyOf(layer)) ?? []))
+    Promise.all(layers.flatMap((layer) => knownLayers.get(keyOf(layer, hosts)) ?? []))
   const derivations: Graph['derivations'] = []
   for (const derivation of plan.derivations) {
     const { image, inputs, ...rest } = derivation
@@ -94,14 +94,14 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
           ? {}
           : { image: await convertLayers(own, derivation, [variant.host]) }),
       })
-      variantEnvs.push(own && envOfLayers(await readOf(own)))
+      variantEnvs.push(own && envOfLayers(await readOf(own, [variant.host])))
     }
     const withOwn = new Set(
       derivation.variants.filter((one) => one.image !== undefined).map(({ host }) => host),
     )
     const others = hosts.filter((host) => !withOwn.has(host))
     const layers = image && (await convertLayers(image, derivation, others))
-    const read = image === undefined ? [] : await readOf(image)
+    const read = image === undefined ? [] : await readOf(image, others)
     // That of the lowest layer whose system is known.
     const system = read.findLast((layer) => (layer.system ?? 'any') !== 'any')?.system
     const converted = {
@@ -122,8 +122,28 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
   return { v: 1, name, derivations, wanted: [...plan.wanted] }
 }
 
-/** Equal for layers that name the same thing at different lines. */
-const keyOf = (layer: PlannedLayer): string => JSON.stringify({ ...layer, path: undefined })
+const hostOf = (hosts: readonly string[]): string | undefined =>
+  hosts.find((host) => host !== 'any')
+
+/** Equal for layers that name the same thing at different lines. A reference may mean another image on each host. */
+const keyOf = (layer: PlannedLayer, hosts: readonly string[]): string =>
+  JSON.stringify({
+    ...layer,
+    path: undefined,
+    host: layer.kind === 'image' ? hostOf(hosts) : undefined,
+  })
+
+const LOCATED_CODES = [
+  'MESH0203',
+  'MESH0205',
+  'MESH0207',
+  'MESH0210',
+  'MESH0501',
+  'MESH0601',
+  'MESH0697',
+  'MESH0698',
+  'MESH0699',
+]
 
 /** What is known about a file gets the line that names it. */
 function located(
@@ -134,7 +154,7 @@ function located(
   if (
     !(error instanceof MeshError) ||
     error instanceof ChangedFile ||
-    !['MESH0203', 'MESH0205', 'MESH0207', 'MESH0210', 'MESH0601', 'MESH0501'].includes(error.code)
+    !LOCATED_CODES.includes(error.code)
   )
     return error
   const position =

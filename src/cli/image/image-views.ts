@@ -34,8 +34,10 @@ export function imageLines(images: readonly ImageView[], options: ViewOptions): 
 
 export function imageShowLines(view: ImageView): string[] {
   const name = view.reference ?? view.name
+  const { pulled } = view
   const rows: readonly (readonly [string, string])[] = [
     ['name', name],
+    ['digest', pulled?.digest ?? ''],
     ['cid', view.cid],
     ['system', view.system],
     ['label', view.label],
@@ -45,7 +47,8 @@ export function imageShowLines(view: ImageView): string[] {
       (pair) => ['env', printableLine(pair.join('='))] as const,
     ),
     ['version', String(view.version)],
-    ['put', `${view.at} by ${view.by}, at ${view.from.name}`],
+    [pulled === undefined ? 'put' : 'pulled', `${view.at} by ${view.by}, at ${view.from.name}`],
+    ['private', pulled?.secret === undefined ? '' : `for users of the secret ${pulled.secret}`],
     ['kept on', keptOn(view)],
     ['used by', `needs.image = "${name}" in a derivation, mesh run --image ${name}`],
   ]

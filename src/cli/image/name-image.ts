@@ -1,6 +1,7 @@
 /** Gives a tree a name: sends what the daemon lacks, tells the owner, and waits until a store node has it. */
 import { sleep } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
+import { imagePath } from '../../wire/image-pull.ts'
 import { ImageReference } from '../../wire/image-reference.ts'
 import { Status } from '../../wire/api.ts'
 import { SYSTEM_FORM, systemNamed } from '../../wire/systems.ts'
@@ -14,10 +15,6 @@ import type { Upload } from '../upload/upload.ts'
 /** How long a store node is waited for; it goes on without the client. */
 const STORED_MS = 600_000
 const ASK_MS = 300
-
-/** Throws MESH0601 with the nearest names. */
-export const imageOf = (client: Client, name: string): Promise<ImageView> =>
-  client.json(ImageView, `/api/images/${encodeURIComponent(name)}`)
 
 /** What was just read here, else what the mesh has. */
 export const readerOf =
@@ -48,35 +45,31 @@ interface Way {
 
 /** Tells the user where no store node has it. */
 export async function nameImage(way: Way, name: string, image: Named): Promise<ImageView> {
-  const view = await untilStored(way, name, image)
+  const { client, context } = way
+  const status = await client.json(Status, '/api/status')
+  const order: ImageOrder = { ...image, from: { peerId: status.peerId, name: status.name } }
+  const view = await client.send(ImageView, 'POST', imagePath(name), order)
   if (image.env !== undefined && view.env === undefined)
-    await way.context.stderr.write(
+    await context.stderr.write(
       `warning: builds do not get the image's Env (${Object.keys(image.env).join(', ')}), since the root runs an older version: upgrade it, and put the image again\n`,
     )
-  if (view.stores.length === 0)
-    await way.context.stderr.write(
-      `no store node has it yet: ${view.problem ?? 'it is being copied'}; until then it is on ${view.from.name} alone\n`,
-    )
-  return view
+  return untilStored(way, view)
 }
 
-async function untilStored(
-  { client, context }: Way,
-  name: string,
-  image: Named,
-): Promise<ImageView> {
-  const status = await client.json(Status, '/api/status')
-  const from = { peerId: status.peerId, name: status.name }
-  const order: ImageOrder = { ...image, from }
-  const path = `/api/images/${encodeURIComponent(name)}`
-  let view = await client.send(ImageView, 'POST', path, order)
+/** Waits until a store node has the image, or none can take it, which the user is told. */
+export async function untilStored({ client, context }: Way, named: ImageView): Promise<ImageView> {
   const { clock } = context
   const giveUpAtMs = clock.nowMs() + STORED_MS
-  while (view.stores.length === 0 && view.digest === image.digest && clock.nowMs() < giveUpAtMs) {
-    // Nobody could keep it: who put it must know, and need not wait.
-    if (view.problem !== undefined) return view
+  const isOnItsWay = ({ stores, digest, problem }: ImageView): boolean =>
+    stores.length === 0 && digest === named.digest && problem === undefined
+  let view = named
+  while (isOnItsWay(view) && clock.nowMs() < giveUpAtMs) {
     await sleep(clock, ASK_MS)
-    view = await client.json(ImageView, path)
+    view = await client.json(ImageView, imagePath(named.name))
   }
+  if (view.stores.length === 0)
+    await context.stderr.write(
+      `no store node has it yet: ${view.problem ?? 'it is being copied'}; until then it is on ${view.from.name} alone\n`,
+    )
   return view
 }

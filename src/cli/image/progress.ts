@@ -1,40 +1,63 @@
-/** Says how far it is while many files are read: one line that changes on a terminal, else one now and then. */
+/** Says how far long work is: one line that changes on a terminal, else one now and then. */
 import { formatSize, plural } from '../../base/units.ts'
 import type { Context } from '../invocation/context.ts'
 
 const TERMINAL_MS = 200
 const PLAIN_MS = 10_000
 
-export class FileProgress {
-  readonly #context: Pick<Context, 'clock' | 'stderr'>
-  readonly #verb: string
+type Where = Pick<Context, 'clock' | 'stderr'>
+
+export class ProgressLine {
+  readonly #context: Where
   #saidAtMs: number
-  #fileCount = 0
-  #sizeBytes = 0
   #isShown = false
 
-  /** `verb`: "read". */
-  constructor(context: Pick<Context, 'clock' | 'stderr'>, verb: string) {
+  constructor(context: Where) {
     this.#context = context
-    this.#verb = verb
     this.#saidAtMs = context.clock.nowMs()
   }
 
-  async add(sizeBytes: number): Promise<void> {
-    this.#fileCount += 1
-    this.#sizeBytes += sizeBytes
+  /** `text` is called only when it is time for a line. */
+  async show(text: () => string): Promise<void> {
     const { clock, stderr } = this.#context
     const nowMs = clock.nowMs()
     if (nowMs - this.#saidAtMs < (stderr.isTty ? TERMINAL_MS : PLAIN_MS)) return
     this.#saidAtMs = nowMs
-    const text = `${this.#verb} ${plural(this.#fileCount, 'file')}, ${formatSize(this.#sizeBytes)}`
     this.#isShown = stderr.isTty
-    await stderr.write(stderr.isTty ? `\r\u001B[K${text}` : `${text}\n`)
+    // A line that wraps could not be replaced.
+    const width = (stderr.columns() ?? Infinity) - 1
+    await stderr.write(stderr.isTty ? `\r\u001B[K${text().slice(0, width)}` : `${text()}\n`)
   }
 
   /** Takes the line away. */
   async end(): Promise<void> {
     if (this.#isShown) await this.#context.stderr.write('\r\u001B[K')
     this.#isShown = false
+  }
+}
+
+/** Counts the files that are read. */
+export class FileProgress {
+  readonly #line: ProgressLine
+  readonly #verb: string
+  #fileCount = 0
+  #sizeBytes = 0
+
+  /** `verb`: "read". */
+  constructor(context: Where, verb: string) {
+    this.#line = new ProgressLine(context)
+    this.#verb = verb
+  }
+
+  add(sizeBytes: number): Promise<void> {
+    this.#fileCount += 1
+    this.#sizeBytes += sizeBytes
+    return this.#line.show(
+      () => `${this.#verb} ${plural(this.#fileCount, 'file')}, ${formatSize(this.#sizeBytes)}`,
+    )
+  }
+
+  end(): Promise<void> {
+    return this.#line.end()
   }
 }

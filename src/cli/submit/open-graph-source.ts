@@ -9,7 +9,7 @@ import { ingestPlan } from '../graph-file/ingest-plan.ts'
 import { parseDescription } from '../graph-file/parse-description.ts'
 import { planGraph } from '../graph-file/plan.ts'
 import { graphOfStdin, readGraphFile, readStdin } from '../graph-file/read-graph-file.ts'
-import { imageOf } from '../image/name-image.ts'
+import { imageOf } from '../image/obtain-image.ts'
 import type { GraphSource } from '../upload/graph-source.ts'
 import { placeName } from '../outputs/output-place.ts'
 import { thisSystem } from './submission.ts'
@@ -54,7 +54,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
           directory: file.directory,
           upload,
           entryOfCid: (cid) => entryOfCid(client, cid),
-          imageOf: (name) => imageOf(client, name),
+          imageOf: (name, system = thisSystem()) => imageOf(client, name, { system }),
         },
         plan,
         file.name,

@@ -20,6 +20,8 @@ export const Pin = KeptEntry.extend({
   label: z.string().max(LABEL_LENGTH_MAX),
   /** ISO time: display only. */
   atWall: z.string().max(40),
+  /** Members are not told of it. */
+  isPrivate: z.boolean().optional(),
 })
 export type Pin = z.infer<typeof Pin>
 

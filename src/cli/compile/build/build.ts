@@ -8,9 +8,10 @@ import { Status, type JobResult } from '../../../wire/api.ts'
 import { OPEN_IDLE_MS } from '../../../wire/build-report.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { openClient, type Client } from '../../client/client.ts'
-import { imageOf } from '../../image/name-image.ts'
+import { imageOf } from '../../image/obtain-image.ts'
 import type { Arguments } from '../../invocation/command.ts'
 import type { Context } from '../../invocation/context.ts'
+import { thisSystem } from '../../submit/submission.ts'
 import { commandLinesOf } from '../inputs/toolchain.ts'
 import type { Derivations } from '../job/derivation.ts'
 import type { Plan } from '../job/plan.ts'
@@ -121,7 +122,7 @@ export class Build {
     const image =
       this.#images.get(name) ??
       this.#connected.get().then(async ({ client }): Promise<Entry> => {
-        const { digest, size } = await imageOf(client, name)
+        const { digest, size } = await imageOf(client, name, { system: thisSystem() })
         return { kind: 'dir', digest, size }
       })
     this.#images.set(name, image)
