@@ -339,13 +339,13 @@ const TABLE = {
     true,
     'Several nodes were lost or restarted while they ran the job, so no other node gets it for a day. The message names the nodes. Check them: often they ran out of memory. `mesh retry JOB` tries the job again at once.',
   ),
-  MESH0598: entry(
+  MESH0508: entry(
     'an image registry is unavailable',
     EXIT.temporary,
     true,
     'The root could not connect to the registry, or the registry answered with an error or a rate limit, also when it was asked again. The message has the last answer. Builds go on with an image that the mesh has pulled before.',
   ),
-  MESH0599: entry(
+  MESH0509: entry(
     'an image registry sent a damaged image',
     EXIT.temporary,
     false,
@@ -393,19 +393,19 @@ const TABLE = {
     false,
     'A named cache or an endpoint got no token, or one that is unknown, expired or revoked, or an OIDC token that fails verification. The message says which. `mesh token pass --cache NAME` makes a token for a cache.',
   ),
-  MESH0697: entry(
+  MESH0608: entry(
     'the registry does not have the image',
     EXIT.notFound,
     false,
     'The registry has no such repository, tag, digest or layer, or no image for the wanted system. The message lists the platforms that it has.',
   ),
-  MESH0698: entry(
+  MESH0609: entry(
     'the registry refused access to the image',
     EXIT.denied,
     false,
     'The image is private, or does not exist. The root logs in with the secret that registries.secrets names for the registry, and only for users who may use that secret: see `mesh secret ls`.',
   ),
-  MESH0699: entry(
+  MESH0610: entry(
     'the root may not pull from this host',
     EXIT.denied,
     false,

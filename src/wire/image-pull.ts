@@ -28,14 +28,14 @@ export type PullOrder = z.infer<typeof PullOrder>
 export const PullProgress = z.object({
   /** `resolving`, `waiting` for other pulls, `downloading` or `storing`. */
   step: z.string(),
-  /** Of the compressed layers. */
+  /** The bytes are those of the compressed layers. */
   receivedBytes: count,
   totalBytes: count,
   fileCount: count,
 })
 export type PullProgress = z.infer<typeof PullProgress>
 
-/** It has either `image` or `progress`. */
+/** A state has either `image` or `progress`. */
 export const PullState = z.object({
   image: ImageView.optional(),
   progress: PullProgress.optional(),
@@ -66,23 +66,12 @@ export async function obtainImage(
   name: string,
   order: PullOrder,
 ): Promise<ObtainedImage> {
-  const named = async (): Promise<ObtainedImage> => ({
-    image: await calls.ask(ImageView, imagePath(name)),
-    warnings: [],
-  })
   if (!namesRegistry(name)) {
-    const found = await named()
-    return found.image.pulled === undefined ? found : pullImage(calls, name, () => order)
+    const image = await calls.ask(ImageView, imagePath(name))
+    // The `name` of a pulled image is no reference, and means the image as it is.
+    if (image.pulled === undefined || image.name === name) return { image, warnings: [] }
   }
-  try {
-    return await pullImage(calls, name, () => order)
-  } catch (error) {
-    if (!hasCode(error, 'MESH0121')) throw error
-    // An older root may have an image that was put under this name.
-    return named().catch((other: unknown) => {
-      throw hasCode(other, 'MESH0601') ? error : other
-    })
-  }
+  return pullImage(calls, name, () => order)
 }
 
 /** Asks until the pull has ended. Throws why it failed, and MESH0121 for a root that cannot pull. */
@@ -95,7 +84,7 @@ export async function pullImage(
     const { image, progress, warnings } = await calls
       .ask(PullState, `${imagePath(reference)}/pull`, order())
       .catch((error: unknown) => {
-        // What a registry does not have has another code: this one is about the route.
+        // An image that a registry lacks has another code: this one is about the route.
         throw hasCode(error, 'MESH0601') ? olderRoot(reference) : error
       })
     if (image !== undefined) return { image, warnings }
@@ -107,6 +96,6 @@ const olderRoot = (reference: string): MeshError =>
   new MeshError('MESH0121', `the root runs an older version, which cannot pull ${reference}`, {
     hints: [
       'upgrade the root',
-      `or upload the image: docker save IMAGE | mesh image put ${reference} -`,
+      'or upload the image under a plain name: docker save IMAGE | mesh image put NAME -',
     ],
   })

@@ -69,7 +69,7 @@ export const DOCKER_HUB_HOST = 'docker.io'
 export interface RegistryReference extends ParsedReference {
   /** With its port, if it has one. */
   readonly host: string
-  /** Of the repository at that host: `library/debian`. */
+  /** The repository's name at that host: `library/debian`. */
   readonly name: string
 }
 

@@ -52,7 +52,7 @@ const about = <D extends z.ZodType<Digest>>(digest: D) => ({
 
 /** Where an image that the root has pulled comes from. */
 const Pulled = z.object({
-  /** Of the index or manifest that its reference meant. */
+  /** The digest of the index or manifest that its reference meant. */
   digest: text(256),
   /** The digest of its config, which covers its files and variables. */
   config: text(256),

@@ -139,8 +139,9 @@ async function pull(context: Context, args: Arguments): Promise<number> {
   const { image: pulled, warnings } = await pullNow(client, reference, system ?? thisSystem())
   if (system !== undefined && ![system, 'any'].includes(pulled.system))
     throw new MeshError(
-      'MESH0697',
-      `${reference} has one platform, which is ${pulled.system} and not ${system}`,
+      'MESH0608',
+      `${reference} is an image for ${pulled.system}, not for ${system}`,
+      { hints: ['leave out --system, or choose another tag'] },
     )
   const view = await untilStored({ client, context }, pulled)
   if (args.flag('json')) await printJson(context.stdout, { ...view, warnings })

@@ -140,9 +140,9 @@ const LOCATED_CODES = [
   'MESH0210',
   'MESH0501',
   'MESH0601',
-  'MESH0697',
-  'MESH0698',
-  'MESH0699',
+  'MESH0608',
+  'MESH0609',
+  'MESH0610',
 ]
 
 /** What is known about a file gets the line that names it. */

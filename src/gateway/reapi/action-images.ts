@@ -11,11 +11,11 @@ import type { Requests } from '../requests.ts'
 const FINAL_CODES = [
   'MESH0121',
   'MESH0503',
-  'MESH0598',
-  'MESH0599',
-  'MESH0697',
-  'MESH0698',
-  'MESH0699',
+  'MESH0508',
+  'MESH0509',
+  'MESH0608',
+  'MESH0609',
+  'MESH0610',
 ]
 
 export class ActionImages {

@@ -81,7 +81,7 @@ export interface Config {
   readonly systems: readonly string[] | undefined
   /** Directories of this machine that are images. */
   readonly images: readonly DeclaredImage[]
-  /** Of a root: where it pulls images from. */
+  /** Where a root pulls images from. */
   readonly registries: RegistryConfig
   /** Of the finished jobs of this owner those that are built again on idle nodes, from 0 to 1. */
   readonly auditShare: number

@@ -35,13 +35,13 @@ const STATUS: Partial<Record<ErrorCode, number>> = {
   MESH0303: 429,
   MESH0501: 404,
   MESH0503: 507,
-  MESH0598: 502,
-  MESH0599: 502,
+  MESH0508: 502,
+  MESH0509: 502,
   MESH0601: 404,
   MESH0604: 409,
   MESH0605: 429,
   MESH0607: 401,
-  MESH0697: 404,
+  MESH0608: 404,
 }
 
 function statusOf(error: MeshError): number {

@@ -1,6 +1,6 @@
 /**
  * HTTP requests to servers that a member or another server has named. They go over TLS to public addresses, unless an
- * operator has listed the origin. Each redirect is checked like a first request.
+ * operator has listed both the origin and the registry that names it. Each redirect is checked like a first request.
  */
 import type { LookupAddress } from 'node:dns'
 import { lookup } from 'node:dns/promises'
@@ -26,11 +26,13 @@ export interface GuardedHttpDeps {
 }
 
 export interface HttpRequest {
+  /** The origin of the registry that the request is for. An unlisted one could otherwise collect tokens of a listed one. */
+  readonly registry: string
   readonly method: 'GET' | 'HEAD'
   readonly headers: Readonly<Record<string, string>>
-  /** It is sent to the origin of the URL only. */
+  /** The header goes to the origin of the URL only. */
   readonly authorization: string | undefined
-  /** It also ends the body of the response. */
+  /** The signal also ends the body of the response. */
   readonly signal: AbortSignal
 }
 
@@ -38,20 +40,20 @@ export interface HttpResponse extends Pick<
   Dispatcher.ResponseData,
   'statusCode' | 'headers' | 'body'
 > {
-  /** Of the server that answered. The rest of a redirect's URL may hold a signature, and is never shown. */
+  /** The server that answered. The rest of a redirect's URL may hold a signature, and is never shown. */
   readonly origin: string
 }
 
 export class GuardedHttp implements AsyncDisposable {
   readonly #deps: GuardedHttpDeps
-  /** One for each listed origin, and one for all others. */
+  /** Each listed origin has an agent, and all others share one. */
   readonly #agents = new Map<string | undefined, Dispatcher>()
 
   constructor(deps: GuardedHttpDeps) {
     this.#deps = deps
   }
 
-  /** Throws MESH0699 for a server that is not allowed, MESH0598 for bad redirects, and the errors of connections. */
+  /** Throws MESH0610 for a server that is not allowed, MESH0508 for bad redirects, and the errors of connections. */
   async request(first: URL, request: HttpRequest): Promise<HttpResponse> {
     const { method, signal } = request
     let { authorization } = request
@@ -59,7 +61,7 @@ export class GuardedHttp implements AsyncDisposable {
     for (let redirectCount = 0; redirectCount <= REDIRECTS_MAX; redirectCount++) {
       const { origin, pathname, search } = url
       if (origin !== first.origin) authorization = undefined
-      const agent = await this.#agentFor(url, signal)
+      const agent = await this.#agentFor(url, request)
       const headers = { ...request.headers, authorization }
       const response = await agent.request({
         origin,
@@ -74,21 +76,23 @@ export class GuardedHttp implements AsyncDisposable {
       const next = typeof location === 'string' ? URL.parse(location, url.href) : null
       if (next === null)
         throw new MeshError(
-          'MESH0598',
+          'MESH0508',
           `${origin} answered ${response.statusCode} without a valid location`,
         )
       url = next
     }
-    throw new MeshError('MESH0598', `${first.origin} redirected more than ${REDIRECTS_MAX} times`)
+    throw new MeshError('MESH0508', `${first.origin} redirected more than ${REDIRECTS_MAX} times`)
   }
 
-  async #agentFor(url: URL, signal: AbortSignal): Promise<Dispatcher> {
+  async #agentFor(url: URL, { registry, signal }: HttpRequest): Promise<Dispatcher> {
     const { origin, protocol } = url
     const isListed = this.#deps.isListed(origin)
+    if (isListed && !this.#deps.isListed(registry))
+      throw notListed(registry, `${registry} leads to the internal server ${origin}`)
     if (!isListed) {
       if (protocol !== 'https:' && protocol !== 'http:')
         throw new MeshError(
-          'MESH0598',
+          'MESH0508',
           `the registry named a URL of ${protocol.slice(0, 20)}, expected https:`,
         )
       if (protocol === 'http:') throw notListed(origin, `${origin} does not use TLS`)
@@ -137,7 +141,7 @@ export class GuardedHttp implements AsyncDisposable {
   }
 }
 
-/** Throws MESH0699 unless all of them are public. */
+/** Throws MESH0610 unless all addresses are public. */
 function checkAddresses(host: string, addresses: LookupAddress[]): LookupAddress[] {
   const own = Object.values(networkInterfaces()).flatMap((all = []) =>
     all.flatMap(({ cidr }) => cidr ?? []),
@@ -148,7 +152,7 @@ function checkAddresses(host: string, addresses: LookupAddress[]): LookupAddress
 }
 
 const notListed = (entry: string, why: string): MeshError =>
-  new MeshError('MESH0699', `${why}, and is not in registries.internal`, {
+  new MeshError('MESH0610', `${why}, and is not in registries.internal`, {
     hints: [
       `an operator who trusts it adds "${entry}" to registries.internal at the root${entry.includes('://') ? '' : `, or "http://${entry}" if it has no TLS`}`,
     ],

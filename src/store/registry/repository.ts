@@ -1,7 +1,7 @@
 /**
- * One repository of a registry, for the time of one pull: requests, logins and retries. Its reader checks the bytes.
+ * Makes the requests of one pull to a repository, with logins and retries. The caller checks the bytes.
  *
- * Of what a server says, errors repeat only the status and the error code, since its text may hold the credentials.
+ * Errors repeat only a server's status and error code, since its text may hold the credentials.
  * Source: https://github.com/opencontainers/distribution-spec/blob/main/spec.md
  */
 import * as z from 'zod'
@@ -16,15 +16,15 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { challengeOf } from './challenge.ts'
 import type { GuardedHttp, HttpRequest, HttpResponse } from './guarded-http.ts'
 
-/** Of one request that fails for a passing reason, and of one download that breaks off. */
+/** Applies to a request that fails for a transient reason, and to a download that breaks off. */
 const REQUEST_TRIES_MAX = 4
 const BACKOFF = { firstMs: 250, maxMs: 4_000 }
 /** A registry that asks for a longer pause fails the pull. */
 const RETRY_AFTER_MS_MAX = 60_000
-/** Of a token or an error. */
+/** Bounds the body of a token or an error. */
 const REPLY_BYTES_MAX = 64 * 1024
-const PASSING_STATUSES = [408, 429, 500, 502, 503, 504]
-const PASSING_CODES = [
+const TRANSIENT_STATUSES = [408, 429, 500, 502, 503, 504]
+const TRANSIENT_CODES = [
   'ECONNREFUSED',
   'ECONNRESET',
   'EPIPE',
@@ -66,13 +66,13 @@ export interface RepositoryPlace {
   readonly origin: string
   /** `library/debian`. */
   readonly name: string
-  /** `USER:PASSWORD`. It is sent only when the registry asks, to the registry or to its token service. */
+  /** `USER:PASSWORD`, which is sent only when the registry asks, to the registry or to its token service. */
   readonly login: Uint8Array | undefined
 }
 
 type Asked = Pick<HttpRequest, 'method' | 'headers'>
 
-/** Its methods throw MESH0598, MESH0697, MESH0698 and MESH0699. */
+/** Its methods throw MESH0508, MESH0608, MESH0609 and MESH0610. */
 export class Repository {
   readonly #deps: RepositoryDeps
   readonly #place: RepositoryPlace
@@ -86,13 +86,13 @@ export class Repository {
     this.#signal = signal
   }
 
-  /** What the registry says that a tag means, if it says so. Registries do not count this as a pull. */
+  /** The digest that the registry reports for a tag, if it reports one. Registries do not count this as a pull. */
   async digestOf(tag: string): Promise<string | undefined> {
     const response = await this.#ask(`manifests/${tag}`, {
       method: 'HEAD',
       headers: ACCEPT_MANIFESTS,
     })
-    if (PASSING_STATUSES.includes(response.statusCode))
+    if (TRANSIENT_STATUSES.includes(response.statusCode))
       throw await this.#failure(response, `the manifest ${tag}`)
     await response.body.dump()
     return response.statusCode === 200 ? digestIn(response) : undefined
@@ -171,28 +171,34 @@ export class Repository {
     const token = reply?.token ?? reply?.access_token
     if (token === undefined)
       throw new MeshError(
-        'MESH0598',
+        'MESH0508',
         `the token service ${response.origin} answered without a token`,
       )
     return `Bearer ${token}`
   }
 
-  /** Tries again after a passing failure. The last response is returned whatever its status is. */
+  /** Tries again after a transient failure. The last response is returned whatever its status is. */
   async #persist(url: URL, asked: Asked, authorization: string | undefined): Promise<HttpResponse> {
     const headers = { 'user-agent': 'mesh', ...asked.headers }
-    const request = { ...asked, headers, authorization, signal: this.#signal }
+    const request = {
+      ...asked,
+      registry: this.#place.origin,
+      headers,
+      authorization,
+      signal: this.#signal,
+    }
     for (let tryCount = 1; ; tryCount++) {
       const isLast = tryCount === REQUEST_TRIES_MAX
       let askedMs = 0
       try {
         const response = await this.#deps.http.request(url, request)
         askedMs = this.#retryAfterMs(response)
-        const isPassing =
-          PASSING_STATUSES.includes(response.statusCode) && askedMs <= RETRY_AFTER_MS_MAX
-        if (isLast || !isPassing) return response
+        const isTransient =
+          TRANSIENT_STATUSES.includes(response.statusCode) && askedMs <= RETRY_AFTER_MS_MAX
+        if (isLast || !isTransient) return response
         await response.body.dump()
       } catch (error) {
-        if (isLast || !hasCode(error, ...PASSING_CODES))
+        if (isLast || !hasCode(error, ...TRANSIENT_CODES))
           throw this.#unreached(error, `${url.origin} cannot be reached`, url.origin)
       }
       await this.#pause(tryCount, askedMs)
@@ -217,13 +223,13 @@ export class Repository {
     if (this.#signal.aborted) return this.#signal.reason
     if (error instanceof MeshError) return error
     if (hasCode(error, 'ERR_SSL_WRONG_VERSION_NUMBER', 'ERR_SSL_PACKET_LENGTH_TOO_LONG'))
-      return new MeshError('MESH0598', `${what}: it does not answer with TLS`, {
+      return new MeshError('MESH0508', `${what}: it does not answer with TLS`, {
         hints: [
           `for a registry without TLS, write "${origin.replace('https:', 'http:')}" in registries.internal at the root`,
         ],
       })
     // Errors of the HTTP parser carry the bytes that it read, so there is no cause.
-    return new MeshError('MESH0598', `${what}: ${connectReason(error, origin)}`, {
+    return new MeshError('MESH0508', `${what}: ${connectReason(error, origin)}`, {
       hints: [
         "the root pulls images: check the registry's address, and the root's network and https_proxy",
       ],
@@ -235,13 +241,13 @@ export class Repository {
     const code = ErrorReply.safeParse(await this.#replyOf(response)).data?.errors[0]?.code
     const status = code === undefined ? statusCode : `${statusCode} ${code}`
     const message = `${origin} answered ${status} when asked for ${what} of ${this.#place.name}`
-    if (statusCode === 401 || statusCode === 403) return new MeshError('MESH0698', message)
+    if (statusCode === 401 || statusCode === 403) return new MeshError('MESH0609', message)
     if (statusCode === 404)
-      return new MeshError('MESH0697', message, {
+      return new MeshError('MESH0608', message, {
         hints: ['check the name and the tag of the image'],
       })
     const waitMs = this.#retryAfterMs(response)
-    return new MeshError('MESH0598', message, {
+    return new MeshError('MESH0508', message, {
       hints: [
         waitMs === 0
           ? 'try again later'

@@ -18,13 +18,13 @@ const PLATFORMS_SHOWN_MAX = 20
 const PLATFORM_CHARS_MAX = 64
 
 export interface ResolvedImage extends ContainerImage {
-  /** Of the index or manifest that the reference means. */
+  /** The digest of the index or manifest that the reference means. */
   readonly digest: string
-  /** Of its layers, as they are downloaded. */
+  /** The size of its layers as they are downloaded. */
   readonly packedBytes: number
 }
 
-/** Throws MESH0697 where there is none for the system, the errors of `Repository`, and those of `imagesBelow`. */
+/** Throws MESH0608 where there is none for the system, the errors of `Repository`, and those of `imagesBelow`. */
 export async function resolveImage(
   repository: Pick<Repository, 'manifest' | 'blob'>,
   wanted: { readonly tag: string; readonly digest: string | undefined; readonly system: string },
@@ -63,9 +63,9 @@ export async function resolveImage(
   if (image === undefined) {
     const others = [...otherPlatforms, ...found.map(({ platform }) => platformText(platform))]
     throw others.length === 0
-      ? new MeshError('MESH0697', 'it is not a container image')
+      ? new MeshError('MESH0608', 'it is not a container image')
       : new MeshError(
-          'MESH0697',
+          'MESH0608',
           `it has no image for ${system}, only for ${listSome(
             others.map((one) => JSON.stringify(shortened(one, PLATFORM_CHARS_MAX))),
             PLATFORMS_SHOWN_MAX,

@@ -26,7 +26,7 @@ export interface ImageApiDeps {
   readonly record: (fact: ImageFact) => Promise<void>
   readonly keeper: Pick<ImageController, 'of'>
   readonly mayUseSecret: (secret: string, user: string) => boolean
-  /** Of this node: it chooses among the pulled images of a reference where the caller does not. */
+  /** This node's system chooses among the pulled images of a reference where the caller does not. */
   readonly system: string
   /** Called after each change. */
   readonly onChange: () => void
@@ -67,7 +67,7 @@ export class ImageApi {
     return this.viewOf(this.#found(name, viewer))
   }
 
-  /** The image that somebody has put under this name. It goes before those of a registry. */
+  /** The image that somebody has put under this name, which takes precedence over a registry's. */
   findPut(name: string): NamedImage | undefined {
     const image = this.#deps.images.find(imageNameOf(name))
     return image?.pulled === undefined ? image : undefined

@@ -63,7 +63,7 @@ type Found =
 export class ImagePulls implements AsyncDisposable {
   readonly #deps: ImagePullsDeps
   readonly #lifetime = new AbortController()
-  /** These two are by the name of the image. */
+  /** The name of the image is the key of these two maps. */
   readonly #running = new Map<string, Pull>()
   readonly #outcomes = new Map<string, Outcome>()
   readonly #ofBuilds = new Map<string, { readonly image: PulledImage; readonly untilMs: number }>()
@@ -227,7 +227,7 @@ export class ImagePulls implements AsyncDisposable {
 
 /** Users share a pull without a login, and each has other reasons for having none. */
 function withHints(error: unknown, { access }: WantedPull): unknown {
-  return hasCode(error, 'MESH0698')
-    ? new MeshError('MESH0698', messageOf(error), { hints: access.hints })
+  return hasCode(error, 'MESH0609')
+    ? new MeshError('MESH0609', messageOf(error), { hints: access.hints })
     : error
 }

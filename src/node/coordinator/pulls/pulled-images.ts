@@ -91,7 +91,7 @@ export class PulledImages implements Disposable {
 
   /** To be called from time to time. */
   holdOnlyCopies(): void {
-    const { keeper, store } = this.#deps
+    const { keeper } = this.#deps
     const alone = this.#all().filter(({ digest }) => keeper.of(digest).stores.length === 0)
     for (const [digest, lease] of this.#held) {
       if (alone.some((image) => image.digest === digest)) continue
@@ -100,7 +100,7 @@ export class PulledImages implements Disposable {
     }
     for (const { digest, size } of alone)
       if (!this.#held.has(digest))
-        this.#held.set(digest, store.leases.use([{ digest, size, kind: 'dir' }]))
+        this.#held.set(digest, this.#deps.store.leases.use([{ digest, size, kind: 'dir' }]))
   }
 
   #all(): PulledImage[] {

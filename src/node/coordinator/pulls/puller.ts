@@ -6,15 +6,15 @@ import { Repository, type RepositoryDeps } from '../../../store/registry/reposit
 import { resolveImage, type ResolvedImage } from '../../../store/registry/resolve-image.ts'
 import { storeImage, type StoreImageDeps } from '../../../store/registry/store-image.ts'
 import type { PullProgress } from '../../../wire/image-pull.ts'
-import type { RegistryReference } from '../../../wire/image-reference.ts'
+import { pulledNameOf, type RegistryReference } from '../../../wire/image-reference.ts'
 import type { NamedImage } from '../../../wire/images.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { PulledImage, PulledImages } from './pulled-images.ts'
 import type { Access } from './registry-access.ts'
 
-/** Each has the tree of its image in memory. Further ones wait, in the order in which they came. */
+/** Each download has the tree of its image in memory. Further ones wait, in the order in which they came. */
 const DOWNLOADS_MAX = 2
-/** Of one pull, with its wait for others. */
+/** The time limit of a pull includes its wait for others. */
 const PULL_MS = 2 * 60 * 60_000
 
 export interface PullerDeps extends RepositoryDeps, StoreImageDeps {
@@ -42,17 +42,17 @@ type Running = { readonly progress: PullProgress; readonly signal: AbortSignal }
 export class Puller {
   readonly #deps: PullerDeps
   #downloadCount = 0
-  /** As many as there are pulls, which the caller bounds. */
+  /** The caller bounds the number of pulls, and with it this queue. */
   readonly #waiting: (() => void)[] = []
 
   constructor(deps: PullerDeps) {
     this.#deps = deps
   }
 
-  /** Resolves with warnings when the name is durable. Throws MESH0211, MESH0503, MESH0598, MESH0599, MESH0697 to MESH0699. */
+  /** Resolves with warnings when the name is durable. Throws MESH0211, MESH0503, MESH0508, MESH0509, MESH0608 to MESH0610. */
   async pull(wanted: WantedPull, { progress, signal }: Running): Promise<readonly string[]> {
     const late = (): Error =>
-      new MeshError('MESH0598', `the pull took longer than ${formatLimit(PULL_MS)}`)
+      new MeshError('MESH0508', `the pull took longer than ${formatLimit(PULL_MS)}`)
     using limit = deadline(this.#deps.clock, PULL_MS, late, signal)
     const ended = new AbortController()
     try {
@@ -80,7 +80,8 @@ export class Puller {
       wanted,
       (image) =>
         image.pulled.digest === digest &&
-        (image === known || image.system === system) &&
+        // The name tells which platform was chosen from an index; `image.system` is detected from programs.
+        image.name === pulledNameOf(image.reference ?? '', system, image.pulled.secret) &&
         [undefined, access.secret].includes(image.pulled.secret),
     )
     if (same !== undefined) {
@@ -98,7 +99,7 @@ export class Puller {
     return []
   }
 
-  /** Such an image of the same repository whose files the mesh has; the one with the wanted name before others. */
+  /** Finds a matching image of the same repository whose files the mesh has, and prefers the one with the wanted name. */
   async #complete(
     { name, reference }: WantedPull,
     isSuch: (image: PulledImage) => boolean,
@@ -126,7 +127,7 @@ export class Puller {
     return stored.warnings
   }
 
-  /** It needs no signal: those that have a turn began earlier, and end by the same signal or an earlier deadline. */
+  /** The wait needs no signal: running downloads end by the same signal or by their own deadline. */
   async #turn(): Promise<Disposable> {
     if (this.#downloadCount < DOWNLOADS_MAX) this.#downloadCount += 1
     else await new Promise<void>((resolve) => this.#waiting.push(resolve))
@@ -145,18 +146,16 @@ export class Puller {
     origin: { readonly digest: string; readonly config: string },
   ): Promise<void> {
     await this.#deps.pulled.set({
-      ...{
-        name,
-        reference: reference.text,
-        digest,
-        size,
-        system,
-        label,
-        sizeBytes,
-        fileCount,
-        from,
-        by,
-      },
+      name,
+      reference: reference.text,
+      digest,
+      size,
+      system,
+      label,
+      sizeBytes,
+      fileCount,
+      from,
+      by,
       ...(env === undefined ? {} : { env }),
       pulled: {
         digest: origin.digest,
@@ -174,7 +173,7 @@ function aboutImage(error: unknown, reference: string): unknown {
   const message = `${reference} cannot be pulled: ${error.message}`
   if (error.code !== 'MESH0207' && error.code !== 'MESH0210')
     return new MeshError(error.code, message, { hints: error.hints })
-  return new MeshError('MESH0599', message, {
+  return new MeshError('MESH0509', message, {
     hints: [
       'nothing of it was kept; push the image to the registry again, as an OCI or Docker v2 image',
     ],

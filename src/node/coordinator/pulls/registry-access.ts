@@ -16,11 +16,11 @@ export interface Access {
   readonly place: RepositoryPlace
   /** The name of the secret that holds the login; undefined for a pull without one. */
   readonly secret: string | undefined
-  /** What this user can do if the registry refuses. */
+  /** The hints for this user if the registry refuses. */
   readonly hints: readonly string[]
 }
 
-/** A user who may not use the registry's secret pulls without a login. Throws MESH0699, MESH0698 and MESH0210. */
+/** A user who may not use the registry's secret pulls without a login. Throws MESH0610, MESH0609 and MESH0210. */
 export function accessTo(
   { config, secrets }: { readonly config: RegistryConfig; readonly secrets: Secrets },
   { host, name }: RegistryReference,
@@ -30,7 +30,7 @@ export function accessTo(
   const { allow, internal, logins } = config
   if (allow !== 'any' && !allow.some(isBelow))
     throw new MeshError(
-      'MESH0699',
+      'MESH0610',
       `${host}/${name} is not in registries.allow, which has ${listSome(allow, ALLOWED_SHOWN_MAX) || 'no registry'}`,
       {
         hints: [`an operator adds "${host}" or "${host}/${name}" to registries.allow at the root`],
@@ -60,7 +60,7 @@ export function accessTo(
     }
   if (!login.includes(':'.charCodeAt(0)))
     throw new MeshError(
-      'MESH0698',
+      'MESH0609',
       `the secret ${secret} for ${host} has no colon, expected USER:PASSWORD`,
       {
         hints: [`an operator sets it again: mesh secret set ${secret} --tag TAG`],
