@@ -85,6 +85,7 @@ test('config: without any setting one machine is root, worker and store on loopb
     },
     machineRoot: '/',
     otlp: undefined,
+    registries: { allow: 'any', internal: [], logins: [], refreshMs: 300_000 },
     auditShare: 0,
     shares: { halfLifeMs: 4 * 3600 * 1000, groups: [] },
     trust: {

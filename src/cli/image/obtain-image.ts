@@ -35,11 +35,16 @@ async function shown(
   obtain: (calls: ImageCalls) => Promise<ObtainedImage>,
 ): Promise<ObtainedImage> {
   const line = new ProgressLine(client.context)
-  const obtained = await obtain({
-    ask: (schema, path, body) =>
-      body === undefined ? client.json(schema, path) : client.send(schema, 'POST', path, body),
-    onProgress: (progress) => line.show(() => `${progressText(progress)}: ${name}`),
-  }).finally(() => line.end())
+  let obtained: ObtainedImage
+  try {
+    obtained = await obtain({
+      ask: (schema, path, body) =>
+        body === undefined ? client.json(schema, path) : client.send(schema, 'POST', path, body),
+      onProgress: (progress) => line.show(() => `${progressText(progress)}: ${name}`),
+    })
+  } finally {
+    await line.end()
+  }
   for (const warning of obtained.warnings)
     await client.context.stderr.write(`warning: ${printableLine(warning)}\n`)
   return obtained

@@ -37,14 +37,14 @@ export interface ImageSink {
 /** The counts are of all layers together. */
 export interface ReadLimits extends ArchiveOptions {
   readonly entriesMax?: number
-  /** Of paths and targets of links, which stay in memory. */
+  /** Bounds paths and targets of links, which stay in memory. */
   readonly pathBytesMax?: number
 }
 
 export interface ReadImage {
   readonly entry: Entry
   readonly warnings: readonly string[]
-  /** What the config of a container image says. */
+  /** The config of a container image supplies this. */
   readonly env?: Readonly<Record<string, string>>
   readonly system?: string | undefined
 }
@@ -61,7 +61,7 @@ export class FilesReader {
     this.#limits = limits
   }
 
-  /** Those that the archive leaves out count as well: one path may make a hundred of them. */
+  /** Entries that the archive leaves out count as well: one path may make a hundred of them. */
   readonly #onEntry = (): void => {
     const { entriesMax = IMAGE_ENTRIES_MAX } = this.#limits
     if (++this.#count > entriesMax)

@@ -6,6 +6,7 @@ import type { LookupAddress } from 'node:dns'
 import { lookup } from 'node:dns/promises'
 import { isIP, type LookupFunction } from 'node:net'
 import { networkInterfaces } from 'node:os'
+import { callbackify } from 'node:util'
 import type { Dispatcher } from 'undici'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
@@ -125,15 +126,12 @@ export class GuardedHttp implements AsyncDisposable {
 
   /** A name may have other addresses each time: the socket connects to those that were checked here. */
   readonly #lookUpPublic: LookupFunction = (host, { all }, callback) => {
-    this.#resolve(host)
-      .then((addresses) => checkAddresses(host, addresses))
-      .then(
-        (addresses) =>
-          all === true
-            ? callback(null, addresses)
-            : callback(null, addresses[0]?.address ?? '', addresses[0]?.family),
-        (error: Error) => callback(error, []),
-      )
+    const find = callbackify(async () => checkAddresses(host, await this.#resolve(host)))
+    find((error, addresses) => {
+      if (error !== null) callback(error, [])
+      else if (all === true) callback(null, addresses)
+      else callback(null, addresses[0]?.address ?? '', addresses[0]?.family)
+    })
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -50,7 +50,7 @@ class Root {
   readonly #images = new Images()
   readonly #naming = {
     images: this.#images,
-    record: async (fact: ImageFact) => void this.#images.evolve(fact),
+    record: async (fact: ImageFact) => this.#images.evolve(fact),
     keeper: { of: () => ({ stores: ['s1'], problem: undefined }) },
     onChange() {},
   }
