@@ -12,6 +12,7 @@ import {
   RequestState,
   ShellQuery,
 } from '../src/wire/api.ts'
+import { Span } from '../src/wire/caches.ts'
 import { DeedQuery } from '../src/wire/deeds.ts'
 import { DigestHex } from '../src/wire/digest.ts'
 import { HISTORY_MINUTES_MAX } from '../src/wire/timeline.ts'
@@ -370,6 +371,41 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'GET /api/autoscale': get('Get the autoscaling policy and the demand', 'ScaleView'),
     'POST /api/autoscale': post('Change the autoscaling policy', 'ScaleOrder', 'ScaleView'),
   },
+  'Named caches': {
+    'GET /api/caches': get('List named caches', 'CacheView[]'),
+    'GET /api/caches/{id}': get('Get a cache with its traffic, writers and nodes', 'CacheDetail', {
+      query: z.object({
+        span: Span.optional().describe('The period of the history; 1d by default.'),
+      }),
+    }),
+    'POST /api/caches/{id}': post('Create a cache', 'CacheOrder', 'CacheChanged'),
+    'POST /api/caches/{id}/set': post(
+      'Change the quota or age of a cache',
+      'CacheOrder',
+      'CacheChanged',
+    ),
+    'POST /api/caches/{id}/clear': post(
+      'Remove all entries, or those of a writer',
+      'ClearOrder',
+      'CacheChanged',
+    ),
+    'POST /api/caches/{id}/remove': post(
+      'Remove a cache and its tokens',
+      undefined,
+      'CacheChanged',
+    ),
+    'GET /api/cache-tokens': get('List cache tokens', 'CacheTokenView[]'),
+    'POST /api/cache-tokens': post(
+      'Register a cache token by its digest',
+      'CacheTokenOrder',
+      'CacheTokenChanged',
+    ),
+    'POST /api/cache-tokens/{id}/revoke': post(
+      'Revoke a cache token',
+      undefined,
+      'CacheTokenChanged',
+    ),
+  },
   'Nix and Guix': {
     'POST /api/nix/objects': post('Locate store paths', 'PathsQuery', 'FoundObjects', {
       needs: 'submit',
@@ -399,6 +435,9 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'GET /api/cache-stamp': get('Get a stamp that changes with invalidations', 'CacheStamp'),
     'POST /api/objects': post('Look up store objects by hash', 'ObjectsQuery', 'ObjectPlaces'),
     'POST /api/object-places': post('Report uploaded store objects', 'NewObjects', 'Empty'),
+    'POST /api/cache-sync': post('Wait for the catalog of caches', 'SyncOrder', 'Synced'),
+    'POST /api/cache-report': post('Report the use of caches', 'CacheReport', 'Empty'),
+    'POST /api/oidc-grants': post('Exchange an OIDC token for a grant', 'GrantOrder', 'GrantMade'),
     'POST /api/power-work': post('Report and fetch power commands', 'PowerReport', 'PowerWork'),
     'POST /api/releases': post('Fetch the secrets of an attempt', 'ReleaseOrder', 'ReleaseAnswer'),
     'POST /api/doubts': post('Invalidate results that this worker built', 'Doubt', 'Doubted'),

@@ -4,6 +4,8 @@ import { Totals } from '../src/node/api/status.ts'
 import { Invitation } from '../src/node/api/web/access.ts'
 import * as api from '../src/wire/api.ts'
 import { BuildReport, ReportOrder } from '../src/wire/build-report.ts'
+import * as catalog from '../src/wire/cache-catalog.ts'
+import * as caches from '../src/wire/caches.ts'
 import { Audits, JobDiff } from '../src/wire/comparisons.ts'
 import { Deed } from '../src/wire/deeds.ts'
 import { GraphJson } from '../src/wire/derivation.ts'
@@ -91,6 +93,19 @@ const SCHEMAS = {
   WhoAmI: members.WhoAmI,
   PassOrder: members.PassOrder,
   PassMade: members.PassMade,
+  CacheOrder: caches.CacheOrder,
+  ClearOrder: caches.ClearOrder,
+  CacheView: caches.CacheView,
+  CacheDetail: caches.CacheDetail,
+  CacheChanged: caches.CacheChanged,
+  CacheTokenOrder: caches.CacheTokenOrder,
+  CacheTokenView: caches.CacheTokenView,
+  CacheTokenChanged: caches.CacheTokenChanged,
+  SyncOrder: catalog.SyncOrder,
+  Synced: catalog.Synced,
+  CacheReport: catalog.CacheReport,
+  GrantOrder: catalog.GrantOrder,
+  GrantMade: catalog.GrantMade,
   // No code parses these responses.
   Empty: z.object({}),
   LoginCode: z.object({ code: z.string(), http: z.string(), isProxied: z.boolean() }),

@@ -16,6 +16,7 @@ import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import { API_ROUTES } from '../../src/node/coordinator/routes/api-routes.ts'
 import { JobView, RequestView, Status } from '../../src/wire/api.ts'
 import { batchHead } from '../../src/wire/blob-batch.ts'
+import { CacheTokenChanged } from '../../src/wire/caches.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { makeBoxKeys } from '../../src/wire/trust/sealed-box.ts'
 import { ask, memberOf, startNode, type NodeHere } from '../node/nodes-here.ts'
@@ -266,6 +267,21 @@ async function callNix(client: CheckingClient, node: string): Promise<void> {
   await client.call('PUT /nix/{file}', { id: `${hash}.ls`, body: '{}' })
 }
 
+async function callCaches(client: CheckingClient, node: string): Promise<void> {
+  for (const id of ['main', 'gone']) await client.call('POST /api/caches/{id}', { id, body: {} })
+  await client.call('POST /api/caches/{id}/set', { id: 'main', body: { ageMs: 60_000 } })
+  await client.call('POST /api/caches/{id}/clear', { id: 'main', body: {} })
+  await client.call('POST /api/caches/{id}/remove', { id: 'gone' })
+  await client.call('GET /api/caches/{id}', { id: 'main', query: { span: '2h' } })
+  const made = await client.call('POST /api/cache-tokens', {
+    body: { cache: 'main', mayWrite: true, ttlMs: 60_000, digest: sha256('token') },
+  })
+  await client.call('POST /api/cache-tokens/{id}/revoke', CacheTokenChanged.parse(made).token)
+  await client.call('POST /api/cache-sync', { body: { node, version: 0, mayWait: false } })
+  await client.call('POST /api/cache-report', { body: { node, counts: [] } })
+  await client.call('POST /api/oidc-grants', { body: { token: 'a.b.c' }, error: 401 })
+}
+
 async function callOperations(client: CheckingClient): Promise<void> {
   const key = Buffer.from(makeBoxKeys().publicKey)
   await client.call('POST /api/nodes/drain', { body: { selector: 'root' } })
@@ -315,6 +331,7 @@ test('openapi: each route answers as the document says', { timeout: 120_000 }, a
   await callRequests(client)
   await callBlobs(client, { name, peerId })
   await callNix(client, peerId)
+  await callCaches(client, peerId)
   await callOperations(client)
   // By now the lists have rows.
   for (const route of OPERATIONS.keys())

@@ -122,6 +122,7 @@ export class Bench implements AsyncDisposable {
         { directory: this.#directory },
       ),
       clock,
+      caches: () => assert.fail('this coordinator has no caches'),
       tellPower: () => undefined,
       onLeft: ({ wire }) => void this.left.push(wire.graph.name),
       checkPower: async () => undefined,

@@ -87,12 +87,18 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     system: 'x86_64-linux',
     obtain: () => Promise.resolve(),
     obtainAll: () => Promise.resolve(),
+    gather: () => Promise.resolve(false),
     cacheStamp: () => Promise.resolve(''),
   })
 }
 
 const OK = { status: 200, body: '{}' }
-const ANN = { user: 'ann', headers: {}, connection: { destroyed: false, once: () => undefined } }
+const ANN = {
+  user: 'ann',
+  isRemote: false,
+  headers: {},
+  connection: { destroyed: false, once: () => undefined },
+}
 const TRUE = set(COMMAND.arguments, ['true'])
 
 /** A mesh in which each request ends with these. */

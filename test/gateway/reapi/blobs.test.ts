@@ -65,7 +65,8 @@ async function open(clock?: ManualClock): Promise<Place> {
     if (bytes === undefined) throw new MeshError('MESH0501', 'nobody has it')
     await store.put(bytes)
   }
-  const client = await openClient(new Map(blobMethods({ store, obtain, told })))
+  const blobs = { store, obtain, told, gather: async () => false }
+  const client = await openClient(new Map(blobMethods(async () => blobs)))
   return {
     client,
     store,

@@ -81,7 +81,7 @@ class Mesh {
       obtainAll: async (entries) => {
         for (const entry of entries) if (entry.kind === 'file') this.stored.add(entry.digest)
       },
-      clientOf: () => ({ requests: this.requests }),
+      clientOf: () => ({ requests: this.requests, isRemote: false }),
     })
     await using client = await openClient(new Map(methods))
     const checksum = encode(set(PAIR.name, 'checksum.sri'), set(PAIR.value, hashes.join(' ')))

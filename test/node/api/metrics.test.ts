@@ -21,6 +21,8 @@ const SOURCE: MetricsSource = {
   lookups: () => ({ questions: 1, haves: 2, announcements: 3, digests: 4 }),
   relayedBytes: () => 7,
   mirror: () => undefined,
+  caches: () => [],
+  cacheTraffic: async () => new Map(),
 }
 
 test('metrics: what only grows is a counter, and a gauge by its older name, as Prometheus wants it', async () => {

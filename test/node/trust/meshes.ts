@@ -62,7 +62,7 @@ export function membersApiOf(
     addresses: () => addresses,
     http: () => http,
     isForOthers,
-    tlsPin: '',
+    tlsPin: () => '',
     self: { name: 'root', peerId: signer.peerId },
   })
 }

@@ -1,0 +1,254 @@
+/** Endpoints as clients without mesh see them: with a public certificate, and behind nginx. */
+import assert from 'node:assert/strict'
+import { randomBytes } from 'node:crypto'
+import { once } from 'node:events'
+import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { connect } from 'node:net'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { run } from '../../../scripts/cluster.ts'
+import { encode, set } from '../../../src/gateway/grpc/protobuf.ts'
+import * as m from '../../../src/gateway/reapi/messages.ts'
+import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
+import { PassMade } from '../../../src/wire/trust/members.ts'
+import { releasedPrograms } from '../../compat/released.ts'
+import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
+import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
+import { certify } from '../../support/test-authority.ts'
+import { Bazel } from '../bazel/bazel.ts'
+import { joinRoot } from '../join-root.ts'
+import { freePort, openMesh, until, type Daemon } from '../meshes.ts'
+import { runNginx } from '../nginx.ts'
+import { openNix } from '../nix/nix.ts'
+import { CacheClient, makeToken, order, send, untilReplicas } from './cache-client.ts'
+
+const NGINX_CONF = join(import.meta.dirname, '../../../contrib/nginx/endpoint.conf')
+const httpsOf = ({ file }: Daemon): string => (file.http ?? '').replace('http:', 'https:')
+const bearer = (token: string) => ({ authorization: `Bearer ${token}` })
+
+async function passOf(root: Daemon): Promise<string> {
+  return PassMade.parse(await order(root, 'passes', { ttlMs: 600_000 })).pass
+}
+
+test(
+  'endpoint: one port serves members and ordinary clients',
+  { timeout: 240_000, skip: lacks('openssl', 'curl') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const tls = certify(mesh.directory, '127.0.0.1')
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    await joinRoot(mesh, root, { name: 'edge', role: 'store' })
+    const edge = await mesh.start({
+      name: 'edge',
+      args: ['--tls-cert', tls.certificate, '--tls-key', tls.key],
+    })
+    await order(root, 'caches/main', {})
+    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
+    const client = new CacheClient(httpsOf(edge), { token, authority: tls.authority })
+    const pass = await passOf(root)
+    const { nodes } = await untilReplicas(root, 'edge')
+    assert.equal(nodes[0]?.url, httpsOf(edge))
+
+    await t.test('values are bytes and never pages, by bearer token or password', async () => {
+      await client.send('PUT', 'a.html', '<script>alert(1)</script>', {
+        'content-type': 'text/html',
+      })
+      const { headers } = await client.send('GET', 'a.html')
+      assert.deepEqual(
+        [
+          headers['content-type'],
+          headers['content-security-policy'],
+          headers['x-content-type-options'],
+        ],
+        ['application/octet-stream', 'sandbox', 'nosniff'],
+      )
+      const curl = [
+        '-sS',
+        '--anyauth',
+        '--tls-max',
+        '1.2',
+        '--cacert',
+        tls.authority,
+        '-u',
+        `anybody:${token}`,
+      ]
+      const { stdout, stderr } = await run('curl', [...curl, `${httpsOf(edge)}/cache/main/a.html`])
+      assert.equal(stdout, '<script>alert(1)</script>', stderr)
+    })
+
+    await t.test('bad uploads are refused, and a broken one leaves no entry', async () => {
+      assert.equal(await client.put('k'.repeat(1025), 'x'), 400)
+      assert.equal(await client.put(`cas/${sha256('right')}`, 'wrong'), 400)
+      assert.equal(await client.get(`cas/${sha256('right')}`), 404)
+      const upload = async (length: number): Promise<string> => {
+        const socket = connect(Number(new URL(httpsOf(edge)).port), '127.0.0.1')
+        const head = `PUT /cache/main/half HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${token}\r\ncontent-length: ${length}`
+        socket.end(Buffer.concat([Buffer.from(`${head}\r\n\r\n`), randomBytes(300_000)]))
+        let answer = ''
+        socket.on('data', (bytes) => (answer += String(bytes))).on('error', () => undefined)
+        await once(socket, 'close')
+        return answer
+      }
+      assert.doesNotMatch(await upload(600_000), /^HTTP\/1.1 200/)
+      assert.match(await upload(5 * 2 ** 30), /^HTTP\/1.1 413/)
+      assert.equal(await client.get('half'), 404)
+    })
+
+    await t.test(
+      'a cache token reaches only the blobs of its cache, and cannot execute',
+      async () => {
+        await using member = new RemoteClient(edge.file.http ?? '', bearer(pass))
+        await using holder = new RemoteClient(edge.file.http ?? '', bearer(token))
+        const secret = Buffer.from('a source file of a member')
+        const digest = await member.put(secret)
+        const { digest: hex, size } = refOfBytes(secret)
+        const read = encode(set(m.READ.resource, `main/blobs/${hex}/${size}`))
+        assert.equal((await holder.grpc.call('/google.bytestream.ByteStream/Read', read)).status, 5)
+        assert.equal(await client.get(`cas/${hex}`), 404)
+        const execute = await holder.grpc.call(
+          `/${m.API}.Execution/Execute`,
+          encode(set(m.EXECUTE.action, digest)),
+        )
+        assert.deepEqual([execute.status, /only for caches/.test(execute.text)], [7, true])
+      },
+    )
+
+    await t.test(
+      'a worker of the released version fetches inputs by its pinned certificate',
+      async () => {
+        const programs = await releasedPrograms()
+        await mesh.start({
+          name: 'old',
+          role: 'worker',
+          listen: 'none',
+          cpus: 1,
+          parents: [root],
+          programs,
+        })
+        await using member = new RemoteClient(edge.file.http ?? '', bearer(pass))
+        const inputs = { big: randomBytes(1_000_000).toString('hex') }
+        const { stdout, message } = await member.run('wc -c < big', { inputs })
+        assert.equal(stdout.trim(), '2000000', message)
+      },
+    )
+
+    await t.test('Nix substitutes over TLS, with a token in netrc', async (inner) => {
+      const netrc = join(mesh.directory, 'netrc')
+      const [writer, reader] = ['writer', 'reader'].map((name) =>
+        openNix(inner, join(mesh.directory, name), { 'netrc-file': netrc }),
+      )
+      if (writer === undefined || reader === undefined) return
+      const env = { NIX_SSL_CERT_FILE: tls.authority }
+      const cache = `${httpsOf(edge)}/nix`
+      const [path = ''] = await writer.lines('nix-store', '--add', 'prelude.nix')
+      writeFileSync(netrc, `machine 127.0.0.1 login mesh password ${pass}\n`)
+      const sent = await writer.run('nix', ['copy', '--to', cache, path], env)
+      assert.equal(sent.code, 0, sent.stderr)
+      const copied = await reader.run(
+        'nix',
+        ['copy', '--no-check-sigs', '--from', cache, path],
+        env,
+      )
+      assert.equal(copied.code, 0, copied.stderr)
+      assert.deepEqual(await reader.known(path), await writer.known(path))
+      assert.equal(
+        (await send(`${cache}/nix-cache-info`, { ca: readFileSync(tls.authority) })).status,
+        401,
+      )
+    })
+
+    await t.test('a renewed certificate is used once both of its files are there', async () => {
+      const directory = join(mesh.directory, 'renewed')
+      mkdirSync(directory)
+      const renewed = certify(directory, '127.0.0.1')
+      copyFileSync(renewed.certificate, tls.certificate)
+      await until('the complaint', async () => {
+        assert.equal(await client.get('absent'), 404)
+        return (
+          JSON.stringify(await order(edge, 'status')).includes(
+            'the earlier certificate stays in use',
+          ) || undefined
+        )
+      })
+      copyFileSync(renewed.key, tls.key)
+      const trusting = new CacheClient(httpsOf(edge), { token, authority: renewed.authority })
+      await until('the new certificate', () => trusting.get('absent').catch(() => undefined))
+    })
+  },
+)
+
+test(
+  'endpoint: Bazel executes and caches through nginx, which spreads its calls over two endpoints',
+  { timeout: 300_000, skip: lacks('openssl', 'nginx', 'a newer Bazel') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const tls = certify(mesh.directory, '127.0.0.1')
+    const port = await freePort()
+    const origin = `https://127.0.0.1:${port}`
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    await Promise.all(['a', 'b'].map((name) => joinRoot(mesh, root, { name, role: 'store' })))
+    const args = ['--endpoint-plain', '--http-url', origin]
+    const [a, b] = await Promise.all([
+      mesh.start({ name: 'a', args, isProcess: true }),
+      mesh.start({ name: 'b', args }),
+      mesh.start({ name: 'w1', role: 'worker', listen: 'none', cpus: 2, parents: [root] }),
+    ])
+    await using _nginx = await runNginx(mesh.directory, {
+      text: readFileSync(NGINX_CONF, 'utf8'),
+      port,
+      replacements: {
+        'listen 443': `listen 127.0.0.1:${port}`,
+        '10.0.0.1:7420': new URL(a.file.http ?? '').host,
+        '10.0.0.2:7420': new URL(b.file.http ?? '').host,
+        '/etc/ssl/mesh.example.pem': tls.certificate,
+        '/etc/ssl/mesh.example.key': tls.key,
+        'Host mesh.example': `Host 127.0.0.1:${port}`,
+      },
+    })
+    await order(root, 'caches/main', {})
+    await untilReplicas(root, 'a', 'b')
+    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
+    const ca = readFileSync(tls.authority)
+    const denied = {
+      '/cache/main/k': 401,
+      '/api/status': 403,
+      '/nix/nix-cache-info': 401,
+      [`/cas/${sha256('')}`]: 403,
+    }
+    for (const [path, status] of Object.entries(denied))
+      assert.equal(
+        (await send(origin + path, { ca })).status,
+        status,
+        `the proxy is no local user: ${path}`,
+      )
+
+    await using bazel = new Bazel(join(mesh.directory, 'bazel/work'), a, NEWER_BAZEL)
+    const grpcs = origin.replace('https', 'grpcs')
+    const build = async (shown: string, ...flags: readonly string[]): Promise<string> => {
+      await bazel.clean()
+      bazel.write(
+        '.bazelrc',
+        `build --tls_certificate=${tls.authority} --remote_header=authorization="Bearer ${shown}"\n`,
+      )
+      const { code, text } = await bazel.build(...flags, '//app:second', '//app:counted')
+      assert.equal(code, 0, text)
+      assert.equal(
+        readFileSync(join(bazel.directory, 'bazel-bin/app/second.txt'), 'utf8'),
+        'world\nworld\n',
+      )
+      return text
+    }
+    const asCache = ['--remote_executor=', `--remote_cache=${grpcs}`, '--remote_instance_name=main']
+    assert.match(
+      await build(await passOf(root), `--remote_executor=${grpcs}`),
+      /\b3 remote\b(?! cache)/,
+    )
+    assert.doesNotMatch(await build(token, ...asCache), /remote cache hit/)
+    assert.match(await build(token, ...asCache), /3 remote cache hit/)
+    await a.kill()
+    assert.match(
+      await build(token, '--remote_executor=', `--remote_cache=${origin}/cache/main`),
+      /3 remote cache hit/,
+    )
+  },
+)

@@ -1,0 +1,62 @@
+/** The root's choice of the nodes that keep named caches. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import type { StoredNode } from '../../../src/node/coordinator/caches/cache-book.ts'
+import {
+  FORGET_MS,
+  placed,
+  REPLACE_MS,
+  type Candidate,
+} from '../../../src/node/coordinator/caches/placement.ts'
+
+function candidate(name: string, more: Partial<Candidate> = {}, isWorker = false): Candidate {
+  const record = { peerId: name, name, addresses: [], http: null }
+  return {
+    record: { ...record, roles: isWorker ? ['store', 'worker'] : ['store'] },
+    ...{ endpoint: undefined, mayHold: true, isRoot: false, isReachable: true, copiedFrom: [] },
+    ...more,
+  }
+}
+
+const place = (nodes: readonly StoredNode[], candidates: readonly Candidate[], nowWallMs = 0) =>
+  placed(nodes, new Map(candidates.map((one) => [one.record.peerId, one])), {
+    hasCaches: true,
+    nowWallMs,
+  })
+const keepers = (nodes: readonly StoredNode[]) =>
+  nodes
+    .filter(({ isKeeper, goneAtWallMs }) => isKeeper && goneAtWallMs === undefined)
+    .map(({ record }) => record.name)
+    .toSorted()
+
+test('cache placement: endpoints and store nodes come before workers, the root and nodes behind NAT', () => {
+  const all = [
+    candidate('nat', { isReachable: false }),
+    candidate('root', { isRoot: true }),
+    candidate('worker', {}, true),
+    candidate('store'),
+    candidate('edge', { endpoint: {} }),
+  ]
+  assert.deepEqual(keepers(place([], all)), ['edge', 'store'])
+  assert.deepEqual(keepers(place([], all.slice(0, 3))), ['root', 'worker'])
+  const [untrusted] = place([], [candidate('edge', { endpoint: {}, mayHold: false })])
+  assert.deepEqual([untrusted?.hasIndex, untrusted?.isKeeper], [false, false])
+})
+
+test('cache placement: a keeper stays until its successors have copied it', () => {
+  const [w, a] = [candidate('w', {}, true), candidate('a')]
+  const before = place([], [w, a])
+  const during = place(before, [w, candidate('a', { copiedFrom: ['w'] }), candidate('b')])
+  assert.deepEqual(keepers(during), ['a', 'b', 'w'])
+  const copied = ['a', 'b'].map((name) => candidate(name, { copiedFrom: ['w'] }))
+  assert.deepEqual(keepers(place(during, [w, ...copied])), ['a', 'b'])
+})
+
+test('cache placement: a keeper that is gone is replaced after a while, and forgotten much later', () => {
+  const [a, b, c] = [candidate('a'), candidate('b'), candidate('c')]
+  const gone = place(place([], [a, b, c]), [b, c])
+  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_MS - 1)), ['b'])
+  const replaced = place(gone, [b, c], REPLACE_MS)
+  assert.deepEqual([keepers(replaced), replaced.length], [['b', 'c'], 3])
+  assert.equal(place(replaced, [b, c], FORGET_MS).length, 2)
+})
