@@ -9,6 +9,8 @@ import { run, until } from '../scripts/cluster.ts'
 /** Its modules keep bodies in these; under its own directory it needs neither root nor an installation. */
 const TEMPORARY = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
 
+const WEBDAV = 'dav_methods PUT; create_full_put_path on; client_max_body_size 0;'
+
 /** Undefined where it is not installed. */
 export async function findNginx(): Promise<string | undefined> {
   const { code, stdout } = await run('/bin/sh', ['-c', 'PATH=$PATH:/usr/sbin command -v nginx'])
@@ -26,6 +28,8 @@ export async function startNginx(options: {
   /** For its configuration and its logs. */
   readonly scratch: string
   readonly address?: string
+  /** Takes uploads by WebDAV. */
+  readonly isWritable?: boolean
   /** Makes the command after it run elsewhere. */
   readonly within?: readonly string[]
 }): Promise<Nginx> {
@@ -39,7 +43,7 @@ export async function startNginx(options: {
     http {
       access_log off; sendfile on; keepalive_requests 100000;
       ${TEMPORARY.map((what) => `${what}_temp_path ${scratch}/temporary;`).join(' ')}
-      server { listen ${address}:${port}; root ${directory}; }
+      server { listen ${address}:${port}; root ${directory}; ${options.isWritable === true ? WEBDAV : ''} }
     }\n`,
   )
   const [command = program, ...args] = [

@@ -51,7 +51,10 @@ const PIECE_BYTES_MAX = 1024 * 1024
 
 export interface Blobs {
   readonly store: BlobStore
-  /** Brings a blob into the store from wherever in the mesh it is. `isDue`: the index is asked even if it knew of no holder a moment ago. Throws MESH0501. */
+  /**
+   * Brings a blob into the store from wherever in the mesh it is. False if no node has it. With
+   * `isDue` the index is asked even if it knew of no holder a moment ago. Throws MESH0501.
+   */
   obtain(
     digest: Digest,
     options: {
@@ -60,7 +63,7 @@ export interface Blobs {
       readonly isDue?: boolean
     },
     signal: AbortSignal,
-  ): Promise<unknown>
+  ): Promise<boolean>
   /**
    * Fetches those of the blobs that other endpoints have, since a load balancer spreads the calls of one client. False if
    * it got none.

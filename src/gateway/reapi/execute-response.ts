@@ -121,10 +121,7 @@ async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Prom
   const untilMs = deps.clock.nowMs() + KEPT_MS
   for (;;) {
     try {
-      if (
-        (await deps.obtain(digest, { size: undefined, isTree: true, isDue: true }, signal)) !==
-        undefined
-      )
+      if (await deps.obtain(digest, { size: undefined, isTree: true, isDue: true }, signal))
         return true
     } catch (error) {
       if (!hasCode(error, 'MESH0501')) throw error

@@ -95,7 +95,7 @@ export function blobsOfCache(deps: Deps): ClientBlobs {
           return blob
         }),
     },
-    obtain: async () => undefined,
+    obtain: async () => false,
     gather: async () => false,
     told: { has: () => false },
   }

@@ -97,7 +97,7 @@ export function openReapi(backend: ApiBackend, endpoint: Endpoint): (socket: Soc
           !isTree &&
           options.isDue !== true &&
           (await endpoint.gather([{ digest, size }]))
-        if (!isGathered) await backend.obtain(digest, options, signal)
+        return isGathered || (await backend.obtain(digest, options, signal)) !== undefined
       },
       gather: async (refs) => endpoint.isEnabled && (await endpoint.gather(refs)),
       obtainAll: (entries, signal) => backend.obtainAll(entries, signal),

@@ -85,7 +85,7 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     random: systemRandom(),
     store,
     system: 'x86_64-linux',
-    obtain: () => Promise.resolve(),
+    obtain: () => Promise.resolve(false),
     obtainAll: () => Promise.resolve(),
     gather: () => Promise.resolve(false),
     cacheStamp: () => Promise.resolve(''),

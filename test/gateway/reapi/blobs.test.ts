@@ -60,10 +60,11 @@ async function open(clock?: ManualClock): Promise<Place> {
   const { store } = here
   const elsewhere = new Map<Digest, Uint8Array>()
   const told = new ToldBlobs()
-  const obtain = async (digest: Digest): Promise<void> => {
+  const obtain = async (digest: Digest): Promise<boolean> => {
     const bytes = elsewhere.get(digest)
     if (bytes === undefined) throw new MeshError('MESH0501', 'nobody has it')
     await store.put(bytes)
+    return true
   }
   const blobs = { store, obtain, told, gather: async () => false }
   const client = await openClient(new Map(blobMethods(async () => blobs)))
