@@ -22,7 +22,9 @@ import type { Context, Figure, Figures, Subject } from './subject.ts'
 
 const MIB = 1024 ** 2
 const ROUNDS = 3
-const SMALL = { count: 2_000, sizeBytes: 20_000 }
+const SMALL = { count: 10_000, sizeBytes: 20_000 }
+/** So many of them fit into the memory that a node has for values that are in demand. */
+const HOT_COUNT = 1_000
 const LARGE_BYTES = 256 * MIB
 const MANY = 1_000_000
 const NODE = { name: 'root', role: 'root,store', args: ['--endpoint'] }
@@ -194,6 +196,9 @@ export const subject: Subject = {
       'hits of 20 kB': await beside(servers, '/s', (server) =>
         hitsPerSecond(server, SMALL.count, directory),
       ),
+      'hits of 20 kB, all for 1,000 values': await beside(servers, '/s', (server) =>
+        hitsPerSecond(server, HOT_COUNT, directory),
+      ),
       ...(await transfers(servers, directory)),
       'redis by ccache': await redisRebuilds(servers, directory, context),
     }
@@ -204,8 +209,8 @@ export const subject: Subject = {
     const many = await restart(cluster, token, MANY)
     return {
       ...figures,
-      'a million entries: first hit (peer: 2,000)': compared(many.ms, 'ms', few.ms),
-      'a million entries: hits (peer: 2,000)': compared(many.hits, '/s', few.hits),
+      'a million entries: first hit (peer: 10,000)': compared(many.ms, 'ms', few.ms),
+      'a million entries: hits (peer: 10,000)': compared(many.hits, '/s', few.hits),
       'a million entries: more memory': figure(many.mib - few.mib, 'MiB'),
     }
   },

@@ -87,6 +87,8 @@ export interface FsBlobStore extends BlobStore {
    * needed here.
    */
   leaveToOthers(entries: readonly KeptEntry[]): Promise<Amount>
+  /** Like `has`, but it does not verify the blob: for a caller that reads it next. */
+  isListed(digest: Digest): boolean
   /** Removes these blobs ahead of their turn, except those that are pinned, leased, or were used a moment ago. */
   evict(digests: readonly Digest[]): Promise<Amount>
   /** Removes the least recently used of what may go. One at a time; a million blobs take seconds. */
@@ -141,6 +143,10 @@ class FileStore implements FsBlobStore {
   }
   get recovered(): Promise<void> {
     return this.#parts.recovered
+  }
+
+  isListed(digest: Digest): boolean {
+    return this.#files.find(digest) !== undefined
   }
 
   async has(digest: Digest): Promise<boolean> {

@@ -5,6 +5,7 @@
  */
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import { sent } from '../../io/async/drained.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -22,6 +23,7 @@ import {
   sentHeadersOf,
   toolOf,
 } from './dialects.ts'
+import { HotValues } from './hot-values.ts'
 import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
 
 export const KEY_CHARS_MAX = 1_024
@@ -63,9 +65,19 @@ interface Exchange {
 export class HttpCache {
   readonly #store: BlobStore
   readonly #log: Logger
+  readonly #hot: HotValues
   #uploadCount = 0
 
-  constructor({ store, log }: { readonly store: BlobStore; readonly log: Logger }) {
+  constructor({
+    clock,
+    store,
+    log,
+  }: {
+    readonly clock: Clock
+    readonly store: BlobStore
+    readonly log: Logger
+  }) {
+    this.#hot = new HotValues(clock)
     this.#store = store
     this.#log = log
   }
@@ -148,9 +160,11 @@ export class HttpCache {
       return true
     }
     if (size <= WHOLE_BYTES_MAX) {
-      const bytes = await this.#store.read(digest, size)
-      if (bytes !== undefined) response.writeHead(200, headers).end(bytes)
-      return bytes !== undefined
+      const bytes = this.#hot.get(digest) ?? (await this.#store.read(digest, size))
+      if (bytes === undefined) return false
+      this.#hot.offer(digest, bytes)
+      response.writeHead(200, headers).end(bytes)
+      return true
     }
     await using reader = await this.#store.open(digest)
     if (reader?.sizeBytes !== size) return false

@@ -114,7 +114,7 @@ export class Caches implements AsyncDisposable {
       ...rightsOf(cache, identity),
       find: async (keys, how) =>
         hasIndex
-          ? (await this.#replica.get()).replica.find(cache, keys.map(sha256))
+          ? (await this.#replica.get()).replica.find(cache, keys.map(sha256), how)
           : this.#remote.find(asker, keys.map(sha256), how),
       put: (named) => {
         const values = named.map(([key, value]) => ({ ...value, key: sha256(key) }))
@@ -189,7 +189,7 @@ export class Caches implements AsyncDisposable {
     const identity = await this.access.identify(call.credential, from)
     const cache = await this.#readable(call.cache, identity)
     if (call.method === 'find') {
-      const found = await replica.find(cache, call.keys)
+      const found = await replica.find(cache, call.keys, { isRead: false })
       const values = found.flatMap((entry) => (entry ? [valueOf(entry)] : []))
       return encodeObject(Found, { values })
     }

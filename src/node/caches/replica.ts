@@ -3,9 +3,9 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { Alarm } from '../../io/async/alarm.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
 import { isLive } from '../../store/caches/entry-rules.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { CatalogCache } from '../../wire/cache-catalog.ts'
 import type { CacheEntry, KeyedValue } from '../../wire/cache-messages.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
@@ -20,7 +20,7 @@ export interface ReplicaDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly table: EntryTable
-  readonly store: Pick<BlobStore, 'missing'>
+  readonly store: Pick<FsBlobStore, 'missing' | 'isListed'>
   readonly catalog: Pick<CatalogFollower, 'current'>
   /** Fetches blobs from the other nodes with caches. */
   readonly gather: (refs: readonly BlobRef[]) => Promise<number>
@@ -44,11 +44,21 @@ export class Replica implements AsyncDisposable {
     this.grown = new Alarm(deps.clock)
   }
 
-  /** The entries whose values are in the store afterwards. It counts as their use. */
-  async find(cache: CatalogCache, keys: readonly Digest[]): Promise<(CacheEntry | undefined)[]> {
+  /**
+   * The entries whose values are in the store afterwards. It counts as their use. With `isRead` the caller reads the
+   * values next, which verifies them, so they are not verified here too.
+   */
+  async find(
+    cache: CatalogCache,
+    keys: readonly Digest[],
+    { isRead }: { readonly isRead: boolean },
+  ): Promise<(CacheEntry | undefined)[]> {
     const { clock, log, store, gather } = this.#deps
     const entries = keys.map((key) => this.#use(cache, key))
-    let missing = await store.missing(entries.flatMap((entry) => entry?.blob ?? []))
+    const blobs = entries.flatMap((entry) => entry?.blob ?? [])
+    let missing = isRead
+      ? blobs.filter(({ digest }) => !store.isListed(digest))
+      : await store.missing(blobs)
     if (missing.length === 0) return entries
     await inTime(clock, missing, gather(missing)).catch((error: unknown) =>
       log.debug({ reason: messageOf(error) }, 'values of a cache were not fetched'),
