@@ -134,6 +134,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'submit',
     'run',
     'compile',
+    'cache',
     'jobserver',
     'help',
     'completion',

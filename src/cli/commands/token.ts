@@ -1,6 +1,6 @@
-/** `mesh token`: words that let machines and people into the mesh. */
+/** `mesh token`: words that let machines and people into the mesh, and build tools into a cache. */
 import * as z from 'zod'
-import { MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
 import { ephemeralTag, Tag } from '../../wire/trust/certificate.ts'
 import {
@@ -14,10 +14,20 @@ import {
   type TokenOrder,
 } from '../../wire/trust/members.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
+import {
+  fetchCacheTokens,
+  listCacheTokens,
+  makeCacheToken,
+  revokeCacheToken,
+} from '../cache/tokens.ts'
 import { openClient } from '../client/client.ts'
+import { orNothing } from '../client/or-nothing.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
 import { makeToken } from '../client/make-token.ts'
+import { within } from '../options/within.ts'
+import { table } from '../text/table.ts'
+import { cacheTokenColumns } from '../views/cache-views.ts'
 import { tokenLines, tokenMadeLines } from '../views/member-views.ts'
 import { viewOptions } from '../views/query-views.ts'
 
@@ -31,17 +41,29 @@ const EPHEMERAL_MS_MIN = 60_000
 const EPHEMERAL_MS_MAX = 14 * 24 * 3600_000
 
 const OF_JOIN_TOKENS = ['role', 'tag', 'uses', 'ephemeral', 'forget-after', 'address']
+const OF_CACHE_TOKENS = ['cache', 'write', 'name']
 
 export async function token(context: Context, args: Arguments): Promise<number> {
   const [verb, id] = args.operands
-  if (verb === 'create' && id === undefined) return create(context, args)
-  if (verb === 'ls' && id === undefined) {
-    using client = await openClient(context, args)
-    const tokens = await client.json(z.array(TokenView), '/api/tokens', { isShown: true })
-    if (args.flag('json')) await printJson(context.stdout, tokens)
-    else await printLines(context.stdout, tokenLines(tokens, viewOptions(context)))
-    return 0
+  const cache = args.text('cache')
+  if (verb === 'ls' && id === undefined)
+    return cache === undefined ? list(context, args) : listCacheTokens(context, args, cache)
+  if (verb === 'revoke' && id?.startsWith('c-') === true) return revokeCacheToken(context, args, id)
+  if (verb === 'pass' && id === undefined && cache !== undefined) {
+    const stray = OF_JOIN_TOKENS.find((name) => args.flag(name))
+    if (stray === undefined) return makeCacheToken(context, args, cache)
+    throw new MeshError(
+      'MESH0002',
+      `mesh token pass --cache takes no --${stray}, which is for join tokens`,
+    )
   }
+  // Whoever asks for the token of a cache must not get one with other rights.
+  const stray = OF_CACHE_TOKENS.find((name) => args.flag(name))
+  if (stray !== undefined)
+    throw new MeshError('MESH0002', `mesh token ${verb}: --${stray} is for the token of a cache`, {
+      hints: ['mesh token pass --cache NAME [--write] [--name WRITER]'],
+    })
+  if (verb === 'create' && id === undefined) return create(context, args)
   if (verb === 'revoke' && id !== undefined) {
     using client = await openClient(context, args)
     const path = `/api/tokens/${encodeURIComponent(id)}/revoke`
@@ -59,6 +81,30 @@ export async function token(context: Context, args: Arguments): Promise<number> 
       hints: ['mesh token --help'],
     },
   )
+}
+
+async function list(context: Context, args: Arguments): Promise<number> {
+  using client = await openClient(context, args)
+  const options = viewOptions(context)
+  const fetchJoinTokens = (): Promise<TokenView[]> =>
+    client.json(z.array(TokenView), '/api/tokens', { isShown: true })
+  if (args.flag('json')) {
+    await printJson(context.stdout, await fetchJoinTokens())
+    return 0
+  }
+  const ofCaches = await orNothing(fetchCacheTokens(client), 'MESH0603', 'MESH0120')
+  const second = ofCaches?.length ? table(cacheTokenColumns(options), ofCaches, options) : []
+  try {
+    const first = tokenLines(await fetchJoinTokens(), options)
+    await printLines(context.stdout, second.length === 0 ? first : [...first, '', ...second])
+  } catch (error) {
+    if (!hasCode(error, 'MESH0603') || second.length === 0) throw error
+    await printLines(context.stdout, second)
+    await printLines(context.stderr, [
+      'note: only operators see join tokens, and the cache tokens of others',
+    ])
+  }
+  return 0
 }
 
 async function create(context: Context, args: Arguments): Promise<number> {
@@ -149,9 +195,6 @@ function tagsOf(given: readonly string[]): string[] {
       throw new MeshError('MESH0002', `--tag ${word}: ${tag.error.issues[0]?.message}`)
     })
 }
-
-const within = (value: number | undefined, min: number, max: number): number | undefined =>
-  value !== undefined && value >= min && value <= max ? value : undefined
 
 /** For cameras: two rows of the code in a line of text. */
 async function codeOf(text: string): Promise<string[]> {

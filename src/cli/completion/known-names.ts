@@ -30,5 +30,6 @@ export const KNOWN_NAMES: Readonly<Record<string, (client: Client) => Promise<Ro
   },
   MACHINE: namesAt('/api/machines'),
   IMAGE: namesAt('/api/images'),
+  CACHE: namesAt('/api/caches'),
   SECRET: namesAt('/api/secrets'),
 }

@@ -766,12 +766,14 @@ export const COMMANDS: readonly CommandSpec[] = [
     operands: 'create | ls | revoke ID | pass',
     operandsMin: 1,
     operandsMax: 2,
-    sentence: 'Create, list or revoke join tokens, which let machines and users into the mesh.',
+    sentence:
+      'Make join tokens (create) and bearer tokens for the API or a cache (pass); list, revoke.',
     examples: [
-      ['mesh token create', 'prints the one command to paste on another machine'],
-      ['mesh token create --role client --ttl 7d', 'for a developer: mesh login'],
-      ['mesh token create -q | ssh arm-1 mesh-node join -', ''],
-      ['mesh token pass', 'a bearer token in your own name, for curl'],
+      ['mesh token create', 'the command that adds a machine; a person: --role client'],
+      [
+        'mesh token pass --cache main --write',
+        'for build tools; without --cache: in your own name, for curl',
+      ],
     ],
     options: [
       {
@@ -791,7 +793,11 @@ export const COMMANDS: readonly CommandSpec[] = [
         value: 'TIME',
         text: 'as --ephemeral; forget a lost machine after this time offline (default: 1h)',
       },
-      { name: 'ttl', value: 'TIME', text: 'how long it is valid (default: 24h; pass: 12h)' },
+      {
+        name: 'ttl',
+        value: 'TIME',
+        text: 'how long it is valid (default: 24h; pass: 12h; with --cache: 366d)',
+      },
       { name: 'uses', value: 'N', text: 'how many times it can be used (default: 1)' },
       {
         name: 'address',
@@ -799,11 +805,78 @@ export const COMMANDS: readonly CommandSpec[] = [
         repeatable: true,
         text: "the root's address, such as a DNS name (default: its own)",
       },
+      {
+        name: 'cache',
+        value: 'NAME',
+        completes: 'CACHE',
+        text: 'pass: a token that can only read this cache; ls: its tokens',
+      },
+      { name: 'write', text: 'with --cache: it also writes (operators only)' },
+      {
+        name: 'name',
+        value: 'WRITER',
+        text: 'with --cache: the name on its entries and traffic (default: its id)',
+      },
       { name: 'qr', text: 'also print it as a QR code' },
       { name: 'quiet', short: 'q', text: 'only the token' },
     ],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/token.ts')).token,
+  },
+  {
+    name: 'cache',
+    process: 'always',
+    operands: 'create|set|show|clear|rm NAME | ls | setup TOOL NAME | go NAME',
+    completes:
+      'create NAME | set|show|clear|rm|go CACHE | ls | setup bazel|ccache|sccache|gradle|turbo|nx|go CACHE',
+    operandsMin: 1,
+    operandsMax: 3,
+    sentence: 'Manage shared caches for Bazel, ccache, sccache, Gradle, Turborepo, Nx and Go.',
+    examples: [
+      ['mesh cache create main --quota 50G', 'then a token: mesh token pass --cache main'],
+      [
+        'mesh cache setup bazel main >> .bazelrc',
+        'TOOL: bazel, ccache, sccache, gradle, turbo, nx, go',
+      ],
+      ['eval "$(mesh cache setup sccache main)"', 'the token is read from MESH_CACHE_TOKEN'],
+      [
+        'GOCACHEPROG="mesh cache go main" go build',
+        'local files: MESH_GO_CACHE, MESH_GO_CACHE_SIZE (5 GiB)',
+      ],
+      ['mesh cache show main --span 30d', 'size, hit rate by tool and user, writers, nodes'],
+      ['mesh cache clear main --by token:ci', 'remove what one writer wrote'],
+    ],
+    options: [
+      {
+        name: 'quota',
+        value: 'SIZE',
+        text: 'create, set: evict the least recently used above this size (default: 20 GiB)',
+      },
+      {
+        name: 'max-age',
+        value: 'TIME',
+        text: 'create, set: evict an entry that was not used for this long (default: 30d)',
+      },
+      {
+        name: 'span',
+        value: 'SPAN',
+        completes: '2h|1d|30d',
+        text: 'show: the traffic of the last 2h, 1d or 30d (default: 1d)',
+      },
+      {
+        name: 'by',
+        value: 'WRITER',
+        text: 'clear: only the entries of this writer, member or token',
+      },
+      {
+        name: 'url',
+        value: 'ORIGIN',
+        text: 'setup, go: use this endpoint and no daemon (go: also MESH_CACHE_URL)',
+      },
+      { name: 'write', text: 'setup: the settings for a token that writes' },
+    ],
+    exit: '0 ok, 2 bad usage or state, 5 not found, 69 no daemon or root, or an old root, 77 denied.',
+    load: async () => (await import('../commands/cache.ts')).cache,
   },
   {
     name: 'secret',
@@ -1166,6 +1239,7 @@ export const GROUPS: readonly (readonly [title: string, names: readonly string[]
     ],
   ],
   ['Files and images', ['put', 'get', 'cat', 'ls', 'stat', 'image', 'mirror']],
+  ['Shared caches', ['cache']],
   ['Scheduling', ['boost', 'hold', 'release', 'retry', 'slots']],
   [
     'Machines',

@@ -10,6 +10,7 @@ import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { homePath } from '../../base/home-path.ts'
+import { isAlive } from '../../io/process/is-alive.ts'
 import { LOCK_FILE, NODE_FILE, NodeFile } from '../../wire/node-file.ts'
 import type { Arguments } from '../invocation/command.ts'
 import type { Context } from '../invocation/context.ts'
@@ -131,10 +132,8 @@ async function socketOf(directory: string, attempts: Attempt[]): Promise<string 
     })
     return undefined
   }
-  const parsed = NodeFile.safeParse(
-    bytes.length > NODE_FILE_BYTES_MAX ? undefined : parseJson(bytes),
-  )
-  if (!parsed.success) {
+  const file = parseNodeFile(bytes)
+  if (file === undefined) {
     attempts.push({
       place,
       problem: 'is not the node.json of a daemon of this version',
@@ -142,7 +141,7 @@ async function socketOf(directory: string, attempts: Attempt[]): Promise<string 
     })
     return undefined
   }
-  const { pid, socket } = parsed.data
+  const { pid, socket } = file
   if (!isAlive(pid)) {
     attempts.push({
       place,
@@ -153,6 +152,14 @@ async function socketOf(directory: string, attempts: Attempt[]): Promise<string 
   }
   return socket
 }
+
+/** Undefined where the directory has no node.json that this user can read. */
+export async function findNodeFile(directory: string): Promise<NodeFile | undefined> {
+  return readFile(join(directory, NODE_FILE)).then(parseNodeFile, () => undefined)
+}
+
+const parseNodeFile = (bytes: Buffer): NodeFile | undefined =>
+  NodeFile.safeParse(bytes.length > NODE_FILE_BYTES_MAX ? undefined : parseJson(bytes)).data
 
 /** The process that has taken the data directory, and has not written node.json yet. */
 async function lockHolder(directory: string): Promise<number | undefined> {
@@ -166,15 +173,6 @@ function parseJson(bytes: Buffer): unknown {
     return JSON.parse(bytes.toString('utf8'))
   } catch {
     return undefined // the caller says what is wrong with anything that is no node.json
-  }
-}
-
-function isAlive(pid: number): boolean {
-  try {
-    process.kill(pid, 0)
-    return true
-  } catch (error) {
-    return describe(error).denied // EPERM: it lives, as another user
   }
 }
 

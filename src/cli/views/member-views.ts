@@ -117,7 +117,7 @@ export function whoAmILines({ user, root, mesh, roles, tags }: WhoAmI): string[]
 
 const isOperation = (name: string): name is OperationName => Object.hasOwn(OPERATIONS, name)
 
-const leftOf = (at: string, { nowWallMs }: ViewOptions): string =>
+export const leftOf = (at: string, { nowWallMs }: ViewOptions): string =>
   formatDuration(Math.max(0, Date.parse(at) - nowWallMs))
 
 const JOBS_NAMED_MAX = 5

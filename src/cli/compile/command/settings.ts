@@ -1,9 +1,9 @@
 /** The variables that steer `mesh cc`. */
-import { availableParallelism, userInfo } from 'node:os'
-import { join } from 'node:path'
+import { availableParallelism } from 'node:os'
 import { MeshError } from '../../../base/errors.ts'
 import { parseSize } from '../../../base/units.ts'
 import type { Context } from '../../invocation/context.ts'
+import { cacheDirectoryOf } from '../../invocation/user-cache.ts'
 
 const CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
 const CPUS = availableParallelism()
@@ -43,7 +43,7 @@ export function settingsOf(env: Context['env']): Settings {
     hasFallback: hasFallback || isLocal,
     // One CPU is left for make, the links and this process.
     idleCpusMax: hasFallback ? Math.min(CPUS, cpus ?? CPUS - 1) : 0,
-    directory: cacheDirectoryOf(env),
+    directory: cacheDirectoryOf(env, { variable: 'MESH_CC_CACHE', name: 'cc' }),
     bytesMax:
       read(
         'MESH_CC_CACHE_SIZE',
@@ -56,22 +56,4 @@ export function settingsOf(env: Context['env']): Settings {
 function parseSwitch(text: string): boolean | undefined {
   if (/^(?:1|true|yes|on)$/i.test(text)) return true
   return /^(?:0|false|no|off)$/i.test(text) ? false : undefined
-}
-
-function cacheDirectoryOf(env: Context['env']): string {
-  const { MESH_CC_CACHE = '', XDG_CACHE_HOME = '', HOME = '' } = env
-  if (MESH_CC_CACHE.startsWith('/')) return MESH_CC_CACHE
-  if (MESH_CC_CACHE !== '')
-    throw new MeshError('MESH0002', `MESH_CC_CACHE=${MESH_CC_CACHE}: expected an absolute path`)
-  if (XDG_CACHE_HOME.startsWith('/')) return join(XDG_CACHE_HOME, 'mesh/cc')
-  return join(HOME.startsWith('/') ? HOME : homeOfUser(), '.cache/mesh/cc')
-}
-
-function homeOfUser(): string {
-  try {
-    return userInfo().homedir
-  } catch {
-    // A user of a container may have no entry in /etc/passwd. Such a user has no cache.
-    return '/nonexistent'
-  }
 }

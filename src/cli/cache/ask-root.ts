@@ -1,0 +1,31 @@
+/** Questions about named caches, which a root of an older version does not know. */
+import * as z from 'zod'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { CacheDetail, CacheName, type Span } from '../../wire/caches.ts'
+import type { Client } from '../client/client.ts'
+import { orNothing } from '../client/or-nothing.ts'
+
+/** Throws MESH0002 for a text that cannot be the name of a cache. */
+export function cacheNameOf(text: string): string {
+  const name = CacheName.safeParse(text)
+  if (name.success) return name.data
+  throw new MeshError('MESH0002', `${JSON.stringify(text)}: ${name.error.issues[0]?.message}`)
+}
+
+/** Throws MESH0121 in place of "not found" where the root has no list of caches either. */
+export async function orTooOld<T>(client: Client, asked: Promise<T>): Promise<T> {
+  try {
+    return await asked
+  } catch (error) {
+    if (!hasCode(error, 'MESH0601')) throw error
+    if ((await orNothing(client.json(z.array(z.unknown()), '/api/caches'))) !== undefined)
+      throw error
+    throw new MeshError('MESH0121', 'the root of this mesh has a version without named caches', {
+      cause: error,
+      hints: ['upgrade the root; mesh nodes --json has the version of each node'],
+    })
+  }
+}
+
+export const fetchCache = (client: Client, name: string, span: Span): Promise<CacheDetail> =>
+  orTooOld(client, client.json(CacheDetail, `/api/caches/${name}?span=${span}`))

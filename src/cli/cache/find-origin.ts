@@ -1,0 +1,77 @@
+/** Chooses the node that `mesh cache setup` points a build tool at. */
+import { dirname } from 'node:path'
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import { NodeView, Status } from '../../wire/api.ts'
+import { SPAN_DEFAULT } from '../../wire/caches.ts'
+import { openClient, type Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import type { Context } from '../invocation/context.ts'
+import { findNodeFile, findSocket } from '../remote/find-socket.ts'
+import { fetchCache } from './ask-root.ts'
+import { isPlain, originOf, parseOrigin } from './origin.ts'
+import type { SetupTool } from './tool-settings.ts'
+
+/**
+ * `--url`, which needs no daemon; else an endpoint that is online; else the node of this machine. Undefined where that
+ * node is for Go, which uses its socket. Throws MESH0604 where the tool can reach none.
+ */
+export async function findOrigin(
+  context: Context,
+  args: Arguments,
+  { tool, name }: { readonly tool: SetupTool; readonly name: string },
+): Promise<string | undefined> {
+  const fits = (origin: string): boolean => tool !== 'ccache' || isPlain(origin)
+  const given = args.text('url')
+  if (given !== undefined) {
+    const origin = originOf('--url', given)
+    if (fits(origin)) return origin
+    throw new MeshError('MESH0002', `--url ${given}: ccache does not speak TLS`, {
+      hints: FOR_CCACHE,
+    })
+  }
+  using client = await openClient(context, args)
+  const { nodes } = await fetchCache(client, name, SPAN_DEFAULT)
+  const endpoint = nodes
+    .filter(({ isOnline, isEndpoint }) => isOnline && isEndpoint)
+    .flatMap(({ url, plainUrl }) => [url, plainUrl])
+    .flatMap((url) => parseOrigin(url ?? '') ?? [])
+    .find(fits)
+  if (endpoint !== undefined) return endpoint
+  if (client.isHere && tool === 'go') return undefined
+  const own = client.isHere ? await ownOrigin(client, args) : undefined
+  if (own !== undefined) return own
+  const here = client.isHere
+    ? 'the node of this machine has no known HTTP port'
+    : 'this machine has no node'
+  throw tool === 'ccache'
+    ? new MeshError(
+        'MESH0604',
+        `ccache does not speak TLS, no endpoint that is online takes plain HTTP, and ${here}`,
+        { hints: FOR_CCACHE },
+      )
+    : new MeshError('MESH0604', `no endpoint with a known URL is online, and ${here}`, {
+        hints: [
+          'start an endpoint: mesh-node --tls-cert FILE --tls-key FILE',
+          'or name one: --url https://HOST:PORT',
+        ],
+      })
+}
+
+const FOR_CCACHE = [
+  'run a node on this machine, and leave out --url or give --url http://127.0.0.1:PORT',
+  'or let an endpoint take plain HTTP from a network that you trust: mesh-node --endpoint-plain',
+]
+
+/** Plain HTTP, which every node serves to its own machine. */
+async function ownOrigin(client: Client, args: Arguments): Promise<string | undefined> {
+  const socket = await findSocket(client.context, args)
+  const file = await findNodeFile(dirname(socket))
+  if (file?.socket === socket) return parseOrigin(file.http)
+  // A user of the shared socket may not read the data directory.
+  const { peerId } = await client.json(Status, '/api/status')
+  const nodes = await client.json(z.array(NodeView), '/api/nodes')
+  return parseOrigin(
+    nodes.find((node) => node.peerId === peerId)?.http?.replace(/^https/, 'http') ?? '',
+  )
+}

@@ -1,0 +1,81 @@
+/** HTTP requests to one named cache: at a URL with ordinary certificate checks, or at the socket of this machine's node. */
+import { Agent, request as httpRequest, type IncomingMessage, type RequestOptions } from 'node:http'
+import { Agent as TlsAgent } from 'node:https'
+import { pipeline } from 'node:stream/promises'
+import { createSecureContext, getCACertificates } from 'node:tls'
+import { urlToHttpOptions } from 'node:url'
+import { hasCode } from '../../../base/errors.ts'
+import { CACHE_PATH } from '../../../wire/caches.ts'
+import type { Arguments } from '../../invocation/command.ts'
+import type { Context } from '../../invocation/context.ts'
+import { findSocket } from '../../remote/find-socket.ts'
+import { cacheNameOf } from '../ask-root.ts'
+import { isPlain, originOf } from '../origin.ts'
+import { TOKEN_VARIABLE } from '../tool-settings.ts'
+
+export interface Call {
+  /** Empty for the cache itself. */
+  readonly key: string
+  /** Makes it a PUT. `open` may be called twice. */
+  readonly body?: { readonly size: number; readonly open: () => AsyncIterable<Uint8Array> }
+  readonly signal: AbortSignal
+}
+
+export interface Endpoint extends Disposable {
+  /** Resolves with the head of the answer, whatever its status. */
+  send(call: Call): Promise<IncomingMessage>
+}
+
+/** The URL as it was given; empty for the node of this machine. */
+export const givenUrl = ({ env }: Context, args: Arguments): string =>
+  args.text('url') ?? env['MESH_CACHE_URL'] ?? ''
+
+/** Throws MESH0002, and without a URL what `findSocket` does. */
+export async function openEndpoint(context: Context, args: Arguments): Promise<Endpoint> {
+  const base = `${CACHE_PATH}${cacheNameOf(args.operand(0))}/`
+  const token = context.env[TOKEN_VARIABLE]?.trim() ?? ''
+  const place = await placeOf(context, args)
+  const send = ({ key, body, signal }: Call, isRepeated: boolean): Promise<IncomingMessage> =>
+    new Promise((resolve, reject) => {
+      const headers = {
+        'user-agent': 'mesh-cache-go',
+        ...(token === '' ? {} : { authorization: `Bearer ${token}` }),
+        ...(body === undefined ? {} : { 'content-length': body.size }),
+      }
+      const method = body === undefined ? 'GET' : 'PUT'
+      const request = httpRequest({ ...place, method, path: base + key, headers, signal })
+      let isAnswered = false
+      request.once('response', (response) => {
+        isAnswered = true
+        resolve(response)
+      })
+      request.on('error', (error) => {
+        if (isAnswered) return
+        isAnswered = true
+        // The server may have closed an idle connection just as it was used again.
+        const isStale = request.reusedSocket && hasCode(error, 'ECONNRESET', 'EPIPE')
+        if (isStale && !isRepeated) resolve(send({ key, signal, ...(body && { body }) }, true))
+        else reject(error)
+      })
+      if (body === undefined) request.end()
+      // The pipeline ends the request with its error.
+      else pipeline(body.open(), request).catch((error: Error) => request.destroy(error))
+    })
+  return { send: (call) => send(call, false), [Symbol.dispose]: () => place.agent.destroy() }
+}
+
+async function placeOf(
+  context: Context,
+  args: Arguments,
+): Promise<RequestOptions & { readonly agent: Agent }> {
+  const url = givenUrl(context, args)
+  if (url === '')
+    return { socketPath: await findSocket(context, args), agent: new Agent({ keepAlive: true }) }
+  const origin = originOf(args.flag('url') ? '--url' : 'MESH_CACHE_URL', url)
+  const address = urlToHttpOptions(new URL(origin))
+  if (isPlain(origin)) return { ...address, agent: new Agent({ keepAlive: true }) }
+  // Node's own list lacks the authorities of companies; that of the system follows SSL_CERT_FILE.
+  const ca = [...new Set([...getCACertificates('default'), ...getCACertificates('system')])]
+  const secureContext = createSecureContext({ ca })
+  return { ...address, agent: new TlsAgent({ keepAlive: true, secureContext }) }
+}

@@ -1,0 +1,98 @@
+/**
+ * Bounds the directory of Go's objects without a lock, and without removing a file that a running go command was given.
+ *
+ * The directory has generations `g1`, `g2`, … A run registers in the newest one, and gives go only paths in it. What it
+ * finds in the generation before is linked into its own. A run that finds the newest generation at half of the limit
+ * begins another one. Older generations than these two are removed as a whole, once no live run is registered in them.
+ */
+import { appendFileSync, mkdirSync, readFileSync, readlinkSync, rmSync, statSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
+import { hostname } from 'node:os'
+import { join } from 'node:path'
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { derivedId } from '../../../base/random.ts'
+import { ifThere } from '../../../io/fs/if-there.ts'
+import { makeDirectories } from '../../../io/fs/make-directories.ts'
+import { namesIn } from '../../../io/fs/names-in.ts'
+import { isAlive } from '../../../io/process/is-alive.ts'
+
+const BLOCK_BYTES = 4096
+/** A file with one byte for each block in a generation: appends are atomic, and one `stat` gives the sum. */
+const TALLY = 'blocks'
+const RUNS = 'runs'
+/** The pid of a run in another container means nothing here, so that run counts as live for this long. */
+const FOREIGN_RUN_MS = 24 * 3600_000
+const REGISTRATIONS_MAX = 5
+const GENERATION = /^g([1-9]\d{0,14})$/
+
+export interface Run extends Disposable {
+  /** The generation that is kept as long as this run lives. */
+  readonly current: string
+  /** It may be missing, or vanish at any time. */
+  readonly previous: string
+  /** For unfinished files; it goes with the run, also after `kill -9`. */
+  readonly scratch: string
+  /** Counts a file that is added to `current`. */
+  count(sizeBytes: number): void
+}
+
+const pathOf = (directory: string, generation: number): string => join(directory, `g${generation}`)
+
+const generationsIn = (directory: string): number[] =>
+  namesIn(directory).flatMap((name) => Number(GENERATION.exec(name)?.[1]) || [])
+
+const newestIn = (directory: string): number => Math.max(1, ...generationsIn(directory))
+
+/** Names the processes among which a pid has a meaning. */
+function pidSpace(): string {
+  const boot = ifThere(() => readFileSync('/proc/sys/kernel/random/boot_id', 'utf8'))
+  const namespace = ifThere(() => readlinkSync('/proc/self/ns/pid'))
+  return derivedId('in', `${hostname()} ${boot} ${namespace}`)
+}
+
+export async function beginRun(directory: string, bytesMax: number): Promise<Run> {
+  await makeDirectories(directory)
+  for (let attempt = 0; attempt < REGISTRATIONS_MAX; attempt++) {
+    const newest = newestIn(directory)
+    const blocks = ifThere(() => statSync(join(pathOf(directory, newest), TALLY)).size) ?? 0
+    const generation = blocks * BLOCK_BYTES >= bytesMax / 2 ? newest + 1 : newest
+    const current = pathOf(directory, generation)
+    const scratch = join(current, RUNS, `${process.pid}-${pidSpace()}`)
+    const leave = (): void => rmSync(scratch, { recursive: true, force: true })
+    mkdirSync(scratch, { recursive: true })
+    // Whoever removes a generation has seen a newer one first, and so finds this registration.
+    if (newestIn(directory) === generation)
+      return {
+        current,
+        previous: pathOf(directory, generation - 1),
+        scratch,
+        count: (sizeBytes) =>
+          appendFileSync(join(current, TALLY), Buffer.alloc(Math.ceil(sizeBytes / BLOCK_BYTES))),
+        [Symbol.dispose]: leave,
+      }
+    leave()
+  }
+  throw new MeshError('MESH0604', 'other go commands fill it faster than this one can begin')
+}
+
+/** Removes old generations, and what killed runs left. It may be interrupted, and may run in several processes at once. */
+export async function trim(clock: Clock, directory: string): Promise<void> {
+  const generations = generationsIn(directory)
+  const newest = Math.max(...generations)
+  const here = pidSpace()
+  const remove = (path: string): Promise<void> => rm(path, { recursive: true, force: true })
+  for (const generation of generations) {
+    const runs = join(pathOf(directory, generation), RUNS)
+    let isUsed = generation >= newest - 1
+    for (const name of namesIn(runs)) {
+      const changedWallMs = ifThere(() => statSync(join(runs, name)).mtimeMs) ?? 0
+      const isLive = name.endsWith(here)
+        ? isAlive(Number.parseInt(name))
+        : clock.wallMs() - changedWallMs < FOREIGN_RUN_MS
+      if (isLive) isUsed = true
+      else await remove(join(runs, name))
+    }
+    if (!isUsed) await remove(pathOf(directory, generation))
+  }
+}

@@ -1,0 +1,91 @@
+/**
+ * The files that the go command reads. It needs one for everything that it puts, so a directory that is full, read-only
+ * or badly configured is replaced by a temporary one for the rest of the run.
+ */
+import { mkdtemp, rm } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { isDiskFull, MeshError, messageOf } from '../../../base/errors.ts'
+import { onDemand } from '../../../base/on-demand.ts'
+import { parseSize } from '../../../base/units.ts'
+import type { Context } from '../../invocation/context.ts'
+import { cacheDirectoryOf } from '../../invocation/user-cache.ts'
+import { beginRun, trim, type Run } from './generations.ts'
+import { ObjectFiles, type GoObject, type Incoming } from './object-files.ts'
+
+const GO_CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
+
+export interface LocalCache extends AsyncDisposable {
+  find(action: string): GoObject | undefined
+  /** Throws what `pieces` does, MESH0502, and errors of the disk. */
+  add(action: string, incoming: Incoming): Promise<GoObject>
+}
+
+/** `tell` gets what the user should know. Never throws. */
+export async function openLocalCache(
+  { clock, env }: Pick<Context, 'clock' | 'env'>,
+  { scope, tell }: { readonly scope: string; readonly tell: (text: string) => void },
+): Promise<LocalCache> {
+  let run: Run | undefined
+  let kept: ObjectFiles | undefined
+  let isWritable = true
+  let trimmed: Promise<void> | undefined
+  const giveUp = (reason: string): void => {
+    if (isWritable) tell(`objects are not kept for later builds: ${reason}`)
+    isWritable = false
+  }
+  try {
+    const directory = cacheDirectoryOf(env, { variable: 'MESH_GO_CACHE', name: 'go' })
+    run = await beginRun(directory, bytesMaxOf(env))
+    kept = new ObjectFiles(run, scope)
+    trimmed = trim(clock, directory).catch((error: unknown) =>
+      tell(`old files were not removed: ${messageOf(error)}`),
+    )
+  } catch (error) {
+    giveUp(messageOf(error))
+  }
+  let spareFiles: ObjectFiles | undefined
+  const spare = onDemand(async () => {
+    const directory = await mkdtemp(join(tmpdir(), 'mesh-go-'))
+    const files = new ObjectFiles(await beginRun(directory, Infinity), scope)
+    spareFiles = files
+    return { directory, files }
+  })
+  return {
+    find(action) {
+      try {
+        return spareFiles?.find(action) ?? kept?.find(action)
+      } catch (error) {
+        giveUp(messageOf(error))
+        return undefined
+      }
+    },
+    async add(action, incoming) {
+      try {
+        if (isWritable && kept?.hasRoomFor(incoming.size) === false)
+          giveUp(`the disk of ${run?.current} is full`)
+      } catch (error) {
+        giveUp(messageOf(error))
+      }
+      try {
+        const files = isWritable && kept !== undefined ? kept : (await spare.get()).files
+        return await files.add(action, incoming)
+      } catch (error) {
+        if (isDiskFull(error)) giveUp(messageOf(error))
+        throw error
+      }
+    },
+    async [Symbol.asyncDispose]() {
+      run?.[Symbol.dispose]()
+      await trimmed
+      const temporary = await spare.ifOpen()
+      if (temporary !== undefined) await rm(temporary.directory, { recursive: true, force: true })
+    },
+  }
+}
+
+function bytesMaxOf({ MESH_GO_CACHE_SIZE: text = '' }: Context['env']): number {
+  const bytes = text === '' ? GO_CACHE_BYTES_DEFAULT : parseSize(text)
+  if (bytes !== undefined) return bytes
+  throw new MeshError('MESH0002', `MESH_GO_CACHE_SIZE=${text}: expected a size such as 5GiB`)
+}

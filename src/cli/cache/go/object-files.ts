@@ -1,0 +1,128 @@
+/** Go's objects and action entries as files in one directory. A file appears whole or not at all. */
+import {
+  linkSync,
+  mkdirSync,
+  readFileSync,
+  renameSync,
+  statfsSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
+import { rm, writeFile } from 'node:fs/promises'
+import { dirname, join } from 'node:path'
+import { MeshError } from '../../../base/errors.ts'
+import { ifThere } from '../../../io/fs/if-there.ts'
+import { Hasher, isDigest, sha256, type Digest } from '../../../wire/digest.ts'
+import type { Run } from './generations.ts'
+
+/** Beside an object: for its entry, and for what others write meanwhile. */
+const SPARE_BYTES = 16 * 1024 * 1024
+
+export interface GoObject {
+  /** Go's OutputID. */
+  readonly digest: Digest
+  readonly size: number
+  readonly path: string
+}
+
+/** An object that is still arriving. */
+export interface Incoming {
+  readonly digest: string
+  /** 0 where it is not known. */
+  readonly size: number
+  readonly pieces: AsyncIterable<Uint8Array>
+}
+
+const objectAt = (generation: string, digest: Digest): string =>
+  join(generation, digest.slice(0, 2), `${digest}-object`)
+
+export class ObjectFiles {
+  readonly #run: Run
+  readonly #scope: string
+  #scratchCount = 0
+
+  /** Entries are kept apart by `scope`, so that what one cache said is never an answer for another. */
+  constructor(run: Run, scope: string) {
+    this.#run = run
+    this.#scope = scope
+  }
+
+  find(action: string): GoObject | undefined {
+    const { current, previous } = this.#run
+    const own = this.#findIn(current, action)
+    if (own !== undefined) return own
+    const old = this.#findIn(previous, action)
+    if (old === undefined) return undefined
+    const link = this.#scratchFile()
+    // The generation may just have been removed, and some file systems have no hard links.
+    const isLinked = ifThere(() => (linkSync(old.path, link), true), 'EPERM', 'ENOTSUP')
+    return isLinked ? this.#enter(action, { ...old, path: link }) : undefined
+  }
+
+  hasRoomFor(sizeBytes: number): boolean {
+    const { bavail, bsize } = statfsSync(this.#run.scratch)
+    return bavail * bsize >= sizeBytes + SPARE_BYTES
+  }
+
+  /** Throws MESH0502 where the bytes do not have the digest. */
+  async add(action: string, { digest: expected, pieces }: Incoming): Promise<GoObject> {
+    const path = this.#scratchFile()
+    const hasher = new Hasher()
+    let size = 0
+    async function* hashed(): AsyncIterable<Uint8Array> {
+      for await (const piece of pieces) {
+        hasher.update(piece)
+        size += piece.byteLength
+        yield piece
+      }
+    }
+    try {
+      await writeFile(path, hashed())
+      const digest = hasher.digest()
+      if (digest !== expected)
+        throw new MeshError('MESH0502', `a value has the sha256 ${digest}, not ${expected}`)
+      return this.#enter(action, { digest, size, path })
+    } finally {
+      await rm(path, { force: true })
+    }
+  }
+
+  /** Moves a scratch file to its place, unless the object is there. */
+  #enter(action: string, { digest, size, path: scratch }: GoObject): GoObject {
+    const { current } = this.#run
+    const path = objectAt(current, digest)
+    if (sizeOf(path) !== size) this.#place(scratch, path, size)
+    const entry = this.#scratchFile()
+    const text = `${digest} ${size}`
+    writeFileSync(entry, text)
+    this.#place(entry, this.#entryAt(current, action), text.length)
+    return { digest, size, path }
+  }
+
+  #place(scratch: string, path: string, sizeBytes: number): void {
+    this.#run.count(sizeBytes)
+    mkdirSync(dirname(path), { recursive: true })
+    renameSync(scratch, path)
+  }
+
+  /** Nothing is synced, so after a power failure a file may be short. */
+  #findIn(generation: string, action: string): GoObject | undefined {
+    const text = ifThere(() => readFileSync(this.#entryAt(generation, action), 'latin1')) ?? ''
+    const [digest = '', sizeText] = text.split(' ')
+    if (!isDigest(digest)) return undefined
+    const path = objectAt(generation, digest)
+    const size = sizeOf(path)
+    return size !== undefined && String(size) === sizeText ? { digest, size, path } : undefined
+  }
+
+  #entryAt(generation: string, action: string): string {
+    const key = sha256(`${this.#scope} ${action}`)
+    return join(generation, key.slice(0, 2), `${key}-action`)
+  }
+
+  #scratchFile(): string {
+    return join(this.#run.scratch, String(this.#scratchCount++))
+  }
+}
+
+const sizeOf = (path: string): number | undefined => statSync(path, { throwIfNoEntry: false })?.size

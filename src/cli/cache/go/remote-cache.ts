@@ -1,0 +1,233 @@
+/** A named cache as the go command may depend on it: every failure is a miss, and a cache that fails is not asked again. */
+import { setMaxListeners } from 'node:events'
+import { createReadStream } from 'node:fs'
+import type { IncomingMessage } from 'node:http'
+import * as z from 'zod'
+import { deadline, silenceLimit, type Clock } from '../../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
+import { orAborted } from '../../../base/or-aborted.ts'
+import { shortened } from '../../../base/shortened.ts'
+import { formatSize, plural } from '../../../base/units.ts'
+import { collectBytes } from '../../../io/async/collect-bytes.ts'
+import { VALUE_BYTES_MAX } from '../../../wire/caches.ts'
+import type { Endpoint } from './endpoint.ts'
+import type { GoObject, Incoming } from './object-files.ts'
+
+export const GO_SILENCE_MS = 10_000
+/** For a cache that sends a byte now and then. */
+const GO_TRANSFER_MS = 120_000
+export const GO_CLOSE_MS = 30_000
+/** Failed requests of one run, other than those that time out, after which the cache is not used. */
+const GO_FAILURES_MAX = 3
+const GO_UPLOADS_MAX = 4
+/** Further objects are not uploaded. */
+const GO_WAITING_UPLOADS_MAX = 50_000
+const TEXT_BYTES_MAX = 64 * 1024
+const REASON_CHARS_MAX = 300
+
+const Rights = z.object({ mayWrite: z.boolean() })
+const Explained = z.object({ detail: z.string() })
+
+interface Deps {
+  readonly clock: Clock
+  readonly open: () => Promise<Endpoint>
+  /** Gets what the user should know. */
+  readonly tell: (text: string) => void
+}
+
+interface Answer {
+  readonly status: number
+  readonly headers: IncomingMessage['headers']
+  readonly pieces: AsyncIterable<Uint8Array>
+}
+
+export class RemoteCache {
+  readonly #deps: Deps
+  readonly #stopped = new AbortController()
+  #endpoint: Promise<Endpoint> | undefined
+  /** Asked at the first need: a build that has everything locally waits for nobody. */
+  #rights: Promise<z.infer<typeof Rights> | undefined> | undefined
+  #failureCount = 0
+  #takesUploads = true
+  #hasLeftOut = false
+  readonly #waiting = new Map<string, GoObject>()
+  readonly #uploaders = new Set<Promise<void>>()
+
+  constructor(deps: Deps) {
+    this.#deps = deps
+    // Each request listens, and their number has its own bounds.
+    setMaxListeners(0, this.#stopped.signal)
+  }
+
+  /** `store` verifies the value. Undefined for a miss. */
+  async fetch(
+    action: string,
+    store: (incoming: Incoming) => Promise<GoObject>,
+  ): Promise<GoObject | undefined> {
+    if ((await this.#askRights()) === undefined) return undefined
+    return this.#exchange({ key: keyOf(action) }, async (answer) => {
+      const { status, headers, pieces } = answer
+      if (status === 404 && headers['mesh-miss'] === undefined) return void (await textOf(answer))
+      if (status !== 200) throw await refusalOf(answer)
+      // A proxy that compresses marks the tag as weak.
+      const digest = /^(?:W\/)?"(.*)"$/.exec(headers.etag ?? '')?.[1] ?? 'given in an etag'
+      return store({ digest, size: Number(headers['content-length'] ?? 0), pieces })
+    })
+  }
+
+  /** Returns at once. */
+  upload(action: string, object: GoObject): void {
+    if (!this.#takesUploads) return
+    if (this.#waiting.size >= GO_WAITING_UPLOADS_MAX)
+      return this.#leaveOut(`${GO_WAITING_UPLOADS_MAX} uploads are waiting`)
+    this.#waiting.set(action, object)
+    if (this.#uploaders.size >= GO_UPLOADS_MAX) return
+    const uploader: Promise<void> = this.#uploadWaiting(() => this.#uploaders.delete(uploader))
+    this.#uploaders.add(uploader)
+  }
+
+  /** Ends all requests, and makes no more. `reason` is told if it is the first. */
+  stop(reason?: string): void {
+    if (this.#stopped.signal.aborted) return
+    this.#stopped.abort(new Error('the cache is not used'))
+    this.#endUploads()
+    if (reason !== undefined) this.#deps.tell(reason)
+  }
+
+  /** Finishes the uploads, for at most `GO_CLOSE_MS`. */
+  async close(): Promise<void> {
+    const limit = this.#deps.clock.setTimer(GO_CLOSE_MS, () => {
+      const left = plural(this.#waiting.size + this.#uploaders.size, 'upload')
+      this.stop(`${left} did not finish within ${GO_CLOSE_MS / 1000} s after the build`)
+    })
+    await Promise.all(this.#uploaders)
+    limit.cancel()
+    this.stop()
+    // An endpoint that is still being looked for has no connections.
+    void this.#endpoint?.then(
+      (endpoint) => endpoint[Symbol.dispose](),
+      () => undefined,
+    )
+  }
+
+  #askRights(): Promise<z.infer<typeof Rights> | undefined> {
+    return (this.#rights ??= this.#exchange({ key: '', failuresMax: 1 }, async (answer) => {
+      if (answer.status !== 200) throw await refusalOf(answer)
+      const rights = Rights.safeParse(jsonOf(await textOf(answer))).data
+      if (rights === undefined) throw new Error('the answer is not that of a mesh cache')
+      return rights
+    }))
+  }
+
+  /** `onEnd` is called in the turn in which nothing waits, so that no upload is left without an uploader. */
+  async #uploadWaiting(onEnd: () => void): Promise<void> {
+    if ((await this.#askRights())?.mayWrite !== true) this.#endUploads()
+    for (const [action, object] of this.#waiting) {
+      this.#waiting.delete(action)
+      await this.#exchange({ key: keyOf(action), object }, async (answer) => {
+        if (answer.status < 300) return void (await textOf(answer))
+        const refusal = await refusalOf(answer)
+        if (answer.status === 413)
+          return this.#leaveOut(`${formatSize(object.size)}: ${refusal.message}`)
+        if (![403, 503, 507].includes(answer.status)) throw refusal
+        // Reading may still work.
+        if (this.#takesUploads) this.#deps.tell(`the cache takes no uploads: ${refusal.message}`)
+        this.#endUploads()
+      })
+    }
+    onEnd()
+  }
+
+  #endUploads(): void {
+    this.#takesUploads = false
+    this.#waiting.clear()
+  }
+
+  #leaveOut(reason: string): void {
+    if (!this.#hasLeftOut) this.#deps.tell(`not all objects are uploaded: ${reason}`)
+    this.#hasLeftOut = true
+  }
+
+  /** One request within its limits; `read` consumes the answer. Undefined after a failure. */
+  async #exchange<T>(
+    {
+      key,
+      object,
+      failuresMax = GO_FAILURES_MAX,
+    }: { readonly key: string; readonly object?: GoObject; readonly failuresMax?: number },
+    read: (answer: Answer) => Promise<T>,
+  ): Promise<T | undefined> {
+    if (this.#stopped.signal.aborted) return undefined
+    const { clock, open } = this.#deps
+    using whole = deadline(
+      clock,
+      GO_TRANSFER_MS,
+      () => new Error(`a transfer took over ${GO_TRANSFER_MS / 1000} s`),
+      this.#stopped.signal,
+    )
+    using limit = silenceLimit(
+      clock,
+      GO_SILENCE_MS,
+      () => new Error(`it was silent for ${GO_SILENCE_MS / 1000} s`),
+      whole.signal,
+    )
+    const { signal, heard } = limit
+    let response: IncomingMessage | undefined
+    try {
+      const endpoint = await orAborted((this.#endpoint ??= open()), signal)
+      const body = object && {
+        size: object.size,
+        open: () => watched(createReadStream(object.path), heard),
+      }
+      response = await endpoint.send({ key, signal, ...(body && { body }) })
+      const { statusCode: status = 0, headers } = response
+      return await read({ status, headers, pieces: watched(response, heard) })
+    } catch (error) {
+      response?.destroy()
+      const isGone = signal.aborted || hasCode(error, 'ECONNREFUSED')
+      if (isGone || ++this.#failureCount >= failuresMax)
+        this.stop(`the cache is not used: ${messageOf(signal.aborted ? signal.reason : error)}`)
+      else if (hasCode(error, 'MESH0502') && this.#failureCount === 1)
+        this.#deps.tell(`a damaged download counts as a miss: ${messageOf(error)}`)
+      return undefined
+    }
+  }
+}
+
+const keyOf = (action: string): string => `go/${action}`
+
+async function* watched(
+  pieces: AsyncIterable<Uint8Array>,
+  onPiece: () => void,
+): AsyncIterable<Uint8Array> {
+  let size = 0
+  for await (const piece of pieces) {
+    size += piece.byteLength
+    if (size > VALUE_BYTES_MAX)
+      throw new MeshError('MESH0211', `a value is over ${formatSize(VALUE_BYTES_MAX)}`)
+    onPiece()
+    yield piece
+  }
+}
+
+const textOf = async ({ pieces }: Answer): Promise<string> =>
+  Buffer.from(await collectBytes(pieces, TEXT_BYTES_MAX)).toString()
+
+function jsonOf(text: string): unknown {
+  try {
+    return JSON.parse(text)
+  } catch {
+    return undefined // a proxy answers with a page, which no schema accepts
+  }
+}
+
+async function refusalOf(answer: Answer): Promise<Error> {
+  const text = await textOf(answer)
+  const isText = answer.headers['content-type']?.startsWith('text/plain') === true
+  const said =
+    answer.headers['mesh-miss'] ??
+    Explained.safeParse(jsonOf(text)).data?.detail ??
+    (isText ? text : '')
+  const reason = shortened(String(said).trim(), REASON_CHARS_MAX)
+  return new Error(reason === '' ? `it answered ${answer.status}` : `${reason} (${answer.status})`)
+}

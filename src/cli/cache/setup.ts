@@ -1,0 +1,43 @@
+/** `mesh cache setup`: only the settings go to stdout, so that a shell can evaluate them or append them to a file. */
+import { MeshError } from '../../base/errors.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { cacheNameOf } from './ask-root.ts'
+import { findOrigin } from './find-origin.ts'
+import { goSettings, SETUP_TOOLS, TOKEN_VARIABLE, TOOL_SETTINGS } from './tool-settings.ts'
+
+export async function setup(context: Context, args: Arguments): Promise<number> {
+  const tool = SETUP_TOOLS.find((known) => known === args.operand(0))
+  if (tool === undefined)
+    throw new MeshError(
+      'MESH0002',
+      `mesh cache setup ${args.operand(0)}: expected one of ${SETUP_TOOLS.join(', ')}`,
+    )
+  const name = cacheNameOf(args.operand(1))
+  const mayWrite = args.flag('write')
+  const origin = await findOrigin(context, args, { tool, name })
+  const settings =
+    origin === undefined
+      ? goSettings(name, origin)
+      : TOOL_SETTINGS[tool]({ name, origin, mayWrite })
+  if (args.flag('json')) {
+    await printJson(context.stdout, { v: 1, tool, cache: name, url: origin ?? null, ...settings })
+    return 0
+  }
+  await printLines(context.stdout, settings.lines)
+  const place =
+    settings.file === null
+      ? 'run these lines in the shell of the build, or give this command to eval "$(…)"'
+      : `add these lines to ${settings.file}`
+  const token = `${TOKEN_VARIABLE} is not set. Set it first: export ${TOKEN_VARIABLE}=$(mesh token pass --cache ${name}${mayWrite ? ' --write' : ''})`
+  const notes = [
+    // A script that evaluates the lines in each run needs no instructions.
+    ...(context.stdout.isTty ? [place, ...settings.notes] : []),
+    ...(origin === undefined || context.env[TOKEN_VARIABLE] ? [] : [token]),
+  ]
+  await printLines(
+    context.stderr,
+    notes.map((text) => `note: ${text}`),
+  )
+  return 0
+}

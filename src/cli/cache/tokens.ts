@@ -1,0 +1,115 @@
+/** The part of `mesh token` that is about the tokens of named caches. */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import { formatLimit, parseDuration } from '../../base/units.ts'
+import {
+  CACHE_TOKEN_MS_DEFAULT,
+  CACHE_TOKEN_MS_MAX,
+  CACHE_TOKEN_PREFIX,
+  CacheTokenChanged,
+  CacheTokenView,
+  SPAN_DEFAULT,
+  WriterName,
+  type CacheTokenOrder,
+} from '../../wire/caches.ts'
+import { sha256 } from '../../wire/digest.ts'
+import { openClient, type Client } from '../client/client.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { within } from '../options/within.ts'
+import {
+  cacheTokenColumns,
+  cacheTokenMadeLine,
+  cacheTokenRevokedLines,
+  unconfirmedLines,
+} from '../views/cache-views.ts'
+import { printList } from '../views/print-list.ts'
+import { viewOptions } from '../views/query-views.ts'
+import { cacheNameOf, fetchCache, orTooOld } from './ask-root.ts'
+
+const PATH = '/api/cache-tokens'
+const SECRET_BYTES = 32
+
+export const fetchCacheTokens = (client: Client): Promise<CacheTokenView[]> =>
+  client.json(z.array(CacheTokenView), PATH)
+
+/** The token never leaves this process except on stdout: the root gets its digest. */
+export async function makeCacheToken(
+  context: Context,
+  args: Arguments,
+  cache: string,
+): Promise<number> {
+  const secret = Buffer.from(context.random.bytes(SECRET_BYTES)).toString('base64url')
+  const pass = `${CACHE_TOKEN_PREFIX}${secret}`
+  const order: CacheTokenOrder = {
+    cache: cacheNameOf(cache),
+    mayWrite: args.flag('write'),
+    name: writerOf(args.text('name')),
+    ttlMs:
+      args.parsed(
+        'ttl',
+        (text) => within(parseDuration(text), 1000, CACHE_TOKEN_MS_MAX),
+        `a time from 1s to ${formatLimit(CACHE_TOKEN_MS_MAX)} such as 90d`,
+      ) ?? CACHE_TOKEN_MS_DEFAULT,
+    digest: sha256(pass),
+  }
+  using client = await openClient(context, args)
+  const { token, unconfirmed } = await orTooOld(
+    client,
+    client.send(CacheTokenChanged, 'POST', PATH, order),
+  )
+  if (args.flag('json')) await printJson(context.stdout, { v: 1, pass, ...token, unconfirmed })
+  else {
+    await printLines(context.stdout, [pass])
+    await printLines(context.stderr, [
+      ...(args.flag('quiet') ? [] : [cacheTokenMadeLine(token)]),
+      ...unconfirmedLines(unconfirmed, 'it refuses this token'),
+    ])
+  }
+  return 0
+}
+
+function writerOf(text: string | undefined): string | undefined {
+  const name = WriterName.optional().safeParse(text)
+  if (name.success) return name.data
+  throw new MeshError('MESH0002', `--name ${text}: ${name.error.issues[0]?.message}`)
+}
+
+export async function listCacheTokens(
+  context: Context,
+  args: Arguments,
+  cache: string,
+): Promise<number> {
+  const name = cacheNameOf(cache)
+  using client = await openClient(context, args)
+  const all = await orTooOld(client, fetchCacheTokens(client))
+  const tokens = all.filter((token) => token.cache === name)
+  // A misspelt name is an error, and not a cache without tokens.
+  if (tokens.length === 0) await fetchCache(client, name, SPAN_DEFAULT)
+  return printList(context, args, tokens, {
+    empty: `you can see no token of the cache ${name}: mesh token pass --cache ${name}`,
+    columns: cacheTokenColumns(viewOptions(context)),
+  })
+}
+
+export async function revokeCacheToken(
+  context: Context,
+  args: Arguments,
+  id: string,
+): Promise<number> {
+  using client = await openClient(context, args)
+  const path = `${PATH}/${encodeURIComponent(id)}/revoke`
+  const { token, unconfirmed } = await orTooOld(
+    client,
+    client.send(CacheTokenChanged, 'POST', path),
+  )
+  if (args.flag('json')) await printJson(context.stdout, { ...token, unconfirmed })
+  else {
+    await printLines(context.stdout, cacheTokenRevokedLines(token))
+    await printLines(
+      context.stderr,
+      unconfirmedLines(unconfirmed, 'it may still accept this token'),
+    )
+  }
+  return 0
+}

@@ -1,0 +1,121 @@
+/** The settings by which each build tool uses a named cache. None of them has the token, so they can be committed. Pure. */
+import { quoted } from '../../base/quote.ts'
+import { CACHE_PATH, TOOLS, type Tool } from '../../wire/caches.ts'
+import { isPlain } from './origin.ts'
+
+export type SetupTool = Exclude<Tool, 'other'>
+export const SETUP_TOOLS = TOOLS.filter((tool) => tool !== 'other')
+
+export const TOKEN_VARIABLE = 'MESH_CACHE_TOKEN'
+const TOKEN = `"$${TOKEN_VARIABLE}"`
+
+/** Name and origin are checked: they have no character that a quoted string of any of these languages would mind. */
+interface Target {
+  readonly name: string
+  readonly origin: string
+  readonly mayWrite: boolean
+}
+
+export interface Settings {
+  /** Where the lines belong; null for commands of a POSIX shell. */
+  readonly file: string | null
+  readonly lines: readonly string[]
+  /** What the user has to know beside them. */
+  readonly notes: readonly string[]
+}
+
+const urlOf = ({ origin, name }: Target): string => `${origin}${CACHE_PATH}${name}`
+
+/** The values are words of a shell. */
+const variables = (
+  values: Readonly<Record<string, string>>,
+  ...notes: readonly string[]
+): Settings => ({
+  file: null,
+  lines: Object.entries(values).map(([name, value]) => `export ${name}=${value}`),
+  notes,
+})
+
+const ONLY_READS = 'these settings only read; with a token that writes, add --write'
+const readNote = ({ mayWrite }: Target): string[] => (mayWrite ? [] : [ONLY_READS])
+
+/** Without an origin it uses the socket of this machine's node. It asks what its token may do. */
+export const goSettings = (name: string, origin: string | undefined): Settings =>
+  variables({
+    GOCACHEPROG: quoted(`mesh cache go ${name}${origin === undefined ? '' : ` --url ${origin}`}`),
+  })
+
+export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Settings>> = {
+  bazel(target) {
+    const { protocol, hostname, port } = new URL(target.origin)
+    const grpc =
+      protocol === 'https:'
+        ? `grpcs://${hostname}:${port || 443}`
+        : `grpc://${hostname}:${port || 80}`
+    return {
+      file: '.bazelrc',
+      lines: [
+        '# Bazel expands no variables in this file, so give it the token on the command line:',
+        `#   bazel build --remote_header="Authorization=Bearer $${TOKEN_VARIABLE}" //...`,
+        `build --remote_cache=${grpc}`,
+        `build --remote_instance_name=${target.name}`,
+        `build --remote_upload_local_results=${target.mayWrite}`,
+        '# With --config=mesh-http it uses HTTP, for a proxy that does not pass gRPC on.',
+        `build:mesh-http --remote_cache=${urlOf(target)}`,
+      ],
+      notes: readNote(target),
+    }
+  },
+  ccache: (target) =>
+    variables(
+      {
+        CCACHE_REMOTE_STORAGE: `"${urlOf(target)}${target.mayWrite ? '' : '|read-only'}|bearer-token=$${TOKEN_VARIABLE}"`,
+      },
+      ...readNote(target),
+    ),
+  // It finds out by itself whether it may write.
+  sccache: (target) =>
+    variables(
+      {
+        SCCACHE_WEBDAV_ENDPOINT: quoted(urlOf(target)),
+        SCCACHE_WEBDAV_TOKEN: TOKEN,
+        RUSTC_WRAPPER: 'sccache',
+      },
+      'a server of sccache that is running keeps its old settings: sccache --stop-server',
+    ),
+  // An init script serves builds in Groovy and in Kotlin alike.
+  gradle: (target) => ({
+    file: '~/.gradle/init.d/mesh-cache.gradle',
+    lines: [
+      'startParameter.buildCacheEnabled = true',
+      'settingsEvaluated { settings ->',
+      '    settings.buildCache.remote(HttpBuildCache) {',
+      `        url = '${urlOf(target)}/'`,
+      ...(isPlain(target.origin) ? ['        allowInsecureProtocol = true'] : []),
+      '        // After one refused write Gradle stops reading too: push only with a token that writes.',
+      `        push = ${target.mayWrite}`,
+      "        credentials.username = 'mesh'",
+      `        credentials.password = System.getenv('${TOKEN_VARIABLE}')`,
+      '    }',
+      '}',
+    ],
+    notes: readNote(target),
+  }),
+  turbo: (target) =>
+    variables(
+      {
+        TURBO_API: quoted(urlOf(target)),
+        TURBO_TOKEN: TOKEN,
+        TURBO_TEAM: target.name,
+        TURBO_CACHE: `local:rw,remote:${target.mayWrite ? 'rw' : 'r'}`,
+      },
+      ...readNote(target),
+    ),
+  // It has no setting for reading only, and takes a refused write silently.
+  nx: (target) =>
+    variables({
+      NX_SELF_HOSTED_REMOTE_CACHE_SERVER: quoted(urlOf(target)),
+      NX_SELF_HOSTED_REMOTE_CACHE_ACCESS_TOKEN: TOKEN,
+    }),
+  go: ({ name, origin }) => goSettings(name, origin),
+}

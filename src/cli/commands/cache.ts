@@ -1,0 +1,195 @@
+/** `mesh cache`: named caches, which Bazel, ccache, sccache, Gradle, Turborepo, Nx and Go share. */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import { formatLimit, formatSize, parseDuration, parseSize } from '../../base/units.ts'
+import {
+  AGE_MS_MAX,
+  AgeMs,
+  CacheChanged,
+  CacheView,
+  ClearOrder,
+  QUOTA_BYTES_MAX,
+  QUOTA_BYTES_MIN,
+  QuotaBytes,
+  Span,
+  SPAN_DEFAULT,
+  SPANS,
+  type CacheOrder,
+} from '../../wire/caches.ts'
+import { cacheNameOf, fetchCache, orTooOld } from '../cache/ask-root.ts'
+import { openClient } from '../client/client.ts'
+import type { Arguments, CommandRun } from '../invocation/command.ts'
+import { printJson, printLines, type Context } from '../invocation/context.ts'
+import {
+  cacheColumns,
+  cacheLines,
+  clearedLines,
+  createdLines,
+  problemLines,
+  removedLines,
+  setLines,
+  unconfirmedLines,
+} from '../views/cache-views.ts'
+import { printList } from '../views/print-list.ts'
+import { viewOptions } from '../views/query-views.ts'
+
+interface Verb {
+  readonly operands: readonly string[]
+  readonly options: readonly string[]
+  /** Its arguments begin behind the verb. */
+  readonly run: CommandRun
+}
+
+const VERBS: ReadonlyMap<string, Verb> = new Map<string, Verb>([
+  ['create', { operands: ['NAME'], options: ['quota', 'max-age'], run: create }],
+  ['set', { operands: ['NAME'], options: ['quota', 'max-age'], run: set }],
+  ['ls', { operands: [], options: [], run: list }],
+  ['show', { operands: ['NAME'], options: ['span'], run: show }],
+  ['clear', { operands: ['NAME'], options: ['by'], run: clear }],
+  ['rm', { operands: ['NAME'], options: [], run: remove }],
+  [
+    'setup',
+    {
+      operands: ['TOOL', 'NAME'],
+      options: ['url', 'write'],
+      run: async (...call) => (await import('../cache/setup.ts')).setup(...call),
+    },
+  ],
+  [
+    'go',
+    {
+      operands: ['NAME'],
+      options: ['url'],
+      run: async (...call) => (await import('../cache/go/program.ts')).serveGo(...call),
+    },
+  ],
+])
+
+export async function cache(context: Context, args: Arguments): Promise<number> {
+  const [word = '', ...operands] = args.operands
+  const wrong = (text: string): MeshError =>
+    new MeshError('MESH0002', `mesh cache ${word}: ${text}`, { hints: ['mesh cache --help'] })
+  const verb = VERBS.get(word)
+  if (verb === undefined) throw wrong(`expected one of ${[...VERBS.keys()].join(', ')}`)
+  if (operands.length !== verb.operands.length)
+    throw wrong(`expected ${verb.operands.join(' ') || 'no argument'}`)
+  // An option that is ignored would do harm: rm with --by would remove everything.
+  const stray = [...VERBS.values()]
+    .flatMap(({ options }) => options)
+    .find((name) => args.flag(name) && !verb.options.includes(name))
+  if (stray !== undefined) throw wrong(`it takes no --${stray}`)
+  return verb.run(context, args.withOperands(operands))
+}
+
+async function list(context: Context, args: Arguments): Promise<number> {
+  using client = await openClient(context, args)
+  const caches = await orTooOld(client, client.json(z.array(CacheView), '/api/caches'))
+  return printList(context, args, caches, {
+    empty: 'there is no cache yet: mesh cache create NAME',
+    columns: cacheColumns(context.stdout.style),
+  })
+}
+
+async function show(context: Context, args: Arguments): Promise<number> {
+  const name = cacheNameOf(args.operand(0))
+  const span = args.parsed(
+    'span',
+    (text) => Span.safeParse(text).data,
+    `one of ${SPANS.join(', ')}`,
+  )
+  using client = await openClient(context, args)
+  const detail = await fetchCache(client, name, span ?? SPAN_DEFAULT)
+  if (args.flag('json')) await printJson(context.stdout, detail)
+  else await printLines(context.stdout, cacheLines(detail, viewOptions(context)))
+  return 0
+}
+
+function create(context: Context, args: Arguments): Promise<number> {
+  const meanwhile = 'it does not serve this cache'
+  return change(context, args, {
+    action: '',
+    body: limitsOf(args),
+    linesOf: createdLines,
+    meanwhile,
+  })
+}
+
+function set(context: Context, args: Arguments): Promise<number> {
+  if (!args.flag('quota') && !args.flag('max-age'))
+    throw new MeshError('MESH0002', 'mesh cache set: --quota SIZE or --max-age TIME is missing')
+  const meanwhile = 'it keeps the old limits'
+  return change(context, args, {
+    action: '/set',
+    body: limitsOf(args),
+    linesOf: setLines,
+    meanwhile,
+  })
+}
+
+const STILL_SERVES = 'it may still serve the removed entries'
+
+function clear(context: Context, args: Arguments): Promise<number> {
+  const body = args.parsed(
+    'by',
+    (by) => ClearOrder.safeParse({ by }).data,
+    'a writer as mesh cache show lists it, or the id or name of a token',
+  )
+  return change(context, args, {
+    action: '/clear',
+    body: body ?? {},
+    linesOf: clearedLines,
+    meanwhile: STILL_SERVES,
+  })
+}
+
+function remove(context: Context, args: Arguments): Promise<number> {
+  return change(context, args, {
+    action: '/remove',
+    body: {},
+    linesOf: removedLines,
+    meanwhile: STILL_SERVES,
+  })
+}
+
+function limitsOf(args: Arguments): CacheOrder {
+  return {
+    quotaBytes: args.parsed(
+      'quota',
+      (text) => QuotaBytes.safeParse(parseSize(text)).data,
+      `a size from ${formatSize(QUOTA_BYTES_MIN)} to ${formatSize(QUOTA_BYTES_MAX)} such as 50G`,
+    ),
+    ageMs: args.parsed(
+      'max-age',
+      (text) => AgeMs.safeParse(parseDuration(text)).data,
+      `a time from 1s to ${formatLimit(AGE_MS_MAX)} such as 14d`,
+    ),
+  }
+}
+
+interface Change {
+  /** The end of the path. */
+  readonly action: string
+  readonly body: CacheOrder | ClearOrder
+  readonly linesOf: (changed: CacheChanged) => string[]
+  /** What a node does that has not confirmed the change. */
+  readonly meanwhile: string
+}
+
+async function change(
+  context: Context,
+  args: Arguments,
+  { action, body, linesOf, meanwhile }: Change,
+): Promise<number> {
+  const path = `/api/caches/${cacheNameOf(args.operand(0))}${action}`
+  using client = await openClient(context, args)
+  const changed = await orTooOld(client, client.send(CacheChanged, 'POST', path, body))
+  if (args.flag('json')) await printJson(context.stdout, changed)
+  else {
+    await printLines(context.stderr, [
+      ...problemLines(changed.problems, context.stderr.style),
+      ...unconfirmedLines(changed.unconfirmed, meanwhile),
+    ])
+    await printLines(context.stdout, linesOf(changed))
+  }
+  return 0
+}

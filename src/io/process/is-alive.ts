@@ -1,0 +1,12 @@
+/** Whether a process of this pid namespace exists. */
+import { hasCode } from '../../base/errors.ts'
+
+export function isAlive(pid: number): boolean {
+  try {
+    process.kill(pid, 0)
+    return true
+  } catch (error) {
+    // It belongs to another user.
+    return hasCode(error, 'EPERM')
+  }
+}

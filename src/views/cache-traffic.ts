@@ -1,0 +1,34 @@
+/** The traffic of a named cache as rates and words, for `mesh cache` and the dashboard. */
+import type { CacheNodeView, Series, Span, Traffic } from '../wire/caches.ts'
+
+export const SPAN_TEXTS: Readonly<Record<Span, string>> = {
+  '2h': '2 hours',
+  '1d': '24 hours',
+  '30d': '30 days',
+}
+
+type Lookups = Pick<Traffic, 'hits' | 'misses'>
+
+/** Null without lookups. It is 0 only without a hit, and 100 only without a miss. */
+export function hitPercent({ hits, misses }: Lookups): number | null {
+  if (hits + misses === 0) return null
+  const percent = Math.round((100 * hits) / (hits + misses))
+  return Math.min(misses > 0 ? 99 : 100, Math.max(hits > 0 ? 1 : 0, percent))
+}
+
+/** The hit rate in each step. */
+export const hitPercents = ({ hits, misses }: Pick<Series, 'hits' | 'misses'>): (number | null)[] =>
+  hits.map((count, at) => hitPercent({ hits: count, misses: misses[at] ?? 0 }))
+
+export const entriesText = (count: number): string =>
+  `${count} ${count === 1 ? 'entry' : 'entries'}`
+
+/** What a node does for the caches. */
+export const dutiesText = ({ isKeeper, isEndpoint }: CacheNodeView): string =>
+  [...(isEndpoint ? ['endpoint'] : []), isKeeper ? 'stores all values' : 'fetches values'].join(
+    ', ',
+  )
+
+/** Where clients find a node. */
+export const urlsOf = ({ url, plainUrl }: CacheNodeView): string[] =>
+  [...new Set([url, plainUrl])].filter((one) => one !== undefined)
