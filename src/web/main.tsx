@@ -9,6 +9,8 @@ import { useConnection } from './live.ts'
 import { Empty, Link, useNow } from './parts/basics.tsx'
 import { TwinNote } from './parts/twin.tsx'
 import { Audit } from './pages/audit.tsx'
+import { Cache } from './pages/cache.tsx'
+import { Caches } from './pages/caches.tsx'
 import { Job } from './pages/job.tsx'
 import { Members } from './pages/members.tsx'
 import { Node } from './pages/node.tsx'
@@ -30,6 +32,7 @@ const PAGES: readonly (readonly [page: string, title: string, needs?: string])[]
   ['queue', 'Queue'],
   ['nodes', 'Nodes'],
   ['store', 'Store'],
+  ['caches', 'Caches'],
   ['members', 'Members', 'members'],
   ['audit', 'Audit'],
 ]
@@ -48,6 +51,8 @@ function pageOf({ page, id, query }: Place) {
       return id === '' ? <Nodes query={query} /> : <Node key={id} name={id} />
     case 'store':
       return <Store />
+    case 'caches':
+      return id === '' ? <Caches /> : <Cache key={id} name={id} query={query} />
     case 'members':
       return <Members />
     case 'audit':

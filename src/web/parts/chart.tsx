@@ -1,6 +1,7 @@
 /** Lines and bars over time, with the same numbers as a table. */
 import { useEffect, useMemo, useRef } from 'preact/hooks'
 import uPlot from 'uplot'
+import { formatSize } from '../../base/units.ts'
 import { AsTable } from './as-table.tsx'
 import { MINUTES, SECONDS } from './basics.tsx'
 
@@ -8,7 +9,8 @@ interface Series {
   readonly label: string
   /** A custom property of the style sheet. */
   readonly colour: string
-  readonly values: readonly number[]
+  /** Null leaves a gap. */
+  readonly values: readonly (number | null)[]
 }
 
 interface ChartProps {
@@ -17,21 +19,63 @@ interface ChartProps {
   readonly times: readonly number[]
   readonly series: readonly Series[]
   readonly span: { readonly fromMs: number; readonly toMs: number }
-  /** `stack`: bars on top of each other. */
-  readonly kind: 'lines' | 'stack'
+  /** `stack`: bars on top of each other. `rates`: lines in percent, which have gaps and may cross. */
+  readonly kind: 'lines' | 'stack' | 'rates' | 'bytes'
 }
 
 const HEIGHT_PX = 170
 const TABLE_ROWS = 40
+const DAY_MS = 86_400_000
+/** They tell lines apart for who does not see their colours. */
+const DASHES = [[], [8, 4], [2, 3], [10, 3, 2, 3]]
+
+const DAYS = new Intl.DateTimeFormat(undefined, { month: 'short', day: 'numeric' })
+const DAYS_AND_MINUTES = new Intl.DateTimeFormat(undefined, {
+  ...{ month: 'short', day: 'numeric', hour: '2-digit', minute: '2-digit', hourCycle: 'h23' },
+})
+
+/** How times are written at the axis, and beside a value. */
+interface TimeFormats {
+  readonly tick: Intl.DateTimeFormat
+  readonly exact: Intl.DateTimeFormat
+}
+
+function timeFormatsOf({ fromMs, toMs }: ChartProps['span']): TimeFormats {
+  const days = (toMs - fromMs) / DAY_MS
+  return { tick: days > 2 ? DAYS : MINUTES, exact: days > 0.5 ? DAYS_AND_MINUTES : SECONDS }
+}
+
+function valueText(kind: ChartProps['kind'], value: number | null | undefined): string {
+  if (value === null || value === undefined) return ''
+  return kind === 'bytes' ? formatSize(value) : kind === 'rates' ? `${value} %` : String(value)
+}
+
+const COUNT_STEPS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1e3, 2e3, 5e3, 1e4, 1e5, 1e6]
+const BYTE_STEPS = Array.from({ length: 48 }, (_, power) => 2 ** power)
+const VALUE_AXES: Readonly<Record<ChartProps['kind'], uPlot.Axis>> = {
+  lines: { size: 36, incrs: COUNT_STEPS },
+  stack: {
+    size: (_, texts) => Math.max(36, 14 + 7 * (texts?.at(-1)?.length ?? 0)),
+    incrs: COUNT_STEPS,
+  },
+  rates: {
+    size: 52,
+    incrs: [25],
+    space: 20,
+    values: (_, ticks) => ticks.map((tick) => `${tick} %`),
+  },
+  bytes: { size: 64, incrs: BYTE_STEPS, values: (_, ticks) => ticks.map(formatSize) },
+}
 
 export function Chart({ label, times, series, span, kind }: ChartProps) {
   const place = useRef<HTMLDivElement>(null)
   const plot = useRef<uPlot | undefined>(undefined)
   const data = useMemo(() => dataOf(times, series, kind), [times, series, kind])
+  const formats = timeFormatsOf(span)
   useEffect(() => {
     const element = place.current
     if (element === null) return undefined
-    const made = new uPlot(optionsOf(series, kind, element), data, element)
+    const made = new uPlot(optionsOf(series, kind, formats.tick, element), data, element)
     plot.current = made
     const sizes = new ResizeObserver(() => {
       if (element.clientWidth > 0) made.setSize({ width: element.clientWidth, height: HEIGHT_PX })
@@ -45,7 +89,7 @@ export function Chart({ label, times, series, span, kind }: ChartProps) {
       sizes.disconnect()
       made.destroy()
     }
-  }, [kind, series.map((one) => one.label).join()])
+  }, [kind, formats.tick, series.map((one) => one.label).join()])
   useEffect(() => {
     const { current } = plot
     current?.batch(() => {
@@ -57,15 +101,21 @@ export function Chart({ label, times, series, span, kind }: ChartProps) {
     <figure class="chart">
       <figcaption>{label}</figcaption>
       <div ref={place} />
-      <ChartTable times={times} series={series} />
+      <ChartTable times={times} series={series} kind={kind} format={formats.exact} />
     </figure>
   )
 }
 
-function ChartTable({ times, series }: Pick<ChartProps, 'times' | 'series'>) {
+function ChartTable({
+  times,
+  series,
+  kind,
+  format,
+}: Pick<ChartProps, 'times' | 'series' | 'kind'> & { readonly format: Intl.DateTimeFormat }) {
   const latest = (): { atMs: number; at: number }[] =>
     times
       .map((atMs, at) => ({ atMs, at }))
+      .filter(({ at }) => series.some(({ values }) => values[at] !== null))
       .toReversed()
       .slice(0, TABLE_ROWS)
   return (
@@ -83,10 +133,10 @@ function ChartTable({ times, series }: Pick<ChartProps, 'times' | 'series'>) {
       rows={() =>
         latest().map(({ atMs, at }) => (
           <tr key={atMs}>
-            <td>{SECONDS.format(atMs)}</td>
+            <td>{format.format(atMs)}</td>
             {series.map((one) => (
               <td key={one.label} class="number">
-                {one.values[at]}
+                {valueText(kind, one.values[at])}
               </td>
             ))}
           </tr>
@@ -103,10 +153,10 @@ function dataOf(
   kind: ChartProps['kind'],
 ): uPlot.AlignedData {
   const seconds = times.map((atMs) => atMs / 1000)
-  if (kind === 'lines') return [seconds, ...series.map(({ values }) => [...values])]
+  if (kind !== 'stack') return [seconds, ...series.map(({ values }) => [...values])]
   const below = times.map(() => 0)
   const stacked = series.toReversed().map(({ values }) => {
-    for (const [at, value] of values.entries()) below[at] = (below[at] ?? 0) + value
+    for (const [at, value] of values.entries()) below[at] = (below[at] ?? 0) + (value ?? 0)
     return [...below]
   })
   return [seconds, ...stacked.toReversed()]
@@ -115,6 +165,7 @@ function dataOf(
 function optionsOf(
   series: readonly Series[],
   kind: ChartProps['kind'],
+  tickFormat: Intl.DateTimeFormat,
   element: HTMLElement,
 ): uPlot.Options {
   const colour = (name: string): string => getComputedStyle(element).getPropertyValue(name)
@@ -129,33 +180,34 @@ function optionsOf(
     width: Math.max(200, element.clientWidth),
     height: HEIGHT_PX,
     cursor: { y: false, drag: { x: false, y: false } },
-    scales: { y: { range: (_, _min, max) => [0, Math.max(1, max * 1.1)] } },
+    scales: {
+      y: { range: (_, _min, max) => [0, kind === 'rates' ? 105 : Math.max(1, max * 1.1)] },
+    },
     axes: [
-      { ...axis, values: (_, ticks) => ticks.map((tick) => MINUTES.format(tick * 1000)) },
-      {
-        ...axis,
-        size: 36,
-        incrs: [1, 2, 5, 10, 20, 50, 100, 200, 500, 1e3, 2e3, 5e3, 1e4, 1e5, 1e6],
-      },
+      { ...axis, values: (_, ticks) => ticks.map((tick) => tickFormat.format(tick * 1000)) },
+      { ...axis, ...VALUE_AXES[kind] },
     ],
     series: [
       { value: (_, at) => (at === null ? '' : SECONDS.format(at * 1000)) },
-      ...series.map(({ label, colour: name, values }, at): uPlot.Series => ({
+      ...series.map(({ label, colour: name }, at): uPlot.Series => ({
         label,
         stroke: () => colour(name),
         fill: () =>
-          kind === 'stack' ? colour(name) : `color-mix(in srgb, ${colour(name)} 14%, transparent)`,
+          kind === 'stack'
+            ? colour(name)
+            : `color-mix(in srgb, ${colour(name)} ${kind === 'rates' ? 0 : 14}%, transparent)`,
         width: kind === 'stack' ? 0 : 1.6,
-        points: { show: false },
+        // A value between two gaps has no line.
+        points: {
+          show: kind === 'rates' || kind === 'bytes',
+          size: 4,
+          width: 0,
+          fill: () => colour(name),
+        },
+        ...(kind === 'rates' ? { dash: DASHES[at % DASHES.length] ?? [] } : {}),
         // Of a stack the part itself, and not where it ends.
-        value: (plot, _value, _series, index) =>
-          index === null
-            ? ''
-            : String(
-                kind === 'stack'
-                  ? part(plot, at, index)
-                  : (values[index] ?? plot.data[at + 1]?.[index] ?? ''),
-              ),
+        value: (plot, value, _series, index) =>
+          index === null ? '' : valueText(kind, kind === 'stack' ? part(plot, at, index) : value),
         ...(kind === 'stack' && bars !== undefined ? { paths: bars } : {}),
       })),
     ],

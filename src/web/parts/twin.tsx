@@ -27,6 +27,10 @@ const TWINS: Readonly<Record<string, readonly [list: Twin, one: Twin]>> = {
     ['du', '/api/storage'],
     ['du', '/api/storage'],
   ],
+  caches: [
+    ['cache ls', '/api/caches'],
+    ['cache show ID', '/api/caches/ID'],
+  ],
   members: [
     ['members', '/api/members'],
     ['members', '/api/members'],

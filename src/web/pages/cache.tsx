@@ -1,0 +1,293 @@
+/** One named cache: its hit rate over time by tool and by user, its size, its writers and its nodes. */
+import { useRef } from 'preact/hooks'
+import { formatLimit, formatSize, plural } from '../../base/units.ts'
+import {
+  dutiesText,
+  entriesText,
+  hitPercent,
+  hitPercents,
+  SPAN_TEXTS,
+  urlsOf,
+} from '../../views/cache-traffic.ts'
+import type { CacheDetail, Series, Span } from '../../wire/caches.ts'
+import { useLive } from '../live.ts'
+import {
+  Ago,
+  Card,
+  Empty,
+  Link,
+  Meter,
+  Name,
+  ProblemNote,
+  StateBadge,
+  Unanswered,
+} from '../parts/basics.tsx'
+import { FirstSteps, HitRate } from '../parts/cache-parts.tsx'
+import { Chart } from '../parts/chart.tsx'
+import { Table } from '../parts/table.tsx'
+import { setQuery } from '../route.ts'
+
+/** Those of wire/caches.ts, whose schemas a page does not load. */
+const SPANS = ['2h', '1d', '30d'] as const satisfies readonly Span[]
+/** The busiest tools or users get a line each; the table has all. */
+const COLOURS = ['--run', '--warn', '--good', '--kind-upload', '--bad', '--cached', '--dim']
+
+type History = CacheDetail['history']
+
+export function Cache({ name, query }: { readonly name: string; readonly query: URLSearchParams }) {
+  const span = SPANS.find((one) => one === query.get('span')) ?? '1d'
+  const { answers, problem } = useLive<{ cache: CacheDetail }>({
+    cache: `/api/caches/${encodeURIComponent(name)}?span=${span}`,
+  })
+  // The page stays while another span loads, so that the button keeps the focus.
+  const last = useRef<CacheDetail | undefined>(undefined)
+  const cache = (last.current = answers.cache ?? last.current)
+  if (cache === undefined || problem?.status === 404)
+    return <Unanswered title={name} problem={problem} />
+  const { history } = cache
+  return (
+    <>
+      <div class="head">
+        <h1>{cache.name}</h1>
+        <span class="dim">
+          created <Ago atMs={Date.parse(cache.createdAt)} /> by {cache.by}
+        </span>
+        <span class="actions">
+          <span class="choice" role="group" aria-label="Time range">
+            {SPANS.map((one) => (
+              <button
+                key={one}
+                type="button"
+                aria-pressed={one === span}
+                onClick={() => setQuery({ span: one })}
+              >
+                {SPAN_TEXTS[one]}
+              </button>
+            ))}
+          </span>
+        </span>
+      </div>
+      {problem !== undefined && <ProblemNote problem={problem} />}
+      <Tiles cache={cache} />
+      {cache.problems.length > 0 && (
+        <Card title="Needs attention" class="attention">
+          <ul>
+            {cache.problems.map((text) => (
+              <li key={text} class="bad">
+                {text}
+              </li>
+            ))}
+          </ul>
+        </Card>
+      )}
+      {history.tools.length === 0 ? (
+        <Card title={`No tool has used it in the last ${SPAN_TEXTS[history.span]}`}>
+          <FirstSteps name={cache.name} />
+        </Card>
+      ) : (
+        <>
+          <div class="columns">
+            <Rates title="Tool" history={history} rows={history.tools} />
+            <Rates title="User" history={history} rows={history.users} />
+          </div>
+          <Amounts history={history} />
+        </>
+      )}
+      <Writers cache={cache} />
+      <Nodes nodes={cache.nodes} />
+    </>
+  )
+}
+
+function Tiles({ cache }: { readonly cache: CacheDetail }) {
+  const { traffic } = cache.history.all
+  const percent = hitPercent(traffic)
+  return (
+    <ul class="tiles">
+      <li>
+        <span>Size</span>
+        <b>
+          {formatSize(cache.bytes)}
+          <small> of {formatSize(cache.quotaBytes)}</small>
+        </b>
+        <Meter value={cache.bytes} max={cache.quotaBytes} label="Size against the quota" />
+      </li>
+      <li>
+        <span>Hit rate</span>
+        <b>
+          {percent ?? '–'}
+          {percent !== null && <small> %</small>}
+        </b>
+        <small>of {plural(traffic.hits + traffic.misses, 'lookup')}</small>
+      </li>
+      <li>
+        <span>Entries</span>
+        <b>{cache.entries}</b>
+        <small>kept for {formatLimit(cache.ageMs)} after their last use</small>
+      </li>
+      <li>
+        <span>Read</span>
+        <b>{formatSize(traffic.readBytes)}</b>
+        <small>in {plural(traffic.hits, 'hit')}</small>
+      </li>
+      <li>
+        <span>Written</span>
+        <b>{formatSize(traffic.writtenBytes)}</b>
+        <small>
+          in {plural(traffic.writes, 'write')}
+          {traffic.refused > 0 && `; ${traffic.refused} refused`}
+        </small>
+      </li>
+    </ul>
+  )
+}
+
+/** Each step is drawn at its end. */
+function timesOf({ from, stepMs, all }: History) {
+  const fromMs = Date.parse(from)
+  const times = all.hits.map((_, at) => fromMs + (at + 1) * stepMs)
+  return { times, span: { fromMs, toMs: fromMs + times.length * stepMs } }
+}
+
+function Rates({
+  title,
+  history,
+  rows,
+}: {
+  readonly title: string
+  readonly history: History
+  readonly rows: readonly Series[]
+}) {
+  const label = `Hit rate by ${title.toLowerCase()}`
+  // By name, so that a line keeps its colour when another one gets busier.
+  const series = rows
+    .slice(0, COLOURS.length)
+    .toSorted((a, b) => a.name.localeCompare(b.name))
+    .map((row, at) => ({ label: row.name, colour: COLOURS[at] ?? '', values: hitPercents(row) }))
+  return (
+    <Card>
+      <Chart label={label} kind="rates" series={series} {...timesOf(history)} />
+      <Table
+        label={`Traffic by ${title.toLowerCase()}`}
+        rows={rows}
+        keyOf={({ name }) => name}
+        columns={[
+          { title, class: 'main', cell: ({ name }) => <Name text={name} /> },
+          {
+            title: 'Hit rate',
+            cell: ({ name, traffic }) => <HitRate traffic={traffic} of={name} />,
+          },
+          { title: 'Hits', class: 'number', cell: ({ traffic }) => traffic.hits },
+          { title: 'Misses', class: 'number', cell: ({ traffic }) => traffic.misses },
+          {
+            title: 'Writes',
+            class: 'number wide',
+            cell: ({ traffic }) => (
+              <>
+                {traffic.writes}
+                {traffic.refused > 0 && <small class="note">{traffic.refused} refused</small>}
+              </>
+            ),
+          },
+        ]}
+      />
+    </Card>
+  )
+}
+
+function Amounts({ history }: { readonly history: History }) {
+  const lookups = [
+    { label: 'misses', colour: '--kind-fetch', values: history.all.misses },
+    { label: 'hits', colour: '--part-cached', values: history.all.hits },
+  ]
+  const size = [{ label: 'size', colour: '--run', values: history.bytes }]
+  return (
+    <div class="columns">
+      <Card>
+        <Chart
+          label={`Lookups per ${formatLimit(history.stepMs)}`}
+          kind="stack"
+          series={lookups}
+          {...timesOf(history)}
+        />
+      </Card>
+      <Card>
+        <Chart label="Size over time" kind="bytes" series={size} {...timesOf(history)} />
+      </Card>
+    </div>
+  )
+}
+
+function Writers({ cache: { name, writers, bytes } }: { readonly cache: CacheDetail }) {
+  if (writers.length === 0)
+    return (
+      <Card title="Writers">
+        <Empty>The cache is empty.</Empty>
+      </Card>
+    )
+  return (
+    <Card title="Writers">
+      <Table
+        label="Writers"
+        rows={writers}
+        keyOf={({ writer }) => writer}
+        columns={[
+          { title: 'Writer', class: 'main', cell: ({ writer }) => <Name text={writer} /> },
+          {
+            title: 'Size',
+            cell: (row) => (
+              <span class="amount">
+                <Meter value={row.bytes} max={bytes} label={`Share of ${row.writer}`} />
+                {formatSize(row.bytes)}
+              </span>
+            ),
+          },
+          { title: 'Entries', class: 'number', cell: ({ entries }) => entries },
+        ]}
+      />
+      <p class="dim">
+        To remove what one of them wrote: <code>mesh cache clear {name} --by WRITER</code>
+      </p>
+    </Card>
+  )
+}
+
+function Nodes({ nodes }: Pick<CacheDetail, 'nodes'>) {
+  return (
+    <Card title="Nodes">
+      {nodes.length === 0 ? (
+        <Empty>No node stores or serves it yet.</Empty>
+      ) : (
+        <Table
+          label="Nodes of the cache"
+          rows={nodes.toSorted((a, b) =>
+            a.name.localeCompare(b.name, undefined, { numeric: true }),
+          )}
+          keyOf={({ name }) => name}
+          columns={[
+            {
+              title: 'State',
+              cell: ({ isOnline }) => <StateBadge state={isOnline ? 'online' : 'offline'} />,
+            },
+            {
+              title: 'Node',
+              class: 'main',
+              cell: (node) => (
+                <>
+                  <Link to={`/nodes/${encodeURIComponent(node.name)}`}>{node.name}</Link>
+                  <small class="note">{urlsOf(node).join(', ')}</small>
+                </>
+              ),
+            },
+            { title: 'Role', cell: dutiesText },
+            {
+              title: 'Index',
+              class: 'number wide',
+              cell: ({ entries }) => (entries === null ? '' : entriesText(entries)),
+            },
+          ]}
+        />
+      )}
+    </Card>
+  )
+}

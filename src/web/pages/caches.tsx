@@ -1,0 +1,81 @@
+/** The named caches, with their sizes and hit rates. */
+import { formatLimit, formatSize } from '../../base/units.ts'
+import type { CacheView } from '../../wire/caches.ts'
+import { useLive } from '../live.ts'
+import { Card, Empty, Link, Meter, Name, ProblemNote, Unanswered } from '../parts/basics.tsx'
+import { FirstSteps, HitRate } from '../parts/cache-parts.tsx'
+import { Table } from '../parts/table.tsx'
+
+export function Caches() {
+  const { answers, problem } = useLive<{ caches: readonly CacheView[] }>({ caches: '/api/caches' })
+  const { caches } = answers
+  if (caches === undefined)
+    return (
+      <Unanswered
+        title="Caches"
+        problem={problem?.status === 404 ? { ...problem, ...TOO_OLD } : problem}
+      />
+    )
+  return (
+    <>
+      <h1>Caches</h1>
+      {problem !== undefined && <ProblemNote problem={problem} />}
+      {caches.length === 0 ? (
+        <Card title="There is no cache yet">
+          <Empty>
+            With a cache, Bazel, ccache, sccache, Gradle, Turborepo, Nx and Go share their results,
+            also on machines without a node.
+          </Empty>
+          <FirstSteps />
+        </Card>
+      ) : (
+        <Card>
+          <Table
+            label="Caches"
+            rows={caches.toSorted((a, b) => a.name.localeCompare(b.name))}
+            keyOf={({ name }) => name}
+            columns={[
+              {
+                title: 'Cache',
+                class: 'main',
+                cell: ({ name }) => (
+                  <Link to={`/caches/${encodeURIComponent(name)}`}>
+                    <Name text={name} />
+                  </Link>
+                ),
+              },
+              {
+                title: 'Hit rate, 24 h',
+                cell: ({ name, traffic }) => <HitRate traffic={traffic} of={name} />,
+              },
+              {
+                title: 'Lookups',
+                class: 'number wide',
+                cell: ({ traffic }) => traffic.hits + traffic.misses,
+              },
+              {
+                title: 'Size',
+                cell: ({ name, bytes, quotaBytes }) => (
+                  <span class="amount">
+                    <span class="wide">
+                      <Meter value={bytes} max={quotaBytes} label={`Size of ${name}`} />
+                    </span>
+                    {formatSize(bytes)} <small class="dim">of {formatSize(quotaBytes)}</small>
+                  </span>
+                ),
+              },
+              { title: 'Entries', class: 'number wide', cell: ({ entries }) => entries },
+              { title: 'Max age', class: 'number wide', cell: ({ ageMs }) => formatLimit(ageMs) },
+            ]}
+          />
+        </Card>
+      )}
+    </>
+  )
+}
+
+const TOO_OLD = {
+  detail: 'the root of this mesh has a version without named caches',
+  hints: ['Upgrade the root.'],
+  code: '',
+}

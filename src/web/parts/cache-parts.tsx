@@ -1,0 +1,39 @@
+/** What the list of caches and the page of one cache have in common. */
+import { hitPercent } from '../../views/cache-traffic.ts'
+import type { Traffic } from '../../wire/caches.ts'
+import { Meter } from './basics.tsx'
+
+export function HitRate({ traffic, of }: { readonly traffic: Traffic; readonly of: string }) {
+  const percent = hitPercent(traffic)
+  if (percent === null) return <span class="dim">no lookups</span>
+  return (
+    <span class="amount">
+      <span class="wide">
+        <Meter value={percent} max={100} label={`Hit rate of ${of}`} />
+      </span>
+      {percent} %
+    </span>
+  )
+}
+
+/** How a cache gets its first user. Without a name there is no cache yet. */
+export function FirstSteps({ name }: { readonly name?: string }) {
+  const cache = name ?? 'main'
+  return (
+    <ol class="steps">
+      {name === undefined && (
+        <li>
+          Create one: <code>mesh cache create {cache}</code>
+        </li>
+      )}
+      <li>
+        Make a token that writes, for CI:{' '}
+        <code>mesh token pass --cache {cache} --write --name ci</code>
+      </li>
+      <li>
+        Print the settings for bazel, ccache, sccache, gradle, turbo, nx or go:{' '}
+        <code>mesh cache setup TOOL {cache} --write</code>
+      </li>
+    </ol>
+  )
+}
