@@ -85,3 +85,11 @@ export async function barriers(page: Page, rules?: readonly string[]): Promise<s
   )
   return Violations.parse(found).map(({ id, nodes }) => `${id}: ${nodes[0]?.html}`)
 }
+
+/** How much wider a page, or its row of pages, is than its window, when what it draws has followed the window. */
+export const WIDER = `new Promise((done) => {
+  const nav = document.querySelector('nav')
+  const look = () =>
+    done(Math.max(document.documentElement.scrollWidth - innerWidth, nav.scrollWidth - nav.clientWidth))
+  requestAnimationFrame(() => requestAnimationFrame(look))
+})`

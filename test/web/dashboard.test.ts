@@ -7,7 +7,7 @@ import { NodeView, Status } from '../../src/wire/api.ts'
 import { Deed } from '../../src/wire/deeds.ts'
 import { openMesh, startPair, until } from '../e2e/meshes.ts'
 import { lacks } from '../support/needs.ts'
-import { barriers, COLOUR_RULES, openTab } from './browser.ts'
+import { barriers, COLOUR_RULES, openTab, WIDER } from './browser.ts'
 
 const GRAPH = `mesh = 1
 [derivation.lib]
@@ -31,13 +31,6 @@ args = ["-c", "echo begun; sleep 300"]
 sealed = false
 `
 
-/** How much wider a page, or its row of pages, is than its window, when what it draws has followed the window. */
-const WIDER = `new Promise((done) => {
-  const nav = document.querySelector('nav')
-  const look = () =>
-    done(Math.max(document.documentElement.scrollWidth - innerWidth, nav.scrollWidth - nav.clientWidth))
-  requestAnimationFrame(() => requestAnimationFrame(look))
-})`
 /** Whether the end of a log is seen that is longer than its place. */
 const IS_AT_END = `(() => {
   const { scrollTop, clientHeight, scrollHeight } = document.querySelector('.failure pre')

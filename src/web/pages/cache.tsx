@@ -1,4 +1,4 @@
-/** One named cache: its hit rate over time by tool and by user, its size, its writers and its nodes. */
+/** The page of a named cache: its hit rate over time by tool and by user, its size, its writers and its nodes. */
 import { useRef } from 'preact/hooks'
 import { formatLimit, formatSize, plural } from '../../base/units.ts'
 import {
@@ -27,7 +27,7 @@ import { Chart } from '../parts/chart.tsx'
 import { Table } from '../parts/table.tsx'
 import { setQuery } from '../route.ts'
 
-/** Those of wire/caches.ts, whose schemas a page does not load. */
+/** The spans of wire/caches.ts, whose schemas a page does not load. */
 const SPANS = ['2h', '1d', '30d'] as const satisfies readonly Span[]
 /** The busiest tools or users get a line each; the table has all. */
 const COLOURS = ['--run', '--warn', '--good', '--kind-upload', '--bad', '--cached', '--dim']
@@ -123,7 +123,7 @@ function Tiles({ cache }: { readonly cache: CacheDetail }) {
       <li>
         <span>Entries</span>
         <b>{cache.entries}</b>
-        <small>kept for {formatLimit(cache.ageMs)} after their last use</small>
+        <small>evicted if unused for {formatLimit(cache.ageMs)}</small>
       </li>
       <li>
         <span>Read</span>
@@ -161,6 +161,7 @@ function Rates({
   const label = `Hit rate by ${title.toLowerCase()}`
   // By name, so that a line keeps its colour when another one gets busier.
   const series = rows
+    .filter(({ traffic }) => hitPercent(traffic) !== null)
     .slice(0, COLOURS.length)
     .toSorted((a, b) => a.name.localeCompare(b.name))
     .map((row, at) => ({ label: row.name, colour: COLOURS[at] ?? '', values: hitPercents(row) }))

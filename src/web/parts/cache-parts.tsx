@@ -1,4 +1,4 @@
-/** What the list of caches and the page of one cache have in common. */
+/** Parts that the list of caches and the page of a cache share. */
 import { hitPercent } from '../../views/cache-traffic.ts'
 import type { Traffic } from '../../wire/caches.ts'
 import { Meter } from './basics.tsx'

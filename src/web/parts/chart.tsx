@@ -50,7 +50,9 @@ function valueText(kind: ChartProps['kind'], value: number | null | undefined): 
   return kind === 'bytes' ? formatSize(value) : kind === 'rates' ? `${value} %` : String(value)
 }
 
-const COUNT_STEPS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1e3, 2e3, 5e3, 1e4, 1e5, 1e6]
+const COUNT_STEPS = Array.from({ length: 12 }, (_, power) =>
+  [1, 2, 5].map((digit) => digit * 10 ** power),
+).flat()
 const BYTE_STEPS = Array.from({ length: 48 }, (_, power) => 2 ** power)
 const VALUE_AXES: Readonly<Record<ChartProps['kind'], uPlot.Axis>> = {
   lines: { size: 36, incrs: COUNT_STEPS },
