@@ -9,7 +9,7 @@ export const SPAN_TEXTS: Readonly<Record<Span, string>> = {
 
 type Lookups = Pick<Traffic, 'hits' | 'misses'>
 
-/** Null without lookups. It is 0 only without a hit, and 100 only without a miss. */
+/** Null without lookups. The rate is 0 only without a hit, and 100 only without a miss. */
 export function hitPercent({ hits, misses }: Lookups): number | null {
   if (hits + misses === 0) return null
   const percent = Math.round((100 * hits) / (hits + misses))
@@ -23,7 +23,7 @@ export const hitPercents = ({ hits, misses }: Pick<Series, 'hits' | 'misses'>): 
 export const entriesText = (count: number): string =>
   `${count} ${count === 1 ? 'entry' : 'entries'}`
 
-/** What a node does for the caches. */
+/** The role of a node in serving the caches. */
 export const dutiesText = ({ isKeeper, isEndpoint }: CacheNodeView): string =>
   [...(isEndpoint ? ['endpoint'] : []), isKeeper ? 'stores all values' : 'fetches values'].join(
     ', ',

@@ -8,6 +8,7 @@ export const SETUP_TOOLS = TOOLS.filter((tool) => tool !== 'other')
 
 export const TOKEN_VARIABLE = 'MESH_CACHE_TOKEN'
 const TOKEN = `"$${TOKEN_VARIABLE}"`
+const BAZEL_TOKEN_FILE = 'mesh-token.bazelrc'
 
 /** Name and origin are checked: they have no character that a quoted string of any of these languages would mind. */
 interface Target {
@@ -20,7 +21,7 @@ export interface Settings {
   /** Where the lines belong; null for commands of a POSIX shell. */
   readonly file: string | null
   readonly lines: readonly string[]
-  /** What the user has to know beside them. */
+  /** Advice that is printed beside the lines. */
   readonly notes: readonly string[]
 }
 
@@ -39,7 +40,7 @@ const variables = (
 const ONLY_READS = 'these settings only read; with a token that writes, add --write'
 const readNote = ({ mayWrite }: Target): string[] => (mayWrite ? [] : [ONLY_READS])
 
-/** Without an origin it uses the socket of this machine's node. It asks what its token may do. */
+/** Without an origin the program uses the socket of this machine's node. The program asks what its token may do. */
 export const goSettings = (name: string, origin: string | undefined): Settings =>
   variables({
     GOCACHEPROG: quoted(`mesh cache go ${name}${origin === undefined ? '' : ` --url ${origin}`}`),
@@ -55,12 +56,14 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
     return {
       file: '.bazelrc',
       lines: [
-        '# Bazel expands no variables in this file, so give it the token on the command line:',
-        `#   bazel build --remote_header="Authorization=Bearer $${TOKEN_VARIABLE}" //...`,
+        '# Bazel expands no variables here. Write the token to a file that git ignores:',
+        `#   echo "build --remote_header='Authorization=Bearer $${TOKEN_VARIABLE}'" > ${BAZEL_TOKEN_FILE}`,
+        `try-import %workspace%/${BAZEL_TOKEN_FILE}`,
         `build --remote_cache=${grpc}`,
         `build --remote_instance_name=${target.name}`,
         `build --remote_upload_local_results=${target.mayWrite}`,
-        '# With --config=mesh-http it uses HTTP, for a proxy that does not pass gRPC on.',
+        'build --remote_local_fallback',
+        '# With --config=mesh-http Bazel uses HTTP, for a proxy that does not pass gRPC on.',
         `build:mesh-http --remote_cache=${urlOf(target)}`,
       ],
       notes: readNote(target),
@@ -73,16 +76,22 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
       },
       ...readNote(target),
     ),
-  // It finds out by itself whether it may write.
-  sccache: (target) =>
-    variables(
+  // sccache finds out by itself whether it may write.
+  sccache(target) {
+    const { lines, ...rest } = variables(
       {
         SCCACHE_WEBDAV_ENDPOINT: quoted(urlOf(target)),
         SCCACHE_WEBDAV_TOKEN: TOKEN,
         RUSTC_WRAPPER: 'sccache',
       },
-      'a server of sccache that is running keeps its old settings: sccache --stop-server',
-    ),
+      'the last line starts the server of sccache, or falls back to its local cache',
+      'a server that is already running keeps its old settings: sccache --stop-server',
+    )
+    // Every compile fails while the server cannot start, which takes an answer of the cache. Unlike --start-server,
+    // --dist-status also succeeds if the server is running.
+    const fallback = 'sccache --dist-status >/dev/null || unset SCCACHE_WEBDAV_ENDPOINT'
+    return { ...rest, lines: [...lines, fallback] }
+  },
   // An init script serves builds in Groovy and in Kotlin alike.
   gradle: (target) => ({
     file: '~/.gradle/init.d/mesh-cache.gradle',
@@ -111,7 +120,7 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
       },
       ...readNote(target),
     ),
-  // It has no setting for reading only, and takes a refused write silently.
+  // Nx has no setting for reading only, and takes a refused write silently.
   nx: (target) =>
     variables({
       NX_SELF_HOSTED_REMOTE_CACHE_SERVER: quoted(urlOf(target)),

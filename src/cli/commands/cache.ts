@@ -36,7 +36,7 @@ import { viewOptions } from '../views/query-views.ts'
 interface Verb {
   readonly operands: readonly string[]
   readonly options: readonly string[]
-  /** Its arguments begin behind the verb. */
+  /** The arguments begin after the verb. */
   readonly run: CommandRun
 }
 
@@ -171,7 +171,7 @@ interface Change {
   readonly action: string
   readonly body: CacheOrder | ClearOrder
   readonly linesOf: (changed: CacheChanged) => string[]
-  /** What a node does that has not confirmed the change. */
+  /** Says how a node behaves until it has the change. */
   readonly meanwhile: string
 }
 

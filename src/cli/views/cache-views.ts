@@ -1,4 +1,4 @@
-/** What `mesh cache` and the cache tokens of `mesh token` print. Pure. */
+/** The output of `mesh cache`, and of `mesh token` for cache tokens. Pure. */
 import { formatLimit, formatSize, listSome, plural } from '../../base/units.ts'
 import {
   dutiesText,
@@ -27,7 +27,7 @@ const BAR_COLUMNS = 10
 /** The steps of every span can be divided by both. */
 const CHART_COLUMNS = 24
 const ROW_CHART_COLUMNS = 12
-/** Of tools, users and writers; `--json` has all. */
+/** The tables of tools, users and writers end here; `--json` has all rows. */
 const ROWS_MAX = 12
 
 const rateText = (traffic: Traffic): string => {
@@ -190,13 +190,17 @@ function seriesLines(header: string, rows: readonly Series[], options: ViewOptio
     [
       { header, cell: ({ name }) => name },
       number('HIT RATE', ({ traffic }) => rateText(traffic)),
-      { header: 'OVER TIME', cell: (row) => rateChart(options.style, row, ROW_CHART_COLUMNS) },
+      {
+        header: 'OVER TIME',
+        spare: 1,
+        cell: (row) => rateChart(options.style, row, ROW_CHART_COLUMNS),
+      },
       number('HITS', ({ traffic }) => traffic.hits),
       number('MISSES', ({ traffic }) => traffic.misses),
-      number('WRITES', ({ traffic }) => traffic.writes),
-      number('REFUSED', ({ traffic }) => traffic.refused || ''),
-      { ...number('READ', ({ traffic }) => formatSize(traffic.readBytes)), spare: 1 },
-      { ...number('WRITTEN', ({ traffic }) => formatSize(traffic.writtenBytes)), spare: 1 },
+      { ...number('WRITES', ({ traffic }) => traffic.writes), spare: 2 },
+      { ...number('REFUSED', ({ traffic }) => traffic.refused || ''), spare: 2 },
+      { ...number('READ', ({ traffic }) => formatSize(traffic.readBytes)), spare: 3 },
+      { ...number('WRITTEN', ({ traffic }) => formatSize(traffic.writtenBytes)), spare: 3 },
     ],
     rows,
     options,
@@ -250,9 +254,13 @@ export function cacheTokenMadeLine(token: CacheTokenView): string {
   )
 }
 
-export function cacheTokenRevokedLines({ id, cache, mayWrite }: CacheTokenView): string[] {
+export function cacheTokenRevokedLines({ id, name, cache, mayWrite }: CacheTokenView): string[] {
   return [
     `${id} is revoked and can no longer use the cache ${cache}`,
-    ...(mayWrite ? [`its entries stay; to remove them: mesh cache clear ${cache} --by ${id}`] : []),
+    ...(mayWrite
+      ? [
+          `its entries stay; to remove all entries of its writer: mesh cache clear ${cache} --by token:${name}`,
+        ]
+      : []),
   ].map(printableLine)
 }

@@ -6,7 +6,7 @@ export function isAlive(pid: number): boolean {
     process.kill(pid, 0)
     return true
   } catch (error) {
-    // It belongs to another user.
+    // The process belongs to another user.
     return hasCode(error, 'EPERM')
   }
 }

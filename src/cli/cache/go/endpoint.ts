@@ -13,7 +13,9 @@ import { cacheNameOf } from '../ask-root.ts'
 import { isPlain, originOf } from '../origin.ts'
 import { TOKEN_VARIABLE } from '../tool-settings.ts'
 
-export interface Call {
+type Place = Pick<Context, 'clock' | 'env' | 'cwd'>
+
+interface Call {
   /** Empty for the cache itself. */
   readonly key: string
   /** Makes it a PUT. `open` may be called twice. */
@@ -27,14 +29,14 @@ export interface Endpoint extends Disposable {
 }
 
 /** The URL as it was given; empty for the node of this machine. */
-export const givenUrl = ({ env }: Context, args: Arguments): string =>
+export const givenUrl = ({ env }: Place, args: Arguments): string =>
   args.text('url') ?? env['MESH_CACHE_URL'] ?? ''
 
 /** Throws MESH0002, and without a URL what `findSocket` does. */
-export async function openEndpoint(context: Context, args: Arguments): Promise<Endpoint> {
+export async function openEndpoint(context: Place, args: Arguments): Promise<Endpoint> {
   const base = `${CACHE_PATH}${cacheNameOf(args.operand(0))}/`
   const token = context.env[TOKEN_VARIABLE]?.trim() ?? ''
-  const place = await placeOf(context, args)
+  const target = await targetOf(context, args)
   const send = ({ key, body, signal }: Call, isRepeated: boolean): Promise<IncomingMessage> =>
     new Promise((resolve, reject) => {
       const headers = {
@@ -43,7 +45,7 @@ export async function openEndpoint(context: Context, args: Arguments): Promise<E
         ...(body === undefined ? {} : { 'content-length': body.size }),
       }
       const method = body === undefined ? 'GET' : 'PUT'
-      const request = httpRequest({ ...place, method, path: base + key, headers, signal })
+      const request = httpRequest({ ...target, method, path: base + key, headers, signal })
       let isAnswered = false
       request.once('response', (response) => {
         isAnswered = true
@@ -61,11 +63,11 @@ export async function openEndpoint(context: Context, args: Arguments): Promise<E
       // The pipeline ends the request with its error.
       else pipeline(body.open(), request).catch((error: Error) => request.destroy(error))
     })
-  return { send: (call) => send(call, false), [Symbol.dispose]: () => place.agent.destroy() }
+  return { send: (call) => send(call, false), [Symbol.dispose]: () => target.agent.destroy() }
 }
 
-async function placeOf(
-  context: Context,
+async function targetOf(
+  context: Place,
   args: Arguments,
 ): Promise<RequestOptions & { readonly agent: Agent }> {
   const url = givenUrl(context, args)

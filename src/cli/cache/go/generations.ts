@@ -1,8 +1,8 @@
 /**
  * Bounds the directory of Go's objects without a lock, and without removing a file that a running go command was given.
  *
- * The directory has generations `g1`, `g2`, … A run registers in the newest one, and gives go only paths in it. What it
- * finds in the generation before is linked into its own. A run that finds the newest generation at half of the limit
+ * The directory has generations `g1`, `g2`, … A run registers in the newest one, and gives go only paths in it. A file
+ * of the generation before is linked into the run's own. A run that finds the newest generation at half of the limit
  * begins another one. Older generations than these two are removed as a whole, once no live run is registered in them.
  */
 import { appendFileSync, mkdirSync, readFileSync, readlinkSync, rmSync, statSync } from 'node:fs'
@@ -29,9 +29,9 @@ const GENERATION = /^g([1-9]\d{0,14})$/
 export interface Run extends Disposable {
   /** The generation that is kept as long as this run lives. */
   readonly current: string
-  /** It may be missing, or vanish at any time. */
+  /** This directory may be missing, or vanish at any time. */
   readonly previous: string
-  /** For unfinished files; it goes with the run, also after `kill -9`. */
+  /** The directory for unfinished files goes with the run, also after `kill -9`. */
   readonly scratch: string
   /** Counts a file that is added to `current`. */
   count(sizeBytes: number): void
@@ -76,7 +76,7 @@ export async function beginRun(directory: string, bytesMax: number): Promise<Run
   throw new MeshError('MESH0604', 'other go commands fill it faster than this one can begin')
 }
 
-/** Removes old generations, and what killed runs left. It may be interrupted, and may run in several processes at once. */
+/** Removes old generations, and the files of killed runs. Several processes may do this at once, or be interrupted. */
 export async function trim(clock: Clock, directory: string): Promise<void> {
   const generations = generationsIn(directory)
   const newest = Math.max(...generations)

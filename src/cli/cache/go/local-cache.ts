@@ -1,5 +1,5 @@
 /**
- * The files that the go command reads. It needs one for everything that it puts, so a directory that is full, read-only
+ * The files that the go command reads. Go needs a file for each object that it puts, so a directory that is full, read-only
  * or badly configured is replaced by a temporary one for the rest of the run.
  */
 import { mkdtemp, rm } from 'node:fs/promises'

@@ -16,7 +16,7 @@ import { Hasher, isDigest, sha256, type Digest } from '../../../wire/digest.ts'
 import type { Run } from './generations.ts'
 
 /** Beside an object: for its entry, and for what others write meanwhile. */
-const SPARE_BYTES = 16 * 1024 * 1024
+const HEADROOM_BYTES = 16 * 1024 * 1024
 
 export interface GoObject {
   /** Go's OutputID. */
@@ -61,7 +61,7 @@ export class ObjectFiles {
 
   hasRoomFor(sizeBytes: number): boolean {
     const { bavail, bsize } = statfsSync(this.#run.scratch)
-    return bavail * bsize >= sizeBytes + SPARE_BYTES
+    return bavail * bsize >= sizeBytes + HEADROOM_BYTES
   }
 
   /** Throws MESH0502 where the bytes do not have the digest. */

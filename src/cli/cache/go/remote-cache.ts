@@ -148,7 +148,7 @@ export class RemoteCache {
     this.#hasLeftOut = true
   }
 
-  /** One request within its limits; `read` consumes the answer. Undefined after a failure. */
+  /** Makes a request within the limits; `read` consumes the answer. Undefined after a failure. */
   async #exchange<T>(
     {
       key,

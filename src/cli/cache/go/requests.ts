@@ -21,7 +21,7 @@ const Request = z.object({
   OutputID: Id.optional(),
   BodySize: z.int().min(0).default(0),
 })
-/** Its ids are in hex. */
+/** The ids are in hex. */
 export type Request = z.infer<typeof Request>
 
 export class Requests {
@@ -71,7 +71,7 @@ export class Requests {
     return undefined
   }
 
-  /** What has arrived before the next `end`, which is dropped. Undefined at the end of the input. */
+  /** The bytes before the next `end`, which is dropped. Undefined at the end of the input. */
   async #upTo(
     end: number,
   ): Promise<{ readonly text: string; readonly isLast: boolean } | undefined> {
