@@ -24,6 +24,7 @@ const PACKAGES = {
   bzip2: 'bzip2',
   // Tests of the sandbox helper, the spawner and the warm client need it too: a checkout compiles them.
   cc: 'gcc libc6-dev',
+  ccache: 'ccache',
   clang: 'clang',
   curl: 'curl',
   'docker-registry': 'docker-registry',
