@@ -84,9 +84,8 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
       `/${API}.Capabilities/GetCapabilities`,
       unary(async (request, call) => {
         const { client, unverified, cacheNamed } = admittedOf(call)
-        const cache = await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
-        const mayUpdate = cache?.mayWrite ?? client !== undefined
-        return capabilities({ mayUpdate, mayExecute: (client ?? unverified) !== undefined })
+        await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
+        return capabilities({ mayExecute: (client ?? unverified) !== undefined })
       }),
     ],
     [
@@ -200,15 +199,13 @@ function unlessDenied(error: unknown): undefined {
   return undefined
 }
 
-function capabilities({
-  mayUpdate,
-  mayExecute,
-}: Readonly<Record<'mayUpdate' | 'mayExecute', boolean>>): Uint8Array {
+function capabilities({ mayExecute }: { readonly mayExecute: boolean }): Uint8Array {
   const range = encode(set(PRIORITY_RANGE.min, -50), set(PRIORITY_RANGE.max, 50))
   const priority = encode(set(PRIORITY_CAPABILITIES.ranges, [range]))
   const cache = encode(
     set(CACHE_CAPABILITIES.digestFunction, SHA256),
-    set(CACHE_CAPABILITIES.update, encode(set(UPDATE_CAPABILITIES.isEnabled, mayUpdate))),
+    // Bazel 4 fails its build if it is told that it may not write, but survives each refused write.
+    set(CACHE_CAPABILITIES.update, encode(set(UPDATE_CAPABILITIES.isEnabled, true))),
     set(CACHE_CAPABILITIES.priority, priority),
     set(CACHE_CAPABILITIES.batchBytesMax, BLOBS_BYTES_MAX),
     set(CACHE_CAPABILITIES.absoluteSymlinks, SYMLINKS_ALLOWED),

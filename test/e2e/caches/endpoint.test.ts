@@ -7,7 +7,7 @@ import { connect } from 'node:net'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
-import { encode, set } from '../../../src/gateway/grpc/protobuf.ts'
+import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
 import { PassMade } from '../../../src/wire/trust/members.ts'
@@ -110,6 +110,32 @@ test(
           encode(set(m.EXECUTE.action, digest)),
         )
         assert.deepEqual([execute.status, /only for caches/.test(execute.text)], [7, true])
+      },
+    )
+
+    await t.test(
+      'a token that only reads is refused its writes, not its capabilities',
+      async () => {
+        const { text } = await makeToken(root, { name: 'reader', mayWrite: false })
+        await using reader = new RemoteClient(edge.file.http ?? '', bearer(text))
+        const instance = set(m.INSTANCE, 'main')
+        const told = await reader.grpc.call(
+          `/${m.API}.Capabilities/GetCapabilities`,
+          encode(instance),
+        )
+        const update = new Message(told.messages[0] ?? Buffer.alloc(0))
+          .get(m.CAPABILITIES.cache)
+          ?.get(m.CACHE_CAPABILITIES.update)
+        assert.equal(update?.get(m.UPDATE_CAPABILITIES.isEnabled), true)
+        const action = set(
+          m.UPDATE_ACTION_RESULT.action,
+          m.digestMessage(refOfBytes(Buffer.from('a'))),
+        )
+        const written = await reader.grpc.call(
+          `/${m.API}.ActionCache/UpdateActionResult`,
+          encode(instance, action),
+        )
+        assert.deepEqual([written.status, /may only read/.test(written.text)], [7, true])
       },
     )
 
