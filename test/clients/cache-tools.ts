@@ -52,8 +52,13 @@ const JAVA_TRUST = [
 ]
 const QUICK_JVM = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC']
 
-function bazel(title: string, program: string, flags: string): CacheTool {
-  const jvm = QUICK_JVM.map((flag) => `--host_jvm_args=${flag}`).join(' ')
+function bazel(
+  title: string,
+  program: string,
+  flags: string,
+  trust: readonly string[] = [],
+): CacheTool {
+  const jvm = [...trust, ...QUICK_JVM].map((flag) => `--host_jvm_args=${flag}`).join(' ')
   const command = `${program} --output_base="$HOME/bazel" --max_idle_secs=120 ${jvm}`
   return {
     title,
@@ -136,7 +141,8 @@ const CHECK_WORKSPACES = `cmp lib/noise.txt lib/dist/noise.txt; test $(cat app/d
 export const CACHE_TOOLS: readonly CacheTool[] = [
   // Debian's build of Bazel crashes at any grpcs:// URL: its TLS provider lacks ALPN.
   { ...bazel('Bazel 4 by gRPC', '/usr/bin/bazel', ''), isPlain: true },
-  bazel('Bazel 4 by HTTP', '/usr/bin/bazel', '--config=mesh-http'),
+  // Bazel 4 ignores --tls_certificate for HTTP.
+  bazel('Bazel 4 by HTTP', '/usr/bin/bazel', '--config=mesh-http', JAVA_TRUST),
   bazel('Bazel 7 by gRPC', NEWER_BAZEL, WITHOUT_MODULES),
   bazel('Bazel 7 by HTTP', NEWER_BAZEL, `${WITHOUT_MODULES} --config=mesh-http`),
   {
