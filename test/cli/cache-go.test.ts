@@ -163,6 +163,8 @@ test('cache go: the directory is bounded, keeps what is used, and spares the fil
 
   using other = new GoCommand(place.env, 'other')
   assert.equal(await other.get('used'), undefined, 'each cache has its own entries')
+  // A run removes old generations until it closes.
+  await other.close()
   // As after a power failure.
   for (const path of objects()) truncateSync(path, 1)
   using after = new GoCommand(place.env, 'main')
