@@ -277,7 +277,9 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
     body: { cache: 'main', mayWrite: true, ttlMs: 60_000, digest: sha256('token') },
   })
   await client.call('POST /api/cache-tokens/{id}/revoke', CacheTokenChanged.parse(made).token)
-  await client.call('POST /api/cache-sync', { body: { node, version: 0, mayWait: false } })
+  // Only a node itself may ask in its name.
+  const body = { node, version: 0, mayWait: false }
+  await client.call('POST /api/cache-sync', { body, error: 403 })
   await client.call('POST /api/cache-report', { body: { node, counts: [] } })
   await client.call('POST /api/oidc-grants', { body: { token: 'a.b.c' }, error: 401 })
 }

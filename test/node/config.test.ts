@@ -57,6 +57,7 @@ test('config: without any setting one machine is root, worker and store on loopb
     httpOpen: false,
     proxies: {},
     httpUrl: undefined,
+    endpoint: undefined,
     boot: undefined,
     parents: [],
     roles: ['root', 'worker', 'store'],
@@ -91,6 +92,8 @@ test('config: without any setting one machine is root, worker and store on loopb
     trust: {
       policy: { builders: [], agree: 1, openLogs: false },
       certificateMs: 30 * 24 * 3600 * 1000,
+      cacheTags: [],
+      oidc: [],
     },
     log: { level: 'info', format: 'json' },
     drainDeadlineMs: 30_000,

@@ -26,7 +26,7 @@ import {
 import { HotValues } from './hot-values.ts'
 import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
 
-export const KEY_CHARS_MAX = 1_024
+const KEY_CHARS_MAX = 1_024
 /** Uploads under way; one more is refused. */
 const UPLOADS_MAX = 512
 /** A value up to this size is read in one piece, and leaves with its headers in one write. */

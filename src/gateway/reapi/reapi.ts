@@ -49,11 +49,11 @@ const HIGH = encode(set(VERSION.major, 2), set(VERSION.minor, 3))
 const SYMLINKS_ALLOWED = 2
 
 /** The caller of a method. */
-export interface Admitted {
+interface Admitted {
   /** Undefined for the holder of a token that is only for named caches. */
   readonly client: Client | undefined
   /** Why its token cannot be verified now. It may be one that allows more. */
-  readonly unverified?: unknown
+  readonly unverified?: MeshError
   /** A member gets undefined for an instance name that is no cache. Throws for a cache that the caller may not read. */
   readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
 }

@@ -146,7 +146,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       if (request.url?.startsWith(CACHE_PATH) !== true) api(request, response)
       else
         endpoint()
-          .then((opened) => opened.serveCache(request, response, arrival))
+          .then((loaded) => loaded.serveCache(request, response, arrival))
           .catch(() => response.destroy())
     }
   const closing = stack.move()

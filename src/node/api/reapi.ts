@@ -2,7 +2,7 @@
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
 import * as z from 'zod'
-import { hasCode } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import { openGrpc, type Call } from '../../gateway/grpc/server.ts'
 import { GrpcError, STATUS } from '../../gateway/grpc/status.ts'
 import { reapiMethods, type ReapiDeps } from '../../gateway/reapi/reapi.ts'
@@ -66,7 +66,8 @@ export function openReapi(backend: ApiBackend, endpoint: Endpoint): (socket: Soc
       from = await incoming(call)
     } catch (error) {
       // A token that cannot be verified now gets misses from a cache, and nothing else.
-      if (credential.kind !== 'token' || !hasCode(error, 'MESH0120', 'MESH0605')) throw error
+      const isPassing = error instanceof MeshError && hasCode(error, 'MESH0120', 'MESH0605')
+      if (credential.kind !== 'token' || !isPassing) throw error
       return { client: undefined, unverified: error, cacheNamed: () => Promise.reject(error) }
     }
     if (from === undefined)

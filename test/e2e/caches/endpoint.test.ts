@@ -219,7 +219,7 @@ test(
       mesh.start({ name: 'b', args }),
       mesh.start({ name: 'w1', role: 'worker', listen: 'none', cpus: 2, parents: [root] }),
     ])
-    await using _nginx = await runNginx(mesh.directory, {
+    await using _ = await runNginx(mesh.directory, {
       text: readFileSync(NGINX_CONF, 'utf8'),
       port,
       replacements: {

@@ -116,14 +116,14 @@ export class CacheBook {
   #inTurn(change: Change, { isUrgent }: { readonly isUrgent: boolean }): Promise<CacheState> {
     const done = this.#last.then(async () => {
       const version = Math.max(this.#state.version + 1, this.#clock.wallMs())
-      const next = { ...this.#state, ...change(this.#state, version), version }
-      const failure = await this.#write(next).then(() => undefined, messageOf)
+      const changed = { ...this.#state, ...change(this.#state, version), version }
+      const failure = await this.#write(changed).then(() => undefined, messageOf)
       if (failure === undefined || isUrgent) {
-        this.#state = next
+        this.#state = changed
         this.#isStored = failure === undefined
         this.#onChange()
       }
-      if (failure === undefined) return next
+      if (failure === undefined) return changed
       const effect = isUrgent
         ? 'is in force until the root restarts, but'
         : 'was not made, because it'
