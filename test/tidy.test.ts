@@ -92,6 +92,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'config',
     'links',
     'process',
+    'state',
     'power',
     'trust',
     'blobs',
@@ -100,6 +101,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'coordinator',
     'logs',
     'api',
+    'roots',
     'program',
   ],
   'node/coordinator': [

@@ -135,6 +135,18 @@ const TABLE = {
     false,
     'The identity of a node is the key in its data directory. When a disk, a machine image or a data directory is cloned, both machines are the same node to the mesh. The one that is connected stays, and the other one is refused; the message says where both are. Give the copy an identity of its own: make a token with `mesh token create`, and run `mesh-node join --new-key TOKEN` on the machine of the copy. Where the copy is meant to replace the other machine, stop that one.',
   ),
+  MESH0116: entry(
+    'this root is not the leader',
+    EXIT.unavailable,
+    true,
+    'Several roots share their state in etcd, and only the leader answers. Run the command on the machine of the leader, on any other node of the mesh, or after `mesh login`. `mesh root ls` works on every root, and names the leader.',
+  ),
+  MESH0117: entry(
+    'etcd is unavailable',
+    EXIT.unavailable,
+    true,
+    'The roots keep their state in etcd, which did not answer, has no quorum, or refused the call. Running builds go on and caches are served. Nothing new is accepted or started until etcd is back. Check it with `etcdctl endpoint status` and `etcdctl alarm list`.',
+  ),
   MESH0120: entry(
     'the root of the mesh cannot be reached',
     EXIT.unavailable,

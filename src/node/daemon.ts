@@ -26,6 +26,7 @@ import { MembersApi } from './coordinator/fleet/members-api.ts'
 import { openCoordinator, type OpenedCoordinator } from './coordinator/open-coordinator.ts'
 import { startError, takeSpare } from './process/start-room.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
+import { localState } from './roots/local-state.ts'
 import { TakeBack } from './worker/take-back.ts'
 
 /** The spare room for the next start is reserved after this time, so that a short-lived node does not write it. */
@@ -35,7 +36,8 @@ const SPARE_AFTER_MS = 60_000
 export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
   try {
-    const ground: Ground = { ...deps, config, stack }
+    const state = localState(config.data, deps.log.child({ component: 'journal' }))
+    const ground: Ground = { ...deps, config, stack, state }
     const parts = await openParts(ground)
     const opened = await openOwner(ground, parts)
     parts.port.connect(opened.coordinator)
@@ -82,11 +84,6 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
       },
     },
     config,
-    {
-      journal: join(config.data, 'journal'),
-      knownNodes: join(config.data, 'known-nodes.json'),
-      outbox: join(config.data, 'outbox'),
-    },
     stack,
   )
 }

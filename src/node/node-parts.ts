@@ -45,6 +45,7 @@ import { identityDirectory, openIdentity } from './process/identity.ts'
 import { openNodeDirectory, type NodeDirectory } from './process/node-directory.ts'
 import { giveUpSpare } from './process/start-room.ts'
 import { packageVersion } from './process/version.ts'
+import type { DurableState } from './state/durable-state.ts'
 import { openMembers, type Members } from './trust/open-members.ts'
 import { RootCopies } from './trust/root-copy.ts'
 import { TrustedResults } from './trust/trusted-results.ts'
@@ -69,6 +70,7 @@ export interface Ground {
   readonly random: Random
   readonly log: Logger
   readonly config: Config
+  readonly state: DurableState
   /** Closes all parts, the last one first. */
   readonly stack: AsyncDisposableStack
 }
@@ -162,20 +164,23 @@ interface Self {
 }
 
 async function openSelf(
-  { clock, random, log, config, stack }: Ground,
+  { clock, random, log, config, stack, state }: Ground,
   directory: NodeDirectory,
 ): Promise<Self> {
   const version = packageVersion()
   const { seed, signer, peerId } = await openIdentity({ random }, { directory: config.data })
   const boot = randomId(random, 'b', 16)
   const members = stack.use(
-    await openMembers({ clock, random, log: log.child({ component: 'members' }), signer }, config, {
-      register: join(config.data, 'members'),
-      audit: join(config.data, 'audit'),
-      program: version,
-      uid: process.getuid?.() ?? 0,
-      start: { id: boot, place: `${hostname()}:${config.data}`.slice(0, PLACE_MAX) },
-    }),
+    await openMembers(
+      { clock, random, log: log.child({ component: 'members' }), signer, state },
+      config,
+      {
+        audit: join(config.data, 'audit'),
+        program: version,
+        uid: process.getuid?.() ?? 0,
+        start: { id: boot, place: `${hostname()}:${config.data}`.slice(0, PLACE_MAX) },
+      },
+    ),
   )
   const rootCopies =
     members.trust.registrar &&

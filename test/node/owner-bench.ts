@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import type { z } from 'zod'
 import { systemRandom } from '../../src/base/random.ts'
 import { MachineBook } from '../../src/node/power/machine-book.ts'
+import { fileDocument } from '../../src/node/state/documents.ts'
 import { AuditLog } from '../../src/node/trust/audit-log.ts'
 import { ImageApi } from '../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
@@ -117,9 +118,9 @@ export class Bench implements AsyncDisposable {
       pulls: { answer: async () => ({ warnings: [] }) },
       objects: { find: async () => ({ objects: [] }), take: async () => undefined },
       members: (this.#members ??= await this.#openMembers()),
-      machines: await MachineBook.open(
+      machines: new MachineBook(
         { clock, random: systemRandom() },
-        { directory: this.#directory },
+        fileDocument(this.#directory, 'machines'),
       ),
       clock,
       caches: () => assert.fail('this coordinator has no caches'),
@@ -129,7 +130,7 @@ export class Bench implements AsyncDisposable {
       onTags: () => undefined,
       partFrom: () => undefined,
       saveOutputs: async () => this.unsaved,
-      secrets: await SecretStore.open({ clock }, { directory: this.#directory }),
+      secrets: new SecretStore({ clock }, fileDocument(this.#directory, 'secrets')),
       audit: this.#stack.use(
         new AuditLog({ clock, log }, { directory: join(this.#directory, 'audit') }),
       ),

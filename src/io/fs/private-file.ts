@@ -26,15 +26,16 @@ export function readPrivate(path: string): Buffer | undefined {
 }
 
 /**
- * Reads an encoded object from a file; undefined when there is no file. Throws MESH0109 for a damaged file; `without`
- * tells in the message what happens to the node if the file is removed.
+ * Reads an encoded object from a file or from what stands for one; undefined when there is none. Throws MESH0109 if it is
+ * damaged; `without` tells in the message what happens to the node if the file is removed.
  */
-export async function readPrivateObject<T>(
+export function readPrivateObject<T>(
   schema: Parameters<typeof decodeObject<T>>[0],
-  path: string,
+  source: string | { readonly where: string; read(): Uint8Array | undefined },
   { holds, without }: { readonly holds: string; readonly without: string },
-): Promise<T | undefined> {
-  const bytes = readPrivate(path)
+): T | undefined {
+  const [path, bytes] =
+    typeof source === 'string' ? [source, readPrivate(source)] : [source.where, source.read()]
   if (bytes === undefined) return undefined
   try {
     return decodeObject(schema, bytes, holds)
@@ -56,25 +57,6 @@ export const writePrivate = (
   name: string,
   bytes: Uint8Array | string,
 ): Promise<void> => replaceFileLater(join(directory, name), bytes, 0o600)
-
-/** A private file that is written whole whenever what it holds has changed: one write at a time. */
-export class PrivateFile {
-  readonly #directory: string
-  readonly #name: string
-  #last: Promise<void> = Promise.resolve()
-
-  constructor(directory: string, name: string) {
-    this.#directory = directory
-    this.#name = name
-  }
-
-  /** `bytes` is called when the writes before it are done. */
-  write(bytes: () => Uint8Array): Promise<void> {
-    const write = (): Promise<void> => writePrivate(this.#directory, this.#name, bytes())
-    this.#last = this.#last.then(write, write)
-    return this.#last
-  }
-}
 
 function refuseOthers(path: string, { mode }: { readonly mode: number }, right: string): void {
   if ((mode & 0o077) === 0) return

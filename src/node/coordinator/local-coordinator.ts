@@ -42,7 +42,7 @@ import { Children } from './children/children.ts'
 import { EphemeralMembers } from './fleet/ephemeral-members.ts'
 import { eventsOf, linesOf } from './driver/event-feed.ts'
 import { resultsOf } from './driver/result-feed.ts'
-import { openJournal, type Journal } from './journal/journal.ts'
+import type { DurableState, Journal } from '../state/durable-state.ts'
 import { ImageApi } from './fleet/image-api.ts'
 import { ImageController } from './blobs/image-controller.ts'
 import { LocalBlobIndex } from './blobs/local-blob-index.ts'
@@ -81,6 +81,7 @@ export interface LocalDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
+  readonly state: DurableState
   readonly actions: ActionCache
   readonly objects: ObjectIndex
   readonly blobs: Blobs
@@ -127,21 +128,17 @@ const KEEP_NODES_MS = 30_000
 /** Replays the journal; throws MESH0105, MESH0106, MESH0109. */
 export async function openLocalCoordinator(
   deps: LocalDeps,
-  options: {
-    readonly directory: string
-    /** Path of the file that keeps what nodes could do. */
-    readonly knownNodes: string
-    readonly hello: OwnHello
-  },
+  hello: OwnHello,
 ): Promise<LocalCoordinator> {
-  const journal = await openJournal(
-    { directory: options.directory },
-    { log: deps.log.child({ component: 'journal' }) },
+  const { state, log } = deps
+  const journal = await state.openJournal()
+  const knownNodes = new KnownNodes(
+    state.documents('known-nodes'),
+    log.child({ component: 'owner' }),
   )
-  const knownNodes = new KnownNodes(options.knownNodes, deps.log.child({ component: 'owner' }))
-  const coordinator = new LocalCoordinator(deps, { journal, knownNodes }, options.hello)
+  const coordinator = new LocalCoordinator(deps, { journal, knownNodes }, hello)
   await coordinator.driver.start()
-  const nodes = await knownNodes.read(deps.clock.wallMs())
+  const nodes = knownNodes.read(deps.clock.wallMs())
   coordinator.driver.apply({ type: 'remembered', nodes })
   return coordinator
 }

@@ -1,4 +1,5 @@
 /** Opens this node's coordinator: its own scheduler and, if it has parents, the uplink to them. */
+import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
@@ -49,7 +50,6 @@ export interface OpenedCoordinator {
 export async function openCoordinator(
   deps: OpenCoordinatorDeps,
   config: Config,
-  paths: { readonly journal: string; readonly knownNodes: string; readonly outbox: string },
   stack: AsyncDisposableStack,
 ): Promise<OpenedCoordinator> {
   const { clock, log, host, members, self, version, boot } = deps
@@ -63,7 +63,14 @@ export async function openCoordinator(
     trust.registrar &&
     stack.use(
       await openCachesApi(
-        { ...deps, log: log.child({ component: 'caches' }), trust, principals, recordOf },
+        {
+          ...deps,
+          log: log.child({ component: 'caches' }),
+          trust,
+          principals,
+          recordOf,
+          documents: deps.state.documents,
+        },
         { data: config.data, settings: config.trust },
       ),
     )
@@ -82,11 +89,7 @@ export async function openCoordinator(
       shares: config.shares,
       registries: config.registries,
     },
-    {
-      directory: paths.journal,
-      knownNodes: paths.knownNodes,
-      hello: { mesh: version, protocols: PROTOCOLS, boot },
-    },
+    { mesh: version, protocols: PROTOCOLS, boot },
   )
   stack.use(followRevocations(trust, local.driver))
   const links = new Links(
@@ -113,7 +116,7 @@ export async function openCoordinator(
       principals,
       may: (operation) => may(members.own().roles, operation),
     },
-    { directory: paths.outbox, addresses: config.parents },
+    { directory: join(config.data, 'outbox'), addresses: config.parents },
   )
   return { coordinator: stack.use(coordinator), local, links, traces, cachesApi }
 }

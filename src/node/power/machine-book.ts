@@ -2,11 +2,10 @@
  * The root's book of machines and of the commands for them. Nodes beside the machines fetch the commands, one for each
  * machine and for each place that switches machines; what a node does not fetch waits here. Kept in one file.
  */
-import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { PrivateFile, readPrivateObject } from '../../io/fs/private-file.ts'
+import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import {
   POWER_COMMANDS_MAX,
@@ -24,8 +23,8 @@ import {
 } from '../../wire/machines.ts'
 import { parsePower, placeOf } from './power-address.ts'
 import { changedScale } from './scale-policy.ts'
+import type { Document } from '../state/documents.ts'
 
-const FILE = 'machines'
 /** Finished commands that stay listed. */
 const ENDED_MAX = 1_000
 /** A machine is left alone for this long after each command. */
@@ -53,7 +52,7 @@ export interface Wanted extends Partial<Pick<StoredCommand, 'start' | 'entry'>> 
 
 export class MachineBook {
   readonly #deps: MachineBookDeps
-  readonly #file: PrivateFile
+  readonly #document: Document
   readonly #machines: Map<string, StoredMachine>
   /** The oldest first. */
   readonly #commands: Map<string, StoredCommand>
@@ -62,35 +61,20 @@ export class MachineBook {
   readonly #openedAtMs: number
   #scale: ScalePolicy
 
-  private constructor(
-    deps: MachineBookDeps,
-    directory: string,
-    { machines, commands, scale }: Omit<StoredMachines, 'v'>,
-  ) {
+  /** Throws MESH0104, MESH0109. */
+  constructor(deps: MachineBookDeps, document: Document) {
+    const { machines, commands, scale } = readPrivateObject(StoredMachines, document, {
+      holds: 'the machines that are switched',
+      without: 'add them again with `mesh machine add`',
+    }) ?? { machines: [], commands: [], scale: SCALE_POLICY }
     this.#deps = deps
-    this.#file = new PrivateFile(directory, FILE)
+    this.#document = document
     this.#openedAtMs = deps.clock.nowMs()
     this.#scale = scale
     this.#machines = new Map(machines.map((machine) => [machine.name, machine]))
     // Earlier programs kept the commands of machines that were removed.
     this.#commands = new Map(
       commands.flatMap((one) => (this.#machines.has(one.machine) ? [[one.id, one]] : [])),
-    )
-  }
-
-  /** `directory` is the private directory of the node. Throws MESH0104, MESH0109. */
-  static async open(
-    deps: MachineBookDeps,
-    { directory }: { readonly directory: string },
-  ): Promise<MachineBook> {
-    const stored = await readPrivateObject(StoredMachines, join(directory, FILE), {
-      holds: 'the machines that are switched',
-      without: 'add them again with `mesh machine add`',
-    })
-    return new MachineBook(
-      deps,
-      directory,
-      stored ?? { machines: [], commands: [], scale: SCALE_POLICY },
     )
   }
 
@@ -372,7 +356,7 @@ export class MachineBook {
   }
 
   #write(): Promise<void> {
-    return this.#file.write(() => {
+    return this.#document.write(() => {
       const machines = [...this.machines]
       return encodeObject(StoredMachines, {
         v: 1,

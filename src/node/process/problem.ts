@@ -31,6 +31,8 @@ export function problemAnswer(error: unknown): ApiAnswer {
 /** HTTP statuses of codes whose exit does not tell. */
 const STATUS: Partial<Record<ErrorCode, number>> = {
   MESH0108: 503,
+  MESH0116: 503,
+  MESH0117: 503,
   MESH0120: 503,
   MESH0303: 429,
   MESH0501: 404,

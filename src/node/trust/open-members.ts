@@ -13,6 +13,7 @@ import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { openCertificate } from '../../wire/trust/certificate.ts'
 import { MachineBook } from '../power/machine-book.ts'
+import type { DurableState } from '../state/durable-state.ts'
 import { AuditLog } from './audit-log.ts'
 import { SecretStore } from './secret-store.ts'
 import { admits } from './admission.ts'
@@ -49,10 +50,10 @@ export async function openMembers(
     readonly random: Random
     readonly log: Logger
     readonly signer: Signer
+    readonly state: DurableState
   },
   config: Config,
   options: {
-    readonly register: string
     readonly audit: string
     readonly program: string
     readonly uid: number
@@ -60,21 +61,18 @@ export async function openMembers(
     readonly start: DoorkeeperOptions['start']
   },
 ): Promise<Members> {
-  const { clock, random, log, signer } = deps
+  const { clock, random, log, signer, state } = deps
   const { name, data, parents, trust: settings } = config
   const trust = await openTrust(deps, {
     identity: identityDirectory(data),
-    register: options.register,
     name,
     hasParents: parents.length > 0,
     certificateMs: settings.certificateMs,
   })
   await trust.registrar?.setPolicy(settings.policy)
   const { book, registrar } = trust
-  const secrets =
-    registrar && (await SecretStore.open({ clock }, { directory: identityDirectory(data) }))
-  const machines =
-    registrar && (await MachineBook.open({ clock, random }, { directory: identityDirectory(data) }))
+  const secrets = registrar && new SecretStore({ clock }, state.documents('secrets'))
+  const machines = registrar && new MachineBook({ clock, random }, state.documents('machines'))
   const audit = new AuditLog({ clock, log }, { directory: options.audit })
   const own = (): Standing =>
     trust.certificate === undefined ? TRUSTED : standingOf(trust.certificate)

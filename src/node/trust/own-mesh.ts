@@ -1,8 +1,8 @@
 /** Whether anybody would miss the mesh that a node is the root of. */
-import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { plural } from '../../base/units.ts'
-import { openRegister } from './register.ts'
+import { openLevelMembers } from '../state/level-members.ts'
+import { registerIn } from './register.ts'
 
 /** For a root that does not run. Throws MESH0604 with these hints where its mesh has other members. */
 export async function checkAlone(
@@ -10,8 +10,10 @@ export async function checkAlone(
   own: { readonly peerId: string },
   hints: readonly string[],
 ): Promise<void> {
-  await using register = await openRegister(join(data, 'members'))
-  const others = [...register.members.values()].filter(({ holder }) => holder !== own.peerId)
+  await using table = await openLevelMembers(data)
+  const others = [...registerIn(table).members.values()].filter(
+    ({ holder }) => holder !== own.peerId,
+  )
   if (others.length === 0) return
   throw new MeshError(
     'MESH0604',

@@ -57,7 +57,7 @@ export class RootCopies {
 
   /** To be called before this node listens. Throws MESH0115 where another root with its key runs. */
   static async open(deps: Deps, self: Self): Promise<RootCopies> {
-    const earlier = await readPrivateObject(Addresses, join(self.identity, FILE), {
+    const earlier = readPrivateObject(Addresses, join(self.identity, FILE), {
       holds: 'addresses of this root',
       without: 'the root then does not notice a copy of itself at this start',
     })

@@ -2,11 +2,10 @@
  * The secrets of a mesh, at its root: who may name them, and which nodes may have them. In one file that only the
  * node's user can read.
  */
-import { join } from 'node:path'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { PrivateFile, readPrivateObject } from '../../io/fs/private-file.ts'
+import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import {
@@ -15,35 +14,25 @@ import {
   type SecretOrder,
   type SecretView,
 } from '../../wire/trust/secrets.ts'
+import type { Document } from '../state/documents.ts'
 import { isOf } from './denied.ts'
 
-const FILE = 'secrets'
 const Stored = z.array(StoredSecret).max(SECRETS_MAX)
 
 export class SecretStore {
   readonly #clock: Clock
-  readonly #file: PrivateFile
+  readonly #document: Document
   readonly #secrets: Map<string, StoredSecret>
 
-  private constructor(clock: Clock, directory: string, secrets: readonly StoredSecret[]) {
-    this.#clock = clock
-    this.#file = new PrivateFile(directory, FILE)
-    this.#secrets = new Map(secrets.map((secret) => [secret.name, secret]))
-  }
-
-  /**
-   * `directory` is the private directory of the node. Throws MESH0104 if other users may read the file, MESH0109 if it
-   * is damaged.
-   */
-  static async open(
-    { clock }: { readonly clock: Clock },
-    { directory }: { readonly directory: string },
-  ): Promise<SecretStore> {
-    const secrets = await readPrivateObject(Stored, join(directory, FILE), {
+  /** Throws MESH0104 if other users may read the secrets, MESH0109 if they are damaged. */
+  constructor({ clock }: { readonly clock: Clock }, document: Document) {
+    const secrets = readPrivateObject(Stored, document, {
       holds: 'the secrets of the mesh',
       without: 'give them again with `mesh secret set`',
     })
-    return new SecretStore(clock, directory, secrets ?? [])
+    this.#clock = clock
+    this.#document = document
+    this.#secrets = new Map(secrets?.map((secret) => [secret.name, secret]))
   }
 
   list(): SecretView[] {
@@ -138,7 +127,7 @@ export class SecretStore {
   }
 
   #write(): Promise<void> {
-    return this.#file.write(() => encodeObject(Stored, [...this.#secrets.values()]))
+    return this.#document.write(() => encodeObject(Stored, [...this.#secrets.values()]))
   }
 }
 

@@ -2,11 +2,10 @@
  * This node's place in its mesh: its certificate, what it knows of who else belongs there, and, at the root, the
  * authority. A node that has joined keeps what it was given; one without parents is the root of a mesh of its own.
  */
-import { join } from 'node:path'
 import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
-import { isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { TrustBook } from '../../wire/trust/trust-book.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
@@ -14,17 +13,18 @@ import type { Signer } from '../../wire/signature.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { openCertificate, type Certificate } from '../../wire/trust/certificate.ts'
 import { TRUST_FACTS_MAX, TrustFactBytes, type TrustFact } from '../../wire/trust/trust-fact.ts'
-import { PrivateFile, readPrivateObject } from '../../io/fs/private-file.ts'
+import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { isForOthers } from '../links/own-hosts.ts'
+import { identityDirectory } from '../process/identity.ts'
+import { documentsIn, type Document } from '../state/documents.ts'
+import type { DurableState } from '../state/durable-state.ts'
 import { makeAuthority, outdatedKey, readAuthority, type AuthorityKey } from './authority-key.ts'
 import { readMembership, writeMembership, type Membership } from './membership-file.ts'
-import { openRegister } from './register.ts'
+import { registerIn } from './register.ts'
 import { Registrar } from './registrar.ts'
 
-const FACTS_FILE = 'trust-facts'
 /** How many addresses of one parent are kept; those that it reported last come first. */
 const PARENT_ADDRESSES_MAX = 4
-const REPAIR = 'free space on the disk or repair it, and the node stores them within seconds'
 const StoredFacts = z.array(TrustFactBytes).max(TRUST_FACTS_MAX)
 type Bytes = Uint8Array<ArrayBuffer>
 /** What the authority said. */
@@ -38,13 +38,12 @@ export interface TrustDeps {
   readonly random: Random
   readonly log: Logger
   readonly signer: Signer
+  readonly state: Pick<DurableState, 'documents' | 'openMembers'>
 }
 
 export interface TrustOptions {
   /** The node's private directory. */
   readonly identity: string
-  /** Of the register, at a root. */
-  readonly register: string
   /** Of this node, where it has not joined under another one. */
   readonly name: string
   /** It was told of parents, so that it is no root. */
@@ -70,18 +69,18 @@ export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise
   return trust
 }
 
-/** Throws MESH0604 where the node in that private directory has heard of a successor of its key. */
-export async function checkNewest(identity: string): Promise<void> {
-  const key = await readAuthority(identity)
+/** Throws MESH0604 where the node in that data directory has heard of a successor of its key. */
+export async function checkNewest(data: string): Promise<void> {
+  const key = await readAuthority(identityDirectory(data))
   if (key === undefined) return
   const book = new TrustBook(key.mesh)
-  await takeKept(book, identity, true)
+  takeKept(book, documentsIn(data)('trust-facts'), true)
   book.take(key.successions)
   if (book.authority !== key.signer.peerId) throw outdatedKey()
 }
 
-async function takeKept(book: TrustBook, identity: string, isRoot: boolean): Promise<void> {
-  const facts = await readPrivateObject(StoredFacts, join(identity, FACTS_FILE), {
+function takeKept(book: TrustBook, document: Document, isRoot: boolean): void {
+  const facts = readPrivateObject(StoredFacts, document, {
     holds: 'revocations',
     without: isRoot
       ? 'members that are connected tell them again; look at `mesh members` afterwards'
@@ -90,6 +89,9 @@ async function takeKept(book: TrustBook, identity: string, isRoot: boolean): Pro
   // One by one, and before any new succession: what a replaced authority said would not count after that.
   for (const fact of facts ?? []) book.take([fact])
 }
+
+const repairOf = (error: unknown): string =>
+  hasCode(error, 'MESH0117') ? 'repair etcd' : 'free space on the disk or repair it'
 
 const peerIdIn = (multiaddr: string): string => /\/p2p\/([^/]+)$/.exec(multiaddr)?.[1] ?? ''
 
@@ -103,7 +105,7 @@ export class Trust implements AsyncDisposable {
   #authority: AuthorityKey | undefined
   #registrar: Registrar | undefined
   #certificate: { readonly bytes: Bytes; readonly says: Certificate } | undefined
-  readonly #facts: PrivateFile
+  readonly #facts: Document
   /** The last write of the facts; never rejects. */
   #saving: Promise<void> = Promise.resolve()
   /** Why that write failed. */
@@ -119,7 +121,7 @@ export class Trust implements AsyncDisposable {
   ) {
     this.#deps = deps
     this.#options = options
-    this.#facts = new PrivateFile(options.identity, FACTS_FILE)
+    this.#facts = deps.state.documents('trust-facts')
     this.#membership = has.membership
     this.#authority = has.authority
     const mesh = has.membership?.mesh ?? has.authority?.mesh
@@ -143,7 +145,7 @@ export class Trust implements AsyncDisposable {
   async start(): Promise<void> {
     const book = this.#book
     if (book === undefined) return
-    await takeKept(book, this.#options.identity, this.#authority !== undefined)
+    takeKept(book, this.#facts, this.#authority !== undefined)
     if (this.#membership !== undefined) {
       book.take(this.#membership.successions)
       this.#use(this.#membership.certificate)
@@ -152,9 +154,9 @@ export class Trust implements AsyncDisposable {
   }
 
   async #openDesk(book: TrustBook): Promise<void> {
-    const { clock, random, log, signer } = this.#deps
-    const { register: directory, certificateMs, name } = this.#options
-    const register = this.#stack.use(await openRegister(directory))
+    const { clock, random, log, signer, state } = this.#deps
+    const { certificateMs, name } = this.#options
+    const register = registerIn(this.#stack.use(await state.openMembers()))
     this.#registrar = new Registrar(
       {
         clock,
@@ -208,7 +210,7 @@ export class Trust implements AsyncDisposable {
     }
     if (this.#unsaved !== undefined)
       problems.push(
-        `the newest revocations or policy are in force, but not stored: ${messageOf(this.#unsaved.error)}; ${REPAIR}`,
+        `the newest revocations or policy are in force, but not stored: ${messageOf(this.#unsaved.error)}; ${repairOf(this.#unsaved.error)}, and the node stores them within seconds`,
       )
     return problems
   }
@@ -243,9 +245,9 @@ export class Trust implements AsyncDisposable {
       isDiskFull(error) ? 'MESH0503' : 'MESH0505',
       `${done}, but ${this.name} could not store that: ${messageOf(error)}`,
       {
-        where: join(this.#options.identity, FACTS_FILE),
+        where: this.#facts.where,
         cause: error,
-        hints: ['free space on that disk or repair it, then give the same command again'],
+        hints: [`${repairOf(error)}, then give the same command again`],
       },
     )
   }

@@ -6,13 +6,14 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
 import { KnownNodes } from '../../../src/node/coordinator/journal/known-nodes.ts'
+import { fileDocument } from '../../../src/node/state/documents.ts'
 import { World } from '../../scheduler/world.ts'
 
 test('known nodes: a connected node was seen minutes ago, and is not written down anew each time', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-known-'))
   t.after(() => rmSync(directory, { recursive: true }))
   const path = join(directory, 'nodes.json')
-  const known = new KnownNodes(path, pino({ level: 'silent' }))
+  const known = new KnownNodes(fileDocument(directory, 'nodes.json'), pino({ level: 'silent' }))
   const world = new World()
   const first = world.node('n1')
   const nodes = [first, world.node('n2')]
@@ -27,7 +28,7 @@ test('known nodes: a connected node was seen minutes ago, and is not written dow
   await known.keep(world.scheduler)
   assert.equal(statSync(path).ino, written)
   const { wallMs } = world.moment
-  const seen = await known.read(wallMs)
+  const seen = known.read(wallMs)
   assert.deepEqual(
     seen.map(({ record }) => record.name),
     ['n1', 'n2'],

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
 import { MachineBook } from '../../../src/node/power/machine-book.ts'
+import { fileDocument } from '../../../src/node/state/documents.ts'
 import { ManualClock } from '../manual-clock.ts'
 
 const QUIET_MS = 5_000
@@ -16,7 +17,8 @@ async function openBook(t: TestContext, powers: Readonly<Record<string, string>>
   const directory = mkdtempSync(join(tmpdir(), 'mesh-machines-'))
   t.after(() => rmSync(directory, { recursive: true }))
   const clock = new ManualClock()
-  const open = () => MachineBook.open({ clock, random: systemRandom() }, { directory })
+  const open = async () =>
+    new MachineBook({ clock, random: systemRandom() }, fileDocument(directory, 'machines'))
   const book = await open()
   for (const [name, power] of Object.entries(powers))
     await book.put(name, { power, macs: [], wake: false, sleep: false }, 'ann')

@@ -4,6 +4,7 @@ import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { askSecrets } from '../../../src/node/coordinator/calls/query-secrets.ts'
+import { fileDocument } from '../../../src/node/state/documents.ts'
 import { SecretStore } from '../../../src/node/trust/secret-store.ts'
 import { SecretsApi } from '../../../src/node/coordinator/routes/secrets-api.ts'
 import type { Principal } from '../../../src/node/trust/principals.ts'
@@ -26,7 +27,7 @@ const upload = derivation('upload', { run: { credentials: ['npm'] } })
 const requestOf = (user: string) => requestWire('r', [upload, derivation('a')], { user })
 
 async function openStore(directory: string, change: Partial<SecretOrder> = {}) {
-  const store = await SecretStore.open({ clock: new StepClock() }, { directory })
+  const store = new SecretStore({ clock: new StepClock() }, fileDocument(directory, 'secrets'))
   await store.put('npm', order(change), 'ann')
   return store
 }
@@ -39,7 +40,7 @@ test('secrets: the value is in one file, which nobody else may read, and in no l
   assert.deepEqual(await readdir(place.path), ['secrets'])
   const path = join(place.path, 'secrets')
   assert.equal((await stat(path)).mode & 0o777, 0o600)
-  const again = await SecretStore.open({ clock: new StepClock() }, { directory: place.path })
+  const again = new SecretStore({ clock: new StepClock() }, fileDocument(place.path, 'secrets'))
   assert.deepEqual(again.list(), store.list())
   await again.remove('npm')
   assert(!(await readFile(path)).includes(VALUE), 'what was removed is gone from the disk')
@@ -69,7 +70,7 @@ test('secrets: the next member of a name has none of the rights of the one befor
   using place = temporaryDirectory()
   const store = await openStore(place.path, { users: ['ben', 'ci/local', 'annie'] })
   for (const member of ['ann', 'ci']) await store.disown(member)
-  const again = await SecretStore.open({ clock: new StepClock() }, { directory: place.path })
+  const again = new SecretStore({ clock: new StepClock() }, fileDocument(place.path, 'secrets'))
   for (const user of ['ann', 'ci/local'])
     assert.throws(() => again.admit(requestOf(user)), { code: 'MESH0603' })
   for (const user of ['ben', 'annie']) again.admit(requestOf(user))

@@ -10,6 +10,7 @@ import { openIdentity, identityDirectory } from '../../../src/node/process/ident
 import { MembersApi, type MembersApiDeps } from '../../../src/node/coordinator/fleet/members-api.ts'
 import { writeMembership, type Membership } from '../../../src/node/trust/membership-file.ts'
 import type { Registrar } from '../../../src/node/trust/registrar.ts'
+import { localState } from '../../../src/node/roots/local-state.ts'
 import { openTrust, type Trust } from '../../../src/node/trust/trust.ts'
 import type { Signer } from '../../../src/wire/signature.ts'
 import { openCertificate } from '../../../src/wire/trust/certificate.ts'
@@ -32,10 +33,9 @@ export async function rootOf(
   const random = systemRandom()
   const { signer } = await openIdentity({ random }, { directory })
   const trust = await openTrust(
-    { clock, random, log, signer },
+    { clock, random, log, signer, state: localState(directory) },
     {
       identity: identityDirectory(directory),
-      register: join(directory, 'members'),
       name,
       hasParents: false,
       certificateMs,

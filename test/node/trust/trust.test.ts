@@ -264,11 +264,11 @@ test('authority: a root from before the last rotation says so, and revokes only 
   const revoke = () => desk.revoke(desk.find('w1'), { reason: '', sinceWallMs: 0, by: 'ann' })
   assert.match(root.trust.problems().join(), /replaced by a newer one.*authority import/)
   await assert.rejects(revoke(), { code: 'MESH0604' })
-  await assert.rejects(checkNewest(identity), { code: 'MESH0604' })
+  await assert.rejects(checkNewest(root.directory), { code: 'MESH0604' })
 
   await importAuthority(identity, newer, refuse)
   await root.trust.reload()
-  await checkNewest(identity)
+  await checkNewest(root.directory)
   await revoke()
   assert.deepEqual(root.trust.problems(), [])
   assert.notEqual(root.trust.book?.revocationOf(member.signer.peerId), undefined)

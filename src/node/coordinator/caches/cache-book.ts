@@ -1,9 +1,8 @@
-/** What the root keeps about named caches: their settings, their tokens and the nodes that serve them, in one private file. */
-import { join } from 'node:path'
+/** What the root keeps about named caches: their settings, their tokens and the nodes that serve them, in one document. */
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
-import { readPrivateObject, writePrivate } from '../../../io/fs/private-file.ts'
+import { readPrivateObject } from '../../../io/fs/private-file.ts'
 import {
   CACHE_NODES_MAX,
   CACHE_TOKENS_MAX,
@@ -17,8 +16,7 @@ import { encodeObject } from '../../../wire/codec/cbor.ts'
 import { DigestBytes } from '../../../wire/digest.ts'
 import { text } from '../../../wire/names.ts'
 import { WallMs } from '../../../wire/trust/certificate.ts'
-
-const FILE = 'caches'
+import type { Document } from '../../state/documents.ts'
 
 const StoredCache = CatalogCache.extend({ by: text(256), atWallMs: WallMs })
 export type StoredCache = z.infer<typeof StoredCache>
@@ -62,32 +60,25 @@ type Change = (
 
 export class CacheBook {
   readonly #clock: Clock
-  readonly #directory: string
+  readonly #document: Document
   #state: CacheState
   #hasFile: boolean
   #isStored = true
   #last: Promise<unknown> = Promise.resolve()
   #onChange: () => void = () => undefined
 
-  private constructor(clock: Clock, directory: string, stored: CacheState | undefined) {
+  /** Throws MESH0104 and MESH0109. */
+  constructor({ clock }: { readonly clock: Clock }, document: Document) {
+    const stored = readPrivateObject(Stored, document, {
+      holds: 'the named caches and their tokens',
+      without: 'all caches are then removed, and `mesh cache create` makes them anew',
+    })
     this.#clock = clock
-    this.#directory = directory
+    this.#document = document
     this.#hasFile = stored !== undefined
     const state = stored ?? { v: 1, version: 0, caches: [], tokens: [], nodes: [] }
     // Nodes may know a later version than a file that was restored from a backup.
     this.#state = { ...state, version: Math.max(state.version + 1, clock.wallMs()) }
-  }
-
-  /** `directory` is the private one of the node. Throws MESH0104 and MESH0109. */
-  static async open(
-    { clock }: { readonly clock: Clock },
-    { directory }: { readonly directory: string },
-  ): Promise<CacheBook> {
-    const stored = await readPrivateObject(Stored, join(directory, FILE), {
-      holds: 'the named caches and their tokens',
-      without: 'all caches are then removed, and `mesh cache create` makes them anew',
-    })
-    return new CacheBook(clock, directory, stored)
   }
 
   get state(): CacheState {
@@ -128,8 +119,8 @@ export class CacheBook {
         ? 'is in force until the root restarts, but'
         : 'was not made, because it'
       throw new MeshError('MESH0503', `the change ${effect} could not be stored: ${failure}`, {
-        where: join(this.#directory, FILE),
-        hints: ['free disk space at the root'],
+        where: this.#document.where,
+        hints: ['see what is wrong: mesh status'],
       })
     })
     this.#last = done.catch(() => undefined)
@@ -139,7 +130,7 @@ export class CacheBook {
   /** A mesh that never had a cache has no file. */
   async #write(state: CacheState): Promise<void> {
     if (!this.#hasFile && state.caches.length === 0) return
-    await writePrivate(this.#directory, FILE, encodeObject(Stored, state))
+    await this.#document.write(() => encodeObject(Stored, state))
     this.#hasFile = true
   }
 }

@@ -30,7 +30,7 @@ import {
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { signObject } from '../../../wire/signed-object.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
-import { identityDirectory } from '../../process/identity.ts'
+import type { Documents } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'
 import type { Trust } from '../../trust/trust.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
@@ -46,6 +46,7 @@ export interface CachesApiDeps extends Pick<
   'clock' | 'log' | 'signer' | 'recordOf' | 'signal'
 > {
   readonly random: Random
+  readonly documents: Documents
   readonly trust: Trust
   readonly principals: Principals
 }
@@ -57,7 +58,7 @@ export async function openCachesApi(
   deps: CachesApiDeps,
   options: { readonly data: string; readonly settings: Settings },
 ): Promise<CachesApi> {
-  const book = await CacheBook.open(deps, { directory: identityDirectory(options.data) })
+  const book = new CacheBook(deps, deps.documents('caches'))
   const history = new TrafficHistory(deps, join(options.data, 'cache-history.json'))
   if (book.state.caches.length > 0) await history.load()
   const api = new CachesApi(deps, { ...options, book, history })
@@ -79,12 +80,7 @@ class CachesApi implements AsyncDisposable {
 
   constructor(
     deps: CachesApiDeps,
-    {
-      book,
-      history,
-      data,
-      settings,
-    }: { book: CacheBook; history: TrafficHistory; data: string; settings: Settings },
+    { book, history, settings }: { book: CacheBook; history: TrafficHistory; settings: Settings },
   ) {
     const { trust } = deps
     this.#deps = deps
@@ -102,11 +98,12 @@ class CachesApi implements AsyncDisposable {
     }))
     this.#views = new CacheViews({ book, feed, history })
     this.tokens = new CacheTokens({ ...deps, book, feed })
-    this.#grants = onDemand(async () =>
-      (await import('./oidc-grants.ts')).openOidcGrants(
-        { ...deps, rules: () => this.#settings.oidc },
-        { directory: identityDirectory(data) },
-      ),
+    this.#grants = onDemand(
+      async () =>
+        new (await import('./oidc-grants.ts')).OidcGrants(
+          { ...deps, rules: () => this.#settings.oidc },
+          deps.documents('oidc-tokens'),
+        ),
     )
     this.#following = trust.onFacts(() => void this.followRevocations())
   }

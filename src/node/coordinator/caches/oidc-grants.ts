@@ -3,7 +3,6 @@
  * renew theirs. So the root remembers when it first verified a token, and honours it from then on for as long as its
  * rule says, at any endpoint and across restarts.
  */
-import { join } from 'node:path'
 import { decodeJwt } from 'jose'
 import type { Logger } from 'pino'
 import * as z from 'zod'
@@ -11,7 +10,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { forgetOldest } from '../../../base/oldest.ts'
 import { shortened } from '../../../base/shortened.ts'
-import { PrivateFile, readPrivateObject } from '../../../io/fs/private-file.ts'
+import { readPrivateObject } from '../../../io/fs/private-file.ts'
 import type { Grant, SignedByRoot } from '../../../wire/cache-catalog.ts'
 import { CACHES_MAX } from '../../../wire/caches.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
@@ -19,11 +18,11 @@ import { DigestBytes, sha256, type Digest } from '../../../wire/digest.ts'
 import { WallMs } from '../../../wire/trust/certificate.ts'
 import { PASS_PREFIX } from '../../../wire/trust/proof.ts'
 import { VALID_MS_MAX, type OidcRule } from '../../config/oidc-settings.ts'
+import type { Document } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
 import { isIssuer, mismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
 
-const FILE = 'oidc-tokens'
 /** Tokens whose first use is remembered; of more the oldest is valid only until it expires. */
 const SEEN_MAX = 20_000
 const USER_CHARS_MAX = 180
@@ -37,28 +36,21 @@ interface GrantsDeps {
   readonly rules: () => readonly OidcRule[]
 }
 
-export async function openOidcGrants(
-  deps: GrantsDeps,
-  { directory }: { readonly directory: string },
-): Promise<OidcGrants> {
-  const seen = await readPrivateObject(Seen, join(directory, FILE), {
-    holds: 'the OIDC tokens that were used',
-    without: 'builds whose tokens have expired then lose their access',
-  })
-  return new OidcGrants(deps, new PrivateFile(directory, FILE), new Map(seen))
-}
-
-class OidcGrants {
+export class OidcGrants {
   readonly #deps: GrantsDeps
-  readonly #file: PrivateFile
+  readonly #document: Document
   readonly #seen: Map<Digest, number>
   /** Only issuers that a rule has named. */
   readonly #issuers = new Map<string, OidcIssuer>()
 
-  constructor(deps: GrantsDeps, file: PrivateFile, seen: Map<Digest, number>) {
+  constructor(deps: GrantsDeps, document: Document) {
+    const seen = readPrivateObject(Seen, document, {
+      holds: 'the OIDC tokens that were used',
+      without: 'builds whose tokens have expired then lose their access',
+    })
     this.#deps = deps
-    this.#file = file
-    this.#seen = seen
+    this.#document = document
+    this.#seen = new Map(seen)
   }
 
   /** Throws MESH0607, or MESH0504 while the issuer cannot be reached. */
@@ -133,7 +125,7 @@ class OidcGrants {
       this.#seen.delete(old)
     }
     forgetOldest(this.#seen.set(digest, nowWallMs), SEEN_MAX)
-    await this.#file
+    await this.#document
       .write(() => encodeObject(Seen, [...this.#seen]))
       .catch((error: unknown) =>
         this.#deps.log.warn({ err: error }, 'the use of an OIDC token was not stored'),
@@ -141,8 +133,6 @@ class OidcGrants {
     return nowWallMs
   }
 }
-
-export type { OidcGrants }
 
 function claimsIn(token: string): Claims {
   try {

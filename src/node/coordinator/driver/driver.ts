@@ -30,7 +30,7 @@ import { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { ShareOptions } from '../../../scheduler/queue/shares.ts'
 import { Countersigning } from './countersigning.ts'
 import { DeadlineTimer } from './deadline-timer.ts'
-import type { Journal } from '../journal/journal.ts'
+import type { Journal } from '../../state/durable-state.ts'
 import { neededNow } from '../journal/needed.ts'
 import { Timeline } from './timeline.ts'
 
@@ -176,7 +176,8 @@ export class Driver {
   #isLong(length: number, times: number): boolean {
     const { requests, steps, attempts } = this.scheduler.state
     const needed = requests.size * 4 + steps.size * 4 + attempts.size * 2
-    return this.#deps.journal.length >= Math.max(length, times * needed)
+    const { journal } = this.#deps
+    return journal.isLarge === true || journal.length >= Math.max(length, times * needed)
   }
 
   /** Drops facts that the present state does not need; to be called when the journal has all that led to it. */

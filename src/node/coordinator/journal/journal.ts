@@ -16,6 +16,7 @@ import { isDamage, openLevel, type Database } from '../../../store/open-level.ts
 import { LevelHealer } from '../../../store/level-healer.ts'
 import { decodeObject, encodeEach, encodeObject } from '../../../wire/codec/cbor.ts'
 import { Fact, unknownFactType } from '../../../wire/facts.ts'
+import type { Journal } from '../../state/durable-state.ts'
 import { Evidence } from './evidence.ts'
 import {
   encodeMeta,
@@ -38,28 +39,6 @@ const LAST_COPIED_MAX = 1000
 /** How many reasons are logged for one damaged journal. */
 const REASONS_MAX = 10
 
-export interface Journal extends AsyncDisposable {
-  /**
-   * All facts that can be read, oldest first. After the last fact the journal is repaired if it was damaged, and
-   * `problems` reports the damage. Throws MESH0106 when a newer version wrote some of the facts.
-   */
-  replay(): AsyncIterable<Fact>
-  /** Resolves when the facts are on disk. Callers wait for one append before the next. */
-  append(facts: readonly Fact[]): Promise<void>
-  /**
-   * Keeps only the facts that `isNeeded` says, and puts `more` after them. Facts may be appended meanwhile: they follow
-   * `more`, all of them.
-   */
-  compact(isNeeded: (fact: Fact) => boolean, more?: Iterable<Fact>): Promise<void>
-  /** Facts since the last compaction, kept ones included. */
-  readonly length: number
-  /**
-   * Reports of facts that the journal has lost, now or earlier, until a person removes the damaged files that were
-   * kept.
-   */
-  readonly problems: () => string[]
-}
-
 /**
  * Opens or makes the journal in a directory. Throws MESH0105 when another process has it open, MESH0106 when a newer version wrote it, MESH0109 when nothing of
  * it can be read.
@@ -67,7 +46,7 @@ export interface Journal extends AsyncDisposable {
 export async function openJournal(
   options: { readonly directory: string },
   deps: { readonly log?: Logger } = {},
-): Promise<Journal> {
+): Promise<LevelJournal> {
   const { directory } = options
   // A crash happened between the two steps that replace a damaged journal by the repaired one.
   if (!existsSync(directory) && existsSync(mendedOf(directory)))
@@ -279,6 +258,13 @@ class LevelJournal implements Journal {
     await this.#inTurn(() => this.#append(values))
   }
 
+  /** The encoded facts as they are now, whatever is appended or compacted while they are read. */
+  async snapshot(): Promise<AsyncIterable<Uint8Array>> {
+    const { promise, resolve } = Promise.withResolvers<AsyncIterable<Uint8Array>>()
+    await this.#inTurn(async () => resolve(this.#files.db.values(this.#range)))
+    return promise
+  }
+
   /** Appends and the writes of a compaction take turns. */
   #inTurn(write: () => Promise<void>): Promise<void> {
     const turn = this.#turn.then(write)
@@ -377,6 +363,8 @@ class LevelJournal implements Journal {
     await this.#evidence.drop()
   }
 }
+
+export type { LevelJournal }
 
 interface Range {
   readonly gte: Uint8Array

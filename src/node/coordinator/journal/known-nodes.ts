@@ -3,17 +3,15 @@
  * machine waits for it, while a job that no machine can run fails. The file is not essential: without it, nodes are
  * known again once they connect.
  */
-import { readFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
 import * as z from 'zod'
-import { hasCode } from '../../../base/errors.ts'
 import type { Seen } from '../../../scheduler/state/events.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { AWAY_MS_MAX } from '../../../scheduler/work/gone-nodes.ts'
-import { replaceFileLater } from '../../../io/fs/replace-file.ts'
 import { EnvironmentJson } from '../../../wire/environment.ts'
 import { NodeName, PeerId } from '../../../wire/names.ts'
 import { Role } from '../../../wire/trust/roles.ts'
+import type { Document } from '../../state/documents.ts'
 
 /** How many nodes are kept: those that were seen last. */
 const NODES_MAX = 2_000
@@ -41,28 +39,28 @@ const KnownFile = z.object({
 })
 
 export class KnownNodes {
-  readonly #path: string
+  readonly #document: Document
   readonly #log: Logger
   #written = ''
 
-  constructor(path: string, log: Logger) {
-    this.#path = path
+  constructor(document: Document, log: Logger) {
+    this.#document = document
     this.#log = log
   }
 
   /** The nodes that were seen lately (`AWAY_MS_MAX`); none if there is no readable file. */
-  async read(nowWallMs: number): Promise<Seen[]> {
-    let text: string
+  read(nowWallMs: number): Seen[] {
+    const path = this.#document.where
+    let bytes: Uint8Array | undefined
     try {
-      text = await readFile(this.#path, 'utf8')
+      bytes = this.#document.read()
     } catch (error) {
-      if (!hasCode(error, 'ENOENT'))
-        this.#log.warn({ err: error, path: this.#path }, 'nodes of before the restart not read')
-      return []
+      this.#log.warn({ err: error, path }, 'nodes of before the restart not read')
     }
-    const read = KnownFile.safeParse(parsed(text))
+    if (bytes === undefined) return []
+    const read = KnownFile.safeParse(parsed(Buffer.from(bytes).toString()))
     if (!read.success) {
-      this.#log.warn({ path: this.#path }, 'nodes of before the restart not read: damaged file')
+      this.#log.warn({ path }, 'nodes of before the restart not read: damaged file')
       return []
     }
     return read.data.nodes
@@ -94,10 +92,10 @@ export class KnownNodes {
     const text = `${JSON.stringify({ v: 1, nodes: known } satisfies z.input<typeof KnownFile>)}\n`
     if (text === this.#written) return
     try {
-      await replaceFileLater(this.#path, text)
+      await this.#document.write(() => Buffer.from(text))
       this.#written = text
     } catch (error) {
-      this.#log.debug({ err: error, path: this.#path }, 'known nodes not written')
+      this.#log.debug({ err: error, path: this.#document.where }, 'known nodes not written')
     }
   }
 }

@@ -83,7 +83,7 @@ async function rotate(
 ): Promise<number> {
   const wallMs = clock.wallMs()
   const directory = identityDirectory(config.data)
-  await checkNewest(directory)
+  await checkNewest(config.data)
   const { mesh } = await rotateAuthority({ random }, directory, { wallMs, overlapMs })
   err(
     [

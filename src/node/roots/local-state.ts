@@ -1,0 +1,117 @@
+/** The durable state in a data directory: Level for the journal and the members, and files for the rest. */
+import assert from 'node:assert/strict'
+import { existsSync } from 'node:fs'
+import { rename, rm } from 'node:fs/promises'
+import { join } from 'node:path'
+import type { Logger } from 'pino'
+import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
+import { syncDirectory } from '../../io/fs/replace-file.ts'
+import { decodeObject } from '../../wire/codec/cbor.ts'
+import { Fact } from '../../wire/facts.ts'
+import { openJournal, type LevelJournal } from '../coordinator/journal/journal.ts'
+import { identityDirectory } from '../process/identity.ts'
+import { DOCUMENTS, documentsIn, KNOWN_NODES_FILE } from '../state/documents.ts'
+import type { DurableState, Snapshot, Table } from '../state/durable-state.ts'
+import { MEMBERS_DIRECTORY, openLevelMembers } from '../state/level-members.ts'
+
+const JOURNAL_DIRECTORY = 'journal'
+/** The files of `identity/` that make a process this root. The key comes last, since it marks a directory as used. */
+export const IDENTITY_FILES = ['authority', 'tls.pem', 'record-seq', 'addresses', 'key'] as const
+const APPENDED_AT_ONCE = 1_000
+
+export function localState(data: string, log?: Logger): DurableState {
+  let members: Table | undefined
+  let journal: LevelJournal | undefined
+  const documents = documentsIn(data)
+  return {
+    documents,
+    openMembers: async () => (members = await openLevelMembers(data)),
+    openJournal: async () =>
+      (journal = await openJournal({ directory: join(data, JOURNAL_DIRECTORY) }, log && { log })),
+    async snapshot() {
+      assert(members !== undefined && journal !== undefined)
+      // The journal comes first: a fact may depend on a member or a secret, but not the other way round.
+      const facts = await journal.snapshot()
+      const files = identityFilesIn(data)
+      for (const name of DOCUMENTS) {
+        const bytes = documents(name).read()
+        if (bytes !== undefined) files.set(name, bytes)
+      }
+      return { files, members: new Map(members.rows), facts }
+    },
+  }
+}
+
+export function identityFilesIn(data: string): Map<string, Uint8Array> {
+  return new Map(
+    IDENTITY_FILES.flatMap((name) => {
+      const bytes = readPrivate(join(identityDirectory(data), name))
+      return bytes === undefined ? [] : [[name, bytes]]
+    }),
+  )
+}
+
+/** Whether a root has run on this directory with its state in it. */
+export const hasLocalState = (data: string): boolean => existsSync(join(data, MEMBERS_DIRECTORY))
+
+/** The state of a root that does not run. */
+export async function withLocalSnapshot(
+  data: string,
+  use: (snapshot: Snapshot) => Promise<void>,
+): Promise<void> {
+  const state = localState(data)
+  await using _members = await state.openMembers()
+  await using journal = await state.openJournal()
+  // A replay finds and repairs damage.
+  for await (const _ of journal.replay());
+  await use(await state.snapshot())
+}
+
+/** Moves the state, but not the root's keys, from one data directory to another. */
+export async function moveLocalState(from: string, to: string): Promise<void> {
+  await openPrivateDirectory(identityDirectory(to))
+  const secret = DOCUMENTS.filter((name) => name !== 'known-nodes').map((name) =>
+    join('identity', name),
+  )
+  for (const path of [...secret, KNOWN_NODES_FILE, JOURNAL_DIRECTORY, MEMBERS_DIRECTORY]) {
+    if (!existsSync(join(from, path))) continue
+    await rm(join(to, path), { recursive: true, force: true })
+    await rename(join(from, path), join(to, path))
+  }
+  for (const directory of [from, to])
+    for (const path of [directory, identityDirectory(directory)]) syncDirectory(path)
+}
+
+/** Makes the snapshot the state of a data directory, which the caller holds. A snapshot that is not whole changes nothing. */
+export async function writeLocalState(
+  data: string,
+  { files, members, facts }: Snapshot,
+): Promise<void> {
+  const draft = join(data, 'state.new')
+  await rm(draft, { recursive: true, force: true })
+  await openPrivateDirectory(identityDirectory(draft))
+  try {
+    const state = localState(draft)
+    for (const name of DOCUMENTS) {
+      const bytes = files.get(name)
+      if (bytes !== undefined) await state.documents(name).write(() => bytes)
+    }
+    {
+      await using table = await state.openMembers()
+      await table.write(members)
+      await using journal = await state.openJournal()
+      const batch: Fact[] = []
+      for await (const bytes of facts)
+        if (batch.push(decodeObject(Fact, bytes, 'journaled fact')) === APPENDED_AT_ONCE)
+          await journal.append(batch.splice(0))
+      await journal.append(batch)
+    }
+    await moveLocalState(draft, data)
+    for (const name of IDENTITY_FILES) {
+      const bytes = files.get(name)
+      if (bytes !== undefined) await writePrivate(identityDirectory(data), name, bytes)
+    }
+  } finally {
+    await rm(draft, { recursive: true, force: true })
+  }
+}

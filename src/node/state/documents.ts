@@ -1,0 +1,63 @@
+/** Small parts of the durable state, each of which is read once and written whole. */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { hasCode } from '../../base/errors.ts'
+import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
+import { identityDirectory } from '../process/identity.ts'
+
+export const DOCUMENTS = [
+  'trust-facts',
+  'secrets',
+  'machines',
+  'caches',
+  'oidc-tokens',
+  'known-nodes',
+] as const
+export type DocumentName = (typeof DOCUMENTS)[number]
+
+export interface Document {
+  /** For messages. */
+  readonly where: string
+  /** Undefined if it was never written. */
+  read(): Uint8Array | undefined
+  /** Resolves when the bytes are durable. Writes take effect in the order of their calls. */
+  write(bytes: () => Uint8Array): Promise<void>
+}
+
+export type Documents = (name: DocumentName) => Document
+
+export const KNOWN_NODES_FILE = 'known-nodes.json'
+
+/** The documents as files of a data directory. Reading throws MESH0104 for a secret one that others may read. */
+export const documentsIn =
+  (data: string): Documents =>
+  (name) =>
+    name === 'known-nodes'
+      ? fileDocument(data, KNOWN_NODES_FILE, readPublic)
+      : fileDocument(identityDirectory(data), name)
+
+export function fileDocument(
+  directory: string,
+  name: string,
+  read: (path: string) => Uint8Array | undefined = readPrivate,
+): Document {
+  const where = join(directory, name)
+  let last = Promise.resolve()
+  return {
+    where,
+    read: () => read(where),
+    write(bytes) {
+      const write = (): Promise<void> => writePrivate(directory, name, bytes())
+      return (last = last.then(write, write))
+    },
+  }
+}
+
+function readPublic(path: string): Uint8Array | undefined {
+  try {
+    return readFileSync(path)
+  } catch (error) {
+    if (hasCode(error, 'ENOENT')) return undefined
+    throw error
+  }
+}

@@ -1,0 +1,42 @@
+/** The table of members and join tokens in Level. */
+import { join } from 'node:path'
+import { LevelHealer } from '../../store/level-healer.ts'
+import { openLevel, readAll } from '../../store/open-level.ts'
+import { applyChanges, type Table } from './durable-state.ts'
+
+export const MEMBERS_DIRECTORY = 'members'
+
+/** Throws MESH0105 when another process has it open, MESH0109 when it is damaged. */
+export async function openLevelMembers(data: string): Promise<Table> {
+  const place = {
+    directory: join(data, MEMBERS_DIRECTORY),
+    holds: 'the register of members and join tokens',
+    without: 'the root then starts without join tokens, and knows members again when they connect',
+  }
+  const db = await openLevel(place)
+  const healer = new LevelHealer(db)
+  const rows = new Map<string, Uint8Array>()
+  for await (const [key, value] of readAll(db, place)) rows.set(Buffer.from(key).toString(), value)
+  let last: Promise<unknown> = Promise.resolve()
+  return {
+    rows,
+    write(changes) {
+      applyChanges(rows, changes)
+      const done = last.then(() =>
+        healer.write(() => {
+          const batch = db.batch()
+          for (const [key, value] of changes)
+            if (value === null) batch.del(Buffer.from(key))
+            else batch.put(Buffer.from(key), value)
+          return batch.write({ sync: true })
+        }),
+      )
+      last = done.catch(() => undefined)
+      return done
+    },
+    async [Symbol.asyncDispose]() {
+      await last
+      await db.close()
+    },
+  }
+}
