@@ -371,6 +371,16 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'GET /api/autoscale': get('Get the autoscaling policy and the demand', 'ScaleView'),
     'POST /api/autoscale': post('Change the autoscaling policy', 'ScaleOrder', 'ScaleView'),
   },
+  Roots: {
+    'GET /api/roots': get('List the roots', 'RootsView'),
+    'POST /api/roots/{id}/lead': post('Let a root lead', undefined, 'RootsView'),
+    'POST /api/roots/{id}/remove': post('Remove a root', undefined, 'RootsView'),
+    'POST /api/backup': post('Back the root up', undefined, BYTES, {
+      needs: 'machine',
+      description:
+        "Only the daemon's own user may ask, since the response has the keys of the mesh.",
+    }),
+  },
   'Named caches': {
     'GET /api/caches': get('List named caches', 'CacheView[]'),
     'GET /api/caches/{id}': get('Get a cache with its traffic, writers and nodes', 'CacheDetail', {

@@ -18,6 +18,7 @@ import { LocalBuild, LocalShare } from '../src/wire/local-build.ts'
 import { LogTarget } from '../src/wire/log-messages.ts'
 import * as machines from '../src/wire/machines.ts'
 import { MirrorTest, MirrorTestQuery, MirrorView } from '../src/wire/mirrors.ts'
+import { RootsView } from '../src/wire/roots.ts'
 import { JobSlotsOrder, SlotsOrder, SlotsView } from '../src/wire/slots.ts'
 import * as storage from '../src/wire/storage.ts'
 import * as objects from '../src/wire/store-objects.ts'
@@ -30,7 +31,7 @@ const SCHEMAS = {
   ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
   ...{ Graph: GraphJson, Audits, JobDiff, Deed, Doubt, Doubted, History, Timeline, Totals },
   ...{ PullOrder, PullState },
-  ...{ ImageOrder, ImageView, LocalBuild, LocalShare, LogTarget, Invitation },
+  ...{ ImageOrder, ImageView, LocalBuild, LocalShare, LogTarget, Invitation, RootsView },
   ...{ MirrorTest, MirrorTestQuery, MirrorView, JobSlotsOrder, SlotsOrder, SlotsView },
   ...{ ReleaseAnswer, ReleaseOrder, SecretOrder, SecretView },
   Submission: api.Submission,

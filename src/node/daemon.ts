@@ -26,7 +26,9 @@ import { MembersApi } from './coordinator/fleet/members-api.ts'
 import { openCoordinator, type OpenedCoordinator } from './coordinator/open-coordinator.ts'
 import { startError, takeSpare } from './process/start-room.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
+import { hasMarker } from './roots/etcd-marker.ts'
 import { localState } from './roots/local-state.ts'
+import { rootBackup } from './roots/root-backup.ts'
 import { TakeBack } from './worker/take-back.ts'
 
 /** The spare room for the next start is reserved after this time, so that a short-lived node does not write it. */
@@ -34,10 +36,20 @@ const SPARE_AFTER_MS = 60_000
 
 /** Starts a node; resolves when it is ready. Throws the errors of configuration, store and listeners. */
 export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Daemon> {
+  if (config.ha.urls.length > 0 || hasMarker(config.data)) {
+    const { startElectedRoot } = await import('./elected-root.ts')
+    return startElectedRoot(deps, config, (elected, shared) =>
+      startOn({ ...deps, ...shared, config: elected }),
+    )
+  }
+  const state = localState(config.data, deps.log.child({ component: 'journal' }))
+  return startOn({ ...deps, config, state, roots: undefined })
+}
+
+async function startOn(given: Omit<Ground, 'stack'>): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
   try {
-    const state = localState(config.data, deps.log.child({ component: 'journal' }))
-    const ground: Ground = { ...deps, config, stack, state }
+    const ground: Ground = { ...given, stack }
     const parts = await openParts(ground)
     const opened = await openOwner(ground, parts)
     parts.port.connect(opened.coordinator)
@@ -50,7 +62,7 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
     return daemonOf(ground, parts, opened, ready)
   } catch (error) {
     await stack.disposeAsync()
-    throw await startError(error, config.data)
+    throw await startError(error, given.config.data)
   }
 }
 
@@ -60,6 +72,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
   const membersApi = new MembersApi({
     trust: members.trust,
     secrets: members.secrets,
+    roots: ground.roots,
     wallMs: () => clock.wallMs(),
     addresses: () => host.listenAddresses(),
     http: () => doors.url,
@@ -106,7 +119,7 @@ function openCaches({ clock, random, log, config }: Ground, parts: NodeParts): P
 
 /** Answers users, and what other nodes ask of blobs and logs. */
 async function openApi(
-  { clock, random, log, config }: Ground,
+  { clock, random, log, config, state }: Ground,
   parts: NodeParts & { readonly caches: LateCaches },
   { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
@@ -136,6 +149,12 @@ async function openApi(
     caches: () => cachesApi?.list() ?? [],
     cacheTraffic: async () => (await parts.caches.ifOpen())?.reporter.totals ?? new Map(),
   }
+  async function* backup(): AsyncGenerator<Uint8Array> {
+    await members.audit.add({ by: members.principals.local.user, did: 'backup', to: config.name })
+    yield* rootBackup(clock, { seed: parts.seed, peerId: parts.signer.peerId }, () =>
+      state.snapshot(),
+    )
+  }
   await links.acceptBulk(
     (channel) => blobs.accept(channel),
     (channel) => void logs.serve(channel, signal),
@@ -162,6 +181,7 @@ async function openApi(
       signal,
       metrics: onlyWhenAsked(source),
       caches: parts.caches,
+      backup: members.trust.registrar && backup,
     },
     parts.directory.socketPath,
   )
@@ -209,7 +229,7 @@ function keepInStep(
 async function takePart(
   { clock, log, config, stack }: Ground,
   parts: NodeParts,
-  { coordinator, links, cachesApi }: OpenedCoordinator,
+  { coordinator, links, teller, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
   const { signer, members, plane, host, store, blobs, worker, ownNode, room, signal } = parts
   coordinator.start(parts.record())
@@ -232,6 +252,7 @@ async function takePart(
       ownNode.changed()
       host.beat()
       coordinator.beat()
+      teller?.beat()
       cachesApi?.beat()
       plane.tokens.beat()
       members.beat((certificate) =>

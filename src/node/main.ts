@@ -52,6 +52,10 @@ const ended = runNode(process.argv.slice(2), {
     process.on('uncaughtException', listener)
     process.on('unhandledRejection', listener)
   },
+  replace(argv) {
+    const [, main = ''] = process.argv
+    process.execve?.(process.execPath, [process.execPath, ...process.execArgv, main, ...argv], env)
+  },
   exit: (status) => process.exit(status),
 })
 // Connections that close slowly do not hold the process. In a bundle this is a script, which has no `await` here.

@@ -16,6 +16,8 @@ import { openActionCache, type ActionCache } from '../store/action-cache.ts'
 import { openFsBlobStore, type FsBlobStore } from '../store/fs-blob-store.ts'
 import { casRoutes } from '../store/http-routes.ts'
 import type { PeerRecord } from '../wire/peer-record.ts'
+import type { RootList } from '../wire/roots.ts'
+import { multiaddrOf } from '../wire/trust/join-token.ts'
 import type { Signer } from '../wire/signature.ts'
 import { PLACE_MAX } from '../wire/trust/greeting.ts'
 import { may } from '../wire/trust/roles.ts'
@@ -32,6 +34,7 @@ import type { StoreNodes } from './blobs/hand-over.ts'
 import { LogCopies } from './logs/log-copies.ts'
 import { askObjects } from './coordinator/calls/query-objects.ts'
 import { askSecrets } from './coordinator/calls/query-secrets.ts'
+import type { Roots } from './coordinator/fleet/roots.ts'
 import { CoordinatorPort } from './coordinator/calls/coordinator-port.ts'
 import { fetchNar } from '../build/inputs/fetch-nar.ts'
 import { binaryCache } from '../gateway/nix/binary-cache.ts'
@@ -71,6 +74,8 @@ export interface Ground {
   readonly log: Logger
   readonly config: Config
   readonly state: DurableState
+  /** At the leader of several roots. */
+  readonly roots: Roots | undefined
   /** Closes all parts, the last one first. */
   readonly stack: AsyncDisposableStack
 }
@@ -137,7 +142,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
     ...work,
     storeObjects,
     doors,
-    record: openRecord(config, self, base, doors),
+    record: openRecord(ground, self, base, doors),
   }
 }
 
@@ -164,7 +169,7 @@ interface Self {
 }
 
 async function openSelf(
-  { clock, random, log, config, stack, state }: Ground,
+  { clock, random, log, config, stack, state, roots }: Ground,
   directory: NodeDirectory,
 ): Promise<Self> {
   const version = packageVersion()
@@ -172,7 +177,7 @@ async function openSelf(
   const boot = randomId(random, 'b', 16)
   const members = stack.use(
     await openMembers(
-      { clock, random, log: log.child({ component: 'members' }), signer, state },
+      { clock, random, log: log.child({ component: 'members' }), signer, state, roots },
       config,
       {
         audit: join(config.data, 'audit'),
@@ -182,12 +187,14 @@ async function openSelf(
       },
     ),
   )
+  // An election keeps several roots apart.
   const rootCopies =
-    members.trust.registrar &&
-    (await RootCopies.open(
-      { clock, random, log },
-      { identity: identityDirectory(config.data), peerId },
-    ))
+    members.trust.registrar === undefined || roots !== undefined
+      ? undefined
+      : await RootCopies.open(
+          { clock, random, log },
+          { identity: identityDirectory(config.data), peerId },
+        )
   const port = new CoordinatorPort(peerId, members.principals)
   const power = stack.use(
     new PowerController({
@@ -442,7 +449,7 @@ async function openPorts(
 
 /** Several times for each job it is asked who this node is. The record is made again when something of it has changed. */
 function openRecord(
-  config: Config,
+  { config, roots }: Ground,
   { plane, members }: Self,
   { host, ownHosts }: Base,
   doors: Listeners,
@@ -453,21 +460,30 @@ function openRecord(
       hosts: readonly string[],
       certificate: PeerRecord['certificate'],
       url: string,
+      rootList: RootList | undefined,
     ) => {
       const addresses = forOthers(
         listening.map((address) => address.replace(/\/p2p\/[^/]+$/, '')),
         (address) => parseListenAddress(address)?.host ?? '',
         hosts,
       )
+      // Members of version 0.1 learn the other roots only this way.
+      const ofRoots = rootList?.roots.flatMap(({ places }) => places.flatMap(multiaddrOf)) ?? []
       return plane.sign({
         name: config.name,
         roles: [...config.roles],
-        addresses: addresses.slice(0, ADDRESSES_TOLD_MAX),
+        addresses: [...new Set([...addresses, ...ofRoots])].slice(0, ADDRESSES_TOLD_MAX),
         http: url || null,
         ...(certificate === undefined ? {} : { certificate }),
       })
     },
   )
   return () =>
-    recordOf(host.listenAddresses(), ownHosts(), members.trust.certificateBytes, doors.url)
+    recordOf(
+      host.listenAddresses(),
+      ownHosts(),
+      members.trust.certificateBytes,
+      doors.url,
+      roots?.list(),
+    )
 }

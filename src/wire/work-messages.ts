@@ -30,6 +30,7 @@ import { Traceparent } from './traceparent.ts'
 import { Fact, FACTS_MAX } from './machine-fact.ts'
 import { PolicyWire } from './policy.ts'
 import { Measured, SignedResult, Usage } from './result.ts'
+import { RootList } from './roots.ts'
 import { SLOTS_MAX } from './slots.ts'
 import { EntryWire } from './tree.ts'
 import { CertificateBytes } from './trust/certificate.ts'
@@ -564,6 +565,8 @@ export const Call = z.discriminatedUnion('method', [
    * whether the node has them in `power/`. Answer: Done, or the error that tells what is missing.
    */
   z.object({ method: z.literal('power'), programs: z.array(text(64)).max(2).optional() }),
+  /** Down, within `down` alone, from the leader of several roots to its children. Answer: Done. */
+  z.object({ method: z.literal('roots'), list: RootList }),
   /** Down, with FEATURE_TREE: a question of the API about the nodes below. Answer: ApiAnswer. */
   z.object({
     method: z.literal('survey'),

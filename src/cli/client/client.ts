@@ -181,7 +181,7 @@ export class Client implements Disposable {
   async *stream(
     path: string,
     signal?: AbortSignal,
-    options: Pick<RequestOptions, 'isBrief'> = {},
+    options: Pick<RequestOptions, 'isBrief' | 'method'> = {},
   ): AsyncIterable<Uint8Array> {
     const response = await this.#patiently(signal, () => this.#open(path, { ...options, signal }))
     for await (const piece of response) if (piece instanceof Uint8Array) yield piece

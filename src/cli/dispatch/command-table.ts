@@ -879,6 +879,49 @@ export const COMMANDS: readonly CommandSpec[] = [
     load: async () => (await import('../commands/cache.ts')).cache,
   },
   {
+    name: 'root',
+    operands: 'ls | move NAME | rm NAME',
+    completes: 'ls|move|rm',
+    operandsMin: 1,
+    operandsMax: 2,
+    sentence: 'List the roots of the mesh, let another one lead, or remove one.',
+    examples: [
+      ['mesh root ls', 'the leader, the standbys, and what is wrong'],
+      ['mesh root move root-2', 'running builds go on'],
+    ],
+    options: [],
+    exit: EXIT_QUERY,
+    load: async () => (await import('../commands/root.ts')).root,
+  },
+  {
+    name: 'backup',
+    process: 'always',
+    operands: 'FILE',
+    operandsMin: 1,
+    operandsMax: 1,
+    sentence:
+      "Write the running root's keys, members, secrets and requests to a file, on its machine.",
+    examples: [
+      ['mesh backup mesh.backup', 'mesh-node restore FILE reads it'],
+      ['mesh backup mesh.backup.age --encrypt-to age1ql3z…', 'a public key from age-keygen'],
+    ],
+    options: [
+      {
+        name: 'encrypt-to',
+        value: 'KEY',
+        repeatable: true,
+        text: 'encrypt it for this recipient of age',
+      },
+      {
+        name: 'passphrase-file',
+        value: 'FILE',
+        text: 'encrypt it with the passphrase in this file',
+      },
+    ],
+    exit: EXIT_QUERY,
+    load: async () => (await import('../commands/backup.ts')).backup,
+  },
+  {
     name: 'secret',
     process: 'always',
     operands: 'set NAME --tag TAG | ls | rm NAME',
@@ -1245,6 +1288,7 @@ export const GROUPS: readonly (readonly [title: string, names: readonly string[]
     'Machines',
     ['nodes', 'drain', 'undrain', 'machine', 'power', 'autoscale', 'du', 'gc', 'pin', 'unpin'],
   ],
+  ['Roots', ['root', 'backup']],
   ['Members', ['token', 'login', 'logout', 'whoami', 'members', 'secret']],
   ['Help', ['explain', 'completion', 'version']],
 ]

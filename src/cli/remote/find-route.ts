@@ -78,7 +78,7 @@ async function elsewhere(context: Context, url: URL | undefined): Promise<Route>
     import('./member-route.ts'),
   ])
   const login = await findMember(context)
-  return MemberRoute.open(context, login, url ?? new URL(login.url))
+  return MemberRoute.open(context, login, url)
 }
 
 /** A port alone means this machine. `URL` would read it as the IPv4 address with that number. */

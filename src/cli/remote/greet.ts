@@ -2,6 +2,7 @@
 import { request as httpRequest, type IncomingMessage } from 'node:http'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import type { RootList } from '../../wire/roots.ts'
 import type { Signer } from '../../wire/signature.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
@@ -61,11 +62,14 @@ export async function join(talk: Talk, token: JoinToken, name: string): Promise<
   throw new MeshError('MESH0210', `${host} accepts the token without admitting this machine`)
 }
 
-/** Throws MESH0112 where the server is no node of this mesh, and what it refuses with. */
+/**
+ * Returns the roots if the server is the leader of several. Throws MESH0112 where it is no node of this mesh, and what it
+ * refuses with.
+ */
 export async function meet(
   talk: Talk,
   { book, certificate }: { readonly book: TrustBook; readonly certificate: Joined['certificate'] },
-): Promise<void> {
+): Promise<RootList | undefined> {
   const { host } = talk.url
   const { answer, speaker } = await greet(talk, { certificate })
   if (answer.type === 'refused') throw refused(answer, host, 'the node there does not admit you')
@@ -78,6 +82,7 @@ export async function meet(
     throw new MeshError('MESH0112', `${shortId(speaker)} at ${host} is no node of your mesh`, {
       where: talk.url.href,
     })
+  return answer.type === 'welcome' ? answer.roots : undefined
 }
 
 /** To whom it has revoked a node names the command by which machines join again, which is not for members without a daemon. */

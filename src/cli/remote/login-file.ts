@@ -8,6 +8,7 @@ import { isAbsolute, join } from 'node:path'
 import * as z from 'zod'
 import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import { ROOTS_MAX } from '../../wire/roots.ts'
 import { SEED_BYTES } from '../../wire/signature.ts'
 import { Joined } from '../../wire/trust/greeting.ts'
 import type { Context } from '../invocation/context.ts'
@@ -18,6 +19,11 @@ export const Login = z.object({
   v: z.literal(1),
   /** Base URL of the node that is asked. */
   url: z.url({ protocol: /^https$/ }),
+  /** Base URLs of all roots, where that node is one of several. */
+  roots: z
+    .array(z.url({ protocol: /^https$/ }))
+    .max(4 * ROOTS_MAX)
+    .optional(),
   seed: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
   certificate: Joined.shape.certificate,
   successions: Joined.shape.successions,

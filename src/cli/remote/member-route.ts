@@ -1,6 +1,6 @@
 /** A node of the mesh over HTTPS, asked by a member that signs each question. */
-import { connectReason } from '../../base/connect-reason.ts'
-import { hasCode, MeshError } from '../../base/errors.ts'
+import { deadline, sleep } from '../../base/clock.ts'
+import type { RootList } from '../../wire/roots.ts'
 import { signerOfSeed, type Signer } from '../../wire/signature.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import {
@@ -13,12 +13,12 @@ import {
   subjectOfCall,
   type Proof,
 } from '../../wire/trust/proof.ts'
+import { httpsUrlOf } from '../../wire/trust/join-token.ts'
 import { openJoined } from '../../wire/trust/trust-book.ts'
 import type { Context } from '../invocation/context.ts'
 import type { Aim, Asked, Route } from './route.ts'
-import { meet, THROUGH_PROXIES } from './greet.ts'
-import type { Login } from './login-file.ts'
-import { TlsAgent } from './tls-agent.ts'
+import { writeLogin, type Login } from './login-file.ts'
+import { meetFirst, type Meeting, type Visitor } from './meeting.ts'
 
 const NONCE_BYTES = 8
 
@@ -29,50 +29,82 @@ interface Member {
   readonly says: Certificate
 }
 
+/** A command that runs for long asks the other roots this often whether one of them leads now. */
+const LOOK_MS = 1_000
+const LOOK_MS_MAX = 3_000
+
 export class MemberRoute implements Route {
   readonly isHere = false
   readonly #context: Context
-  readonly #url: URL
-  readonly #agent: TlsAgent
   readonly #member: Member
+  readonly #visitor: Visitor
+  readonly #lifetime = new AbortController()
+  #met: Meeting
   /** For all that only reads. */
   #question: { readonly proof: string; readonly madeAtMs: number } | undefined
 
-  private constructor(context: Context, url: URL, agent: TlsAgent, member: Member) {
+  private constructor(context: Context, member: Member, visitor: Visitor, met: Meeting) {
     this.#context = context
-    this.#url = url
-    this.#agent = agent
     this.#member = member
+    this.#visitor = visitor
+    this.#met = met
+    // It ends by the abort.
+    this.#followLeader().catch(() => undefined)
   }
 
   /**
-   * Throws MESH0120 where nobody answers, MESH0112 for a server that is no node of the mesh, and what the node
-   * refuses with.
+   * Without a URL it asks the node of the login, or whichever of its roots leads. Throws MESH0120 where nobody answers,
+   * MESH0112 for a server that is no node of the mesh, and what the node refuses with.
    */
-  static async open(context: Context, login: Login, url: URL): Promise<MemberRoute> {
-    const { clock } = context
+  static async open(context: Context, login: Login, url: URL | undefined): Promise<MemberRoute> {
+    const { clock, env } = context
     const signer = signerOfSeed(login.seed)
     const { book, says } = openJoined(login, signer.peerId, clock.wallMs(), 'kept')
-    const agent = new TlsAgent(context, url)
-    try {
-      await meet({ clock, agent, url, signer }, { book, certificate: login.certificate })
-    } catch (error) {
-      agent.destroy()
-      throw unreachable(error, url)
+    const visitor = { clock, signer, book, certificate: login.certificate }
+    const urls = url
+      ? [url]
+      : [...new Set([login.url, ...(login.roots ?? [])])].map((one) => new URL(one))
+    const met = await meetFirst(visitor, urls, { signal: new AbortController().signal })
+    const roots = urlsOf(met.roots)
+    const areNew = roots.some((one) => login.roots?.includes(one) !== true)
+    if (areNew && url === undefined && !env['MESH_TOKEN'])
+      // A login that cannot be written works as long as its node does.
+      await writeLogin(env, { ...login, url: met.url.origin, roots }).catch(() => undefined)
+    return new MemberRoute(context, { login, signer, says }, visitor, met)
+  }
+
+  /** The connections to a dead leader would stay silent, so they are ended once another root leads. */
+  async #followLeader(): Promise<void> {
+    const { clock } = this.#context
+    const { signal } = this.#lifetime
+    while (this.#met.roots !== undefined) {
+      const { roots, leader, term } = this.#met.roots
+      await sleep(clock, LOOK_MS, signal)
+      const others = urlsOf({ roots: roots.filter(({ name }) => name !== leader) }).map(
+        (one) => new URL(one),
+      )
+      using limit = deadline(clock, LOOK_MS_MAX, () => new Error('no other root leads'), signal)
+      const fits = (theirs: RootList | undefined): boolean => (theirs?.term ?? 0) > term
+      const next = await meetFirst(this.#visitor, others, { fits, signal: limit.signal }).catch(
+        () => undefined,
+      )
+      if (next === undefined) continue
+      this.#met.agent.destroy()
+      this.#met = next
     }
-    return new MemberRoute(context, url, agent, { login, signer, says })
   }
 
   async aim({ method, path, text, subject }: Asked): Promise<Aim> {
+    const { agent, url } = this.#met
     const isOrder = method !== 'GET'
     const proof = isOrder
       ? this.#prove(subject?.() ?? subjectOfCall({ verb: method, path, body: text }), CALL_MS)
       : this.#questionProof()
     return {
-      agent: this.#agent,
-      host: this.#url.hostname,
+      agent,
+      host: url.hostname,
       headers: {
-        host: this.#url.host,
+        host: url.host,
         authorization: `${PROOF_SCHEME} ${proof}`,
         ...(isOrder ? { [QUESTION_HEADER]: this.#questionProof() } : {}),
       },
@@ -110,36 +142,10 @@ export class MemberRoute implements Route {
   }
 
   [Symbol.dispose](): void {
-    this.#agent.destroy()
+    this.#lifetime.abort()
+    this.#met.agent.destroy()
   }
 }
 
-/** Says where nobody answered, or somebody who is no node. */
-export function unreachable(error: unknown, url: URL): unknown {
-  const refusal = error instanceof Error && 'code' in error ? String(error.code) : ''
-  if (refusal.startsWith('ERR_SSL_'))
-    return new MeshError(
-      'MESH0120',
-      `${url.host} is no node of a mesh: it does not speak TLS as nodes do (${refusal})`,
-      { hints: [THROUGH_PROXIES], cause: error },
-    )
-  const isUnreachable = hasCode(
-    error,
-    'ECONNREFUSED',
-    'ECONNRESET',
-    'EHOSTUNREACH',
-    'ENETUNREACH',
-    'ENOTFOUND',
-    'EAI_AGAIN',
-    'ETIMEDOUT',
-    'EPROTO',
-  )
-  if (!isUnreachable) return error
-  return new MeshError('MESH0120', `no node answers: ${connectReason(error, url.href)}`, {
-    where: url.origin,
-    hints: [
-      'its port is that of mesh-node --http, which has to listen for other machines: --http :7420',
-    ],
-    cause: error,
-  })
-}
+const urlsOf = (list: Pick<RootList, 'roots'> | undefined): string[] =>
+  list?.roots.flatMap(({ places }) => places.flatMap(httpsUrlOf)) ?? []

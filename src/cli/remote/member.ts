@@ -7,11 +7,11 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { derivedId } from '../../base/random.ts'
 import { sha256 } from '../../wire/digest.ts'
 import { signerOfSeed } from '../../wire/signature.ts'
-import { decodeJoinToken, type JoinToken } from '../../wire/trust/join-token.ts'
+import { decodeJoinToken, httpsUrlOf, type JoinToken } from '../../wire/trust/join-token.ts'
 import type { Context } from '../invocation/context.ts'
 import { join, TOKEN_HINTS } from './greet.ts'
 import { readLogin, type Login } from './login-file.ts'
-import { unreachable } from './member-route.ts'
+import { unreachable } from './meeting.ts'
 import { TlsAgent } from './tls-agent.ts'
 
 /** Throws MESH0603 where neither is there, and what joining does. */
@@ -60,14 +60,14 @@ export async function joinByToken(
   let failure: unknown = new MeshError('MESH0120', 'the token names no address for clients', {
     hints: ['start the root with --http :7420, and make another token'],
   })
-  for (const [host, , port] of token.places) {
-    if (port === 0) continue
-    const url = new URL(`https://${host.includes(':') ? `[${host}]` : host}:${port}`)
+  const roots = token.places.flatMap(httpsUrlOf)
+  for (const place of roots) {
+    const url = new URL(place)
     const agent = new TlsAgent(context, url)
     try {
       const joined = await join({ clock, agent, url, signer: signerOfSeed(seed) }, token, name)
       const { certificate, successions } = joined
-      return { v: 1, url: url.origin, seed, certificate, successions }
+      return { v: 1, url: url.origin, roots, seed, certificate, successions }
     } catch (error) {
       failure = unreachable(error, url)
       if (!hasCode(failure, ...NOT_THE_ROOT)) throw failure

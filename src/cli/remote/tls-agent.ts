@@ -18,6 +18,8 @@ export class TlsAgent extends Agent {
   #certificate: Digest | undefined
   /** Opened to look at its certificate, and good for the first request. */
   #first: TLSSocket | undefined
+  /** Sockets whose handshake has not ended. */
+  readonly #opening = new Set<TLSSocket>()
 
   constructor(deps: { readonly clock: Clock }, url: URL) {
     super({ keepAlive: true, maxSockets: SOCKETS_MAX })
@@ -58,6 +60,10 @@ export class TlsAgent extends Agent {
 
   override destroy(): void {
     this.#first?.destroy()
+    for (const socket of this.#opening)
+      socket.destroy(
+        Object.assign(new Error('the connection was given up'), { code: 'ECONNRESET' }),
+      )
     super.destroy()
   }
 
@@ -96,9 +102,14 @@ export class TlsAgent extends Agent {
     )
     // For good: what goes wrong later is also told to whoever uses the connection.
     socket.on('error', reject)
-    socket.once('close', () => timer.cancel())
-    socket.once('secureConnect', () => {
+    this.#opening.add(socket)
+    const end = (): void => {
       timer.cancel()
+      this.#opening.delete(socket)
+    }
+    socket.once('close', end)
+    socket.once('secureConnect', () => {
+      end()
       const shown = socket.getPeerX509Certificate()
       if (shown === undefined) socket.destroy(new Error('the server shows no certificate'))
       else resolve({ socket, certificate: sha256(shown.raw) })

@@ -23,18 +23,19 @@ export function tokenMadeLines(
     tags.length === 0
       ? ''
       : ` with ${tags.length === 1 ? 'the tag' : 'the tags'} ${tags.join(', ')}`
+  const ports = roles.includes('root') ? ' --listen :7421 --http :7420' : ''
   return [
     `To add ${who}${tagged}, run this there (${times}, for ${life}):`,
     '',
     // Through a pipe the token is in no list of processes.
-    `    echo ${token} | ${isNode ? 'mesh-node join --run' : 'mesh login'}`,
+    `    echo ${token} | ${isNode ? `mesh-node join --run${ports}` : 'mesh login'}`,
     ...(install === undefined || !isNode
       ? []
       : [
           '',
           'A machine without mesh gets it from this one, joins, and starts it at each boot:',
           '',
-          `    curl -fsk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)" -o mesh && echo ${token} | sh mesh mesh-node join --service`,
+          `    curl -fsk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)" -o mesh && echo ${token} | sh mesh mesh-node join --service${ports}`,
         ]),
     '',
     `  mesh ${mesh}  (the other side shows the same; compare it)`,

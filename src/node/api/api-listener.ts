@@ -67,6 +67,8 @@ export interface ApiParts {
   readonly principals: Principals
   readonly web: WebAccess
   readonly sessions: Sessions
+  /** At a root. */
+  readonly backup: (() => AsyncIterable<Uint8Array>) | undefined
   /** The current URL of the HTTP server, empty if there is none. */
   readonly http: () => string
   /** What is wrong with the certificate of an endpoint. */
@@ -147,6 +149,14 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
   return {
     store,
     log,
+    async *backup({ by }) {
+      const hints = ["run it on a root's machine, as the user of its daemon"]
+      if (by !== 'own')
+        throw new MeshError('MESH0603', 'a backup has the keys of the mesh', { hints })
+      if (parts.backup === undefined)
+        throw new MeshError('MESH0604', `${config.name} is not a root`, { hints })
+      yield* parts.backup()
+    },
     cas: casRoutes({
       store,
       chunks: parts.chunks,

@@ -27,6 +27,7 @@ import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/mi
 import type { Entry } from '../../wire/tree.ts'
 import { API_BODY_BYTES_MAX, type ApiAnswer } from '../../wire/work-messages.ts'
 import { parseLogQuery } from '../logs/log-query.ts'
+import { BACKUP_PATH } from '../../wire/roots.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { LogOptions } from '../logs/logs.ts'
 import { problemOf } from '../process/problem.ts'
@@ -97,6 +98,8 @@ export interface ApiBackend {
   nix(): NixEndpoint
   /** Where builds beside the mesh take processors; undefined on a node that runs no builds. */
   takers(): LocalTakers | undefined
+  /** Throws MESH0603 unless the node's own user asks, and MESH0604 at a node that is no root. */
+  backup(from: Incoming): AsyncIterable<Uint8Array>
   mirrors(): MirrorView[]
   testMirrors(query: MirrorTestQuery, signal: AbortSignal): Promise<MirrorTest[]>
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
@@ -218,6 +221,9 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   app.post('/api/passes', needs('machine'), async (request) =>
     backend.pass(askerOf(request), request.body),
   )
+  app.post(BACKUP_PATH, needs('machine'), (request, reply) => {
+    void streamTo(reply, 'application/octet-stream', backend.backup(incoming(request)), backend.log)
+  })
   app.post('/api/mirrors/test', needs('tend'), async (request, reply) =>
     backend.testMirrors(
       parseWith(MirrorTestQuery, request.body, 'mirror test'),

@@ -24,6 +24,8 @@ export const Totals = z.object({
   isRecovering: z.boolean().default(false),
   /** Also those whose nodes run; older owners do not tell. */
   brokenMachines: z.int().optional(),
+  /** What is wrong with etcd or with other roots. */
+  problems: z.array(z.string()).optional(),
 })
 
 /** Of its answer to `GET /api/top`. */
@@ -91,6 +93,7 @@ export async function statusOf(
     problems: [
       ...coordinator.problems(),
       ...(limit.signal.aborted ? [silence] : []),
+      ...(totals?.problems ?? []),
       ...own.machineProblems,
       ...amiss(totals?.brokenMachines ?? broken, 'machine', 'broken: mesh machine ls'),
       ...amiss(totals?.isRecovering === true ? 0 : lost, 'node', SEE_LOST),

@@ -11,6 +11,7 @@ import {
   listenMultiaddrs,
 } from './config-values.ts'
 import { endpointConfigOf, type EndpointConfig } from './endpoint-settings.ts'
+import { haConfigOf, type HaConfig } from './ha-settings.ts'
 import type { DeclaredImage } from './image-settings.ts'
 import type { FilledSettings } from './machine-defaults.ts'
 import { policyConfigOf } from './policy-settings.ts'
@@ -36,6 +37,8 @@ export interface Config {
   readonly httpUrl: string | undefined
   /** Undefined for a node that serves caches and remote execution only to its own machine. */
   readonly endpoint: EndpointConfig | undefined
+  /** For roots that share their state in etcd. */
+  readonly ha: HaConfig
   /** Multiaddrs in the order of preference; empty for the root of a mesh. */
   readonly parents: readonly string[]
   readonly roles: readonly Role[]
@@ -122,6 +125,7 @@ export function configOf(
     trust,
     http,
     endpoint,
+    ha,
     boot,
     log,
     traces,
@@ -141,6 +145,7 @@ export function configOf(
     proxies: proxiesIn(env),
     httpUrl: http.url && new URL(http.url).origin,
     endpoint: endpointConfigOf(endpoint),
+    ha: haConfigOf(ha),
     boot: bootOf(boot),
     parents: node.parents.map(dialMultiaddr),
     roles: node.roles,

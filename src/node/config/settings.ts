@@ -23,6 +23,7 @@ import {
   withLoopback,
 } from './config-values.ts'
 import { EndpointSettings } from './endpoint-settings.ts'
+import { HaSettings } from './ha-settings.ts'
 import { DeclaredImages } from './image-settings.ts'
 import { OwnerSettings, PolicyName, Windows } from './policy-settings.ts'
 import { RegistrySettings } from './registry-settings.ts'
@@ -271,6 +272,7 @@ export const Settings = z.strictObject({
     })
     .prefault({}),
   endpoint: EndpointSettings.prefault({}),
+  ha: HaSettings.prefault({}),
   boot: z
     .strictObject({
       listen: written(isBootAddress, 'an IPv4 address of this machine, such as "10.0.0.1"')

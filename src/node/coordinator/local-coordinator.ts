@@ -70,6 +70,7 @@ import { CoordinatorApi } from './routes/coordinator-api.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { checkRecord } from '../trust/link-rules.ts'
 import type { MembersApi } from './fleet/members-api.ts'
+import type { RootsApi } from './fleet/roots.ts'
 import type { Members } from '../trust/open-members.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { RootCopies } from '../trust/root-copy.ts'
@@ -107,6 +108,7 @@ export interface LocalDeps {
   readonly shares: ShareOptions
   readonly members: Members
   readonly membersApi: MembersApi
+  readonly rootsApi: RootsApi
   /** Throws MESH0120 at a node that is not the root. */
   readonly caches: () => CachesApi
 }
@@ -353,6 +355,7 @@ class LocalCoordinator implements Coordinator {
       onTags: () => deps.ownNode.changed(),
       machines: deps.members.machines,
       caches: deps.caches,
+      roots: deps.rootsApi,
       clock,
       tellPower: (node) => void this.calls.tellPower(node),
       onLeft: (request) => this.#sourceCopies.make(request),

@@ -3,16 +3,23 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { Greeting } from '../../wire/trust/greeting.ts'
 import { may } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'
 import type { Host } from '../links/libp2p-host.ts'
-import { Links, PROTOCOLS } from '../links/links.ts'
+import { Links, PROTOCOLS, type LinkRules } from '../links/links.ts'
+import { probe } from '../links/probe.ts'
+import { identityDirectory } from '../process/identity.ts'
 import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
 import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
 import { openLocalCoordinator, type LocalCoordinator, type LocalDeps } from './local-coordinator.ts'
 import { TraceExport } from './driver/trace-export.ts'
+import { RootsTeller, singleRoot, type Roots } from './fleet/roots.ts'
 import { openTreeCoordinator } from './tree-coordinator.ts'
+import { RootFinder } from './uplink/root-finder.ts'
+
+const PROBE_MS = 3_000
 
 export interface OpenCoordinatorDeps extends Omit<
   LocalDeps,
@@ -24,9 +31,14 @@ export interface OpenCoordinatorDeps extends Omit<
   | 'shares'
   | 'caches'
   | 'registries'
+  | 'rootsApi'
 > {
   readonly log: Logger
   readonly host: Host
+  /** Of the node's private key. */
+  readonly seed: Uint8Array
+  /** At the leader of several roots. */
+  readonly roots: Roots | undefined
   /** Called with each new parent: the owner may be another one. */
   readonly onParent: () => void
   readonly version: string
@@ -42,6 +54,7 @@ export interface OpenedCoordinator {
   readonly local: LocalCoordinator
   readonly links: Links
   readonly traces: TraceExport | undefined
+  readonly teller: RootsTeller | undefined
   /** At the root alone. */
   readonly cachesApi: CachesApi | undefined
 }
@@ -78,6 +91,7 @@ export async function openCoordinator(
     {
       ...deps,
       traces,
+      rootsApi: deps.roots ?? singleRoot(self, version),
       caches() {
         if (cachesApi !== undefined) return cachesApi
         throw new MeshError('MESH0120', 'caches are managed by the root, which is unreachable')
@@ -92,17 +106,25 @@ export async function openCoordinator(
     { mesh: version, protocols: PROTOCOLS, boot },
   )
   stack.use(followRevocations(trust, local.driver))
+  const teller = deps.roots && new RootsTeller(clock, deps.roots)
+  const onLink: LinkRules['onLink'] = (link, how) => {
+    members.rules.onLink(link, how)
+    teller?.add(link)
+  }
   const links = new Links(
-    { clock, log, host, rules: members.rules },
+    { clock, log, host, rules: { ...members.rules, onLink } },
     { mesh: version, boot, record: self, epoch: () => local.epoch },
   )
   if (config.parents.length === 0)
-    return { coordinator: stack.use(local), local, links, traces, cachesApi }
+    return { coordinator: stack.use(local), local, links, traces, teller, cachesApi }
+  const finder = stack.use(openFinder(deps, config))
   const coordinator = await openTreeCoordinator(
     {
       ...deps,
       local,
-      async connect(address, handlers, signal) {
+      finder,
+      async connect(parent, handlers, signal) {
+        const address = finder.addressFor(parent)
         // The configured parents are dialled in their own turn; these are addresses learnt since the start.
         const others = trust
           .otherAddressesOf(address)
@@ -118,5 +140,21 @@ export async function openCoordinator(
     },
     { directory: join(config.data, 'outbox'), addresses: config.parents },
   )
-  return { coordinator: stack.use(coordinator), local, links, traces, cachesApi }
+  return { coordinator: stack.use(coordinator), local, links, traces, teller, cachesApi }
+}
+
+function openFinder(
+  { clock, log, host, members, seed }: OpenCoordinatorDeps,
+  { data }: Config,
+): RootFinder {
+  const termAt = async (address: string, root: string): Promise<number | undefined> => {
+    const greet = (peerId: string): Greeting | undefined =>
+      peerId === root ? members.doorkeeper.greet() : undefined
+    const { answer } = await probe({ clock, log }, address, { seed, limitMs: PROBE_MS, greet })
+    return answer?.type === 'welcome' ? answer.roots?.term : undefined
+  }
+  return new RootFinder(
+    { clock, log: log.child({ component: 'uplink' }), termAt, cut: (peerId) => host.cut(peerId) },
+    identityDirectory(data),
+  )
 }

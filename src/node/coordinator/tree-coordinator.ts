@@ -62,6 +62,7 @@ import { holdsEnd, linesOf } from './driver/event-feed.ts'
 import { decodeWord, urlOfPath } from './calls/api-path.ts'
 import type { LocalCoordinator } from './local-coordinator.ts'
 import { RootAbsence, silent, whileHeard } from './uplink/root-absence.ts'
+import type { RootFinder } from './uplink/root-finder.ts'
 import { Unshared } from './uplink/unshared.ts'
 import { unreachable, viewOfWaiting } from './uplink/waiting-requests.ts'
 import { Uplink } from './uplink/uplink.ts'
@@ -89,6 +90,7 @@ export interface TreeDeps {
   ) => Promise<PeerLink>
   /** Called with each new parent: the owner may be another one. */
   readonly onParent: () => void
+  readonly finder: Pick<RootFinder, 'start' | 'take'>
   readonly power: BesideNode
   readonly principals: Principals
   /** What this node may do in its mesh. */
@@ -171,6 +173,7 @@ class TreeCoordinator implements Coordinator {
   start(self: PeerRecord): void {
     this.#local.start(self)
     this.#uplink.start()
+    this.#deps.finder.start(this.#uplink)
   }
 
   beat(): void {
@@ -222,6 +225,9 @@ class TreeCoordinator implements Coordinator {
       case 'power':
         if (call.programs === undefined) this.#deps.power.look()
         else await this.#deps.power.checkPrograms(call.programs)
+        return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+      case 'roots':
+        this.#deps.finder.take(call.list, parentId)
         return encodeObject(Done, { ok: true, bytes: 0, message: '' })
       case 'survey':
         return encodeObject(ApiAnswer, await this.#local.survey(call, signal))

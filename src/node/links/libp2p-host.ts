@@ -71,6 +71,8 @@ export interface Host extends AsyncDisposable {
   worked(peerId: string, jobCount: number): void
   /** Closes all connections with the peer. */
   hangUp(peerId: string): Promise<void>
+  /** The same without a word, for a peer that may not answer. */
+  cut(peerId: string): void
   /** Once per heartbeat: hangs up on who is not welcome any more, and where this machine has lost its address. */
   beat(): void
 }
@@ -377,6 +379,11 @@ class Libp2pHost implements Host {
     await Promise.all(
       this.#connections(peerId).map((connection) => this.#closeConnection(connection)),
     )
+  }
+
+  cut(peerId: string): void {
+    for (const connection of this.#connections(peerId))
+      connection.abort(new Error('the peer is given up'))
   }
 
   beat(): void {

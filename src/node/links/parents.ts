@@ -31,6 +31,8 @@ export interface Parents extends AsyncDisposable {
   /** In the order of preference. */
   status(): ParentStatus[]
   start(): void
+  /** Gives up the dial or the pause under way, and begins a new round. A link stays. */
+  redial(): void
   /** Closes the link and ends all tries. Idempotent; not to be started again. */
   stop(): Promise<void>
 }
@@ -66,6 +68,7 @@ class ParentSupervisor implements Parents {
   readonly #errors = new Map<string, Failure>()
   #current: { readonly address: string; readonly link: PeerLink } | undefined
   #loop: Promise<void> | undefined
+  #redial = new AbortController()
 
   constructor(deps: ParentsDeps, options: ParentsOptions) {
     this.#deps = deps
@@ -89,6 +92,10 @@ class ParentSupervisor implements Parents {
     if (this.#options.addresses.length > 0) this.#loop ??= this.#run()
   }
 
+  redial(): void {
+    this.#redial.abort(new MeshError('MESH0120', 'another root was found'))
+  }
+
   async stop(): Promise<void> {
     this.#stopping.abort(new MeshError('MESH0108', 'the node is stopping'))
     this.#current?.link.close('this node is stopping')
@@ -103,28 +110,34 @@ class ParentSupervisor implements Parents {
     const { clock, random } = this.#deps
     const { addresses } = this.#options
     const { signal } = this.#stopping
-    const rounds = new ParentRounds(addresses.length)
+    let rounds = new ParentRounds(addresses.length)
+    let turn = AbortSignal.any([signal, this.#redial.signal])
     while (!signal.aborted) {
+      if (turn.aborted) {
+        this.#redial = new AbortController()
+        turn = AbortSignal.any([signal, this.#redial.signal])
+        rounds = new ParentRounds(addresses.length)
+      }
       const { at, delayMs } = rounds.next(random)
       if (delayMs > 0) {
         try {
-          await sleep(clock, delayMs, signal)
+          await sleep(clock, delayMs, turn)
         } catch (error) {
-          if (signal.aborted) return
+          if (turn.aborted) continue
           throw error
         }
       }
-      const livedMs = await this.#try(addresses[at] ?? '')
+      const livedMs = await this.#try(addresses[at] ?? '', turn)
       if (livedMs === undefined) rounds.failed()
       else rounds.ended(livedMs)
     }
   }
 
   /** How long the link lived that was made; undefined without one. */
-  async #try(address: string): Promise<number | undefined> {
+  async #try(address: string, turn: AbortSignal): Promise<number | undefined> {
     const { clock } = this.#deps
     const { signal } = this.#stopping
-    const link = await this.#connect(address)
+    const link = await this.#connect(address, turn)
     if (signal.aborted) link?.close('this node is stopping')
     if (signal.aborted || link === undefined) return undefined
     const sinceMs = clock.nowMs()
@@ -137,7 +150,7 @@ class ParentSupervisor implements Parents {
     return clock.nowMs() - sinceMs
   }
 
-  async #connect(address: string): Promise<PeerLink | undefined> {
+  async #connect(address: string, turn: AbortSignal): Promise<PeerLink | undefined> {
     using limit = deadline(
       this.#deps.clock,
       CONNECT_MS_MAX,
@@ -145,12 +158,12 @@ class ParentSupervisor implements Parents {
         new MeshError('MESH0120', `${address}: no link within ${CONNECT_MS_MAX / 1000} s`, {
           where: address,
         }),
-      this.#stopping.signal,
+      turn,
     )
     try {
       return await this.#deps.connect(address, { signal: limit.signal })
     } catch (error) {
-      if (!this.#stopping.signal.aborted) {
+      if (!turn.aborted) {
         // Once per reason: a parent that is away for a day is no reason for thousands of lines.
         const message = messageOf(error)
         if (this.#errors.get(address)?.error !== message)

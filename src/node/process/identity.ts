@@ -49,6 +49,12 @@ export async function useNextIdentity(directory: string, wallMs: number): Promis
   await rename(join(identityDirectory(directory), NEXT_FILE), path)
 }
 
+/** Gives the node the key that the roots of a mesh share. */
+export async function writeIdentity(data: string, seed: Uint8Array): Promise<void> {
+  await openPrivateDirectory(identityDirectory(data))
+  await writePrivate(identityDirectory(data), KEY_FILE, seed)
+}
+
 export const dropNextIdentity = (directory: string): Promise<void> =>
   rm(join(identityDirectory(directory), NEXT_FILE), { force: true })
 

@@ -11,6 +11,8 @@ export interface DaemonDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
+  /** Replaces the process by a new start with the same settings. */
+  readonly restart?: (() => void) | undefined
 }
 
 export interface Daemon {
@@ -18,6 +20,8 @@ export interface Daemon {
   readonly ready: NodeFile
   /** How builds run here, for people. */
   readonly summary: readonly string[]
+  /** Resolves with the reason if the daemon cannot go on. */
+  readonly failed?: Promise<unknown>
   /** Applies the settings of `config` that may change while the node runs, and looks at the machine again. */
   reload(config: Config): Promise<void>
   /** Lets running builds end, and takes nothing new. Waits for nothing any more when `signal` ends. */
@@ -60,6 +64,8 @@ export interface NodeSystem {
   readonly openTerminal?: () => Terminal | undefined
   /** What nobody caught. */
   readonly onCrash: (listener: (error: unknown) => void) => void
+  /** Replaces the program of this process by mesh-node with these arguments. */
+  readonly replace?: (argv: readonly string[]) => void
   /** Ends the process at once. */
   readonly exit: (code: number) => void
 }

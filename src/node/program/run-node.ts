@@ -70,7 +70,7 @@ async function runLine(line: CommandLine, system: NodeSystem): Promise<number> {
       const read = (): Resolution => resolveConfig(line, system.env, system.io)
       const resolution = read()
       if (resolution.config !== undefined)
-        return command.run({ resolution, config: resolution.config, read }, system)
+        return command.run({ line, resolution, config: resolution.config, read }, system)
       for (const problem of resolution.problems)
         system.err(textOf(reportOf(problem, SYSTEM_ERRORS)))
       return resolution.problems[0]?.exit ?? EXIT.usage

@@ -16,7 +16,7 @@ import { MEMBERS_DIRECTORY, openLevelMembers } from '../state/level-members.ts'
 
 const JOURNAL_DIRECTORY = 'journal'
 /** The files of `identity/` that make a process this root. The key comes last, since it marks a directory as used. */
-export const IDENTITY_FILES = ['authority', 'tls.pem', 'record-seq', 'addresses', 'key'] as const
+const IDENTITY_FILES = ['authority', 'tls.pem', 'record-seq', 'addresses', 'key'] as const
 const APPENDED_AT_ONCE = 1_000
 
 export function localState(data: string, log?: Logger): DurableState {
@@ -60,10 +60,10 @@ export async function withLocalSnapshot(
   use: (snapshot: Snapshot) => Promise<void>,
 ): Promise<void> {
   const state = localState(data)
-  await using _members = await state.openMembers()
+  await using _ = await state.openMembers()
   await using journal = await state.openJournal()
   // A replay finds and repairs damage.
-  for await (const _ of journal.replay());
+  await Array.fromAsync(journal.replay(), () => undefined)
   await use(await state.snapshot())
 }
 

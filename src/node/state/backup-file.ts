@@ -3,7 +3,7 @@
  * A record is a kind (1 byte), the lengths of its name (2) and its value (4), and those. The head comes first, then files,
  * members and facts.
  */
-import { Readable } from 'node:stream'
+import { pipeline, type Transform } from 'node:stream'
 import { createGunzip, createGzip } from 'node:zlib'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
@@ -34,8 +34,12 @@ export async function* backupOf(
     for await (const value of facts) yield recordOf(KIND.fact, '', value)
   }
   yield FIRST_LINE
-  yield* Readable.from(records(), { objectMode: false }).compose(createGzip())
+  yield* through(records(), createGzip())
 }
+
+/** The reader gets the errors of both. */
+const through = (source: AsyncIterable<Uint8Array>, codec: Transform): AsyncIterable<Uint8Array> =>
+  pipeline(source, codec, () => undefined)
 
 function recordOf(kind: number, name: string, value: Uint8Array): Uint8Array {
   const head = Buffer.of(kind, 0, 0, 0, 0, 0, 0)
@@ -48,7 +52,7 @@ function recordOf(kind: number, name: string, value: Uint8Array): Uint8Array {
 export async function readBackup(
   source: AsyncIterable<Uint8Array>,
 ): Promise<{ head: BackupHead; snapshot: Snapshot }> {
-  const records = recordsIn(Readable.from(afterFirstLine(source)).compose(createGunzip()))
+  const records = recordsIn(through(afterFirstLine(source), createGunzip()))
   const [files, members] = [new Map<string, Uint8Array>(), new Map<string, Uint8Array>()]
   const first = await records.next()
   if (first.value?.kind !== KIND.head) throw damaged('it has no head')

@@ -13,7 +13,7 @@ export const DOCUMENTS = [
   'oidc-tokens',
   'known-nodes',
 ] as const
-export type DocumentName = (typeof DOCUMENTS)[number]
+type DocumentName = (typeof DOCUMENTS)[number]
 
 export interface Document {
   /** For messages. */

@@ -133,14 +133,25 @@ async function makeWay(
     await copyFile(path, `${path}.${shortId(there.mesh)}`)
     return
   }
-  const isBefore = (succession: Uint8Array, at: number): boolean =>
-    Buffer.compare(succession, next.successions[at] ?? new Uint8Array()) === 0
-  if (there.successions.every(isBefore)) return
+  if (follows(next, there)) return
   throw new MeshError('MESH0604', 'the CA key was replaced after this was exported', {
     where: path,
     hints: ['the key that signs now is there: mesh-node authority export'],
   })
 }
+
+const follows = (later: AuthorityFile, earlier: AuthorityFile): boolean =>
+  later.mesh === earlier.mesh &&
+  earlier.successions.every(
+    (succession, at) => Buffer.compare(succession, later.successions[at] ?? new Uint8Array()) === 0,
+  )
+
+/** Of the contents of two files: whether the first key was made from the second one by rotations. */
+export const isLaterAuthority = (later: Uint8Array, earlier: Uint8Array): boolean =>
+  follows(
+    decodeObject(AuthorityFile, later, 'the CA key'),
+    decodeObject(AuthorityFile, earlier, 'the CA key'),
+  )
 
 function keyOf({ mesh, seed, successions }: AuthorityFile): AuthorityKey {
   return { mesh, signer: signerOfSeed(seed), successions }

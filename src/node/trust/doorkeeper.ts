@@ -9,6 +9,7 @@ import { remember } from '../../base/oldest.ts'
 import { networkOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { formatDuration } from '../../base/units.ts'
+import type { RootList } from '../../wire/roots.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
 import {
   refusalError,
@@ -50,6 +51,8 @@ export interface DoorkeeperDeps {
   readonly take: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
   /** Whether this peer is admitted without a certificate. */
   readonly admits: (peer: OtherEnd) => boolean | Promise<boolean>
+  /** At the leader of several roots. */
+  readonly roots?: (() => RootList) | undefined
   /** At the root: a certificate for the secret of a join token. */
   readonly join?: ((request: JoinRequest, holder: string) => Promise<Joined>) | undefined
 }
@@ -117,7 +120,7 @@ export class Doorkeeper implements Greeter {
   }
 
   async answer(greeting: Greeting, from: OtherEnd): Promise<GreetingAnswer> {
-    const { clock, log, join } = this.#deps
+    const { clock, log, join, roots } = this.#deps
     try {
       if (greeting.join !== undefined) {
         if (join === undefined)
@@ -129,7 +132,7 @@ export class Doorkeeper implements Greeter {
       const name = standing.certificate?.name ?? from.peerId
       if (start !== undefined) this.#checkArrival({ ...from, name, start })
       this.#keep(from.peerId, standing)
-      return { type: 'welcome', ...this.#self() }
+      return { type: 'welcome', ...this.#self(), ...(roots && { roots: roots() }) }
     } catch (error) {
       const { peerId: peer, address } = from
       const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address

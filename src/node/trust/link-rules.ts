@@ -36,6 +36,7 @@ const CALLS = {
   images: { from: 'parent', needs: 'lead' },
   appeared: { from: 'parent', needs: 'lead' },
   power: { from: 'parent', needs: 'lead' },
+  roots: { from: 'parent', needs: 'lead' },
   down: { from: 'parent', needs: 'lead' },
   survey: { from: 'parent', needs: 'lead' },
   trust: { from: 'both' },

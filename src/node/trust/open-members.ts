@@ -4,6 +4,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
+import type { RootList, StandbyGrant } from '../../wire/roots.ts'
 import type { Signer } from '../../wire/signature.ts'
 import { may } from '../../wire/trust/roles.ts'
 import { Trusted, type HelloMessage } from '../../wire/work-messages.ts'
@@ -51,6 +52,8 @@ export async function openMembers(
     readonly log: Logger
     readonly signer: Signer
     readonly state: DurableState
+    /** At the leader of several roots. */
+    readonly roots?: { readonly standby: StandbyGrant; list(): RootList } | undefined
   },
   config: Config,
   options: {
@@ -61,7 +64,7 @@ export async function openMembers(
     readonly start: DoorkeeperOptions['start']
   },
 ): Promise<Members> {
-  const { clock, random, log, signer, state } = deps
+  const { clock, random, log, signer, state, roots } = deps
   const { name, data, parents, trust: settings } = config
   const trust = await openTrust(deps, {
     identity: identityDirectory(data),
@@ -85,13 +88,19 @@ export async function openMembers(
       certificate: () => trust.certificateBytes,
       take: (facts) => trust.take(facts),
       admits: (peer) => admits(config, peer, { hasJoined, uid: options.uid }),
+      roots: roots && (() => roots.list()),
       join:
         registrar &&
         (async (request, holder) => {
           const { joined, isNew, token } = await registrar.join(request, holder)
           const says = openCertificate(joined.certificate)
           if (isNew) await audit.add({ by: says.name, did: 'join', to: token.id, note: holder })
-          return joined
+          if (token.isStandby !== true) return joined
+          if (roots !== undefined) return { ...joined, standby: roots.standby }
+          throw new MeshError(
+            'MESH0111',
+            'the token is for another root, and this mesh no longer uses etcd',
+          )
         }),
     },
     { program: options.program, name, peerId: signer.peerId, start: options.start },

@@ -136,6 +136,7 @@ export class Registrar {
       readonly roles: readonly Role[]
       /** The name that its holder is to have. */
       readonly machine?: string
+      readonly isStandby?: boolean
     },
     by: string,
   ): Promise<{ readonly token: StoredToken; readonly secret: Uint8Array }> {
@@ -155,6 +156,7 @@ export class Registrar {
       useCount: 0,
       uses: [],
       ...(order.machine === undefined ? {} : { machine: order.machine }),
+      ...(order.isStandby === true ? { isStandby: true } : {}),
     }
     const removedTokens: string[] = []
     if (register.tokens.size >= TOKENS_MAX) {
@@ -237,7 +239,8 @@ export class Registrar {
     // In memory at once: a second joiner finds it used while this one is being written.
     await register.put({
       ...(hadIt ? {} : { tokens: [{ ...token, uses, useCount: token.useCount + 1 }] }),
-      member,
+      // A standby drops the key that it has joined with.
+      ...(token.isStandby ? {} : { member }),
       removedMembers: [...earlier, ...this.#forgotten(nowWallMs, holder)],
     })
     return { joined: this.#joined(member), isNew: !hadIt, token }

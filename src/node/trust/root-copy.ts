@@ -3,25 +3,20 @@
  * last, in `identity/addresses`. If a node with its key answers there, that is the machine from which its data directory
  * was copied: the root does not start, or reports the other one where that was started later.
  */
-import { connect } from 'node:net'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import * as z from 'zod'
-import { deadline, type Clock } from '../../base/clock.ts'
+import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { readPrivateObject, writePrivate } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import { text } from '../../wire/names.ts'
 import { SEED_BYTES } from '../../wire/signature.ts'
-import { WORK_PROTOCOL } from '../../wire/work-messages.ts'
-import { parseListenAddress } from '../config/config-values.ts'
-import type { OtherEnd } from '../links/greeting-noise.ts'
-import { openHost } from '../links/libp2p-host.ts'
+import { isListening, probe } from '../links/probe.ts'
 
 const FILE = 'addresses'
 const ADDRESSES_MAX = 16
-/** Of one address. A machine that was switched off for good does not answer at all. */
 const ANSWER_MS = 1_000
 /** How often it is looked whether the machine that the root was moved from runs again. */
 const LOOK_MS = 60_000
@@ -100,51 +95,12 @@ export class RootCopies {
 
   async #look(): Promise<string | undefined> {
     const listening = await Promise.all(this.#earlier.map(isListening))
-    for (const [at, address] of this.#earlier.entries())
-      if (listening[at] === true && (await peerAt(this.#deps, address)) === this.#self.peerId)
-        return address
+    for (const address of this.#earlier.filter((_, at) => listening[at])) {
+      // It is dialled with another key than this node's, and told nothing.
+      const seed = new Uint8Array(this.#deps.random.bytes(SEED_BYTES))
+      const { peerId } = await probe(this.#deps, address, { seed, limitMs: ANSWER_MS })
+      if (peerId === this.#self.peerId) return address
+    }
     return undefined
   }
-}
-
-/** Costs a normal start nothing: only then is a connection of the mesh tried. */
-function isListening(address: string): Promise<boolean> {
-  const { host, port } = parseListenAddress(address) ?? {}
-  if (host === undefined || port === undefined) return Promise.resolve(false)
-  return new Promise((resolve) => {
-    const socket = connect({ host, port, timeout: ANSWER_MS })
-    const end = (is: boolean) => (): void => {
-      socket.destroy()
-      resolve(is)
-    }
-    socket.once('connect', end(true)).once('timeout', end(false)).once('error', end(false))
-  })
-}
-
-/** Whose key the node at the address proves. It is dialled with another key than this node's and told nothing. */
-async function peerAt({ clock, random, log }: Deps, address: string): Promise<string | undefined> {
-  let found: string | undefined
-  const refuse = (): never => {
-    throw new MeshError('MESH0108', 'only the key was asked for')
-  }
-  await using host = await openHost(
-    { clock, log },
-    {
-      privateKeySeed: new Uint8Array(random.bytes(SEED_BYTES)),
-      listen: [],
-      connectionsMax: 1,
-      greeter: {
-        greet({ peerId }: OtherEnd) {
-          found = peerId
-          return refuse()
-        },
-        heard: refuse,
-        answer: async () => ({ type: 'refused', code: 'MESH0123', message: '', hints: [] }),
-      },
-    },
-  )
-  using limit = deadline(clock, ANSWER_MS, () => new MeshError('MESH0120', `${address}: no answer`))
-  const options = { frameBytesMax: 1024, signal: limit.signal }
-  await host.open({ addresses: [address] }, WORK_PROTOCOL, options).catch(() => undefined)
-  return found
 }

@@ -7,6 +7,7 @@
 import * as z from 'zod'
 import { isErrorCode, MeshError } from '../../base/errors.ts'
 import { NodeName, text } from '../names.ts'
+import { RootList, StandbyGrant } from '../roots.ts'
 import { CertificateBytes, WallMs } from './certificate.ts'
 import { TrustFactBytes } from './trust-fact.ts'
 
@@ -52,6 +53,8 @@ export const Joined = z.object({
   successions: z.array(TrustFactBytes).max(64),
   /** The name of the root, for people. */
   root: NodeName,
+  /** For a token that adds a root. The certificate is of no use then. */
+  standby: StandbyGrant.optional(),
 })
 export type Joined = z.infer<typeof Joined>
 
@@ -66,7 +69,7 @@ const Refused = z.object({
   hints: z.array(text(512)).max(4),
 })
 export const GreetingAnswer = z.discriminatedUnion('type', [
-  z.object({ type: z.literal('welcome'), ...who }),
+  z.object({ type: z.literal('welcome'), ...who, roots: RootList.optional() }),
   z.object({ type: z.literal('joined'), joined: Joined }),
   Refused,
 ])

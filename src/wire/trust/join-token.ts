@@ -17,7 +17,7 @@ import { ROLES, type Role } from './roles.ts'
 const PREFIX = 'meshjoin1_'
 const CHECKSUM_BYTES = 4
 const SECRET_BYTES = 16
-const PLACES_MAX = 4
+export const TOKEN_PLACES_MAX = 4
 /** More than the longest one: decoding takes the square of this. */
 const CHARS_MAX = 2048
 /** Of the count: 58 * 58 is more than any token has. */
@@ -26,8 +26,19 @@ const ALPHABET = '123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz'
 
 /** A host with the ports where nodes, and clients over HTTPS, are answered; 0 for none. */
 const Port = z.int().min(0).max(65_535)
-const RootAddress = z.tuple([text(255), Port, Port])
+export const RootAddress = z.tuple([text(255), Port, Port])
 export type RootAddress = z.infer<typeof RootAddress>
+
+/** Empty for one that only clients are answered at. */
+export function multiaddrOf([host, port]: RootAddress): string[] {
+  if (port === 0) return []
+  const kind = host.includes(':') ? 'ip6' : /^[\d.]+$/.test(host) ? 'ip4' : 'dns'
+  return [`/${kind}/${host}/tcp/${port}`]
+}
+
+/** Empty for one that only nodes are answered at. */
+export const httpsUrlOf = ([host, , port]: RootAddress): string[] =>
+  port === 0 ? [] : [`https://${host.includes(':') ? `[${host}]` : host}:${port}`]
 
 export interface JoinToken {
   /** The peer id of the root: it is proved before the secret leaves. */
@@ -54,7 +65,7 @@ const Packed = z.tuple([
     .int()
     .min(0)
     .max(2 ** 40),
-  z.array(RootAddress).min(1).max(PLACES_MAX),
+  z.array(RootAddress).min(1).max(TOKEN_PLACES_MAX),
 ])
 
 function bytesOf(length: number) {

@@ -76,6 +76,7 @@ const TABLE = {
   nameImages: row('give an image a new name', ['worker', 'client', 'operator']),
   replaceImages: row('replace or remove an image that somebody else named', ['operator']),
   readCaches: row('read named caches, and make tokens that do', ['client', 'operator']),
+  manageRoots: row('choose the leader among several roots, and remove one', ['operator']),
   writeCaches: row('create, write and clear named caches, and manage all of their tokens', [
     'operator',
   ]),

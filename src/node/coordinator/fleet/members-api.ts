@@ -2,7 +2,11 @@
 import { isIP } from 'node:net'
 import { MeshError } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { encodeJoinToken, type RootAddress } from '../../../wire/trust/join-token.ts'
+import {
+  encodeJoinToken,
+  TOKEN_PLACES_MAX,
+  type RootAddress,
+} from '../../../wire/trust/join-token.ts'
 import {
   RevokeOrder,
   TokenOrder,
@@ -30,6 +34,7 @@ import { urlOfPath } from '../calls/api-path.ts'
 import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 import { revokedEvent } from '../driver/follow-revocations.ts'
+import type { Roots } from './roots.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { Registrar } from '../../trust/registrar.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
@@ -44,6 +49,7 @@ const MACHINE_TOKEN_MS = 3600_000
 export interface MembersApiDeps {
   readonly trust: Trust
   readonly secrets?: Pick<SecretStore, 'disown'> | undefined
+  readonly roots?: Pick<Roots, 'list'> | undefined
   readonly wallMs: () => number
   /** Where this node is reached: multiaddrs, and its URL; empty where it does not listen. */
   readonly addresses: () => readonly string[]
@@ -80,7 +86,16 @@ export class MembersApi {
     const query = Object.fromEntries(urlOfPath(call.path).searchParams)
     const { key } = parseWith(TokenQuery, query, 'key that a join token is sealed for')
     const places = this.#named(order) ?? this.#places()
-    const { token, secret } = await this.#desk.createToken(order, byOf(call))
+    const isStandby = this.#deps.roots !== undefined && order.roles.includes('root')
+    if (isStandby && !call.principal.roles.includes('root'))
+      throw new MeshError(
+        'MESH0603',
+        'a new root gets the keys of the mesh, so only a root makes its token',
+        {
+          hints: ["run the command on the leader's machine: mesh root ls"],
+        },
+      )
+    const { token, secret } = await this.#desk.createToken({ ...order, isStandby }, byOf(call))
     const { roles, notAfterWallMs } = token
     const { peerId } = this.#deps.self
     const text = encodeJoinToken({ root: peerId, secret, roles, notAfterWallMs, places })
@@ -233,9 +248,13 @@ export class MembersApi {
         },
       )
     const all = [...places].map(([host, ports]): RootAddress => [host, ...ports])
-    return forOthers(all, ([host]) => host, hosts)
-      .toSorted((a, b) => rankOf(a) - rankOf(b))
-      .slice(0, PLACES_MAX)
+    const own = forOthers(all, ([host]) => host, hosts).toSorted((a, b) => rankOf(a) - rankOf(b))
+    const { leader, roots = [] } = this.#deps.roots?.list() ?? {}
+    if (roots.length === 0) return own.slice(0, PLACES_MAX)
+    return roots
+      .toSorted((a, b) => Number(b.name === leader) - Number(a.name === leader))
+      .flatMap((root) => root.places.slice(0, 1))
+      .slice(0, TOKEN_PLACES_MAX)
   }
 
   #tokenView(token: StoredToken): TokenView {

@@ -23,6 +23,7 @@ import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LogTickets } from '../../trust/log-tickets.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 import type { CachesApi } from '../caches/caches-api.ts'
+import type { RootsApi } from '../fleet/roots.ts'
 import type { ApiRules, Rule } from './api-rules.ts'
 import { auditsView, jobDiff } from '../queries/comparison-views.ts'
 import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../queries/dry-run.ts'
@@ -63,6 +64,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly machines: MachineBook | undefined
   /** Throws MESH0120 at a node that is not the root. */
   readonly caches: () => CachesApi
+  readonly roots: RootsApi
   readonly clock: Clock
   /** The client of a request will not take its outputs, and may be gone soon. */
   readonly onLeft: (request: Request) => void
@@ -139,11 +141,17 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET totals',
     needs: 'look',
-    answer({ driver, self, machines }) {
+    answer({ driver, self, machines, roots }) {
       const { name, peerId } = self()
       const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
       const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
-      return { ...totals(driver.scheduler), root: { name, peerId }, isRecovering, brokenMachines }
+      return {
+        ...totals(driver.scheduler),
+        root: { name, peerId },
+        isRecovering,
+        brokenMachines,
+        problems: roots.view().problems,
+      }
     },
   },
   { name: 'GET top', needs: 'look', answer: ({ top }) => top.view() },
@@ -440,6 +448,21 @@ const ROUTES: readonly Route[] = [
     needs: 'secrets',
     deed: 'secret rm',
     answer: ({ secretsApi }, { id }) => secretsApi.remove(id),
+  },
+
+  // Several roots.
+  { name: 'GET roots', needs: 'look', answer: ({ roots }) => roots.view() },
+  {
+    name: 'POST roots/ID/lead',
+    needs: 'manageRoots',
+    deed: 'root move',
+    answer: ({ roots }, { id }) => roots.move(id),
+  },
+  {
+    name: 'POST roots/ID/remove',
+    needs: 'manageRoots',
+    deed: 'root rm',
+    answer: ({ roots }, { id }) => roots.remove(id),
   },
 
   // Named caches.

@@ -89,6 +89,10 @@ export class Uplink implements AsyncDisposable {
     this.#parents.start()
   }
 
+  redial(): void {
+    this.#parents.redial()
+  }
+
   link(): PeerLink | undefined {
     return this.#session?.link
   }

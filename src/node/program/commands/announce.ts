@@ -31,6 +31,12 @@ export function announce(
     )
     return
   }
+  if (ready.protocols.length === 0) {
+    err(
+      `mesh-node ${version}  root "${ready.name}"  data ${data}\n  standby   it takes over when the leader fails: mesh root ls\n`,
+    )
+    return
+  }
   const isDefault = settings.every(({ source }) => source === 'default')
   const client = isSaid({ settings }, 'node.data') ? `mesh --data ${data}` : 'mesh'
   const isRoot = parents.length === 0

@@ -29,6 +29,29 @@ export const COMMANDS: readonly NodeCommand[] = [
   },
   ...AUTHORITY_COMMANDS,
   {
+    name: 'restore',
+    help: 'make a root from a file of mesh backup',
+    reads: 'its own line',
+    async run(argv, system) {
+      const { restore } = await import('./restore.ts')
+      return restore(argv, system)
+    },
+  },
+  {
+    name: 'leave-etcd',
+    help: 'move the state of the roots from etcd to this one',
+    reads: 'the configuration',
+    async run({ config }, { clock, random, createLogger, err }) {
+      const { leaveEtcd } = await import('../../roots/leave-etcd.ts')
+      const log = await createLogger({ ...config.log, level: 'error' })
+      const name = await leaveEtcd({ clock, random, log }, config)
+      err(
+        `the state is in ${config.data} now, and no longer in etcd\nnext: start this root without --etcd, as --name ${name}; delete the data directories of the others\n`,
+      )
+      return EXIT.ok
+    },
+  },
+  {
     name: 'id',
     help: 'the peer id of this node',
     reads: 'the configuration',

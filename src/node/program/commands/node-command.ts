@@ -1,4 +1,5 @@
 /** What a command of `mesh-node` is. command-table.ts has them all, run-node.ts runs one. */
+import type { CommandLine } from '../../config/command-line.ts'
 import type { Config } from '../../config/config.ts'
 import type { Resolution } from '../../config/resolve-config.ts'
 import type { NodeSystem } from '../node-system.ts'
@@ -12,6 +13,7 @@ interface Described {
 
 /** A configuration without problems. */
 export interface Configured {
+  readonly line: CommandLine
   readonly resolution: Resolution
   readonly config: Config
   /** The same flags and environment, with the file as it is then. */

@@ -16,7 +16,7 @@ import type { Configured } from './node-command.ts'
 
 /** Resolves to the exit code once the daemon has ended. */
 export async function runDaemon(
-  { resolution, config: written, read }: Configured,
+  { line, resolution, config: written, read }: Configured,
   system: NodeSystem,
 ): Promise<number> {
   const [first, second] = signalsOf(system)
@@ -57,7 +57,11 @@ export async function runDaemon(
 
   const service = createServiceManager({ log, clock }, { env: system.env, pid: system.pid })
   service.starting()
-  const starting = startDaemon(system, { clock, random, log }, config)
+  const flags = [...line.flags].flatMap(([name, values]) =>
+    values.map((value) => `--${name}=${value}`),
+  )
+  const restart = (): void => system.replace?.(['run', ...flags])
+  const starting = startDaemon(system, { clock, random, log, restart }, config)
   const started = await Promise.race([starting, second])
   if (typeof started === 'string') return exitOf(started)
   const daemon = started
@@ -66,7 +70,13 @@ export async function runDaemon(
   void service.ready(`ready as ${daemon.ready.name}`)
   service.startWatchdog(() => answers(daemon.ready.socket))
   reloads.start((next) => daemon.reload(next))
-  const signal = await first
+  const failure = daemon.failed?.then(async (error) => {
+    log.fatal({ err: error }, 'the daemon cannot go on')
+    await stop(daemon, { clock, log })
+    service.stop()
+    throw error
+  })
+  const signal = await Promise.race([first, failure ?? first])
   log.info({ signal, deadlineMs: config.drainDeadlineMs }, 'drain started')
   void service.stopping(endingMsMax(config))
   const hurry = await Promise.race([

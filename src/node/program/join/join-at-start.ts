@@ -7,6 +7,7 @@ import { keepAlive } from '../../../base/keep-alive.ts'
 import { textOf } from '../../../base/text.ts'
 import type { Config } from '../../config/config.ts'
 import { identityDirectory } from '../../process/identity.ts'
+import { readMarker } from '../../roots/etcd-marker.ts'
 import { readMembership } from '../../trust/membership-file.ts'
 import type { NodeSystem } from '../node-system.ts'
 import { joinedText, joinNode } from './join-node.ts'
@@ -19,7 +20,7 @@ const AGAIN = { firstMs: 1_000, maxMs: 10_000 }
  */
 export async function joinAtStart(config: Config, system: NodeSystem): Promise<void> {
   const { joinTokenFile } = config
-  if (joinTokenFile === undefined || (await hasJoined(identityDirectory(config.data)))) return
+  if (joinTokenFile === undefined || (await hasJoined(config.data))) return
   using _ = keepAlive()
   let told = ''
   for (let attempt = 1; ; attempt++) {
@@ -69,9 +70,9 @@ async function readToken(path: string): Promise<string> {
   return text
 }
 
-async function hasJoined(directory: string): Promise<boolean> {
+async function hasJoined(data: string): Promise<boolean> {
   try {
-    return (await readMembership(directory)) !== undefined
+    return (readMarker(data) ?? (await readMembership(identityDirectory(data)))) !== undefined
   } catch (error) {
     if (hasCode(error, 'ENOENT', 'ENOTDIR')) return false
     throw error

@@ -42,7 +42,7 @@ export async function joinCommand(argv: readonly string[], system: NodeSystem): 
   if (service !== undefined && unit !== undefined) return await service.startService(system, unit)
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')
-  return runDaemon({ resolution, config, read }, system)
+  return runDaemon({ line, resolution, config, read }, system)
 }
 
 /** From stdin, or from the person at the terminal. */

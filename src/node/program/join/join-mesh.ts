@@ -6,6 +6,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { openJoined } from '../../../wire/trust/trust-book.ts'
+import type { StandbyGrant } from '../../../wire/roots.ts'
 import type { Certificate } from '../../../wire/trust/certificate.ts'
 import {
   refusalError,
@@ -13,7 +14,7 @@ import {
   type GreetingAnswer,
   type Joined,
 } from '../../../wire/trust/greeting.ts'
-import type { JoinToken, RootAddress } from '../../../wire/trust/join-token.ts'
+import { multiaddrOf, type JoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { WORK_PROTOCOL, WORK_VERSION } from '../../../wire/work-messages.ts'
 import type { Greeter, OtherEnd } from '../../links/greeting-noise.ts'
@@ -28,6 +29,8 @@ export interface JoinResult {
   /** The name of the root, and where it answered. */
   readonly root: string
   readonly address: string
+  /** Present if the token was for another root. */
+  readonly standby?: StandbyGrant | undefined
 }
 
 /**
@@ -152,7 +155,7 @@ function resultOf(
     wallMs,
   }: { readonly token: JoinToken; readonly peerId: string; readonly wallMs: number },
 ): JoinResult {
-  const { certificate, successions, root } = joined
+  const { certificate, successions, root, standby } = joined
   const { says } = openJoined(joined, peerId, wallMs)
   const parents = token.places
     .flatMap(multiaddrOf)
@@ -162,12 +165,6 @@ function resultOf(
     certificate: says,
     root,
     address,
+    standby,
   }
-}
-
-/** Empty for one that only clients are answered at. */
-function multiaddrOf([host, port]: RootAddress): string[] {
-  if (port === 0) return []
-  const kind = host.includes(':') ? 'ip6' : /^[\d.]+$/.test(host) ? 'ip4' : 'dns'
-  return [`/${kind}/${host}/tcp/${port}`]
 }

@@ -2,6 +2,7 @@
 import { tmpdir } from 'node:os'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { quoted } from '../../../base/quote.ts'
+import { randomId } from '../../../base/random.ts'
 import { decodeJoinToken, type JoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import type { Config } from '../../config/config.ts'
@@ -12,10 +13,12 @@ import {
   openIdentity,
   openNextIdentity,
   useNextIdentity,
+  writeIdentity,
   type Identity,
 } from '../../process/identity.ts'
 import { openNodeDirectory } from '../../process/node-directory.ts'
 import { packageVersion } from '../../process/version.ts'
+import { readMarker, writeMarker } from '../../roots/etcd-marker.ts'
 import { readAuthority } from '../../trust/authority-key.ts'
 import {
   readMembership,
@@ -41,6 +44,11 @@ export async function joinNode(
   })
   const identity = identityDirectory(directory.path)
   const own = await openIdentity(system, { directory: config.data })
+  if (readMarker(config.data) !== undefined)
+    throw new MeshError('MESH0604', 'this data directory is that of a root which uses etcd', {
+      where: config.data,
+      hints: ['join with an empty one: --data DIR'],
+    })
   if (!isForced) await checkFree(config.data, own, token)
   const key = hasNewKey ? await openNextIdentity(system, { directory: config.data }) : own
   const log = await system.createLogger({ ...config.log, level: 'error' })
@@ -58,7 +66,21 @@ export async function joinNode(
     if (hasCode(error, 'MESH0113')) await dropNextIdentity(config.data)
     throw error
   })
-  if (hasNewKey) {
+  if (joined.standby !== undefined) {
+    const { key: seed, ...place } = joined.standby
+    if ((await readMembership(identity)) !== undefined)
+      throw new MeshError('MESH0604', 'a member cannot become a root in the same data directory', {
+        where: config.data,
+        hints: ['make another token, and join with an empty directory: --data DIR'],
+      })
+    await writeIdentity(config.data, seed)
+    await writeMarker(config.data, {
+      v: 1,
+      ...place,
+      instance: randomId(system.random, 'i'),
+      mayFound: false,
+    })
+  } else if (hasNewKey) {
     await writeNextMembership(identity, joined.membership)
     await useNextIdentity(config.data, system.clock.wallMs())
     // Puts it in the place of the old one.
@@ -87,7 +109,7 @@ async function checkFree(data: string, own: Identity, { root }: JoinToken): Prom
 
 /** What a person is told. */
 export function joinedText(
-  { certificate, root, address }: JoinResult,
+  { certificate, root, address, standby }: JoinResult,
   { data, name: wanted }: Config,
   { runs, configFile }: { readonly runs: boolean; readonly configFile?: string | undefined },
 ): string {
@@ -98,8 +120,10 @@ export function joinedText(
     tags.length === 0 ? '' : `, ${tags.length === 1 ? 'tag' : 'tags'} ${tags.join(', ')}`
   return `${[
     `mesh ${shortId(mesh)}, root ${root} at ${address}: identity proved (pinned key matches)`,
-    `joined as ${roles.join(', ')} "${name}" (${shortId(holder)})${tagged}`,
-    ...(name === wanted
+    standby === undefined
+      ? `joined as ${roles.join(', ')} "${name}" (${shortId(holder)})${tagged}`
+      : `joined as the standby root "${wanted}", with the state in etcd at ${standby.urls.join(', ')}\n  give it the settings of the other roots, such as --listen and those for etcd's TLS and user`,
+    ...(name === wanted || standby !== undefined
       ? []
       : [
           `  not "${wanted}": another member is called so, or this one had a name`,

@@ -1,0 +1,81 @@
+/** The roots of a mesh, as its API and its members see them. See wire/roots.ts. */
+import { MeshError } from '../../../base/errors.ts'
+import { deadline, type Clock } from '../../../base/clock.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { RootList, RootsView, StandbyGrant } from '../../../wire/roots.ts'
+import { Call, Done } from '../../../wire/work-messages.ts'
+import { parseListenAddress } from '../../config/config-values.ts'
+import type { PeerLink } from '../../links/peer-link.ts'
+
+const TELL_MS = 10_000
+
+/** Roots that share their state in etcd. */
+export interface Roots {
+  /** A new root gets this for its join token. */
+  readonly standby: StandbyGrant
+  /** The same object until the list changes. */
+  list(): RootList
+  view(): RootsView
+  /** Lets that root lead. The answer still lists this one as the leader. */
+  move(name: string): Promise<RootsView>
+  remove(name: string): Promise<RootsView>
+}
+
+export type RootsApi = Pick<Roots, 'view' | 'move' | 'remove'>
+
+export function singleRoot(self: () => PeerRecord, version: string): RootsApi {
+  const refuse = async (): Promise<never> => {
+    throw new MeshError('MESH0604', 'this mesh has one root', {
+      hints: ['for several, start it with --etcd URL'],
+    })
+  }
+  return {
+    view() {
+      const places = self().addresses.flatMap((address) => parseListenAddress(address) ?? [])
+      const addresses = places.map(
+        ({ host, port }) => `${host.includes(':') ? `[${host}]` : host}:${port}`,
+      )
+      return {
+        engine: 'level',
+        roots: [{ name: self().name, state: 'leader', addresses, version }],
+        problems: [],
+      }
+    },
+    move: refuse,
+    remove: refuse,
+  }
+}
+
+/** Tells the leader's children where the other roots are: when they connect, and when that changes. */
+export class RootsTeller {
+  readonly #clock: Clock
+  readonly #roots: Pick<Roots, 'list'>
+  /** The list that each child was last told. */
+  readonly #told = new Map<PeerLink, RootList>()
+
+  constructor(clock: Clock, roots: Pick<Roots, 'list'>) {
+    this.#clock = clock
+    this.#roots = roots
+  }
+
+  add(link: PeerLink): void {
+    void link.closed.then(() => this.#told.delete(link))
+    void this.#tell(link, this.#roots.list())
+  }
+
+  beat(): void {
+    const list = this.#roots.list()
+    for (const [link, told] of this.#told) if (told !== list) void this.#tell(link, list)
+  }
+
+  /** Nodes of version 0.1 answer with an error. A call that is lost ends with its link. */
+  async #tell(link: PeerLink, list: RootList): Promise<void> {
+    this.#told.set(link, list)
+    using limit = deadline(this.#clock, TELL_MS, () => new Error('the node does not answer'))
+    const call = encodeObject(Call, { method: 'roots', list })
+    await link
+      .call({ method: 'down', to: link.peerId, call }, Done, { signal: limit.signal })
+      .catch(() => undefined)
+  }
+}

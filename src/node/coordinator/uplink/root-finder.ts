@@ -1,0 +1,152 @@
+/**
+ * Finds the leader of a mesh with several roots. Only a leader listens for nodes, so a member tries the ports of the other
+ * roots twice a second, which costs those nothing. It need not wait until the connection to a dead leader times out.
+ */
+import { join } from 'node:path'
+import type { Logger } from 'pino'
+import * as z from 'zod'
+import { sleep, type Clock } from '../../../base/clock.ts'
+import { readPrivateObject, writePrivate } from '../../../io/fs/private-file.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
+import { PeerId } from '../../../wire/names.ts'
+import { RootList } from '../../../wire/roots.ts'
+import { multiaddrOf } from '../../../wire/trust/join-token.ts'
+import { splitAddress } from '../../links/links.ts'
+import type { PeerLink } from '../../links/peer-link.ts'
+import { isListening } from '../../links/probe.ts'
+
+const FILE = 'roots'
+const CONNECTED_MS = 500
+const SEARCHING_MS = 100
+/** After so long without a root, it is looked for at the slower pace. */
+const EAGER_MS = 30_000
+/** The pause after a handshake with a root that listens but does not lead, such as one that is paused. */
+const HANDSHAKE_GAP_MS = 2_000
+
+const Known = RootList.extend({
+  peerId: PeerId,
+  /** The configured parent that has led to them. */
+  parent: z.string(),
+})
+type Known = z.infer<typeof Known>
+
+interface FinderDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  /** The term of the root that answers at this address; undefined if none does. */
+  readonly termAt: (address: string, peerId: string) => Promise<number | undefined>
+  /** Ends the connections to a peer without a word. */
+  readonly cut: (peerId: string) => void
+}
+
+interface Uplinked {
+  link(): PeerLink | undefined
+  /** Gives up the dial under way, and begins again without a pause. */
+  redial(): void
+}
+
+export class RootFinder implements Disposable {
+  readonly #deps: FinderDeps
+  readonly #directory: string
+  #known: Known | undefined
+  #uplink: Uplinked | undefined
+  #watching = new AbortController()
+  /** The address that has begun to listen last. */
+  #found: string | undefined
+  #dialled = ''
+  /** The link over which the list came. */
+  #teller: PeerLink | undefined
+  #linkedAtMs: number
+
+  /** `directory` is the node's private one. Throws MESH0104 and MESH0109. */
+  constructor(deps: FinderDeps, directory: string) {
+    this.#deps = deps
+    this.#directory = directory
+    this.#linkedAtMs = deps.clock.nowMs()
+    this.#known = readPrivateObject(Known, join(directory, FILE), {
+      holds: 'the addresses of the roots',
+      without: 'the node learns them again from the leader',
+    })
+  }
+
+  start(uplink: Uplinked): void {
+    this.#uplink = uplink
+    this.#watchAll()
+  }
+
+  /** The address to dial for a configured parent. */
+  addressFor(parent: string): string {
+    this.#dialled = parent
+    const known = this.#known
+    const isOfRoot = parent === known?.parent || splitAddress(parent).peerId === known?.peerId
+    return known !== undefined && isOfRoot && this.#found !== undefined
+      ? `${this.#found}/p2p/${known.peerId}`
+      : parent
+  }
+
+  /** Takes the list of the current parent. */
+  take(list: RootList, peerId: string): void {
+    const known = { ...list, peerId, parent: this.#dialled }
+    const essenceOf = (one: Known | undefined): string => JSON.stringify([one?.roots, one?.peerId])
+    const isNew = essenceOf(known) !== essenceOf(this.#known)
+    this.#known = known
+    this.#teller = this.#uplink?.link()
+    this.#watchAll()
+    if (isNew)
+      writePrivate(this.#directory, FILE, encodeObject(Known, known)).catch((error: unknown) =>
+        this.#deps.log.warn({ err: error }, 'the addresses of the roots were not stored'),
+      )
+  }
+
+  #watchAll(): void {
+    this.#watching.abort()
+    const { signal } = (this.#watching = new AbortController())
+    const known = this.#known
+    if (known === undefined) return
+    for (const { name, places } of known.roots)
+      for (const address of places.flatMap(multiaddrOf))
+        // It ends by the abort.
+        this.#watch(known, { name, address }, signal).catch(() => undefined)
+  }
+
+  async #watch(
+    known: Known,
+    { name, address }: { readonly name: string; readonly address: string },
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { clock, log, termAt, cut } = this.#deps
+    for (let wasListening = false; ;) {
+      const link = this.#uplink?.link()
+      if (link !== undefined) this.#linkedAtMs = clock.nowMs()
+      const isRival = link !== undefined && link === this.#teller && name !== known.leader
+      const isOpen: boolean = (link === undefined || isRival) && (await isListening(address))
+      signal.throwIfAborted()
+      if (link !== undefined && isOpen) {
+        const term = (await termAt(address, known.peerId)) ?? 0
+        if (term > known.term && link === this.#uplink?.link()) {
+          log.info({ root: name }, 'another root leads now')
+          this.#found = address
+          cut(known.peerId)
+          link.close(`${name} leads now`)
+          this.#uplink.redial()
+        } else await sleep(clock, HANDSHAKE_GAP_MS, signal)
+      } else if (
+        isOpen &&
+        !wasListening &&
+        this.#found !== address &&
+        this.#uplink?.link() === undefined
+      ) {
+        this.#found = address
+        this.#uplink?.redial()
+      } else if (link === undefined && !isOpen && this.#found === address) this.#found = undefined
+      wasListening = isOpen && this.#found !== undefined
+      const isSearching =
+        link === undefined && !isOpen && clock.nowMs() - this.#linkedAtMs < EAGER_MS
+      await sleep(clock, isSearching ? SEARCHING_MS : CONNECTED_MS, signal)
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#watching.abort()
+  }
+}

@@ -1,0 +1,155 @@
+/**
+ * A root that shares its state with others in etcd. It waits as a standby, and starts the daemon when it wins the election.
+ * When it loses its term, the process begins anew as a standby, so nothing of the old state stays in memory.
+ */
+import { tmpdir } from 'node:os'
+import { sleep } from '../base/clock.ts'
+import { MeshError } from '../base/errors.ts'
+import { keepAlive } from '../base/keep-alive.ts'
+import type { Config } from './config/config.ts'
+import { identityDirectory } from './process/identity.ts'
+import { openNodeDirectory } from './process/node-directory.ts'
+import type { Daemon, DaemonDeps } from './program/node-system.ts'
+import { openCandidate, type Candidate } from './roots/candidate.ts'
+import type { Term } from './roots/etcd-log.ts'
+import { openEtcdState } from './roots/etcd-state.ts'
+import { Leadership } from './roots/leadership.ts'
+import { storeIdentity, takeIdentity } from './roots/shared-identity.ts'
+import { openStandby } from './roots/standby.ts'
+import type { Roots } from './coordinator/fleet/roots.ts'
+import type { DurableState } from './state/durable-state.ts'
+import { makeAuthority, readAuthority } from './trust/authority-key.ts'
+import { nameIn } from './trust/register.ts'
+
+/** A root that wins within this time starts as the leader, and reports its errors as any start does. */
+const FIRST_ELECTION_MS = 1_000
+/** A former leader cannot write, so its daemon may never stop by itself. */
+const DEPOSED_STOP_MS = 1_000
+
+type Lead = (
+  config: Config,
+  shared: { readonly state: DurableState; readonly roots: Roots },
+) => Promise<Daemon>
+
+/** Throws what `openCandidate` and `lead` throw. */
+export async function startElectedRoot(
+  deps: DaemonDeps,
+  config: Config,
+  lead: Lead,
+): Promise<Daemon> {
+  const { clock, log } = deps
+  if (config.parents.length > 0)
+    throw new MeshError('MESH0104', '--etcd is for roots, and this node has a parent', {
+      hints: ['add a root: mesh token create --role root'],
+    })
+  await using stack = new AsyncDisposableStack()
+  stack.use(keepAlive())
+  const waiting = stack.use(new AsyncDisposableStack())
+  const directory = waiting.use(await openNodeDirectory({ path: config.data, temporary: tmpdir() }))
+  const candidate = stack.use(
+    await openCandidate({ ...deps, log: log.child({ component: 'election' }) }, config),
+  )
+  const { election } = candidate
+  let isStopping = false
+  let leader: Promise<Daemon> | undefined
+  const takeOver = async (term: Term): Promise<Daemon> => {
+    log.info({ term: term.number }, 'this root was elected')
+    await candidate.settle(term)
+    await waiting.disposeAsync()
+    return leadWith(deps, config, { candidate, term, lead })
+  }
+  /** Resolves when the daemon runs, and rejects only for errors that a new election would not cure. */
+  const leading = election.won.then(async (term) => {
+    if (isStopping) return undefined
+    term.lost.addEventListener('abort', () => void stepDown())
+    return (leader = takeOver(term)).catch((error: unknown) => {
+      if (!term.lost.aborted && !(error instanceof MeshError && error.code === 'MESH0117'))
+        throw error
+      return stepDown().then(() => undefined)
+    })
+  })
+  const stopLeader = async (): Promise<void> => (await leader?.catch(() => undefined))?.stop()
+  const stepDown = async (): Promise<void> => {
+    if (isStopping) return
+    isStopping = true
+    log.warn('this root is no longer the leader, and starts again as a standby')
+    await Promise.race([stopLeader(), sleep(clock, DEPOSED_STOP_MS)]).catch(() => undefined)
+    deps.restart?.()
+  }
+  const failed = Promise.race([
+    election.failed,
+    leading.then(
+      () => election.failed,
+      (error: unknown) => error,
+    ),
+  ])
+  const hasLeader = (): boolean =>
+    election.state.leader !== undefined && election.state.leader.name !== config.name
+  const isDecided = election.changed.until(
+    () => hasLeader() || leader !== undefined,
+    FIRST_ELECTION_MS,
+  )
+  await Promise.race([isDecided, election.won, failed.then((error) => Promise.reject(error))])
+  // The standby is closed with `waiting`, also if the election is won while it opens.
+  const opening =
+    leader === undefined ? openStandby({ clock, log, directory, candidate }, config) : undefined
+  if (opening !== undefined) waiting.defer(async () => (await opening)[Symbol.asyncDispose]())
+  const first = opening === undefined ? await leading : undefined
+  const ready =
+    first?.ready ?? (await opening)?.ready ?? (await new Promise<never>(() => undefined))
+  const closing = stack.move()
+  const ifLeading = async (): Promise<Daemon | undefined> => leader?.catch(() => undefined)
+  let running: Daemon | undefined = first
+  void leading.then(
+    (daemon) => (running = daemon),
+    () => undefined,
+  )
+  return {
+    ready,
+    summary: first?.summary ?? [],
+    failed,
+    reload: async (next) => (await ifLeading())?.reload(next),
+    drain: async (signal) => running?.drain(signal),
+    running: () => running?.running() ?? 0,
+    handBack: async () => running?.handBack(),
+    async stop() {
+      isStopping = true
+      // Without etcd the daemon cannot end its last writes.
+      await Promise.race([
+        stopLeader(),
+        election.changed.until(() => election.problem !== undefined, 5 * DEPOSED_STOP_MS),
+      ])
+      await closing.disposeAsync()
+    },
+  }
+}
+
+async function leadWith(
+  deps: DaemonDeps,
+  config: Config,
+  {
+    candidate,
+    term,
+    lead,
+  }: { readonly candidate: Candidate; readonly term: Term; readonly lead: Lead },
+): Promise<Daemon> {
+  const { data } = config
+  const state = await openEtcdState(deps.clock, candidate.space, term)
+  await takeIdentity(data, state.files)
+  if ((await readAuthority(identityDirectory(data))) === undefined)
+    await makeAuthority(deps, identityDirectory(data))
+  await storeIdentity(data, state.files)
+  const roots = new Leadership(deps, candidate, { term, name: config.name })
+  if (config.ha.compactsHistory) void roots.compactHistory()
+  // Rights go by names, so the root keeps its name on every machine.
+  const name = nameIn(state.members.rows, candidate.identity.peerId) ?? config.name
+  const daemon = await lead({ ...config, name }, { state, roots })
+  await storeIdentity(data, state.files)
+  return {
+    ...daemon,
+    async reload(next) {
+      await takeIdentity(data, state.files, ['authority'])
+      await daemon.reload(next)
+    },
+  }
+}

@@ -1,0 +1,71 @@
+/** Looks at an address without taking part in the mesh there. */
+import { connect } from 'node:net'
+import type { Logger } from 'pino'
+import { deadline, type Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { Greeting, GreetingAnswer } from '../../wire/trust/greeting.ts'
+import { WORK_PROTOCOL } from '../../wire/work-messages.ts'
+import { openHost } from './libp2p-host.ts'
+
+/** A machine that was switched off for good does not answer at all. */
+const CONNECT_MS = 1_000
+
+/** Whether the multiaddr accepts a TCP connection. */
+export function isListening(address: string): Promise<boolean> {
+  const [, , host, , port] = address.split('/')
+  if (host === undefined || port === undefined) return Promise.resolve(false)
+  return new Promise((resolve) => {
+    const socket = connect({ host, port: Number(port), timeout: CONNECT_MS })
+    const end = (is: boolean) => (): void => {
+      socket.destroy()
+      resolve(is)
+    }
+    socket.once('connect', end(true)).once('timeout', end(false)).once('error', end(false))
+  })
+}
+
+/**
+ * Shakes hands on a connection of its own, and hangs up. Returns the key that the node there proves, and its answer if
+ * `greet` gives a greeting for that key.
+ */
+export async function probe(
+  { clock, log }: { readonly clock: Clock; readonly log: Logger },
+  address: string,
+  {
+    seed,
+    limitMs,
+    greet,
+  }: {
+    readonly seed: Uint8Array
+    readonly limitMs: number
+    readonly greet?: (peerId: string) => Greeting | undefined
+  },
+): Promise<{ peerId?: string; answer?: GreetingAnswer }> {
+  const found: { peerId?: string; answer?: GreetingAnswer } = {}
+  const hangUp = (): never => {
+    throw new MeshError('MESH0108', 'this was only a probe')
+  }
+  await using host = await openHost(
+    { clock, log: log.child({}, { level: 'error' }) },
+    {
+      privateKeySeed: seed,
+      listen: [],
+      connectionsMax: 1,
+      greeter: {
+        greet({ peerId }) {
+          found.peerId = peerId
+          return greet?.(peerId) ?? hangUp()
+        },
+        heard(answer) {
+          found.answer = answer
+          hangUp()
+        },
+        answer: async () => ({ type: 'refused', code: 'MESH0123', message: '', hints: [] }),
+      },
+    },
+  )
+  using limit = deadline(clock, limitMs, () => new MeshError('MESH0120', `${address}: no answer`))
+  const options = { frameBytesMax: 1024, signal: limit.signal }
+  await host.open({ addresses: [address] }, WORK_PROTOCOL, options).catch(() => undefined)
+  return found
+}

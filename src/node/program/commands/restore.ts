@@ -1,0 +1,98 @@
+/** `mesh-node restore`: makes an empty data directory that of the root of which `mesh backup` made a file. */
+import { createReadStream } from 'node:fs'
+import { open, readFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { Readable } from 'node:stream'
+import { EXIT, MeshError, messageOf } from '../../../base/errors.ts'
+import { foldText } from '../../../base/fold.ts'
+import { quoted } from '../../../base/quote.ts'
+import { textOf } from '../../../base/text.ts'
+import { helpLine, readCommandLine } from '../../config/command-line.ts'
+import { resolveConfig } from '../../config/resolve-config.ts'
+import { identityDirectory, readPeerId } from '../../process/identity.ts'
+import { openNodeDirectory } from '../../process/node-directory.ts'
+import { writeLocalState } from '../../roots/local-state.ts'
+import { readBackup } from '../../state/backup-file.ts'
+import type { NodeSystem } from '../node-system.ts'
+
+const OWN = [
+  { name: 'identity', value: 'a file' },
+  { name: 'passphrase-file', value: 'a file' },
+  { name: 'json' },
+]
+const AGE = 'age-encryption.org/'
+
+const HELP = [
+  'Usage: mesh-node restore FILE [flags]',
+  '',
+  'Restore a root from a file of mesh backup, into an empty data directory. Start the root',
+  'afterwards: with --etcd its state moves there. Members come back by themselves if it has an',
+  'address or a DNS name that they know.',
+  '',
+  'Flags:',
+  helpLine('--data DIR', 'data directory of the new root'),
+  helpLine('--identity FILE', 'private key of age, for a backup that was encrypted to it'),
+  helpLine('--passphrase-file FILE', 'passphrase of an encrypted backup'),
+  helpLine('--json', 'the result as one line of JSON on stdout'),
+  '',
+  'Exit status: 0 restored, 2 damaged file, wrong key or bad usage, 69 a node is running.',
+  '',
+].join('\n')
+
+/** `argv` begins with the command. */
+export async function restore(argv: readonly string[], system: NodeSystem): Promise<number> {
+  const line = readCommandLine(argv.slice(1), OWN)
+  if (line.flags.has('help')) {
+    system.out(foldText(HELP, system.columns))
+    return EXIT.ok
+  }
+  const [file, stray] = line.words
+  if (file === undefined || stray !== undefined)
+    throw new MeshError('MESH0002', 'mesh-node restore takes one file', {
+      hints: ['mesh-node restore --help'],
+    })
+  const { config, problems } = resolveConfig({ ...line, words: [] }, system.env, system.io)
+  if (config === undefined) throw problems[0] ?? new Error('the configuration was not resolved')
+  const { data } = config
+  await using _ = await openNodeDirectory({ path: data, temporary: tmpdir() })
+  if ((await readPeerId(identityDirectory(data))) !== undefined)
+    throw new MeshError('MESH0604', 'the data directory belongs to a node already', {
+      where: data,
+      hints: ['move it away, or choose an empty one: --data DIR'],
+    })
+  const { head, snapshot } = await readBackup(await plainBytesOf(file, line.own))
+  await writeLocalState(data, snapshot)
+  if (line.own.has('json')) system.out(`${JSON.stringify({ v: 1, ...head, data })}\n`)
+  else
+    system.err(
+      `the root ${head.root} is restored as it was at ${head.at}\nnext, with its other settings: mesh-node --data ${quoted(data)} --name ${head.root}\n`,
+    )
+  return EXIT.ok
+}
+
+async function plainBytesOf(
+  file: string,
+  flags: ReadonlyMap<string, string>,
+): Promise<AsyncIterable<Uint8Array>> {
+  const textIn = async (flag: string): Promise<string | undefined> => {
+    const path = flags.get(flag)
+    return path === undefined ? undefined : textOf(await readFile(path), path)
+  }
+  try {
+    await using handle = await open(file)
+    const { buffer } = await handle.read(Buffer.alloc(AGE.length), 0, AGE.length, 0)
+    if (buffer.toString() !== AGE) return createReadStream(file)
+    const [identities, passphrase] = [await textIn('identity'), await textIn('passphrase-file')]
+    if ((identities ?? passphrase) === undefined)
+      throw new Error('it is encrypted, and needs --identity or --passphrase-file')
+    const decrypter = new (await import('age-encryption')).Decrypter()
+    for (const identity of identities?.match(/^AGE-SECRET-KEY-\S+/gm) ?? [])
+      decrypter.addIdentity(identity)
+    if (passphrase !== undefined) decrypter.addPassphrase(passphrase.replace(/\r?\n$/, ''))
+    return await decrypter.decrypt(Readable.toWeb(createReadStream(file)))
+  } catch (error) {
+    throw new MeshError('MESH0210', `the backup cannot be read: ${messageOf(error)}`, {
+      where: file,
+    })
+  }
+}

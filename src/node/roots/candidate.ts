@@ -1,0 +1,173 @@
+/** Makes a root a candidate in the election of its mesh, and moves its state to etcd at the first start there. */
+import { join } from 'node:path'
+import type { Logger } from 'pino'
+import { sleep, type Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { randomId, type Random } from '../../base/random.ts'
+import { textOf } from '../../base/text.ts'
+import { sha256 } from '../../wire/digest.ts'
+import { ROOTS_MAX, type EtcdPlace } from '../../wire/roots.ts'
+import type { Config } from '../config/config.ts'
+import { PREFIX_DEFAULT } from '../config/ha-settings.ts'
+import {
+  identityOf,
+  openIdentity,
+  readPeerId,
+  identityDirectory,
+  writeIdentity,
+  type Identity,
+} from '../process/identity.ts'
+import { packageVersion } from '../process/version.ts'
+import { readAuthority } from '../trust/authority-key.ts'
+import { Election, FOUNDER, readRoots, type RootsState } from './election.ts'
+import { EtcdClient, readSetting } from './etcd-client.ts'
+import type { Term } from './etcd-log.ts'
+import { readMarker, writeMarker, type EtcdMarker } from './etcd-marker.ts'
+import { EtcdSpace } from './etcd-space.ts'
+import { writeSnapshot } from './etcd-state.ts'
+import { hasLocalState, moveLocalState, withLocalSnapshot } from './local-state.ts'
+import { placesOf } from './own-places.ts'
+import { sharedFiles } from './shared-identity.ts'
+
+/** The first start waits this long for etcd. Later ones wait for as long as it takes. */
+const FIRST_READ_MS = 10_000
+const RETRY_MS = 200
+const KEY_CHARS_MIN = 32
+const UNKNOWN: RootsState = {
+  revision: 0,
+  leader: undefined,
+  next: undefined,
+  founder: undefined,
+  known: [],
+  live: new Set(),
+}
+
+interface CandidateDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly log: Logger
+}
+
+export interface Candidate extends AsyncDisposable {
+  readonly identity: Identity
+  readonly place: EtcdPlace
+  readonly space: EtcdSpace
+  readonly election: Election
+  /** To be called with a term that was won. Afterwards the state is in etcd, and only there. */
+  settle(term: Term): Promise<void>
+}
+
+/** The caller holds the data directory. Throws MESH0104, MESH0112, MESH0117, MESH0211 and MESH0604. */
+export async function openCandidate(deps: CandidateDeps, config: Config): Promise<Candidate> {
+  const { clock, random, log } = deps
+  const { data, ha } = config
+  const places = placesOf(clock, config)
+  const before = readMarker(data)
+  const urls = [...(ha.urls.length > 0 ? ha.urls : (before?.urls ?? []))]
+  const place = { urls, prefix: ha.prefix ?? before?.prefix ?? PREFIX_DEFAULT }
+  const identity = await identityFor(random, config)
+  await using stack = new AsyncDisposableStack()
+  const client = stack.use(new EtcdClient(clock, urls, ha.access))
+  const space = new EtcdSpace({ client, random }, { prefix: place.prefix, seed: identity.seed })
+  const state = await firstRead(clock, space, { isNeeded: before?.mayFound !== false })
+  const instance = before?.instance ?? randomId(random, 'i')
+  const marker: EtcdMarker = { v: 1, ...place, instance, mayFound: before?.mayFound ?? true }
+  const checkFounder = ({ founder }: RootsState): void => {
+    if (!marker.mayFound || (founder ?? instance) === instance || !hasLocalState(data)) return
+    throw new MeshError(
+      'MESH0604',
+      'etcd has a state of this mesh, and so has the data directory',
+      {
+        where: space.prefix,
+        hints: [
+          `to use that of the directory, stop all roots and run: etcdctl del --prefix ${space.prefix}`,
+          'to use that in etcd, join with an empty directory: mesh token create --role root',
+        ],
+      },
+    )
+  }
+  checkFounder(state)
+  if (
+    state.known.filter(({ name, isRemoved }) => name !== config.name && isRemoved !== true)
+      .length >= ROOTS_MAX
+  )
+    throw new MeshError('MESH0211', `the mesh has ${ROOTS_MAX} roots, and that is the limit`, {
+      hints: ['mesh root rm NAME'],
+    })
+  const finishMove = async (): Promise<void> => {
+    if (hasLocalState(data)) {
+      const aside = join(data, 'before-etcd')
+      await moveLocalState(data, aside)
+      log.info({ aside }, 'the state is in etcd now; the old copy can be deleted')
+    }
+    marker.mayFound = false
+    await writeMarker(data, marker)
+  }
+  await (state.founder === undefined ? writeMarker(data, marker) : finishMove())
+  const self = { name: config.name, places, version: packageVersion(), instance }
+  const election = stack.use(
+    new Election(
+      { ...deps, space },
+      { self, leaseSeconds: ha.leaseSeconds, mayFound: marker.mayFound },
+      state,
+    ),
+  )
+  const closing = stack.move()
+  return {
+    ...{ identity, place, space, election },
+    async settle(term) {
+      checkFounder(election.state)
+      if (election.state.founder === undefined) {
+        if (hasLocalState(data))
+          await withLocalSnapshot(data, (local) =>
+            writeSnapshot(term, { ...local, files: sharedFiles(local.files) }),
+          )
+        await term.write([{ put: FOUNDER, value: Buffer.from(instance) }])
+      }
+      if (marker.mayFound) await finishMove()
+    },
+    [Symbol.asyncDispose]: () => closing.disposeAsync(),
+  }
+}
+
+async function firstRead(
+  clock: Clock,
+  space: EtcdSpace,
+  { isNeeded }: { readonly isNeeded: boolean },
+): Promise<RootsState> {
+  const endMs = clock.nowMs() + FIRST_READ_MS
+  for (;;) {
+    try {
+      return await readRoots(space)
+    } catch (error) {
+      if (!hasCode(error, 'MESH0117') || (isNeeded && clock.nowMs() > endMs)) throw error
+      if (!isNeeded) return UNKNOWN
+      await sleep(clock, RETRY_MS)
+    }
+  }
+}
+
+/** Roots that are started alike, as in a StatefulSet, derive their key from one file. */
+async function identityFor(random: Random, { data, ha: { keyFile } }: Config): Promise<Identity> {
+  if (keyFile === undefined) return openIdentity({ random }, { directory: data })
+  const text = textOf(readSetting(keyFile), keyFile).trim()
+  if (text.length < KEY_CHARS_MIN)
+    throw new MeshError(
+      'MESH0104',
+      `the key of the roots has ${text.length} characters, and needs ${KEY_CHARS_MIN}`,
+      {
+        where: keyFile,
+        hints: ['make one: openssl rand -hex 32'],
+      },
+    )
+  const identity = identityOf(new Uint8Array(Buffer.from(sha256(text), 'hex')))
+  const own = await readPeerId(identityDirectory(data))
+  if (own === identity.peerId) return identity
+  if (own !== undefined && (await readAuthority(identityDirectory(data))) !== undefined)
+    throw new MeshError('MESH0104', 'this root has another key than --root-key-file gives', {
+      where: keyFile,
+      hints: ['leave the setting out: it is for new meshes'],
+    })
+  await writeIdentity(data, identity.seed)
+  return identity
+}

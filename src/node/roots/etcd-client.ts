@@ -1,0 +1,190 @@
+/** Calls etcd by gRPC, at one member at a time. After a failure the next call goes to the next member. */
+import { readFileSync } from 'node:fs'
+import { connect, constants, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2'
+import { getCACertificates, type SecureContextOptions } from 'node:tls'
+import { setLimit, type Clock } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { textOf } from '../../base/text.ts'
+import { formatDuration } from '../../base/units.ts'
+import { encode, Message, set } from '../../gateway/grpc/protobuf.ts'
+import type { EtcdAccess } from '../config/ha-settings.ts'
+import { LOGIN, LOGIN_ANSWER } from './etcd-messages.ts'
+
+const FRAME_HEAD_BYTES = 5
+const WINDOW_BYTES = 8 * 1024 ** 2
+/** etcd hashes a password with bcrypt. */
+const LOGIN_MS = 3_000
+/** Statuses of gRPC after which another member may do better: unknown, deadline exceeded, and unavailable. */
+const OF_THE_MEMBER = new Set([2, 4, 14])
+const ADVICE: readonly (readonly [RegExp, string])[] = [
+  [/space exceeded/, 'etcd is at its quota: run etcdctl compact, defrag and alarm disarm'],
+  [/no leader|timed out/, 'etcd has no quorum: start its other members'],
+  [
+    /auth|user name|permission denied/,
+    'check --etcd-user and --etcd-password-file; the user needs readwrite on the prefix',
+  ],
+  [/certificate|SSL|TLS/i, 'check --etcd-ca, --etcd-cert and --etcd-key'],
+]
+
+type Method = `${'KV' | 'Lease' | 'Auth'}/${string}`
+
+export class EtcdClient implements Disposable {
+  readonly urls: readonly string[]
+  readonly access: EtcdAccess
+  readonly #clock: Clock
+  #at = 0
+  #session: ClientHttp2Session | undefined
+  #token: Promise<string> | undefined
+
+  /** Throws MESH0104 for files that cannot be read. They are read again for each connection. */
+  constructor(clock: Clock, urls: readonly string[], access: EtcdAccess) {
+    this.#clock = clock
+    this.urls = urls
+    this.access = access
+    this.#tls()
+    this.#password()
+  }
+
+  /** Makes one try. Throws MESH0117; a write may take effect all the same. */
+  async call(method: Method, request: Uint8Array, limitMs: number): Promise<Message> {
+    const login = this.access.user === undefined ? undefined : (this.#token ??= this.#logIn())
+    try {
+      return await this.#call(method, request, limitMs, await login)
+    } catch (error) {
+      // Tokens expire, and end with a restart of their member.
+      if (this.#token === login) this.#token = undefined
+      throw error
+    }
+  }
+
+  async #logIn(): Promise<string> {
+    const request = encode(
+      set(LOGIN.user, this.access.user ?? ''),
+      set(LOGIN.password, this.#password()),
+    )
+    return (await this.#call('Auth/Authenticate', request, LOGIN_MS, undefined)).get(
+      LOGIN_ANSWER.token,
+    )
+  }
+
+  async #call(
+    method: Method,
+    request: Uint8Array,
+    limitMs: number,
+    token: string | undefined,
+  ): Promise<Message> {
+    const url = this.urls[this.#at] ?? ''
+    let session: ClientHttp2Session | undefined
+    let isOfTheMember = true
+    try {
+      session = this.#open(url)
+      const { head, body } = await exchange(this.#clock, session, {
+        method,
+        request,
+        limitMs,
+        token,
+      })
+      const status = Number(head['grpc-status'])
+      if (status === 0) return new Message(body.subarray(FRAME_HEAD_BYTES))
+      isOfTheMember = Number.isNaN(status) || OF_THE_MEMBER.has(status)
+      throw new Error(
+        String(head['grpc-message'] ?? `it is no etcd, and answers ${String(head[':status'])}`),
+      )
+    } catch (error) {
+      if (isOfTheMember && session === this.#session) {
+        this[Symbol.dispose]()
+        this.#at = (this.#at + 1) % this.urls.length
+      }
+      const reason = messageOf(
+        error instanceof Error && error.cause instanceof Error ? error.cause : error,
+      ).trim()
+      const hints = ADVICE.flatMap(([form, advice]) => (form.test(reason) ? [advice] : []))
+      throw new MeshError('MESH0117', `etcd at ${url}: ${reason}`, { hints })
+    }
+  }
+
+  #open(url: string): ClientHttp2Session {
+    if (this.#session?.closed === false && !this.#session.destroyed) return this.#session
+    const tls = url.startsWith('https:') ? this.#tls(true) : {}
+    const session = connect(url, {
+      ...tls,
+      maxSessionMemory: 64,
+      settings: { initialWindowSize: WINDOW_BYTES },
+    })
+    // Each stream gets the error too.
+    session.on('error', () => undefined)
+    session.once('connect', () => session.setLocalWindowSize(WINDOW_BYTES))
+    return (this.#session = session)
+  }
+
+  #tls(needsAuthorities = false): SecureContextOptions {
+    const { ca, cert, key } = this.access
+    const trusted = (): string[] => [
+      ...getCACertificates('default'),
+      ...getCACertificates('system'),
+    ]
+    return {
+      ...(ca === undefined ? needsAuthorities && { ca: trusted() } : { ca: readSetting(ca) }),
+      ...(cert !== undefined && { cert: readSetting(cert), key: readSetting(key ?? cert) }),
+    }
+  }
+
+  #password(): string {
+    const { passwordFile } = this.access
+    return passwordFile === undefined
+      ? ''
+      : textOf(readSetting(passwordFile), passwordFile).replace(/\r?\n$/, '')
+  }
+
+  [Symbol.dispose](): void {
+    this.#session?.destroy()
+    this.#session = undefined
+  }
+}
+
+export function readSetting(path: string): Buffer {
+  try {
+    return readFileSync(path)
+  } catch (error) {
+    throw new MeshError('MESH0104', `a file of [ha] cannot be read: ${messageOf(error)}`, {
+      where: path,
+    })
+  }
+}
+
+function exchange(
+  clock: Clock,
+  session: ClientHttp2Session,
+  call: { method: Method; request: Uint8Array; limitMs: number; token: string | undefined },
+): Promise<{ head: IncomingHttpHeaders; body: Buffer }> {
+  const { method, request, limitMs, token } = call
+  return new Promise((resolve, reject) => {
+    const stream = session.request({
+      ':method': 'POST',
+      ':path': `/etcdserverpb.${method}`,
+      'content-type': 'application/grpc',
+      te: 'trailers',
+      // A member without a quorum then refuses at once.
+      hasleader: 'true',
+      ...(token !== undefined && { token }),
+    })
+    const timer = setLimit(clock, limitMs, () => {
+      reject(new Error(`the call timed out after ${formatDuration(limitMs)}`))
+      stream.close(constants.NGHTTP2_CANCEL)
+    })
+    const head: IncomingHttpHeaders = {}
+    const pieces: Buffer[] = []
+    const onHeaders = (headers: IncomingHttpHeaders): void => void Object.assign(head, headers)
+    stream.on('response', onHeaders).on('trailers', onHeaders).on('error', reject)
+    stream.on('data', (piece: Buffer) => pieces.push(piece))
+    stream.on('close', () => {
+      timer.cancel()
+      if (':status' in head && (stream.rstCode === 0 || 'grpc-status' in head))
+        resolve({ head, body: Buffer.concat(pieces) })
+      else reject(new Error('the connection was closed'))
+    })
+    const frame = Buffer.alloc(FRAME_HEAD_BYTES)
+    frame.writeUInt32BE(request.byteLength, 1)
+    stream.end(Buffer.concat([frame, request]))
+  })
+}

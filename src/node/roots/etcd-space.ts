@@ -1,0 +1,135 @@
+/**
+ * The keys of one mesh in etcd, below its prefix. Each value is encrypted with a key that is derived from the root's, and
+ * is bound to its name, so etcd's users can neither read nor forge the state.
+ */
+import { createCipheriv, createDecipheriv, hkdfSync } from 'node:crypto'
+import { MeshError } from '../../base/errors.ts'
+import type { Random } from '../../base/random.ts'
+import { encode, set } from '../../gateway/grpc/protobuf.ts'
+import type { EtcdClient } from './etcd-client.ts'
+import * as m from './etcd-messages.ts'
+
+const FORMAT = 1
+const NONCE_BYTES = 12
+const TAG_BYTES = 16
+const ROWS_AT_ONCE = 2_000
+
+export interface Row {
+  readonly key: string
+  readonly value: Buffer
+  /** The revision at which the key was created. */
+  readonly createdAt: number
+  readonly lease: number
+}
+
+export type Change =
+  | { readonly put: string; readonly value: Uint8Array; readonly lease?: number }
+  | { readonly delete: string; readonly end?: string }
+
+/** The key was created at this revision; 0 means that it is absent. */
+export type Condition = readonly [key: string, createdAt: number]
+
+/** This sorts after every key that begins with `prefix`. */
+export const endOf = (prefix: string): string => `${prefix}\x7f`
+
+export class EtcdSpace {
+  readonly client: EtcdClient
+  readonly prefix: string
+  readonly #random: Random
+  readonly #key: Uint8Array
+
+  constructor(
+    { client, random }: { readonly client: EtcdClient; readonly random: Random },
+    { prefix, seed }: { readonly prefix: string; readonly seed: Uint8Array },
+  ) {
+    this.client = client
+    this.prefix = `${prefix}/`
+    this.#random = random
+    this.#key = new Uint8Array(hkdfSync('sha256', seed, '', 'mesh state in etcd v1', 32))
+  }
+
+  /** All keys that begin with `start`, at one revision. Throws MESH0117, MESH0112 for those of another mesh, and MESH0106. */
+  async read(
+    start: string,
+    how: { readonly limitMs: number; readonly revision?: number },
+  ): Promise<{ rows: Row[]; revision: number }> {
+    const rows: Row[] = []
+    let { revision = 0 } = how
+    for (let from = start; ; from = `${rows.at(-1)?.key}\0`) {
+      const range = encode(
+        set(m.RANGE.key, this.prefix + from),
+        set(m.RANGE.end, this.prefix + endOf(start)),
+        set(m.RANGE.limit, ROWS_AT_ONCE),
+        set(m.RANGE.revision, revision),
+      )
+      const answer = await this.client.call('KV/Range', range, how.limitMs)
+      revision ||= m.revisionOf(answer)
+      for (const row of answer.get(m.RANGE_ANSWER.rows)) {
+        const key = row.get(m.ROW.key).slice(this.prefix.length)
+        const value = this.#decrypted(key, row.get(m.ROW.value))
+        rows.push({ key, value, createdAt: row.get(m.ROW.createdAt), lease: row.get(m.ROW.lease) })
+      }
+      if (!answer.get(m.RANGE_ANSWER.hasMore)) return { rows, revision }
+    }
+  }
+
+  /** Makes the changes together if all conditions hold, and returns whether they did. Throws MESH0117. */
+  async write(
+    conditions: readonly Condition[],
+    changes: readonly Change[],
+    limitMs: number,
+  ): Promise<boolean> {
+    const { prefix } = this
+    const operations = changes.map((change) =>
+      'put' in change
+        ? m.putOf(prefix + change.put, this.#encrypted(change.put, change.value), change.lease ?? 0)
+        : m.deleteOf(prefix + change.delete, change.end === undefined ? '' : prefix + change.end),
+    )
+    const compares = conditions.map(([key, createdAt]) => m.isCreatedAt(prefix + key, createdAt))
+    const txn = encode(set(m.TXN.conditions, compares), set(m.TXN.changes, operations))
+    return (await this.client.call('KV/Txn', txn, limitMs)).get(m.TXN_ANSWER.succeeded)
+  }
+
+  #encrypted(key: string, value: Uint8Array): Uint8Array {
+    const nonce = this.#random.bytes(NONCE_BYTES)
+    const cipher = createCipheriv('aes-256-gcm', this.#key, nonce).setAAD(Buffer.from(key))
+    return Buffer.concat([
+      Buffer.of(FORMAT),
+      nonce,
+      cipher.update(value),
+      cipher.final(),
+      cipher.getAuthTag(),
+    ])
+  }
+
+  #decrypted(key: string, bytes: Uint8Array): Buffer {
+    const where = this.prefix + key
+    if (bytes[0] === FORMAT + 1)
+      throw new MeshError('MESH0106', 'a newer version of mesh has written the state in etcd', {
+        where,
+        hints: ['upgrade this root'],
+      })
+    try {
+      const nonce = bytes.subarray(1, 1 + NONCE_BYTES)
+      const decipher = createDecipheriv('aes-256-gcm', this.#key, nonce, {
+        authTagLength: TAG_BYTES,
+      })
+      decipher.setAAD(Buffer.from(key)).setAuthTag(bytes.subarray(-TAG_BYTES))
+      const value = decipher.update(bytes.subarray(1 + NONCE_BYTES, -TAG_BYTES))
+      decipher.final()
+      return value
+    } catch {
+      throw new MeshError(
+        'MESH0112',
+        "a key in etcd is damaged, or belongs to another mesh than this root's",
+        {
+          where,
+          hints: [
+            'to add this root to that mesh: mesh token create --role root there',
+            'for a mesh of its own: --etcd-prefix /NAME',
+          ],
+        },
+      )
+    }
+  }
+}

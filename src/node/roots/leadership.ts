@@ -1,0 +1,136 @@
+/** The roots of a mesh as their leader manages them. */
+import { isDeepStrictEqual } from 'node:util'
+import type { Logger } from 'pino'
+import { deadline, type Clock } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { encode, set } from '../../gateway/grpc/protobuf.ts'
+import type { RootList, RootsView } from '../../wire/roots.ts'
+import type { Roots } from '../coordinator/fleet/roots.ts'
+import type { Candidate } from './candidate.ts'
+import { knownChange, type Election, type KnownRoot, type RootsState } from './election.ts'
+import type { Term } from './etcd-log.ts'
+import { COMPACTION } from './etcd-messages.ts'
+
+/** etcd keeps every old value until its history is compacted. The leader does so up to the revision of this time ago. */
+const HISTORY_MS = 60_000
+const CALL_MS = 5_000
+
+const listed = ({ state }: Election): KnownRoot[] =>
+  state.known.filter(({ isRemoved }) => isRemoved !== true)
+
+export function rootsView(election: Election): RootsView {
+  const { leader, live, founder, revision } = election.state
+  const { problem } = election
+  const roots = listed(election).map(({ name, places, version }): RootsView['roots'][number] => ({
+    name,
+    state: name === leader?.name ? 'leader' : live.has(name) ? 'standby' : 'offline',
+    addresses: places.map(([host, port]) => `${host.includes(':') ? `[${host}]` : host}:${port}`),
+    version,
+  }))
+  const offline = roots.filter(({ state }) => state === 'offline')
+  const problems =
+    problem !== undefined
+      ? [`${problem}; running builds go on, but nothing new is accepted or started`]
+      : founder === undefined && leader === undefined && revision > 0
+        ? ['etcd has no state of this mesh: restore etcd, or a backup by mesh-node restore FILE']
+        : offline.map(
+            ({ name }) =>
+              `the root ${name} is offline: start it, or remove it by mesh root rm ${name}`,
+          )
+  return { engine: 'etcd', roots, problems }
+}
+
+export class Leadership implements Roots {
+  readonly standby: Roots['standby']
+  readonly #deps: { readonly clock: Clock; readonly log: Logger }
+  readonly #candidate: Candidate
+  readonly #term: Term
+  readonly #name: string
+  #listed: { readonly of: RootsState; readonly list: RootList } | undefined
+
+  constructor(
+    deps: { readonly clock: Clock; readonly log: Logger },
+    candidate: Candidate,
+    { term, name }: { readonly term: Term; readonly name: string },
+  ) {
+    this.#deps = deps
+    this.#candidate = candidate
+    this.#term = term
+    this.#name = name
+    this.standby = { ...candidate.place, key: new Uint8Array(candidate.identity.seed) }
+  }
+
+  list(): RootList {
+    const { election } = this.#candidate
+    if (this.#listed?.of === election.state) return this.#listed.list
+    const roots = listed(election).map(({ name, places }) => ({ name, places }))
+    const before = this.#listed?.list
+    const list =
+      before && isDeepStrictEqual(before.roots, roots)
+        ? before
+        : { term: this.#term.number, leader: this.#name, roots }
+    this.#listed = { of: election.state, list }
+    return list
+  }
+
+  view(): RootsView {
+    return rootsView(this.#candidate.election)
+  }
+
+  async move(name: string): Promise<RootsView> {
+    const { election } = this.#candidate
+    this.#named(name)
+    if (name === this.#name) return this.view()
+    if (!election.state.live.has(name))
+      throw new MeshError('MESH0604', `the root ${name} is offline`, { hints: ['start it first'] })
+    await election.handOver(name)
+    return this.view()
+  }
+
+  async remove(name: string): Promise<RootsView> {
+    const { election } = this.#candidate
+    const root = this.#named(name)
+    if (name === this.#name)
+      throw new MeshError('MESH0604', `${name} is the leader`, {
+        hints: ['let another root lead first: mesh root move NAME'],
+      })
+    using limit = deadline(
+      this.#deps.clock,
+      CALL_MS,
+      () => new MeshError('MESH0117', 'etcd has not stored the removal yet'),
+    )
+    await orAborted(this.#term.write([knownChange({ ...root, isRemoved: true })]), limit.signal)
+    await election.changed.until(() => !listed(election).some((one) => one.name === name), CALL_MS)
+    return this.view()
+  }
+
+  #named(name: string): KnownRoot {
+    const roots = listed(this.#candidate.election)
+    const root = roots.find((one) => one.name === name)
+    if (root !== undefined) return root
+    throw new MeshError('MESH0601', `this mesh has no root ${JSON.stringify(name)}`, {
+      hints: [`its roots are ${roots.map((one) => one.name).join(', ')}`],
+    })
+  }
+
+  /** Runs until the term is lost. Never rejects. */
+  async compactHistory(): Promise<void> {
+    const { election, space } = this.#candidate
+    const { lost } = this.#term
+    while (!lost.aborted) {
+      const request = encode(set(COMPACTION.revision, election.state.revision))
+      await election.changed.until(() => false, HISTORY_MS, lost)
+      if (lost.aborted) return
+      // It also fails where somebody else has compacted further.
+      await space.client
+        .call('KV/Compact', request, CALL_MS)
+        .catch((error: unknown) =>
+          this.#deps.log.debug(
+            { reason: messageOf(error) },
+            'the history of etcd was not compacted',
+          ),
+        )
+    }
+  }
+}

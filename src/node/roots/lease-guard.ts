@@ -1,0 +1,47 @@
+/**
+ * Renews the leader's lease from another thread while the main thread is busy. Recovering a long queue blocks that thread
+ * for longer than a lease lasts, and each next leader would lose its term in the same way.
+ */
+import { extname, join } from 'node:path'
+import { Worker } from 'node:worker_threads'
+import type { Logger } from 'pino'
+import type { EtcdClient } from './etcd-client.ts'
+
+/** A main thread that is blocked for longer counts as hung, and the leader is replaced. */
+const LEADER_STALL_MS_MAX = 60_000
+
+export interface GuardData extends Pick<EtcdClient, 'urls' | 'access'> {
+  readonly lease: number
+  /** The main thread counts up in its first element. */
+  readonly beats: Int32Array
+  readonly stallMsMax: number
+}
+
+export class LeaseGuard implements AsyncDisposable {
+  readonly #beats = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT))
+  readonly #thread: Worker
+
+  constructor(log: Logger, { urls, access }: EtcdClient, lease: number) {
+    const workerData: GuardData = {
+      urls,
+      access,
+      lease,
+      beats: this.#beats,
+      stallMsMax: LEADER_STALL_MS_MAX,
+    }
+    const program = join(import.meta.dirname, `lease-thread${extname(import.meta.filename)}`)
+    this.#thread = new Worker(program, { name: 'lease', execArgv: [], workerData })
+    this.#thread
+      .on('error', (error) => log.warn({ err: error }, 'the thread for the lease failed'))
+      .unref()
+  }
+
+  /** To be called by the main thread whenever it could renew the lease itself. */
+  beat(): void {
+    Atomics.add(this.#beats, 0, 1)
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#thread.terminate()
+  }
+}

@@ -1,0 +1,24 @@
+/** The thread of lease-guard.ts. */
+import { setTimeout as delay } from 'node:timers/promises'
+import { workerData } from 'node:worker_threads'
+import { systemClock } from '../../base/clock.ts'
+import { encode, set } from '../../gateway/grpc/protobuf.ts'
+import { EtcdClient } from './etcd-client.ts'
+import { LEASE } from './etcd-messages.ts'
+import type { GuardData } from './lease-guard.ts'
+
+const LOOK_MS = 500
+const RENEW_MS = 1_000
+
+const { urls, access, lease, beats, stallMsMax }: GuardData = workerData
+const clock = systemClock()
+const client = new EtcdClient(clock, urls, access)
+for (let seen = 0, seenAtMs = clock.nowMs(); ; await delay(LOOK_MS)) {
+  const count = Atomics.load(beats, 0)
+  if (count !== seen) [seen, seenAtMs] = [count, clock.nowMs()]
+  else if (clock.nowMs() - seenAtMs < stallMsMax)
+    // The main thread learns the outcome by its own next call.
+    await client
+      .call('Lease/LeaseKeepAlive', encode(set(LEASE.id, lease)), RENEW_MS)
+      .catch(() => undefined)
+}

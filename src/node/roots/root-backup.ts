@@ -1,0 +1,20 @@
+/** A backup of a running root, on either engine. */
+import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { Identity } from '../process/identity.ts'
+import { packageVersion } from '../process/version.ts'
+import { backupOf } from '../state/backup-file.ts'
+import type { Snapshot } from '../state/durable-state.ts'
+import { nameIn } from '../trust/register.ts'
+
+export async function* rootBackup(
+  clock: Clock,
+  { seed, peerId }: Pick<Identity, 'seed' | 'peerId'>,
+  take: () => Promise<Snapshot>,
+): AsyncGenerator<Uint8Array> {
+  const snapshot = await take()
+  const root = nameIn(snapshot.members, peerId)
+  if (root === undefined) throw new MeshError('MESH0604', 'etcd has no state of this mesh')
+  const head = { root, program: packageVersion(), at: new Date(clock.wallMs()).toISOString() }
+  yield* backupOf(head, { ...snapshot, files: new Map([...snapshot.files, ['key', seed]]) })
+}

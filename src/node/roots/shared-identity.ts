@@ -1,0 +1,38 @@
+/** All roots of a mesh are one node to its members. The files that make them so, except the key itself, are kept in etcd too. */
+import { writePrivate } from '../../io/fs/private-file.ts'
+import { identityDirectory } from '../process/identity.ts'
+import type { Table } from '../state/durable-state.ts'
+import { isLaterAuthority } from '../trust/authority-key.ts'
+import { identityFilesIn } from './local-state.ts'
+
+const SHARED = ['authority', 'tls.pem', 'record-seq'] as const
+
+/** These files without those that belong to one machine, or that etcd must not have. */
+export const sharedFiles = (files: Table['rows']): Table['rows'] =>
+  new Map([...files].filter(([name]) => name !== 'key' && name !== 'addresses'))
+
+/** Brings the files into the data directory. A CA key that was rotated here is kept, and is stored before it signs. */
+export async function takeIdentity(
+  data: string,
+  files: Table,
+  names: readonly string[] = SHARED,
+): Promise<void> {
+  const local = identityFilesIn(data)
+  for (const name of names) {
+    const [own, stored] = [local.get(name), files.rows.get(name)]
+    if (stored === undefined || (own !== undefined && Buffer.compare(own, stored) === 0)) continue
+    if (name === 'authority' && own !== undefined && isLaterAuthority(own, stored))
+      await files.write(new Map([[name, own]]))
+    else await writePrivate(identityDirectory(data), name, stored)
+  }
+}
+
+/** Stores the files that a start has made or changed. */
+export async function storeIdentity(data: string, files: Table): Promise<void> {
+  const changed = [...identityFilesIn(data)].filter(
+    ([name, own]) =>
+      SHARED.some((one) => one === name) &&
+      Buffer.compare(own, files.rows.get(name) ?? new Uint8Array()) !== 0,
+  )
+  if (changed.length > 0) await files.write(new Map(changed))
+}
