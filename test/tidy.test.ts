@@ -78,7 +78,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
       'wire',
       'base',
     ],
-    packages: ['node:*', 'zod', 'undici', 'smol-toml', 'uqr'],
+    packages: ['node:*', 'zod', 'undici', 'smol-toml', 'uqr', 'age-encryption'],
   },
 }
 

@@ -252,6 +252,13 @@ async function callBlobs(client: CheckingClient, from: object): Promise<void> {
   const image = { ...ref, system: 'any', label: 'a', sizeBytes: 4, fileCount: 1, from }
   await client.call('POST /api/images/{id}', { id: 'a', body: image })
   await client.call('GET /api/images/{id}', { id: 'a' })
+  // The root refuses its own machine as a registry, and so connects nowhere.
+  const id = encodeURIComponent('docker://127.0.0.1:1/a')
+  await client.call('POST /api/images/{id}/pull', {
+    id,
+    body: { system: systemOfKernel() },
+    error: 403,
+  })
 }
 
 async function callNix(client: CheckingClient, node: string): Promise<void> {
@@ -289,6 +296,9 @@ async function callOperations(client: CheckingClient): Promise<void> {
   await client.call('POST /api/nodes/drain', { body: { selector: 'root' } })
   await client.call('POST /api/nodes/slots', { body: { selector: 'root', cpus: 1 } })
   await client.call('POST /api/local-builds', { body: { cpus: 1 }, isEndless: true })
+  await client.call('POST /api/backup')
+  for (const verb of ['lead', 'remove'])
+    await client.call(`POST /api/roots/{id}/${verb}`, { id: 'root', error: 409 })
   await client.call('POST /api/passes', { body: { ttlMs: 60_000 } })
   const { code } = z.object({ code: z.string() }).parse(await client.call('POST /api/sessions'))
   await client.call('POST /login', { body: code })

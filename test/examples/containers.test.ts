@@ -83,6 +83,15 @@ test('containers: in Kubernetes the root has its keys for itself', () => {
   assert.match(text, /^ +fsGroupChangePolicy: OnRootMismatch$/m)
 })
 
+test('containers: the three roots of Kubernetes share a key and an etcd', () => {
+  const text = read('kubernetes/three-roots.yaml')
+  const [, words = ''] = /args: \[(.*)\]/.exec(text) ?? []
+  const [, url] = /MESH_ETCD, value: '(.*)'/.exec(text) ?? []
+  const { ha, roles } = loadConfig(words.replaceAll("'", '').split(', '), { MESH_ETCD: url }, IO)
+  assert.deepEqual([ha.urls, roles], [[url], ['root']])
+  assert(text.includes(`name: root-key, mountPath: ${dirname(ha.keyFile ?? '')},`))
+})
+
 test('containers: in Kubernetes a worker leaves the node some memory, and its number to users', () => {
   const text = read('kubernetes/mesh.yaml')
   const worker = text.slice(text.indexOf('kind: Deployment'))

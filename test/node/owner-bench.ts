@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import type { z } from 'zod'
 import { systemRandom } from '../../src/base/random.ts'
 import { MachineBook } from '../../src/node/power/machine-book.ts'
+import { singleRoot } from '../../src/node/coordinator/fleet/roots.ts'
 import { fileDocument } from '../../src/node/state/documents.ts'
 import { AuditLog } from '../../src/node/trust/audit-log.ts'
 import { ImageApi } from '../../src/node/coordinator/fleet/image-api.ts'
@@ -124,6 +125,7 @@ export class Bench implements AsyncDisposable {
       ),
       clock,
       caches: () => assert.fail('this coordinator has no caches'),
+      roots: singleRoot(self, '1'),
       tellPower: () => undefined,
       onLeft: ({ wire }) => void this.left.push(wire.graph.name),
       checkPower: async () => undefined,

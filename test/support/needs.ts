@@ -29,6 +29,8 @@ const PACKAGES = {
   curl: 'curl',
   'docker-registry': 'docker-registry',
   dpkg: 'dpkg',
+  etcd: 'etcd-server',
+  etcdctl: 'etcd-client',
   fence_ipmilan: 'fence-agents',
   fish: 'fish',
   'g++': 'g++',

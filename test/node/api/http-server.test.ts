@@ -46,6 +46,7 @@ async function openNode(parts: Partial<ApiBackend> = {}) {
     takers: unasked,
     nix: unasked,
     announce: unasked,
+    backup: unasked,
     mirrors: unasked,
     testMirrors: unasked,
     cas: unasked,

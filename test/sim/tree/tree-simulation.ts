@@ -26,7 +26,7 @@ import { Machine, type MachineSpec } from './machine.ts'
 import { Network } from './network.ts'
 import { makeTopology, SHAPES, type Shape } from './topology.ts'
 import { TreeProcess } from './tree-process.ts'
-import { DRAINED, gentleTrouble, restore, trouble } from './troubles.ts'
+import { DRAINED, failOver, gentleTrouble, restore, trouble } from './troubles.ts'
 import type { TreeWorld } from './world.ts'
 import { requirementOf } from '../../../src/scheduler/match/requirements.ts'
 
@@ -58,6 +58,8 @@ export interface TreeOptions {
   readonly isHasty?: boolean
   /** The root and one other node are restored from backups. For the mood `rough`. */
   readonly hasRestores?: boolean
+  /** Another root takes over, three times. For the mood `rough`. */
+  readonly hasFailovers?: boolean
   /** What there is and what is asked for, instead of what the seed gives. Invariants are looked at now and then only. */
   readonly farm?: { readonly specs: readonly MachineSpec[]; readonly plans: readonly Plan[] }
   readonly onTrace?: (line: string) => void
@@ -187,6 +189,10 @@ export class TreeSimulation implements TreeWorld {
     if (this.mood === 'rough' && this.#options.hasRestores === true)
       for (const machine of [...this.machines.slice(0, 1), this.dice.pick(this.machines.slice(1))])
         this.clock.setTimer(this.dice.between(5_000, 30_000), () => restore(this, machine))
+    if (this.mood === 'rough' && this.#options.hasFailovers === true)
+      for (const root of this.machines.slice(0, 1))
+        for (const fromMs of [3_000, 18_000, 33_000])
+          this.clock.setTimer(fromMs + this.dice.between(0, 8_000), () => failOver(this, root))
     const isFarm = this.#options.farm !== undefined
     const roughMs = isFarm ? FARM_ROUGH_MS : ROUGH_MS
     this.#runUntil(roughMs, () => false)

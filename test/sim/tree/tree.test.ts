@@ -152,6 +152,14 @@ test('tree: all invariants hold when nodes are restored from backups', () => {
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
 
+test('tree: all invariants hold when another root takes over', () => {
+  const lines: string[] = []
+  const onTrace = (line: string): void => void lines.push(line)
+  const reports = runSeeds(6_000, 8, { mood: 'rough', workerCount: 4, hasFailovers: true, onTrace })
+  assert(lines.filter((line) => line.endsWith('fails over')).length > 8)
+  assert(total(reports, ({ requests }) => requests.done) > 8)
+})
+
 test('tree: seeds that once broke an invariant do so no more', () => {
   for (const [seed, shape, mood, workerCount] of REGRESSIONS)
     new TreeSimulation({ seed, shape, mood, workerCount }).run()

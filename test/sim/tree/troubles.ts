@@ -115,6 +115,24 @@ export function restore(sim: TreeSimulation, machine: Machine): void {
   })
 }
 
+/**
+ * Another root takes over, with the journal and the known nodes but without the action cache, and with its own clock. The
+ * former leader may have been cut off first, and has then gone on for a while without hearing anybody.
+ */
+export function failOver(sim: TreeSimulation, root: Machine): void {
+  const { dice, clock } = sim
+  const silentMs = dice.pick([0, dice.between(1_000, 6_000)])
+  for (const other of silentMs === 0 ? [] : sim.machines) cut(sim, root, other, silentMs, true)
+  clock.setTimer(silentMs, () => {
+    if (root.process === undefined) return
+    sim.kill(root)
+    sim.trace(() => `${root.name} fails over`)
+    root.disk.results.clear()
+    root.wallSkewMs = dice.between(-60_000, 60_000)
+    clock.setTimer(dice.between(200, 8_000), () => sim.start(root))
+  })
+}
+
 function drain(sim: TreeSimulation, machine: Machine): void {
   const { dice, clock } = sim
   const { process } = machine

@@ -1,0 +1,36 @@
+/** Wins the election below a prefix of etcd, and opens the state there. */
+import { pino } from 'pino'
+import { systemClock } from '../../../src/base/clock.ts'
+import { systemRandom } from '../../../src/base/random.ts'
+import { Election, type RootsState } from '../../../src/node/roots/election.ts'
+import { EtcdClient } from '../../../src/node/roots/etcd-client.ts'
+import { EtcdSpace } from '../../../src/node/roots/etcd-space.ts'
+import { openEtcdState } from '../../../src/node/roots/etcd-state.ts'
+
+const NONE: RootsState = {
+  revision: 0,
+  leader: undefined,
+  next: undefined,
+  founder: undefined,
+  known: [],
+  live: new Set(),
+}
+
+export async function electOn(
+  urls: readonly string[],
+  prefix: string,
+  name = 'root',
+  leaseSeconds = 60,
+) {
+  const [clock, random, log] = [systemClock(), systemRandom(), pino({ level: 'silent' })]
+  const stack = new AsyncDisposableStack()
+  const client = stack.use(new EtcdClient(clock, urls, {}))
+  const space = new EtcdSpace({ client, random }, { prefix, seed: new Uint8Array(32) })
+  const self = { name, places: [], version: '1', instance: name }
+  const election = stack.use(
+    new Election({ clock, random, log, space }, { self, leaseSeconds, mayFound: true }, NONE),
+  )
+  const term = await election.won
+  const state = await openEtcdState(clock, space, term)
+  return { election, term, state, [Symbol.asyncDispose]: () => stack.disposeAsync() }
+}
