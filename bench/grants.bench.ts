@@ -109,14 +109,13 @@ class MeteredJournal implements Journal {
 
 async function measure(
   directory: string,
+  inner: Journal,
   jobs: number,
   nodeCount: number,
   mode: Pick<Pulling, 'outcome' | 'messages'>,
 ): Promise<Outcome> {
   const log = pino({ level: 'silent' })
-  await using journal = new MeteredJournal(
-    await openJournal({ directory: join(directory, 'journal') }),
-  )
+  await using journal = new MeteredJournal(inner)
   await using actions = await openActionCache({ log }, { directory: join(directory, 'actions') })
   const signer = newSigner()
   let commitMs = 0
@@ -205,6 +204,12 @@ async function measure(
   }
 }
 
+/** With 256 nodes and their messages, on any engine. Closes the journal. */
+export async function grantsPerSecond(directory: string, journal: Journal): Promise<number> {
+  const { grants, wallMs, nodesMs } = await measure(directory, journal, 20_000, 256, MODES[1])
+  return (grants / (wallMs - nodesMs)) * 1_000
+}
+
 /** Synced puts per second of Level alone. */
 async function rawPuts(directory: string, bytes: number): Promise<number> {
   const db = await openLevel({ directory: join(directory, 'raw'), ...CACHE })
@@ -242,7 +247,8 @@ async function round({ log, scale, signal }: Context): Promise<Figures> {
       for (const nodeCount of NODE_COUNTS[scale]) {
         signal.throwIfAborted()
         const directory = await mkdtemp(join(root, 'owner-'))
-        const outcome = await measure(directory, JOBS[scale], nodeCount, mode)
+        const journal = await openJournal({ directory: join(directory, 'journal') })
+        const outcome = await measure(directory, journal, JOBS[scale], nodeCount, mode)
         const ownMs = outcome.wallMs - outcome.nodesMs
         const perSecond = (outcome.grants / ownMs) * 1_000
         const name = `${mode.name}, ${nodeCount} nodes`
