@@ -363,6 +363,30 @@ const TABLE = {
     false,
     'A manifest, the config or a layer does not match its digest or size, or is in a format that mesh does not read. Nothing of the image was kept. Push it to the registry again; a registry may keep a damaged blob until that is deleted.',
   ),
+  MESH0510: entry(
+    'the bucket is unavailable',
+    EXIT.temporary,
+    true,
+    'A store node could not connect to the S3 server, or the server was silent or answered with an error. Builds go on, and rebuild what only the bucket has. The node keeps trying, and saves what it has missed.',
+  ),
+  MESH0511: entry(
+    'the bucket refuses a store node',
+    EXIT.configuration,
+    false,
+    'The access key is wrong or lacks a permission, the bucket does not exist or is in another region, or the clock of the node is wrong. The message has the answer of the server. A corrected --bucket-key-file is used without a restart.',
+  ),
+  MESH0512: entry(
+    'the bucket is full',
+    EXIT.temporary,
+    false,
+    'Pins and images leave no room within --bucket-quota, or the server has reached a limit of its own. The bucket is still read. Raise the quota, remove pins or images, or make room on the server.',
+  ),
+  MESH0513: entry(
+    'an object in the bucket is damaged',
+    EXIT.temporary,
+    false,
+    'Bytes from the bucket did not match their sha256, and were not used. A damaged blob is saved again from a node that has it, or rebuilt. Check the disks of the S3 server.',
+  ),
   MESH0601: entry(
     'not found',
     EXIT.notFound,

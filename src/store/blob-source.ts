@@ -48,6 +48,8 @@ export interface BlobSource {
     refs: readonly BlobRef[],
     options: { readonly signal: AbortSignal },
   ): AsyncIterable<{ readonly ref: BlobRef; readonly bytes: Uint8Array }>
+  /** Only a source with a local index has this. An empty batch that comes at once would outrun slower sources. */
+  lacksAll?(refs: readonly BlobRef[]): boolean
   /** The size of a blob, as the source says; undefined when it does not have it, or does not tell. */
   sizeOf?(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
   /**

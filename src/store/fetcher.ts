@@ -398,8 +398,11 @@ class StoreFetcher implements Fetcher {
         const begun = await firstToBegin(
           { clock: this.#deps.clock, health: this.#health },
           trail,
-          async (source, sourceSignal) =>
-            source.fetchMany?.([...rest.values()], { signal: sourceSignal }),
+          async (source, sourceSignal) => {
+            const asked = [...rest.values()]
+            if (source.lacksAll?.(asked) === true) return undefined
+            return source.fetchMany?.(asked, { signal: sourceSignal })
+          },
           { signal },
         )
         if (begun === undefined) return

@@ -12,12 +12,15 @@ import { MeshError, type ErrorCode } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { sent } from '../io/async/drained.ts'
 import { batchHead } from '../wire/blob-batch.ts'
+import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
+import { encodeObject } from '../wire/codec/cbor.ts'
 import { CHUNKED_BYTES_MIN } from '../wire/chunk-list.ts'
 import { BATCH_REQUEST_BYTES_MAX, decodeBatchRequest } from '../wire/cas-messages.ts'
 import { isDigest, type Digest } from '../wire/digest.ts'
 import { encodeSignedResult } from '../wire/result.ts'
 import type { ActionCache } from './action-cache.ts'
 import { SMALL_BLOB_BYTES_MAX } from './blob-source.ts'
+import type { Presigner } from './bucket/presigner.ts'
 import type { ChunkIndex } from './chunks/chunk-index.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
 import { BlobPacker, zstd } from './packing.ts'
@@ -42,6 +45,8 @@ interface Deps {
   readonly chunks?: Pick<ChunkIndex, 'encodedListOf'> | undefined
   /** Hashes a blob of this store after a client has reported wrong bytes. */
   readonly recheck?: ((digest: Digest) => Promise<void>) | undefined
+  /** On a node with a bucket: the presigner, if this reader may be able to reach the bucket. */
+  readonly presignerFor?: ((request: IncomingMessage) => Presigner | undefined) | undefined
   readonly log: Logger
 }
 
@@ -98,7 +103,7 @@ async function answer(
   if (path === '/cas/batch') {
     if (request.method !== 'POST')
       refuse(response, 405, 'POST a list of digests', { allow: 'POST' })
-    else await sendBatch(deps.store, request, response)
+    else await sendBatch(deps, request, response)
     return
   }
   if (request.method !== 'GET' && request.method !== 'HEAD') {
@@ -125,11 +130,12 @@ function digestOf(path: string): Digest | undefined {
 }
 
 async function sendBlob(
-  { store, packer }: { readonly store: ReadableStore; readonly packer: BlobPacker },
+  deps: Deps & { readonly packer: BlobPacker },
   request: IncomingMessage,
   response: ServerResponse,
   digest: Digest,
 ): Promise<void> {
+  const { store, packer } = deps
   const sizeBytes = await store.sizeOf(digest)
   if (sizeBytes === undefined) {
     refuse(response, 404, 'not here')
@@ -168,6 +174,10 @@ async function sendBlob(
     response.writeHead(status, { ...headers, ...lengths }).end()
     return
   }
+  const presigner = presignerOf(deps, request)
+  const places =
+    presigner && (await presigner.ofBlob(digest, { offsetBytes: start, lengthBytes: end - start }))
+  if (places !== undefined) return sendPlaces(response, places)
   // Larger blobs travel in parts.
   const isPacked = range === undefined && unpacks(request) && sizeBytes <= CHUNKED_BYTES_MIN
   const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
@@ -193,6 +203,14 @@ async function sendBlob(
   if (reader.pour === undefined) for await (const bytes of reader) await write(response, bytes)
   else await reader.pour((bytes) => sent(response, bytes))
   response.end()
+}
+
+const presignerOf = (deps: Deps, request: IncomingMessage): Presigner | undefined =>
+  request.headers[DIRECT_HEADER] === undefined ? undefined : deps.presignerFor?.(request)
+
+function sendPlaces(response: ServerResponse, places: Places): void {
+  const headers = { 'cache-control': 'no-store', 'content-type': 'application/cbor' }
+  response.writeHead(PLACES_STATUS, headers).end(encodeObject(Places, places))
 }
 
 async function sendResult(
@@ -238,7 +256,7 @@ async function sendChunkList(
 
 /** Repeats [digest, u64 size, bytes] for those blobs that are here and small. */
 async function sendBatch(
-  store: ReadableStore,
+  deps: Deps,
   request: IncomingMessage,
   response: ServerResponse,
 ): Promise<void> {
@@ -247,6 +265,9 @@ async function sendBatch(
     return
   }
   const digests = decodeBatchRequest(await collectBytes(request, BATCH_REQUEST_BYTES_MAX))
+  const presigner = presignerOf(deps, request)
+  const places = presigner && (await presigner.ofBatch(digests))
+  if (places !== undefined) return sendPlaces(response, places)
   const isPacked = unpacks(request)
   const encode = async (bytes: Uint8Array): Promise<Uint8Array> =>
     isPacked ? await zstd(bytes) : bytes
@@ -257,7 +278,7 @@ async function sendBatch(
   })
   let pieces: Uint8Array[] = []
   let pieceBytes = 0
-  for await (const [digest, bytes] of readAhead(store, digests)) {
+  for await (const [digest, bytes] of readAhead(deps.store, digests)) {
     const head = batchHead({ digest, size: bytes.byteLength })
     pieces.push(head, bytes)
     pieceBytes += head.byteLength + bytes.byteLength

@@ -10,8 +10,9 @@ import { sleep, type Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import type { HttpPlace } from '../files/threads/http-get.ts'
+import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
 import { encodeBatchRequest } from '../wire/cas-messages.ts'
-import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
+import { decodeObject, OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { ChunkList } from '../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
 import {
@@ -24,6 +25,7 @@ import {
   type BlobSource,
   type FetchRange,
 } from './blob-source.ts'
+import { DirectReads } from './bucket/direct-reads.ts'
 import { receivedChunkList } from './cas/received-chunk-list.ts'
 import { decoded, exactly, parseBatch } from './http-body.ts'
 import { openOutward, withoutPassword } from './outward.ts'
@@ -71,6 +73,8 @@ class Http implements HttpSource {
   #isClosed = false
   readonly #base: string
   readonly #access: PeerAccess | undefined
+  /** A store node may send its reader to a bucket; a mirror may not. */
+  readonly #direct: DirectReads | undefined
   #sendsParts = true
   /** Nodes on other machines, which have a certificate, compress what they send. Within one that takes longer than it saves. */
   readonly #encoding: string
@@ -106,6 +110,7 @@ class Http implements HttpSource {
     this.#layouts = options.kind === 'peer' ? [flat] : [sharded, flat]
     // A mirror has no batches: it may be a plain directory.
     if (options.kind === 'peer') {
+      this.#direct = new DirectReads(deps.clock)
       this.fetchMany = (refs, { signal }) => this.#fetchMany(refs, signal)
       this.placeOf = (digest, { signal }) => this.#placeOf(url, digest, signal)
     }
@@ -158,6 +163,8 @@ class Http implements HttpSource {
   }
 
   async complain(digest: Digest): Promise<void> {
+    // The node finds damage in its bucket only by reading the blob itself.
+    this.#direct?.avoid()
     const path = `${this.#base}${this.#layouts[0]?.(digest)}`
     const headers = { 'cache-control': 'no-cache' }
     try {
@@ -195,7 +202,14 @@ class Http implements HttpSource {
       ? { range: `bytes=${offsetBytes}-${last}` }
       : { 'accept-encoding': this.#encoding }
     if (isPart && lengthBytes !== undefined && !this.#sendsParts) throw new OnlyWhole()
-    let response = await this.#getInTime({ method: 'GET', path, headers }, signal)
+    const inviting = { ...headers, ...this.#invitation }
+    let response = await this.#getInTime({ method: 'GET', path, headers: inviting }, signal)
+    if (response.statusCode === PLACES_STATUS && this.#direct !== undefined) {
+      const bytes = await this.#direct.open(await this.#placesIn(response, signal), signal)
+      if (bytes !== undefined)
+        return exactly(bytes, { skipBytes: 0, lengthBytes: endBytes - offsetBytes })
+      response = await this.#getInTime({ method: 'GET', path, headers }, signal)
+    }
     if (response.statusCode === 206 && encodingOf(response) !== undefined) {
       // A part of the compressed bytes: useless. The whole is asked for, and its beginning skipped.
       discard(response)
@@ -243,21 +257,46 @@ class Http implements HttpSource {
   ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
     for (let at = 0; at < refs.length; at += BATCH_ITEMS_MAX) {
       const wanted = new Map(refs.slice(at, at + BATCH_ITEMS_MAX).map((ref) => [ref.digest, ref]))
-      const response = await this.#request(
-        {
-          method: 'POST',
-          path: `${this.#base}/cas/batch`,
-          headers: { 'content-type': 'application/cbor', 'accept-encoding': this.#encoding },
-          body: Buffer.from(encodeBatchRequest([...wanted.keys()])),
-        },
-        signal,
-      )
+      const ask = (more: Readonly<Record<string, string>>): Promise<Dispatcher.ResponseData> =>
+        this.#request(
+          {
+            method: 'POST',
+            path: `${this.#base}/cas/batch`,
+            headers: {
+              'content-type': 'application/cbor',
+              'accept-encoding': this.#encoding,
+              ...more,
+            },
+            body: Buffer.from(encodeBatchRequest([...wanted.keys()])),
+          },
+          signal,
+        )
+      let response = await ask(this.#invitation)
+      if (response.statusCode === PLACES_STATUS && this.#direct !== undefined) {
+        yield* this.#direct.batch(await this.#placesIn(response, signal), wanted, signal)
+        if (wanted.size === 0) continue
+        response = await ask({})
+      }
       if (response.statusCode !== 200) {
         discard(response)
         throw new SourceError('failed', `answered ${response.statusCode} for a batch`)
       }
       const body = decoded(response.body, encodingOf(response))
       yield* parseBatch(this.#guard(body, signal), wanted)
+    }
+  }
+
+  /** The header by which a node learns that it may answer with places in its bucket. */
+  get #invitation(): Readonly<Record<string, string>> {
+    return this.#direct?.isWanted === true ? { [DIRECT_HEADER]: '1' } : {}
+  }
+
+  async #placesIn({ body }: Dispatcher.ResponseData, signal: AbortSignal): Promise<Places> {
+    const bytes = await this.#collect(body, signal, OBJECT_BYTES_MAX)
+    try {
+      return decodeObject(Places, bytes, 'places in a bucket')
+    } catch (error) {
+      throw new SourceError('failed', messageOf(error), { cause: error })
     }
   }
 
@@ -378,7 +417,7 @@ class Http implements HttpSource {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true
-    await this.#dispatcher?.destroy()
+    await Promise.all([this.#dispatcher?.destroy(), this.#direct?.[Symbol.asyncDispose]()])
   }
 }
 

@@ -1,0 +1,179 @@
+/**
+ * Reads blobs from a bucket with this node's credentials. A damaged copy is forgotten, so that the blob is written again.
+ * While the bucket fails, it counts as empty: builds then wait for no time limit, and rebuild what only the bucket has.
+ */
+import type { Clock } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { remember } from '../../base/oldest.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { packKey, PIECE_BYTES } from '../../wire/bucket-format.ts'
+import { cidOf, Hasher, sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
+import type { BlobRange } from '../blob-store.ts'
+import type { BucketView } from './bucket-view.ts'
+import type { ObjectRange, ObjectStore } from './object-store.ts'
+import type { Copy, PackIndex } from './pack-index.ts'
+
+/** Small blobs are read by blocks, since their neighbours in a pack are usually wanted next. */
+const BLOCK_BYTES = 2 * 1024 * 1024
+const BLOCKS_MAX = 16
+const BLOCK_KEPT_MS = 10_000
+
+interface ReaderDeps {
+  readonly clock: Clock
+  readonly objects: ObjectStore
+  readonly index: PackIndex
+  readonly view: Pick<BucketView, 'noteDamage'>
+  /** Called when `failure` was set by a read. */
+  readonly onFailure: () => void
+  /** Aborts when the node stops. */
+  readonly signal: AbortSignal
+}
+
+/** The part of one piece that a read needs. */
+export type Extent = ObjectRange & { readonly pack: string; readonly number: number }
+
+export class BucketReader {
+  /** The bucket is not read while this is set. Its owner resets it after a successful request. */
+  failure: MeshError | undefined
+  readonly #deps: ReaderDeps
+  readonly #blocks = new Map<string, Promise<Uint8Array | undefined>>()
+
+  constructor(deps: ReaderDeps) {
+    this.#deps = deps
+  }
+
+  /** Answers from the index. Undefined unless all pieces are there and can be read now. */
+  sizeOf(digest: Digest): number | undefined {
+    if (this.failure !== undefined) return undefined
+    const size = this.#deps.index.copiesOf(digest, 0)[0]?.blobBytes
+    if (size === undefined || size <= PIECE_BYTES) return size
+    return this.extentsOf({ digest, size }) && size
+  }
+
+  /** The places of a range of the blob, in order; undefined if a piece is missing. */
+  extentsOf({ digest, size }: BlobRef, range: BlobRange = {}): Extent[] | undefined {
+    if (this.failure !== undefined) return undefined
+    const { offsetBytes: start = 0, lengthBytes = size } = range
+    const end = Math.min(size, start + lengthBytes)
+    const extents: Extent[] = []
+    for (let at = start; at < end;) {
+      const number = Math.floor(at / PIECE_BYTES)
+      const copy = this.#deps.index.copiesOf(digest, number)[0]
+      if (copy?.blobBytes !== size) return undefined
+      const next = Math.min(end, (number + 1) * PIECE_BYTES)
+      const { pack } = copy
+      const offsetBytes = copy.offsetBytes + (at % PIECE_BYTES)
+      extents.push({ key: packKey(pack), pack, number, offsetBytes, lengthBytes: next - at })
+      at = next
+    }
+    return extents
+  }
+
+  /** Reads and verifies a blob of up to SMALL_BLOB_BYTES_MAX. Undefined if no copy is intact. Throws MESH0501. */
+  async readSmall(digest: Digest, signal: AbortSignal): Promise<Uint8Array | undefined> {
+    for (const copy of this.failure === undefined ? this.#deps.index.copiesOf(digest, 0) : []) {
+      if (copy.blobBytes > SMALL_BLOB_BYTES_MAX) return undefined
+      const bytes = await orAborted(this.#bytesOf(copy), signal)
+      if (bytes === undefined) continue
+      if (sha256(bytes) === digest) return bytes
+      await this.#forget(digest, [{ pack: copy.pack, number: 0 }])
+    }
+    return undefined
+  }
+
+  /** Throws MESH0501. A whole blob is verified before its last bytes are given. */
+  async *stream(
+    ref: BlobRef,
+    extents: readonly Extent[],
+    signal: AbortSignal,
+  ): AsyncGenerator<Uint8Array> {
+    const totalBytes = extents.reduce((sum, { lengthBytes }) => sum + lengthBytes, 0)
+    const hasher = totalBytes === ref.size ? new Hasher() : undefined
+    let last: Uint8Array | undefined
+    for (const extent of extents) {
+      let leftBytes = extent.lengthBytes
+      for await (const bytes of this.#read(ref, extent, signal)) {
+        if (last !== undefined) yield last
+        hasher?.update(bytes)
+        leftBytes -= bytes.byteLength
+        last = bytes
+      }
+      if (leftBytes > 0) throw await this.#damaged(ref, [extent])
+    }
+    if (hasher !== undefined && hasher.digest() !== ref.digest)
+      throw await this.#damaged(ref, extents)
+    if (last !== undefined) yield last
+  }
+
+  async *#read(ref: BlobRef, extent: Extent, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    const { objects, index } = this.#deps
+    try {
+      const body = await objects.read(extent, signal)
+      if (body !== undefined) return yield* body
+    } catch (error) {
+      signal.throwIfAborted()
+      throw this.#failed(error)
+    }
+    await index.removeCopy(ref.digest, extent.number, extent.pack)
+    throw new MeshError('MESH0501', `${extent.key} is no longer in ${objects.url}`)
+  }
+
+  /** Undefined if the pack is gone. */
+  async #bytesOf({ pack, offsetBytes, blobBytes }: Copy): Promise<Uint8Array | undefined> {
+    const number = Math.floor(offsetBytes / BLOCK_BYTES)
+    const at = offsetBytes % BLOCK_BYTES
+    const block = await this.#block(pack, number)
+    const rest = at + blobBytes - BLOCK_BYTES
+    const next = rest > 0 ? await this.#block(pack, number + 1) : new Uint8Array()
+    if (block === undefined || next === undefined) return undefined
+    return Buffer.concat([block.subarray(at, at + blobBytes), next.subarray(0, Math.max(0, rest))])
+  }
+
+  #block(pack: string, number: number): Promise<Uint8Array | undefined> {
+    const name = `${pack} ${number}`
+    const known = this.#blocks.get(name)
+    if (known !== undefined) return known
+    const block = this.#readBlock(pack, number)
+    remember(this.#blocks, name, block, BLOCKS_MAX)
+    const forget = (): void => void this.#blocks.delete(name)
+    void block.then(() => this.#deps.clock.setTimer(BLOCK_KEPT_MS, forget), forget)
+    return block
+  }
+
+  async #readBlock(pack: string, number: number): Promise<Uint8Array | undefined> {
+    const { objects, signal } = this.#deps
+    const range = {
+      key: packKey(pack),
+      offsetBytes: number * BLOCK_BYTES,
+      lengthBytes: BLOCK_BYTES,
+    }
+    try {
+      const body = await objects.read(range, signal)
+      return body && (await collectBytes(body, BLOCK_BYTES))
+    } catch (error) {
+      throw this.#failed(error)
+    }
+  }
+
+  #failed(error: unknown): MeshError {
+    if (error instanceof MeshError) {
+      this.failure = error
+      this.#deps.onFailure()
+    }
+    return new MeshError('MESH0501', messageOf(error), { cause: error })
+  }
+
+  async #damaged({ digest }: BlobRef, extents: readonly Extent[]): Promise<MeshError> {
+    await this.#forget(digest, extents)
+    return new MeshError('MESH0501', `${cidOf(digest)} is damaged in ${this.#deps.objects.url}`)
+  }
+
+  async #forget(digest: Digest, places: readonly Pick<Extent, 'pack' | 'number'>[]): Promise<void> {
+    for (const { pack, number } of places) {
+      this.#deps.view.noteDamage(packKey(pack))
+      await this.#deps.index.removeCopy(digest, number, pack)
+    }
+  }
+}

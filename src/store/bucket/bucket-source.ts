@@ -1,0 +1,75 @@
+/** A bucket as a source of the fetcher, on a node that has its credentials. */
+import { hasCode, messageOf } from '../../base/errors.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import { SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from '../blob-source.ts'
+import type { BlobRange } from '../blob-store.ts'
+import type { BucketReader } from './bucket-reader.ts'
+
+export function bucketSource(reader: BucketReader, name: string): BlobSource {
+  return {
+    name,
+    kind: 'mirror',
+    sizeOf: async (digest) => reader.sizeOf(digest),
+    lacksAll: (refs) => refs.every(({ digest }) => reader.sizeOf(digest) === undefined),
+    async fetch(ref, { signal, ...range }) {
+      if (reader.failure !== undefined) throw new SourceError('failed', reader.failure.message)
+      const bytes = await bytesInBucket(reader, ref, range, signal)
+      return bytes && asSource(bytes)
+    },
+    fetchMany: (refs, { signal }) => asSource(readMany(reader, refs, signal)),
+  }
+}
+
+/** Undefined if the bucket lacks the blob. Throws MESH0501. */
+export async function bytesInBucket(
+  reader: BucketReader,
+  ref: BlobRef,
+  range: BlobRange,
+  signal: AbortSignal,
+): Promise<AsyncIterable<Uint8Array> | undefined> {
+  if (reader.sizeOf(ref.digest) !== ref.size) return undefined
+  if (ref.size > SMALL_BLOB_BYTES_MAX) {
+    const extents = reader.extentsOf(ref, range)
+    return extents && reader.stream(ref, extents, signal)
+  }
+  const { offsetBytes = 0, lengthBytes = ref.size } = range
+  const bytes = await reader.readSmall(ref.digest, signal)
+  return bytes && only(bytes.subarray(offsetBytes, offsetBytes + lengthBytes))
+}
+
+async function* only(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
+  yield bytes
+}
+
+/** The blobs come in the order of their places, so that each block is read once. */
+async function* readMany(
+  reader: BucketReader,
+  refs: readonly BlobRef[],
+  signal: AbortSignal,
+): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
+  for (const { ref } of inPackOrder(reader, refs)) {
+    const bytes = await reader.readSmall(ref.digest, signal)
+    if (bytes !== undefined) yield { ref, bytes }
+  }
+}
+
+/** The places of small blobs. Blobs that the bucket lacks are left out. */
+export function inPackOrder(
+  reader: BucketReader,
+  refs: readonly BlobRef[],
+): { readonly ref: BlobRef; readonly key: string; readonly offsetBytes: number }[] {
+  return refs
+    .flatMap((ref) =>
+      (reader.extentsOf(ref) ?? []).map(({ key, offsetBytes }) => ({ ref, key, offsetBytes })),
+    )
+    .toSorted((a, b) => (a.key === b.key ? a.offsetBytes - b.offsetBytes : a.key < b.key ? -1 : 1))
+}
+
+async function* asSource<T>(items: AsyncIterable<T>): AsyncGenerator<T> {
+  try {
+    yield* items
+  } catch (error) {
+    if (!hasCode(error, 'MESH0501')) throw error
+    throw new SourceError('failed', messageOf(error), { cause: error })
+  }
+}

@@ -1,0 +1,157 @@
+/** A node's knowledge of a bucket: its last listing, the holds, and the index of its packs. */
+import type { Logger } from 'pino'
+import type * as z from 'zod'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { remember } from '../../base/oldest.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import {
+  decodeRecord,
+  headBytesOf,
+  Hold,
+  PackHead,
+  packKey,
+  parseKey,
+  RECORD_BYTES_MAX,
+} from '../../wire/bucket-format.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { PACKS_MAX, type Contents } from './collect-plan.ts'
+import type { ObjectStore } from './object-store.ts'
+import type { PackIndex } from './pack-index.ts'
+
+const READS_AT_ONCE = 8
+const LISTED_MAX = 4 * PACKS_MAX
+const DAMAGED_MAX = 10_000
+
+export interface ListedHold {
+  readonly key: string
+  readonly digest: Digest
+  /** Undefined for a damaged one. */
+  readonly hold: Hold | undefined
+}
+
+interface ViewDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly objects: ObjectStore
+  readonly index: PackIndex
+}
+
+/** A single task refreshes the view and writes to the bucket; any number of others read. */
+export class BucketView implements Contents {
+  packs = new Map<string, number>()
+  doomed: ReadonlySet<string> = new Set()
+  held: ReadonlySet<string> = new Set()
+  hasUnreadHold = false
+  holds: ReadonlyMap<string, ListedHold> = new Map()
+  /** The start of the last complete refresh. */
+  refreshedAtMs: number | undefined
+  /** The keys of damaged objects, with the time at which each was found. */
+  readonly damaged = new Map<string, number>()
+  readonly #deps: ViewDeps
+
+  constructor(deps: ViewDeps) {
+    this.#deps = deps
+  }
+
+  get objectCount(): number {
+    return this.packs.size + this.doomed.size + this.holds.size
+  }
+
+  /** A writer may count on this pack for a hold. */
+  isSound(pack: string): boolean {
+    return this.packs.has(pack) && !this.doomed.has(pack) && !this.damaged.has(packKey(pack))
+  }
+
+  noteDamage(key: string): void {
+    const { clock, log, objects } = this.#deps
+    if (!this.damaged.has(key)) log.error({ bucket: objects.url, key }, 'object is damaged')
+    remember(this.damaged, key, clock.nowMs(), DAMAGED_MAX)
+  }
+
+  /**
+   * Lists the bucket, and reads the records that are new. Marks sort before packs, and a mark is deleted after its pack:
+   * so a pack that is listed without a mark had none when the listing began.
+   */
+  async refresh(signal: AbortSignal): Promise<void> {
+    const { clock, objects } = this.#deps
+    const startMs = clock.nowMs()
+    const packs = new Map<string, number>()
+    const doomed = new Set<string>()
+    const listedHolds: { key: string; digest: Digest; sizeBytes: number }[] = []
+    let count = 0
+    for await (const { key, sizeBytes } of objects.list(signal)) {
+      if (++count > LISTED_MAX)
+        throw new MeshError(
+          'MESH0512',
+          `${objects.url} has over ${LISTED_MAX} objects below v1/; give mesh a prefix of its own`,
+        )
+      const name = parseKey(key)
+      if (name?.kind === 'pack') packs.set(name.pack, sizeBytes)
+      else if (name?.kind === 'doom') doomed.add(name.pack)
+      else if (name?.kind === 'hold') listedHolds.push({ key, digest: name.digest, sizeBytes })
+    }
+    const read = await mapLimited(
+      listedHolds,
+      READS_AT_ONCE,
+      async ({ key, digest, sizeBytes }) => {
+        const hold = this.holds.get(key)?.hold ?? (await this.#read(Hold, key, sizeBytes, signal))
+        return hold === 'absent'
+          ? []
+          : [{ key, digest, hold: hold === 'damaged' ? undefined : hold }]
+      },
+    )
+    const holds = read.flat()
+    this.packs = packs
+    this.doomed = doomed
+    this.holds = new Map(holds.map((listed) => [listed.key, listed]))
+    this.held = new Set(holds.flatMap(({ hold }) => hold?.packs ?? []))
+    this.hasUnreadHold = holds.some(({ hold }) => hold === undefined)
+    for (const key of this.damaged.keys())
+      if (!this.holds.has(key) && !packs.has(key.slice(packKey('').length)))
+        this.damaged.delete(key)
+    await this.#updateIndex(signal)
+    this.refreshedAtMs = startMs
+  }
+
+  /** The newest packs come first, since their blobs are asked for first. */
+  async #updateIndex(signal: AbortSignal): Promise<void> {
+    const { index } = this.#deps
+    for (const pack of index.packs.keys()) if (!this.packs.has(pack)) await index.remove(pack)
+    const fresh = [...this.packs.keys()].filter((pack) => !index.packs.has(pack)).toReversed()
+    for (let at = 0; at < fresh.length; at += READS_AT_ONCE) {
+      const heads = await mapLimited(
+        fresh.slice(at, at + READS_AT_ONCE),
+        READS_AT_ONCE,
+        async (pack) => ({
+          pack,
+          head: await this.#read(PackHead, packKey(pack), headBytesOf(pack), signal),
+        }),
+      )
+      for (const { pack, head } of heads)
+        if (head === 'absent') this.packs.delete(pack)
+        else if (head !== 'damaged') await index.add(pack, head)
+    }
+  }
+
+  async #read<T extends object>(
+    schema: z.ZodType<T>,
+    key: string,
+    sizeBytes: number,
+    signal: AbortSignal,
+  ): Promise<T | 'absent' | 'damaged'> {
+    if (this.damaged.has(key)) return 'damaged'
+    const lengthBytes = Math.max(1, Math.min(sizeBytes, RECORD_BYTES_MAX))
+    const body = await this.#deps.objects.read({ key, offsetBytes: 0, lengthBytes }, signal)
+    if (body === undefined) return 'absent'
+    const bytes = await collectBytes(body, lengthBytes)
+    try {
+      return decodeRecord(schema, bytes, key)
+    } catch (error) {
+      if (!hasCode(error, 'MESH0210', 'MESH0211')) throw error
+      this.noteDamage(key)
+      return 'damaged'
+    }
+  }
+}

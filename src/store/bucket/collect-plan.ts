@@ -1,0 +1,68 @@
+/** The pure rules of a bucket's collector: which packs go first, and which ones a writer may rely on. */
+import { isHeldClass } from '../../wire/bucket-format.ts'
+
+/** Each node lists all objects, and keeps their names in memory. */
+export const PACKS_MAX = 100_000
+/** A collection frees space down to this share of the quota, so that not every write needs one. */
+const COLLECTED_SHARE = 0.9
+/** A blob that is needed again is written again if its pack is outside this newest share of the quota. */
+const YOUNG_SHARE = 0.75
+
+export interface Contents {
+  /** Sizes by name, the oldest pack first. */
+  readonly packs: ReadonlyMap<string, number>
+  readonly doomed: ReadonlySet<string>
+  /** The packs that holds name. */
+  readonly held: ReadonlySet<string>
+  /** A hold cannot be read, so it may name any pack of the class `held`. */
+  readonly hasUnreadHold: boolean
+}
+
+export const isHeld = ({ held, hasUnreadHold }: Contents, pack: string): boolean =>
+  held.has(pack) || (hasUnreadHold && isHeldClass(pack))
+
+export const usedBytesOf = ({ packs }: Contents): number =>
+  packs.values().reduce((sum, sizeBytes) => sum + sizeBytes, 0)
+
+export const heldBytesOf = (contents: Contents): number =>
+  contents.packs
+    .entries()
+    .reduce((sum, [pack, size]) => sum + (isHeld(contents, pack) ? size : 0), 0)
+
+/** The packs to delete before `neededBytes` are written; undefined if those cannot fit. `spared` packs stay. */
+export function packsToCollect(
+  contents: Contents,
+  options: {
+    readonly quotaBytes: number
+    readonly neededBytes: number
+    readonly spared: ReadonlySet<string>
+  },
+): string[] | undefined {
+  const { quotaBytes, neededBytes, spared } = options
+  let bytes = usedBytesOf(contents) + neededBytes
+  let count = contents.packs.size
+  const fits = (share: number): boolean => bytes <= quotaBytes * share && count < PACKS_MAX * share
+  if (fits(1)) return []
+  const chosen: string[] = []
+  for (const [pack, sizeBytes] of contents.packs) {
+    if (fits(COLLECTED_SHARE)) break
+    if (isHeld(contents, pack) || spared.has(pack)) continue
+    chosen.push(pack)
+    bytes -= sizeBytes
+    count -= 1
+  }
+  return fits(1) ? chosen : undefined
+}
+
+/** The packs that no collector will take soon. */
+export function lastingPacks(contents: Contents, quotaBytes: number): Set<string> {
+  const lasting = new Set<string>()
+  let leftBytes = (quotaBytes - heldBytesOf(contents)) * YOUNG_SHARE
+  for (const [pack, sizeBytes] of [...contents.packs].toReversed()) {
+    const isKept = isHeld(contents, pack)
+    if (!isKept) leftBytes -= sizeBytes
+    const isYoung = leftBytes >= 0 && lasting.size < PACKS_MAX * YOUNG_SHARE
+    if ((isKept || isYoung) && !contents.doomed.has(pack)) lasting.add(pack)
+  }
+  return lasting
+}

@@ -1,0 +1,146 @@
+/** Reads the presigned places that one store node names. After any failure, reads go through that node for a while. */
+import { addAbortSignal, type Readable } from 'node:stream'
+import type { Dispatcher } from 'undici'
+import type { Clock } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { joined } from '../../io/async/collect-bytes.ts'
+import type { Places } from '../../wire/bucket.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { CONNECT_MS, SourceError, STALL_MS } from '../blob-source.ts'
+import { exactly } from '../http-body.ts'
+import { openAgent } from '../outward.ts'
+import { within, withStallLimit } from '../stall-limit.ts'
+import { rangeHeader } from './object-store.ts'
+
+const AVOID_MS = 5 * 60_000
+const CONNECTIONS_MAX = 8
+
+type Range = Places['ranges'][number]
+
+export class DirectReads implements AsyncDisposable {
+  readonly #clock: Clock
+  #agent: Dispatcher | undefined
+  #avoidedUntilMs = -Infinity
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  get isWanted(): boolean {
+    return this.#clock.nowMs() >= this.#avoidedUntilMs
+  }
+
+  avoid(): void {
+    this.#avoidedUntilMs = this.#clock.nowMs() + AVOID_MS
+  }
+
+  /** The bytes of all ranges; undefined if the first one cannot be read. Later failures throw SourceError. */
+  async open(
+    { ranges }: Places,
+    signal: AbortSignal,
+  ): Promise<AsyncIterable<Uint8Array> | undefined> {
+    const [first, ...others] = ranges
+    try {
+      return first && this.#all(await this.#get(first, signal), others, signal)
+    } catch {
+      signal.throwIfAborted()
+      this.avoid()
+      return undefined
+    }
+  }
+
+  async *#all(
+    first: AsyncIterable<Uint8Array>,
+    others: readonly Range[],
+    signal: AbortSignal,
+  ): AsyncGenerator<Uint8Array> {
+    try {
+      yield* first
+      for (const range of others) yield* await this.#get(range, signal)
+    } catch (error) {
+      signal.throwIfAborted()
+      this.avoid()
+      throw new SourceError('failed', `its bucket failed: ${messageOf(error)}`, { cause: error })
+    }
+  }
+
+  /** Gives the verified blobs of a batch, and removes them from `wanted`. Ends at the first failure. */
+  async *batch(
+    { ranges }: Places,
+    wanted: Map<Digest, BlobRef>,
+    signal: AbortSignal,
+  ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
+    try {
+      for (const range of ranges) {
+        const refs = range.blobs.flatMap((digest) => wanted.get(digest) ?? [])
+        for await (const blob of cut(await this.#get(range, signal), refs)) {
+          if (sha256(blob.bytes) !== blob.ref.digest) return this.avoid()
+          wanted.delete(blob.ref.digest)
+          yield blob
+        }
+      }
+    } catch {
+      signal.throwIfAborted()
+      this.avoid()
+    }
+  }
+
+  async #get(range: Range, signal: AbortSignal): Promise<AsyncIterable<Uint8Array>> {
+    const dropped = new AbortController()
+    const silent = (): Error => {
+      dropped.abort()
+      return new Error(`no data for ${STALL_MS / 1000} s`)
+    }
+    // The request outlives a reader that has found a faster source: a firewall is recognised only by its time limit.
+    const opening = within(this.#clock, this.#request(range, dropped.signal), STALL_MS, silent)
+    void opening.then(
+      (body) => addAbortSignal(signal, body),
+      () => this.avoid(),
+    )
+    const body = await orAborted(opening, signal)
+    const bytes = withStallLimit<Uint8Array>(this.#clock, body, STALL_MS, silent)
+    return exactly(bytes, { skipBytes: 0, lengthBytes: range.lengthBytes })
+  }
+
+  async #request(range: Range, signal: AbortSignal): Promise<Readable> {
+    const { origin, pathname, search } = new URL(range.url)
+    this.#agent ??= openAgent(range.url, { connections: CONNECTIONS_MAX, connectMs: CONNECT_MS })
+    const headers = { range: rangeHeader(range) }
+    const request = { origin, path: pathname + search, method: 'GET', headers, signal }
+    const { statusCode, body } = await this.#agent.request(request)
+    // A body that is dropped unread fails with no listener. Its reader still gets the error.
+    body.on('error', () => undefined)
+    if (statusCode === 206) return body
+    body.destroy()
+    throw new Error(`GET got ${statusCode}`)
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#agent?.destroy()
+  }
+}
+
+/** Cuts a stream into blobs of these sizes. Throws if it is longer. */
+async function* cut(
+  source: AsyncIterable<Uint8Array>,
+  refs: readonly BlobRef[],
+): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
+  let at = 0
+  let parts: Uint8Array[] = []
+  let partBytes = 0
+  for await (let bytes of source)
+    while (bytes.byteLength > 0) {
+      const ref = refs[at]
+      if (ref === undefined) throw new Error('the range is longer than its blobs')
+      const part = bytes.subarray(0, ref.size - partBytes)
+      bytes = bytes.subarray(part.byteLength)
+      parts.push(part)
+      partBytes += part.byteLength
+      if (partBytes < ref.size) continue
+      yield { ref, bytes: joined(parts, partBytes) }
+      at += 1
+      parts = []
+      partBytes = 0
+    }
+}

@@ -1,0 +1,64 @@
+/** Sends readers to the bucket for blobs that this node has only there. */
+import { mapLimited } from '../../io/async/map-limited.ts'
+import { PLACES_MAX, type Places } from '../../wire/bucket.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
+import type { BlobRange } from '../blob-store.ts'
+import type { BucketReader } from './bucket-reader.ts'
+import { inPackOrder } from './bucket-source.ts'
+import type { ObjectRange, ObjectStore } from './object-store.ts'
+
+/** A batch that is scattered over more ranges takes fewer requests through this node, which may read the gaps too. */
+const BATCH_RANGES_MAX = 8
+
+type Range = ObjectRange & { readonly blobs: Digest[] }
+
+interface PresignerDeps {
+  readonly objects: Pick<ObjectStore, 'presign'>
+  readonly reader: BucketReader
+  readonly isHere: (digest: Digest) => boolean
+}
+
+/** Both methods return undefined if this node should send the bytes itself. */
+export class Presigner {
+  readonly #deps: PresignerDeps
+
+  constructor(deps: PresignerDeps) {
+    this.#deps = deps
+  }
+
+  /** A single small blob costs this node less than a second connection costs its reader. */
+  async ofBlob(digest: Digest, range: BlobRange): Promise<Places | undefined> {
+    const { reader, isHere } = this.#deps
+    const size = isHere(digest) ? undefined : reader.sizeOf(digest)
+    if (size === undefined || size <= SMALL_BLOB_BYTES_MAX) return undefined
+    const extents = reader.extentsOf({ digest, size }, range)
+    if (extents === undefined || extents.length > PLACES_MAX) return undefined
+    return this.#sign(extents.map((extent) => ({ ...extent, blobs: [] })))
+  }
+
+  async ofBatch(digests: readonly Digest[]): Promise<Places | undefined> {
+    const { reader, isHere } = this.#deps
+    if (digests.every(isHere)) return undefined
+    const refs = digests.map((digest) => ({ digest, size: reader.sizeOf(digest) ?? Infinity }))
+    if (refs.some(({ size }) => size > SMALL_BLOB_BYTES_MAX)) return undefined
+    const ranges: Range[] = []
+    for (const { ref, key, offsetBytes } of inPackOrder(reader, refs)) {
+      const last = ranges.at(-1)
+      if (last?.key === key && last.offsetBytes + last.lengthBytes === offsetBytes) {
+        last.blobs.push(ref.digest)
+        ranges[ranges.length - 1] = { ...last, lengthBytes: last.lengthBytes + ref.size }
+      } else ranges.push({ key, offsetBytes, lengthBytes: ref.size, blobs: [ref.digest] })
+    }
+    return ranges.length > BATCH_RANGES_MAX ? undefined : this.#sign(ranges)
+  }
+
+  async #sign(ranges: readonly Range[]): Promise<Places> {
+    return {
+      ranges: await mapLimited(ranges, BATCH_RANGES_MAX, async (range) => {
+        const { offsetBytes, lengthBytes, blobs } = range
+        return { url: await this.#deps.objects.presign(range), offsetBytes, lengthBytes, blobs }
+      }),
+    }
+  }
+}

@@ -1,0 +1,46 @@
+/** The store of a node as other nodes read it: a blob that is not on its disk is passed through from the bucket. */
+import { MeshError } from '../../base/errors.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { cidOf, type Digest } from '../../wire/digest.ts'
+import type { BlobRange, BlobReader, BlobStore } from '../blob-store.ts'
+import type { BucketReader } from './bucket-reader.ts'
+import { bytesInBucket } from './bucket-source.ts'
+
+export function withBucket(store: BlobStore, reader: BucketReader, signal: AbortSignal): BlobStore {
+  const sizeOf = async (digest: Digest): Promise<number | undefined> =>
+    (await store.sizeOf(digest)) ?? reader.sizeOf(digest)
+  const open = async (digest: Digest, range: BlobRange = {}): Promise<BlobReader | undefined> => {
+    const size = reader.sizeOf(digest)
+    if (size === undefined) return undefined
+    const bytes = await bytesInBucket(reader, { digest, size }, range, signal)
+    if (bytes === undefined) return undefined
+    const iterator = bytes[Symbol.asyncIterator]()
+    return {
+      sizeBytes: size,
+      [Symbol.asyncIterator]: () => iterator,
+      [Symbol.asyncDispose]: async () => void (await iterator.return?.()),
+    }
+  }
+  return {
+    sizeOf,
+    has: async (digest) => (await sizeOf(digest)) !== undefined,
+    open: async (digest, range) => (await store.open(digest, range)) ?? open(digest, range),
+    async read(digest, bytesMax) {
+      const here = await store.read(digest, bytesMax)
+      if (here !== undefined) return here
+      await using opened = await open(digest)
+      if (opened !== undefined && opened.sizeBytes > bytesMax)
+        throw new MeshError('MESH0211', `${cidOf(digest)} has over ${bytesMax} bytes`)
+      return opened && (await collectBytes(opened, bytesMax))
+    },
+    missing: (refs) => store.missing(refs),
+    pathOf: (digest, executable) => store.pathOf(digest, executable),
+    put: (source, expected) => store.put(source, expected),
+    putFile: (path, options) => store.putFile(path, options),
+    putTree: (path) => store.putTree(path),
+    delete: (digest) => store.delete(digest),
+    stats: () => store.stats(),
+    list: () => store.list(),
+    [Symbol.asyncDispose]: async () => store[Symbol.asyncDispose](),
+  }
+}

@@ -1,0 +1,82 @@
+/** The format of packs, and reading them when they are damaged or gone. */
+import assert from 'node:assert/strict'
+import { randomBytes } from 'node:crypto'
+import { test } from 'node:test'
+import { MeshError } from '../../../src/base/errors.ts'
+import { encodeRecord, Hold, PackHead, PIECE_BYTES } from '../../../src/wire/bucket-format.ts'
+import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
+import { memoryObjects, openNode } from './memory-objects.ts'
+
+const QUOTA = 2 ** 30
+
+test('packs: the bytes of version 1 stay as they are', () => {
+  const { digest, size } = refOfBytes(Buffer.from('text'))
+  const entry = {
+    ...{ key: digest, blob: { digest, size }, cache: 'abcdefgh2345', writer: 'ci', version: 1 },
+    ...{ writtenAtWallMs: 2, usedAtWallMs: 3 },
+  }
+  const head = encodeRecord(PackHead, { pieces: [[digest, size, 0]], entries: [entry] })
+  const pin = { reason: 'pin', kind: 'file', label: 'l', atWall: 'w' } as const
+  const hold = encodeRecord(Hold, { ...pin, digest, size, packs: ['p'] })
+  assert.equal(
+    sha256(Buffer.concat([head, hold])),
+    '3b1c8f15c14c7eed6c4f4675539bac5adeb986a4ae15d5aa6ddce7477c24dfb5',
+  )
+})
+
+test('packs: many small blobs are one object, and one read for another node', async () => {
+  const all = new Map<string, Buffer>()
+  await using writer = await openNode(memoryObjects(all), QUOTA)
+  const blobs = Array.from({ length: 2_000 }, () => randomBytes(500))
+  await writer.save(...blobs)
+  await writer.save(...blobs)
+  assert.equal(all.size, 1)
+  let readCount = 0
+  const counted = memoryObjects(
+    all,
+    (operation) => void (readCount += Number(operation === 'read')),
+  )
+  await using reader = await openNode(counted, QUOTA)
+  for (const bytes of blobs) assert.deepEqual(await reader.read(refOfBytes(bytes)), bytes)
+  assert.equal(readCount, 2, 'the head, and one block')
+})
+
+test('packs: a damaged blob is never given, and is written again', async () => {
+  for (const bytes of [randomBytes(100), randomBytes(PIECE_BYTES + 100)]) {
+    const all = new Map<string, Buffer>()
+    await using node = await openNode(memoryObjects(all), QUOTA)
+    await node.save(bytes)
+    for (const pack of all.values()) pack.fill('damage', pack.byteLength - 6)
+    assert.equal(await node.read(refOfBytes(bytes)).catch(() => undefined), undefined)
+    assert.deepEqual([node.view.damaged.size, node.reader.sizeOf(sha256(bytes))], [1, undefined])
+    await node.save(bytes)
+    assert.equal((await node.read(refOfBytes(bytes)))?.equals(bytes), true)
+  }
+})
+
+test('packs: a cut pack, a pack of another version and foreign objects harm no other', async () => {
+  const all = new Map<string, Buffer>([['packs/notes.txt', Buffer.from('of a person')]])
+  await using writer = await openNode(memoryObjects(all), QUOTA)
+  const blobs = [randomBytes(100), randomBytes(100), randomBytes(100)]
+  for (const bytes of blobs) await writer.save(bytes)
+  const [, first = '', second = ''] = all.keys()
+  all.set(first, Buffer.from('mesh'))
+  all.get(second)?.write('mesh bucket 2')
+  await using reader = await openNode(memoryObjects(all), QUOTA)
+  const read = await Promise.all(blobs.map((bytes) => reader.read(refOfBytes(bytes))))
+  assert.deepEqual(read, [undefined, undefined, blobs[2]])
+  assert.deepEqual([...reader.view.damaged.keys()].toSorted(), [first, second])
+})
+
+test('packs: after a failed read the bucket counts as empty', async () => {
+  let isDown = false
+  const objects = memoryObjects(new Map(), () => {
+    if (isDown) throw new MeshError('MESH0510', 'down')
+  })
+  await using node = await openNode(objects, QUOTA)
+  const bytes = randomBytes(100)
+  await node.save(bytes)
+  isDown = true
+  await assert.rejects(node.read(refOfBytes(bytes)), { code: 'MESH0501' })
+  assert.equal(await node.read(refOfBytes(bytes)), undefined)
+})
