@@ -446,6 +446,16 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'POST /api/objects': post('Look up store objects by hash', 'ObjectsQuery', 'ObjectPlaces'),
     'POST /api/object-places': post('Report uploaded store objects', 'NewObjects', 'Empty'),
     'POST /api/cache-sync': post('Wait for the catalog of caches', 'SyncOrder', 'Synced'),
+    'POST /api/bucket-turn': post(
+      'Report a bucket, and wait for outputs to save',
+      'BucketTurn',
+      'BucketWork',
+    ),
+    'POST /api/bucket-bring': post(
+      'Have outputs copied to a node with a bucket',
+      'BringOrder',
+      'Brought',
+    ),
     'POST /api/cache-report': post('Report the use of caches', 'CacheReport', 'Empty'),
     'POST /api/oidc-grants': post('Exchange an OIDC token for a grant', 'GrantOrder', 'GrantMade'),
     'POST /api/power-work': post('Report and fetch power commands', 'PowerReport', 'PowerWork'),

@@ -4,6 +4,7 @@ import { Totals } from '../src/node/api/status.ts'
 import { Invitation } from '../src/node/api/web/access.ts'
 import * as api from '../src/wire/api.ts'
 import { BuildReport, ReportOrder } from '../src/wire/build-report.ts'
+import * as bucket from '../src/wire/bucket.ts'
 import * as catalog from '../src/wire/cache-catalog.ts'
 import * as caches from '../src/wire/caches.ts'
 import { Audits, JobDiff } from '../src/wire/comparisons.ts'
@@ -105,6 +106,11 @@ const SCHEMAS = {
   SyncOrder: catalog.SyncOrder,
   Synced: catalog.Synced,
   CacheReport: catalog.CacheReport,
+  BucketState: bucket.BucketState,
+  BucketTurn: bucket.BucketTurn,
+  BucketWork: bucket.BucketWork,
+  BringOrder: bucket.BringOrder,
+  Brought: bucket.Brought,
   GrantOrder: catalog.GrantOrder,
   GrantMade: catalog.GrantMade,
   // No code parses these responses.

@@ -97,6 +97,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'trust',
     'blobs',
     'caches',
+    'bucket',
     'worker',
     'coordinator',
     'logs',

@@ -15,6 +15,7 @@ import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
 import { handOver, ROOT_AWAY_MS_MAX } from './blobs/hand-over.ts'
 import { MakeWay } from './blobs/make-way.ts'
+import type { BucketSaver } from './bucket/bucket-saver.ts'
 import { openLateCaches, type LateCaches } from './caches/late-caches.ts'
 import type { Config } from './config/config.ts'
 import { isLoopback, parseListenAddress } from './config/config-values.ts'
@@ -54,9 +55,11 @@ async function startOn(given: Omit<Ground, 'stack'>): Promise<Daemon> {
     const opened = await openOwner(ground, parts)
     parts.port.connect(opened.coordinator)
     const caches = stack.use(await openCaches(ground, parts))
-    await openApi(ground, { ...parts, caches }, opened)
+    const saver = stack.use(await openSaver(ground, parts, caches))
+    await openApi(ground, { ...parts, caches, saver }, opened)
     keepInStep(ground, parts, opened)
     await takePart(ground, parts, opened)
+    saver?.start()
     const ready = await publish(ground, parts)
     void parts.worker?.measure()
     return daemonOf(ground, parts, opened, ready)
@@ -117,10 +120,23 @@ function openCaches({ clock, random, log, config }: Ground, parts: NodeParts): P
   )
 }
 
+async function openSaver(
+  { clock, random, log }: Ground,
+  { bucket, store, blobs, port, record }: NodeParts,
+  caches: LateCaches,
+): Promise<BucketSaver | undefined> {
+  if (bucket === undefined) return undefined
+  return new (await import('./bucket/bucket-saver.ts')).BucketSaver({
+    ...{ clock, random, log: log.child({ component: 'bucket' }), bucket, store, blobs, caches },
+    self: record(),
+    ask: (path, body) => port.ask(path, body),
+  })
+}
+
 /** Answers users, and what other nodes ask of blobs and logs. */
 async function openApi(
   { clock, random, log, config, state }: Ground,
-  parts: NodeParts & { readonly caches: LateCaches },
+  parts: NodeParts & { readonly caches: LateCaches; readonly saver: BucketSaver | undefined },
   { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
   const { version, members, host, store, blobs, mirror, worker, signal, record } = parts
@@ -182,6 +198,7 @@ async function openApi(
       metrics: onlyWhenAsked(source),
       caches: parts.caches,
       backup: members.trust.registrar && backup,
+      bucket: parts.saver,
     },
     parts.directory.socketPath,
   )
@@ -217,7 +234,8 @@ function keepInStep(
       actions,
       announcer,
       completeTrees: blobs.completeTrees,
-      isElsewhere: (digest) => local.providersOf(digest).some((peer) => peer !== signer.peerId),
+      isElsewhere: (digest) =>
+        local.bucket.isUsed || local.providersOf(digest).some((peer) => peer !== signer.peerId),
       takeBack: (doubt) => takeBack.take(doubt),
     }),
   )

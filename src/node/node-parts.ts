@@ -23,6 +23,8 @@ import { PLACE_MAX } from '../wire/trust/greeting.ts'
 import { may } from '../wire/trust/roles.ts'
 import { openDataPlane, type DataPlane } from './blobs/data-plane.ts'
 import { openBlobs, type NodeBlobs } from './blobs/open-blobs.ts'
+import { isOfThisMachine } from './blobs/gate.ts'
+import type { OpenBucket } from './bucket/open-bucket.ts'
 import { CatalogFollower } from './caches/catalog-follower.ts'
 import type { Config } from './config/config.ts'
 import { parseListenAddress } from './config/config-values.ts'
@@ -274,6 +276,7 @@ interface Base extends Omit<Stores, 'results'> {
   readonly host: Host
   readonly actions: TrustedResults
   readonly objects: ObjectIndex
+  readonly bucket: OpenBucket | undefined
   /** Ends when the node stops, before any part closes that is opened later. */
   readonly signal: AbortSignal
 }
@@ -309,7 +312,13 @@ async function openBase(
       directory: join(config.data, 'objects'),
     }),
   )
+  const bucket =
+    config.bucket &&
+    (await (
+      await import('./bucket/open-bucket.ts')
+    ).openBucket({ clock, log, store }, { ...config, bucket: config.bucket }, stack))
   return {
+    bucket,
     ownHosts: openOwnHosts({ clock }),
     workers,
     host,
@@ -408,7 +417,7 @@ async function openWork(
 async function openPorts(
   { clock, random, log, config }: Ground,
   { seed, signer, plane, members }: Self,
-  { store, actions, ownHosts }: Base,
+  { store, actions, ownHosts, bucket }: Base,
   { blobs, chunks, mirror }: NodeBlobs,
   {
     storeObjects,
@@ -420,6 +429,8 @@ async function openPorts(
     chunks,
     actions,
     recheck: (digest) => store.recheck(digest),
+    presignerFor: ({ socket }) =>
+      bucket?.isLocal === true && !isOfThisMachine(socket) ? undefined : bucket?.presigner,
     log: log.child({ component: 'http' }),
   })
   const { nixSecretKeyFile: keyFile } = config

@@ -1,5 +1,6 @@
 /** The JSON bodies of the HTTP API between a daemon and its clients. docs/openapi.json says which route uses which. */
 import * as z from 'zod'
+import { BucketState } from './bucket.ts'
 import { BlobRefJson, DigestHex } from './digest.ts'
 import { GraphJson, RunLimits } from './derivation.ts'
 import { EnvironmentJson } from './environment.ts'
@@ -385,6 +386,8 @@ export const Status = z.object({
   jobs: z.object({ waiting: count, running: count }),
   requests: z.object({ active: count, local: count }),
   store: z.object({ blobs: count, bytes: count, freeBytes: count }),
+  /** Left out in a mesh without one. Its problems are in `problems` too. */
+  bucket: BucketState.optional(),
   draining: z.boolean(),
   /** Who drained this node, and why; left out where nobody did. */
   drain: DrainMark.optional(),

@@ -12,6 +12,7 @@
  * All of it is about the node that is asked.
  */
 import * as z from 'zod'
+import { BucketState } from './bucket.ts'
 import { DigestHex, Size } from './digest.ts'
 
 const count = z.int().min(0)
@@ -53,6 +54,8 @@ export const Storage = z.object({
   directory: z.string(),
   space: Space,
   classes: z.record(StorageClass, Amount),
+  /** Left out by a node without one. */
+  bucket: BucketState.optional(),
 })
 export type Storage = z.infer<typeof Storage>
 

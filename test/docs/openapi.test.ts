@@ -288,6 +288,21 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
   const body = { node, version: 0, mayWait: false }
   await client.call('POST /api/cache-sync', { body, error: 403 })
   await client.call('POST /api/cache-report', { body: { node, counts: [] } })
+  const amounts = { objects: 0, usedBytes: 0, quotaBytes: 1, heldBytes: 0, pins: 0, images: 0 }
+  const state = {
+    ...amounts,
+    node: 'n',
+    url: 's3://b',
+    isLoaded: true,
+    waiting: 0,
+    requests: 0,
+    problems: [],
+  }
+  await client.call('POST /api/bucket-turn', {
+    body: { node, state, isWell: true, wantsBatch: false, hasCacheIndex: false },
+    error: 403,
+  })
+  await client.call('POST /api/bucket-bring', { body: { node, entries: [] }, error: 403 })
   await client.call('POST /api/oidc-grants', { body: { token: 'a.b.c' }, error: 401 })
 }
 

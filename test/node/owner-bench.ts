@@ -117,6 +117,11 @@ export class Bench implements AsyncDisposable {
       survey,
       images,
       pulls: { answer: async () => ({ warnings: [] }) },
+      bucket: {
+        turn: () => assert.fail('this mesh has no bucket'),
+        bring: () => assert.fail('this mesh has no bucket'),
+        summary: () => undefined,
+      },
       objects: { find: async () => ({ objects: [] }), take: async () => undefined },
       members: (this.#members ??= await this.#openMembers()),
       machines: new MachineBook(

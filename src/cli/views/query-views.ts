@@ -14,6 +14,7 @@ import type { SlotsMark } from '../../wire/slots.ts'
 import type { Context } from '../invocation/context.ts'
 import { paint, printableLine, type Style } from '../text/style.ts'
 import { table, type Column, type TableOptions } from '../text/table.ts'
+import { bucketText } from './bucket-text.ts'
 import { withoutAddress } from '../../base/connect-reason.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 
@@ -194,6 +195,7 @@ export function statusLines(status: Status, style: Style): string[] {
           `  queue    ${status.jobs.waiting} waiting, ${status.jobs.running} running  ${plural(status.requests.active, 'active request')}${kept > 0 ? `, ${kept} kept here until the root answers` : ''}`,
         ]),
     `  store    ${plural(status.store.blobs, 'blob')}, ${formatSize(status.store.bytes)}; ${formatSize(status.store.freeBytes)} free on the disk`,
+    ...(status.bucket === undefined ? [] : [`  bucket   ${bucketText(status.bucket)}`]),
   ]
   for (const { address, connected, error, hints } of status.parents) {
     const reason = error === null ? '' : `: ${printableLine(withoutAddress(error, address))}`

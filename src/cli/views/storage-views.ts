@@ -2,6 +2,7 @@
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { cidOf } from '../../wire/digest.ts'
 import type { GcReport, Pin, Space, Storage, StorageClass } from '../../wire/storage.ts'
+import { bucketText } from './bucket-text.ts'
 import type { ViewOptions } from './query-views.ts'
 import { paint, padStart, printableLine, type Style } from '../text/style.ts'
 import { table } from '../text/table.ts'
@@ -34,7 +35,15 @@ export function storageLines(storage: Storage, style: Style): string[] {
   }
   if (space.state === 'full')
     lines.push(`${paint(style, 'bad', '!')} full: ${whyFull(space)}; ${howToFree(storage)}`)
-  return lines
+  const { bucket } = storage
+  if (bucket === undefined) return lines
+  const held = `${plural(bucket.pins, 'pin')} and ${plural(bucket.images, 'image')} hold ${formatSize(bucket.heldBytes)}`
+  return [
+    ...lines,
+    `${paint(style, 'strong', 'bucket')}  ${bucketText(bucket)}`,
+    `  ${held}; ${plural(bucket.requests, 'request')} since this node started`,
+    ...bucket.problems.map((problem) => `${paint(style, 'warn', '!')} ${printableLine(problem)}`),
+  ]
 }
 
 /** Why the store is full: the disk, or else the quota. */

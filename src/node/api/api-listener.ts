@@ -20,6 +20,7 @@ import { PASS_PREFIX, subjectOfCall } from '../../wire/trust/proof.ts'
 import { may } from '../../wire/trust/roles.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { Blobs } from '../blobs/blobs.ts'
+import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import type { Config } from '../config/config.ts'
 import { mirrorViews } from '../blobs/mirrors.ts'
 import { testMirrors } from '../blobs/test-mirror.ts'
@@ -61,6 +62,7 @@ export interface ApiParts {
   readonly actions: ActionCache
   readonly storeObjects: StoreObjects
   readonly blobs: Blobs
+  readonly bucket: BucketSaver | undefined
   readonly logs: Logs
   readonly worker: NodeWorker | undefined
   readonly room: Pick<StoreRoom, 'now'>
@@ -102,6 +104,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
         bytes: store.stats().bytes,
         freeBytes: (await diskSpace(config.data)).freeBytes,
       },
+      bucket: parts.bucket?.state(),
       draining: worker?.isDraining ?? false,
       drain: parts.local.ownDrain,
       machineProblems: [
@@ -111,7 +114,13 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       ],
     })
   const mirrors = (): MirrorView[] => mirrorViews(blobs, clock)
-  const storage = { clock, store, node: config.name, directory: parts.storeDirectory }
+  const storage = {
+    clock,
+    store,
+    bucket: parts.bucket,
+    node: config.name,
+    directory: parts.storeDirectory,
+  }
   /** What this node answers itself of what may be watched. */
   const own = new Map<string, (by: Caller) => unknown>([
     ['/api/status', status],

@@ -26,6 +26,7 @@ export const Totals = z.object({
   brokenMachines: z.int().optional(),
   /** What is wrong with etcd or with other roots. */
   problems: z.array(z.string()).optional(),
+  bucket: Status.shape.bucket,
 })
 
 /** Of its answer to `GET /api/top`. */
@@ -52,6 +53,7 @@ export async function statusOf(
     readonly version: string
     readonly by: Caller
     readonly store: Status['store']
+    readonly bucket?: Status['bucket']
     readonly draining: boolean
     /** By an operator, here or above. */
     readonly drain: Status['drain']
@@ -71,6 +73,7 @@ export async function statusOf(
   const [totals, top] = await Promise.all([ask('/api/totals', Totals), ask('/api/top', Waiting)])
   const { nodes, cpus, jobs, activeRequests } = totals ?? NOTHING
   const { lost = 0, broken = 0 } = nodes
+  const bucket = totals?.bucket ?? own.bucket
   return {
     v: 1,
     name: own.record.name,
@@ -88,6 +91,7 @@ export async function statusOf(
     jobs,
     requests: { active: activeRequests, local: coordinator.waiting.size },
     store: own.store,
+    ...(bucket && { bucket }),
     draining: own.draining || own.drain !== undefined,
     ...(own.drain === undefined ? {} : { drain: own.drain }),
     problems: [
@@ -95,6 +99,7 @@ export async function statusOf(
       ...(limit.signal.aborted ? [silence] : []),
       ...(totals?.problems ?? []),
       ...own.machineProblems,
+      ...(bucket?.problems ?? []),
       ...amiss(totals?.brokenMachines ?? broken, 'machine', 'broken: mesh machine ls'),
       ...amiss(totals?.isRecovering === true ? 0 : lost, 'node', SEE_LOST),
       ...(top?.waiting ?? [])

@@ -6,6 +6,7 @@ import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Space as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
+import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { needs } from './api-access.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
 import {
@@ -21,6 +22,7 @@ import {
 export interface StorageDeps {
   readonly clock: Clock
   readonly store: FsBlobStore
+  readonly bucket?: Pick<BucketSaver, 'state' | 'pins' | 'unpin'> | undefined
   readonly node: string
   /** Of the store, for people. */
   readonly directory: string
@@ -43,25 +45,29 @@ export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void 
   )
   app.post('/api/pins/remove', needs('tend'), async (request): Promise<Pin> => {
     const { digest } = parseWith(UnpinRequest, request.body, 'unpin')
-    const found = deps.store.pins.find(digest)
-    if (found === undefined || !deps.store.pins.remove(digest))
+    const own = deps.store.pins.find(digest)
+    deps.store.pins.remove(digest)
+    const saved = await deps.bucket?.unpin(digest)
+    const found = own ?? saved
+    if (found === undefined)
       throw new MeshError('MESH0601', `there is no pin of ${digest} on ${deps.node}`)
     return found
   })
 }
 
-/** The newest first, without those of private images. */
-export const pinsOf = ({ store }: Pick<StorageDeps, 'store'>): Pin[] =>
-  store.pins
-    .list()
-    .filter(({ isPrivate }) => isPrivate !== true)
-    .toSorted((a, b) => (a.atWall < b.atWall ? 1 : -1))
+/** The pins of the node and of its bucket, the newest first, without those of private images. */
+export const pinsOf = ({ store, bucket }: Pick<StorageDeps, 'store' | 'bucket'>): Pin[] =>
+  [
+    ...store.pins.list().filter(({ isPrivate }) => isPrivate !== true),
+    ...(bucket?.pins ?? []).filter(({ digest }) => store.pins.find(digest) === undefined),
+  ].toSorted((a, b) => (a.atWall < b.atWall ? 1 : -1))
 
 export async function storageOf({
   store,
   node,
   directory,
-}: Pick<StorageDeps, 'store' | 'node' | 'directory'>): Promise<Storage> {
+  bucket,
+}: Pick<StorageDeps, 'store' | 'bucket' | 'node' | 'directory'>): Promise<Storage> {
   const { classes, executables, partial, trash } = await store.usage()
   return {
     v: 1,
@@ -69,6 +75,7 @@ export async function storageOf({
     directory,
     space: spaceOf(store.space()),
     classes: { ...classes, partial, executables, trash },
+    ...(bucket && { bucket: bucket.state() }),
   }
 }
 

@@ -55,6 +55,8 @@ export interface BlobsDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly index: BlobIndex
   /** With them big blobs are exchanged in parts; without, they are fetched whole. */
   readonly parts?: BlobParts | undefined
+  /** On a store node with a bucket: the bucket as a source, and the store with the bucket behind it. */
+  readonly bucket?: { readonly source: BlobSource; readonly served: BlobStore } | undefined
 }
 
 export interface BlobParts {
@@ -72,6 +74,8 @@ export class Blobs implements AsyncDisposable {
   readonly #deps: BlobsDeps
   readonly #peers: PeerSources
   readonly mirrors: readonly HttpSource[]
+  /** The sources that are asked after all nodes: the bucket, and the mirrors. */
+  readonly #outside: readonly BlobSource[]
   /** What is known of all sources. */
   readonly health: SourceHealth
   readonly #swarms: Swarms | undefined
@@ -89,11 +93,12 @@ export class Blobs implements AsyncDisposable {
     this.#isStore = options.isStore
     const wrap = (channel: FrameChannel): CasLink => this.#wrap(channel)
     this.#peers = new PeerSources({ ...this.#deps, wrap }, options.selfId)
-    this.served = new ReadMeter(deps.store)
+    this.served = new ReadMeter(deps.bucket?.served ?? deps.store)
     this.index = new BlobIndexClient({ ...deps, sourcesOf: (peers) => this.sourcesOf(peers) })
     this.mirrors = options.mirrors.map((url) =>
       openHttpSource({ clock: deps.clock }, { url, kind: 'mirror' }),
     )
+    this.#outside = [...(deps.bucket === undefined ? [] : [deps.bucket.source]), ...this.mirrors]
     this.health = new SourceHealth({ random: deps.random })
     this.#swarms = this.#openSwarms(deps.parts)
     this.completeTrees = new CompleteTrees(deps.clock)
@@ -109,7 +114,7 @@ export class Blobs implements AsyncDisposable {
         random: deps.random,
         locate: async (refs, asked) => this.#locateSources(refs, asked),
       },
-      { mirrors: this.mirrors },
+      { mirrors: this.#outside },
     )
   }
 
@@ -341,7 +346,7 @@ export class Blobs implements AsyncDisposable {
     const { peers, sources: near } = await this.#holdersOf(digest, signal)
     using relay = this.#openRelay([{ kind: 'file', digest, size: 0, executable: false }], signal)
     const lastly = (): Promise<readonly BlobSource[]> => relay.find(near)
-    yield* this.#sizesAt([...near, ...this.mirrors], digest, { lastly, results, signal })
+    yield* this.#sizesAt([...near, ...this.#outside], digest, { lastly, results, signal })
     if (peers.length > 0 && !relay.isUsed)
       yield* this.#sizesAt(await relay.use(near), digest, { results, signal })
   }
@@ -422,6 +427,14 @@ export class Blobs implements AsyncDisposable {
           : {}),
       },
     )
+  }
+
+  /** Fetches those of the blobs that the bucket of this node has. Throws MESH0501. */
+  async fromBucket(refs: readonly BlobRef[], signal: AbortSignal): Promise<void> {
+    const { source } = this.#deps.bucket ?? {}
+    if (source === undefined) return
+    const there = refs.filter((ref) => ref.size === 0 || source.lacksAll?.([ref]) === false)
+    await this.fetcher.fetchAll(there, { hints: [source], signal })
   }
 
   /** Fetches trees from the peers. Gives the bytes that moved. */

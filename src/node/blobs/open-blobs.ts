@@ -12,7 +12,7 @@ import type { DataPlane } from './data-plane.ts'
 import type { BlobIndex } from './blob-index-client.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { openMirrorRole } from './mirrors.ts'
-import { Blobs } from './blobs.ts'
+import { Blobs, type BlobsDeps } from './blobs.ts'
 
 export interface OpenBlobsDeps {
   readonly clock: Clock
@@ -23,6 +23,7 @@ export interface OpenBlobsDeps {
   readonly host: Host
   readonly peers: DataPlane
   readonly index: BlobIndex
+  readonly bucket: BlobsDeps['bucket']
 }
 
 export interface NodeBlobs {
@@ -60,6 +61,7 @@ export async function openBlobs(
         host,
         index,
         peers,
+        bucket: deps.bucket,
         parts: { partials, chunks, reserve: (ref) => store.reserveParts(ref) },
       },
       { selfId: host.peerId, isStore: config.roles.includes('store'), mirrors: config.mirrors },

@@ -38,7 +38,7 @@ export interface CachePeersDeps {
   readonly log: Logger
   readonly host: Pick<Host, 'open'>
   readonly plane: Pick<DataPlane, 'find'>
-  readonly blobs: Pick<Blobs, 'fetcher' | 'sourcesOf'>
+  readonly blobs: Pick<Blobs, 'fetcher' | 'sourcesOf' | 'fromBucket'>
   /** Called for each new link. */
   readonly onLink: (peer: Peer) => void
 }

@@ -85,6 +85,11 @@ export class Caches implements AsyncDisposable {
     return open
   }
 
+  /** The replica, if the root has given this node an index. */
+  async indexed(): Promise<OpenReplica | undefined> {
+    return this.#deps.catalog.self?.hasIndex === true ? this.#replica.ifOpen() : undefined
+  }
+
   /** Brings links and replica in line with the catalog. */
   async apply(): Promise<void> {
     const { catalog } = this.#deps

@@ -2,9 +2,12 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { shortened } from '../../base/shortened.ts'
-import { openEntryTable } from '../../store/caches/entry-table.ts'
+import { messageOf } from '../../base/errors.ts'
+import { openEntryTable, type EntryTable } from '../../store/caches/entry-table.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { WRITERS_REPORTED_MAX, type Holding, type ReplicaState } from '../../wire/cache-catalog.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import type { Blobs } from '../blobs/blobs.ts'
 import type { CachePeers, Peer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 import { Replica } from './replica.ts'
@@ -17,8 +20,11 @@ const WRITERS_READ_MAX = 10_000
 const PROBLEM_CHARS_MAX = 1_000
 
 export interface OpenReplica extends AsyncDisposable {
+  readonly table: EntryTable
   readonly replica: Replica
   readonly replication: Replication
+  /** Fetches those of the values that other nodes with caches have. Never rejects. */
+  readonly fromPeers: (refs: readonly BlobRef[]) => Promise<void>
   onCatalog(): void
   onLink(peer: Peer): void
   state(): Promise<ReplicaState>
@@ -31,18 +37,29 @@ export async function openReplica(
     readonly store: FsBlobStore
     readonly catalog: CatalogFollower
     readonly peers: CachePeers
+    readonly blobs: Pick<Blobs, 'fromBucket'>
     /** Called when `state` may have changed. */
     readonly onChange: () => void
   },
   options: { readonly directory: string },
 ): Promise<OpenReplica> {
-  const { catalog, peers } = deps
+  const { log, store, catalog, peers, blobs } = deps
   const table = await openEntryTable(deps, options)
-  const replica = new Replica({ ...deps, table, gather: (refs) => peers.gather(refs) })
+  const lifetime = new AbortController()
+  const fromPeers = async (refs: readonly BlobRef[]): Promise<void> => {
+    if (refs.length === 0) return
+    await peers
+      .gather(refs)
+      .catch((error: unknown) => log.debug({ reason: messageOf(error) }, 'values were not fetched'))
+  }
+  const gather = async (refs: readonly BlobRef[]): Promise<void> => {
+    await fromPeers(refs)
+    await blobs.fromBucket(await store.missing(refs), lifetime.signal)
+  }
+  const replica = new Replica({ ...deps, table, gather })
   const copier = new ValueCopier({ ...deps, table, grown: replica.grown })
   const replication = new Replication({ ...deps, table, replica, copier })
   const sweeper = new CacheSweeper({ ...deps, table, replica })
-  const lifetime = new AbortController()
   const running = [copier.run(lifetime.signal), sweeper.run(lifetime.signal)]
   const followed = new WeakSet<Peer['link']>()
   const holdingOf = async (cache: string): Promise<Holding> => {
@@ -51,8 +68,10 @@ export async function openReplica(
     return { cache, ...table.usageOf(cache), writers: largest }
   }
   return {
+    table,
     replica,
     replication,
+    fromPeers,
     onCatalog() {
       sweeper.wake()
       copier.retry()

@@ -22,8 +22,8 @@ export interface ReplicaDeps {
   readonly table: EntryTable
   readonly store: Pick<FsBlobStore, 'missing' | 'isListed'>
   readonly catalog: Pick<CatalogFollower, 'current'>
-  /** Fetches blobs from the other nodes with caches. */
-  readonly gather: (refs: readonly BlobRef[]) => Promise<number>
+  /** Fetches blobs from the other nodes with caches, or from the bucket. */
+  readonly gather: (refs: readonly BlobRef[]) => Promise<unknown>
   /** Called when entries were added or removed. */
   readonly onChange: () => void
 }

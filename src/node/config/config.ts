@@ -2,6 +2,7 @@
 import { parseDuration, parseSize } from '../../base/units.ts'
 import type { Role } from '../../wire/trust/roles.ts'
 import type { PolicySettings } from './policy.ts'
+import { bucketConfigOf, type BucketConfig } from './bucket-settings.ts'
 import { proxiesIn, type ConfigIo, type Env } from './config-io.ts'
 import {
   parseHostPort,
@@ -51,6 +52,7 @@ export interface Config {
   readonly machineRoot: string
   /** Base URLs, each with a slash at its end. */
   readonly mirrors: readonly string[]
+  readonly bucket: BucketConfig | undefined
   /** Binary caches of Nix, each with a slash at its end, and the keys that they sign with. */
   readonly upstreams: { readonly urls: readonly string[]; readonly keys: readonly string[] }
   /** Signs what Nix is told, instead of the key of the node. */
@@ -118,6 +120,7 @@ export function configOf(
     node,
     worker,
     store,
+    bucket,
     nix,
     registries,
     audit,
@@ -157,6 +160,7 @@ export function configOf(
     keepLogsMs: checked(parseDuration(store['keep-logs'])),
     keepLogsBytes: parseSize(store['keep-logs-size']),
     mirrors: store.mirrors.map(withSlash),
+    bucket: bucketConfigOf(bucket, env),
     upstreams: { urls: nix.upstreams.map(withSlash), keys: nix.keys },
     nixSecretKeyFile: nix['secret-key-file'],
     allow: node.allow?.includes('any') ? 'any' : (node.allow ?? 'loopback'),

@@ -7,6 +7,7 @@
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { homePath } from '../../base/home-path.ts'
+import { bucketProblemOf } from './bucket-settings.ts'
 import type { CommandLine } from './command-line.ts'
 import { readConfigFile } from './read-config-file.ts'
 import type { ConfigIo, Env } from './config-io.ts'
@@ -75,7 +76,8 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
   const misfit = endpointProblemOf(parsed.data.endpoint, {
     hasHttp: parsed.data.http.listen !== 'none',
   })
-  if (misfit !== undefined) problems.push(new MeshError('MESH0104', misfit))
+  for (const problem of [misfit, bucketProblemOf(parsed.data.bucket, env)])
+    if (problem !== undefined) problems.push(new MeshError('MESH0104', problem))
 
   const sourceOf = ({ section, key }: SettingSpec): string =>
     overrides.get(`${section}.${key}`)?.source ?? file?.whereOf([section, key]) ?? 'default'

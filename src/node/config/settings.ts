@@ -22,6 +22,7 @@ import {
   PATH_FORM,
   withLoopback,
 } from './config-values.ts'
+import { BucketSettings } from './bucket-settings.ts'
 import { EndpointSettings } from './endpoint-settings.ts'
 import { HaSettings } from './ha-settings.ts'
 import { DeclaredImages } from './image-settings.ts'
@@ -216,6 +217,7 @@ export const Settings = z.strictObject({
         .describe('their maximum total size (default: auto, up to 10 GiB)'),
     })
     .prefault({}),
+  bucket: BucketSettings.prefault({}),
   nix: z
     .strictObject({
       upstreams: z

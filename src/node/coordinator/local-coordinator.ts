@@ -44,6 +44,7 @@ import { eventsOf, linesOf } from './driver/event-feed.ts'
 import { resultsOf } from './driver/result-feed.ts'
 import type { DurableState, Journal } from '../state/durable-state.ts'
 import { ImageApi } from './fleet/image-api.ts'
+import { BucketFeed } from './blobs/bucket-feed.ts'
 import { ImageController } from './blobs/image-controller.ts'
 import { LocalBlobIndex } from './blobs/local-blob-index.ts'
 import { openPulls, type Pulls } from './pulls/open-pulls.ts'
@@ -149,6 +150,7 @@ class LocalCoordinator implements Coordinator {
   readonly driver: Driver
   readonly calls: NodeCalls
   readonly pulls: Pulls
+  readonly bucket: BucketFeed
   readonly #deps: LocalDeps
   readonly #journal: Journal
   readonly #knownNodes: KnownNodes
@@ -196,6 +198,7 @@ class LocalCoordinator implements Coordinator {
       onResult: (result, peerId) => {
         this.#locator.addResult(result, peerId)
         this.#objects.learn(result)
+        this.bucket.offer(result, { isNew: false })
       },
       onFailureLog: (attempt, failureLog) => this.#objects.learnLog(attempt, failureLog),
       onRequestEnd:
@@ -210,7 +213,10 @@ class LocalCoordinator implements Coordinator {
       shares: deps.shares,
       onUplink: () => this.#parent?.sync(),
       resultsAbove: (keys) => this.#parent?.results(keys) ?? Promise.resolve([]),
-      onCommitted: (signed) => this.#parent?.committed([signed]),
+      onCommitted: (signed, result) => {
+        this.#parent?.committed([signed])
+        this.bucket.offer(result, { isNew: true })
+      },
     })
     this.calls = new NodeCalls({
       ...deps,
@@ -276,6 +282,16 @@ class LocalCoordinator implements Coordinator {
       ...{ clock, ...copying },
       log: log.child({ component: 'replicator' }),
       apply: (event) => this.driver.apply(event),
+      awaitsOffline: () =>
+        !this.bucket.isKnown ||
+        this.driver.moment().nowMs < this.driver.scheduler.recoveringUntilMs,
+    })
+    this.bucket = new BucketFeed({
+      ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
+      state: this.driver.scheduler.state,
+      isRoot: !deps.hasParents,
+      hasCaches: () => deps.caches().list().length > 0,
+      signal: this.#lifetime.signal,
     })
     this.#leaseSets = new LeaseSets({
       clock,
@@ -346,6 +362,7 @@ class LocalCoordinator implements Coordinator {
       survey: this.#survey,
       images,
       pulls: this.pulls,
+      bucket: this.bucket,
       objects: {
         find: (hashes, mayRead) => this.#objects.find(hashes, mayRead),
         take: (objects) => this.#objects.take(objects, this.#lifetime.signal),
@@ -607,6 +624,7 @@ class LocalCoordinator implements Coordinator {
     this.#leaseSets.beat(this.#lifetime.signal)
     this.#imageKeeper.beat(this.#lifetime.signal)
     this.pulls.beat()
+    this.bucket.beat()
   }
 
   #standingOf(peerId: string): Standing {

@@ -87,6 +87,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST autoscale',
     'POST power',
   ],
+  holdCaches: ['POST bucket-turn', 'POST bucket-bring'],
   power: ['POST power-work'],
   build: ['POST releases', 'POST doubts'],
   audit: ['GET deeds'],

@@ -30,6 +30,8 @@ export interface ReplicatorDeps {
   readonly providersOf: (digest: Digest) => readonly string[]
   /** The peer has the entry now. */
   readonly onCopied: (entry: Entry, peerId: string) => void
+  /** False if outputs that the bucket did not give are rebuilt at once: their holders may have been thrown away. */
+  readonly awaitsOffline?: () => boolean
   readonly carry: CallCarrier
   readonly check: (
     peerId: string,
@@ -64,8 +66,9 @@ export class Replicator implements Disposable {
 
   /** What none of those has who should; nothing as long as one of them is away, busy or silent: it may have it. */
   async #lostOf(copy: Copy): Promise<ReadonlySet<Digest>> {
-    const { recordOf } = this.#deps
-    const peers = [...new Set([...copy.from, ...this.#holdersOf(copy).map(({ peerId }) => peerId)])]
+    const { recordOf, awaitsOffline } = this.#deps
+    const others = awaitsOffline?.() === false ? [copy.to] : copy.from
+    const peers = [...new Set([...others, ...this.#holdersOf(copy).map(({ peerId }) => peerId)])]
     const areThere = (): boolean => peers.every((peerId) => recordOf(peerId) !== undefined)
     if (peers.length === 0 || !areThere()) return NONE
     const asked = copy.entries.slice(0, CHECK_ENTRIES_MAX)

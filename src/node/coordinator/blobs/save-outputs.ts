@@ -31,6 +31,11 @@ export function* wantedEntries(state: State): Generator<Entry> {
   yield* neededEntries(state)
   for (const request of state.requests.values())
     if (request.state === 'active') yield* sourcesOf(request.wire)
+  yield* jobEntries(state)
+}
+
+/** The outputs and logs of all jobs that are known. */
+export function* jobEntries(state: State): Generator<Entry> {
   for (const step of state.steps.values()) {
     if (step.phase === 'done') yield* entriesOf(step)
     for (const { attempts } of runsOf(step))

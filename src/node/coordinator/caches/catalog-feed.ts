@@ -2,7 +2,6 @@
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
-import { MeshError } from '../../../base/errors.ts'
 import { withLastResult } from '../../../base/last-result.ts'
 import { Alarm } from '../../../io/async/alarm.ts'
 import { isWriter } from '../../../store/caches/entry-rules.ts'
@@ -20,6 +19,7 @@ import { signObject } from '../../../wire/signed-object.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import type { Principal } from '../../trust/principals.ts'
+import { checkSpeaksFor } from '../../trust/speaks-for.ts'
 import type { CacheBook, CacheState, StoredNode } from './cache-book.ts'
 import { KEEPERS, placed, rankedKeepers, type Candidate } from './placement.ts'
 
@@ -146,10 +146,8 @@ export class CatalogFeed {
   /** Undefined for a node that is not connected. Throws MESH0603 if the caller is another member. */
   #recordOf(peerId: string, { user }: Principal): PeerRecord | undefined {
     const record = this.#deps.recordOf(peerId)
-    if (record === undefined || user === record.name) return record
-    // The name of a node without a certificate is below that of the node that admitted it.
-    if (record.certificate === undefined && user.endsWith(`/${record.name}`)) return record
-    throw new MeshError('MESH0603', `${user} speaks for the node ${record.name}`)
+    if (record !== undefined) checkSpeaksFor(record, user)
+    return record
   }
 
   #signed({ caches, tokens, nodes }: CacheState): string {

@@ -99,7 +99,7 @@ export interface DriverDeps {
   /** Countersigned results of the jobs that are stored above; none where there is nobody above. */
   readonly resultsAbove: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>
   /** Told of every result that this node has countersigned. */
-  readonly onCommitted: (signed: SignedResult) => void
+  readonly onCommitted: (signed: SignedResult, result: ActionResult) => void
 }
 
 type Commit = Extract<Effect, { type: 'commit' }>
@@ -420,7 +420,7 @@ export class Driver {
     const stored = await countersigning.results()
     if (stored.length > 0) await this.#deps.actions.keep(stored)
     for (const { result, peerId } of commits) this.#deps.onResult(result, peerId)
-    for (const { signed } of stored) this.#deps.onCommitted(signed)
+    for (const { signed, result } of stored) this.#deps.onCommitted(signed, result)
   }
 
   /** Whether the owner had given the attempt up before its result says that it ended. */

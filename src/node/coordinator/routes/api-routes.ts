@@ -11,6 +11,8 @@ import { type CacheStamp, Submission, type JobView, type RequestView } from '../
 import type { ActionCache } from '../../../store/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
+import { BringOrder, BucketTurn } from '../../../wire/bucket.ts'
+import type { BucketFeed } from '../blobs/bucket-feed.ts'
 import type { BuiltObjects } from '../blobs/built-objects.ts'
 import { ReportOrder, type BuildReport } from '../../../wire/build-report.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
@@ -54,6 +56,7 @@ export interface CoordinatorApiDeps extends Pick<
   /** For what only nodes further below can say. */
   readonly survey: Survey
   readonly images: ImageApi
+  readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'summary'>
   readonly pulls: Pick<ImagePulls, 'answer'>
   readonly objects: Pick<BuiltObjects, 'find'> & { take(objects: NewObjects): Promise<void> }
   readonly members: MembersApi
@@ -141,7 +144,7 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET totals',
     needs: 'look',
-    answer({ driver, self, machines, roots }) {
+    answer({ driver, self, machines, roots, bucket }) {
       const { name, peerId } = self()
       const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
       const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -151,6 +154,7 @@ const ROUTES: readonly Route[] = [
         isRecovering,
         brokenMachines,
         problems: roots.view().problems,
+        bucket: bucket.summary(),
       }
     },
   },
@@ -567,6 +571,18 @@ const ROUTES: readonly Route[] = [
   },
 
   // Orders of nodes.
+  {
+    name: 'POST bucket-turn',
+    needs: 'holdCaches',
+    answer: ({ bucket }, { call }) =>
+      bucket.turn(parseWith(BucketTurn, bodyOf(call), 'report of a bucket'), call.principal.user),
+  },
+  {
+    name: 'POST bucket-bring',
+    needs: 'holdCaches',
+    answer: ({ bucket }, { call }) =>
+      bucket.bring(parseWith(BringOrder, bodyOf(call), 'outputs to copy'), call.principal.user),
+  },
   { name: 'POST cache-sync', needs: 'look', answer: ({ caches }, { call }) => caches().sync(call) },
   {
     name: 'POST cache-report',

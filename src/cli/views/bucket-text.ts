@@ -1,0 +1,10 @@
+/** The line about a bucket that `mesh status` and `mesh du` print. */
+import { formatSize, plural } from '../../base/units.ts'
+import type { BucketState } from '../../wire/bucket.ts'
+import { printableLine } from '../text/style.ts'
+
+export function bucketText(bucket: BucketState): string {
+  const { url, isLoaded, usedBytes, quotaBytes, objects, waiting } = bucket
+  const size = `${formatSize(usedBytes)} of ${formatSize(quotaBytes)} in ${plural(objects, 'object')}`
+  return `${printableLine(url)}  ${isLoaded ? size : 'not read yet'}; ${waiting === 0 ? 'nothing' : waiting} waiting to be saved`
+}

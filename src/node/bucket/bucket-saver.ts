@@ -1,0 +1,249 @@
+/** The one task of a store node that lists, writes and collects its bucket. No build waits for it. */
+import type { Logger } from 'pino'
+import { backoffMs } from '../../base/backoff.ts'
+import { sleep, type Clock } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { Random } from '../../base/random.ts'
+import { TokenBuckets } from '../../base/token-bucket.ts'
+import { isSweepable, makeRoom, sweep } from '../../store/bucket/bucket-collector.ts'
+import { BucketWriter } from '../../store/bucket/bucket-writer.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { BATCH_ENTRIES_MAX, type BucketState, type Saved } from '../../wire/bucket.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { Pin } from '../../wire/storage.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import type { LateCaches } from '../caches/late-caches.ts'
+import { bucketState } from './bucket-state.ts'
+import { CacheSaver } from './cache-saver.ts'
+import { gather, type GathererDeps } from './gatherer.ts'
+import { HoldKeeper } from './hold-keeper.ts'
+import type { OpenBucket } from './open-bucket.ts'
+import { RootLink } from './root-link.ts'
+
+const ROUND_MS = 1_000
+/** The age at which a listing is repeated, for each request that it takes: before a write, and at any time. */
+const LISTING_MS = { writing: 2_000, idle: 30_000 }
+const LISTING_MS_MAX = 600_000
+const OBJECTS_PER_REQUEST = 1_000
+const RETRY = { firstMs: 1_000, maxMs: 30_000 }
+/** Failures count as a series until there was none for this long. */
+const CALM_MS = 120_000
+/** The pace of packs that are not full, of outputs and of cache entries each: a trickle must not make many objects. */
+const SMALL_PACKS = { perSecond: 1 / 20, burst: 8 }
+const BLOBS_PER_SAVE = 100_000
+
+export interface BucketSaverDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly log: Logger
+  readonly bucket: OpenBucket
+  readonly store: FsBlobStore
+  readonly blobs: Pick<Blobs, 'fromBucket'>
+  readonly caches: LateCaches
+  readonly self: { readonly name: string; readonly peerId: string }
+  /** Sends a command to the root in this node's name. */
+  readonly ask: (path: string, body: string) => Promise<unknown>
+}
+
+export class BucketSaver implements AsyncDisposable {
+  readonly #deps: BucketSaverDeps
+  readonly #lifetime = new AbortController()
+  readonly #pace = new TokenBuckets(SMALL_PACKS)
+  readonly #gatherer: GathererDeps
+  readonly #writer: BucketWriter
+  readonly #holds: HoldKeeper
+  readonly #caches: CacheSaver
+  readonly #root: RootLink
+  #running: Promise<unknown> | undefined
+  /** Why the last round failed. */
+  #failure: unknown
+  #areCachesBehind = false
+
+  constructor(deps: BucketSaverDeps) {
+    const { bucket, store, caches, self } = deps
+    const { signal } = this.#lifetime
+    this.#deps = deps
+    this.#root = new RootLink({
+      ...{ ...deps, signal, selfId: self.peerId },
+      report: () => ({
+        state: this.state(),
+        isWell: this.#isWell,
+        wantsBatch: this.#mayWrite('outputs'),
+        hasCacheIndex: caches.catalog.self?.hasIndex === true,
+      }),
+      onWork: () => bucket.alarm.ring(),
+    })
+    this.#gatherer = {
+      served: bucket.served,
+      isAtHand: ({ digest, size }) =>
+        store.isListed(digest) || bucket.reader.sizeOf(digest) === size,
+      bring: (entries) => this.#root.bring(entries),
+    }
+    this.#writer = new BucketWriter({ ...deps, ...bucket, obtain: (refs) => this.#obtain(refs) })
+    const parts = { ...deps, ...bucket, ...this.#gatherer, writer: this.#writer }
+    this.#holds = new HoldKeeper({
+      ...parts,
+      pins: store.pins,
+      images: () => this.#root.images,
+      refresh: () => this.#refresh(),
+    })
+    const ageMsOf = (id: string): number | undefined => caches.catalog.current?.byId.get(id)?.ageMs
+    this.#caches = new CacheSaver({ ...parts, ageMsOf })
+  }
+
+  start(): void {
+    this.#running ??= Promise.all([this.#run(), this.#root.run()])
+  }
+
+  state(): BucketState {
+    const { clock, bucket, self } = this.#deps
+    const { batch, isRootOld } = this.#root
+    return bucketState(bucket, {
+      node: self.name,
+      nowMs: clock.nowMs(),
+      holds: this.#holds,
+      failure: bucket.reader.failure ?? this.#failure,
+      tooLarge: this.#writer.tooLarge,
+      waiting: (batch?.entries.length ?? 0) + Number(this.#areCachesBehind),
+      isRootOld,
+    })
+  }
+
+  get pins(): Pin[] {
+    return this.#holds.pins
+  }
+
+  /** Removes a pin from the bucket, and returns it if it was there. Throws MESH0510 and MESH0511. */
+  unpin(digest: Digest): Promise<Pin | undefined> {
+    return this.#holds.release(digest, this.#lifetime.signal)
+  }
+
+  async #run(): Promise<void> {
+    const { clock, random, log, bucket } = this.#deps
+    const { signal } = this.#lifetime
+    let failed = { count: 0, atMs: -Infinity }
+    while (!signal.aborted)
+      try {
+        const hasMore = await this.#round(signal)
+        if (this.#failure !== undefined) log.info('the bucket works again')
+        this.#failure = undefined
+        if (this.#root.batch === undefined) this.#root.changed()
+        if (!hasMore && this.#root.batch === undefined) await bucket.alarm.wait(ROUND_MS, signal)
+        if (bucket.reader.failure !== undefined) throw bucket.reader.failure
+      } catch (error) {
+        if (signal.aborted) return
+        if (this.#failure === undefined) log.warn({ reason: messageOf(error) }, 'the bucket failed')
+        this.#failure = error
+        this.#root.changed()
+        const atMs = clock.nowMs()
+        failed = { count: atMs - failed.atMs < CALM_MS ? failed.count + 1 : 1, atMs }
+        await sleep(clock, backoffMs(random, failed.count, RETRY), signal).catch(() => undefined)
+      }
+  }
+
+  /** Returns true if more is due at once. */
+  async #round(signal: AbortSignal): Promise<boolean> {
+    const { bucket, caches } = this.#deps
+    const { view, reader } = bucket
+    if (reader.failure !== undefined || this.#holds.hasDeleted) await this.#refresh()
+    await this.#refreshAfter(LISTING_MS.idle)
+    const replica = await (await caches.ifOpen())?.indexed()
+    if (replica !== undefined) await this.#caches.restore(replica, signal)
+    const isBehind = (): boolean =>
+      replica !== undefined && this.#root.savesCaches && this.#caches.isBehind(replica)
+    this.#areCachesBehind = isBehind()
+    if (view.doomed.values().some((pack) => isSweepable(view, pack)))
+      await sweep(bucket, [], signal)
+    let hasMore = await this.#holds.round(signal)
+    const { batch } = this.#root
+    if (batch !== undefined)
+      await this.#paced('outputs', async () => {
+        this.#root.finish(await this.#saveOutputs(batch.entries, signal))
+        return batch.entries.length === BATCH_ENTRIES_MAX
+      })
+    const isDue = this.#failure !== undefined || this.#mayWrite('caches')
+    if (replica !== undefined && isBehind() && isDue)
+      hasMore = (await this.#paced('caches', () => this.#caches.save(replica, signal))) || hasMore
+    this.#areCachesBehind = isBehind()
+    await makeRoom(bucket, { neededBytes: 0, spared: new Set() }, signal)
+    return hasMore
+  }
+
+  get #isWell(): boolean {
+    return this.#failure === undefined && this.#deps.bucket.view.refreshedAtMs !== undefined
+  }
+
+  #mayWrite(what: string): boolean {
+    return this.#isWell && this.#pace.waitMs(what, this.#deps.clock.nowMs()) === 0
+  }
+
+  /** `save` returns true if its batch was full. */
+  async #paced(what: string, save: () => Promise<boolean>): Promise<boolean> {
+    await this.#refreshAfter(LISTING_MS.writing)
+    const { packCount } = this.#writer
+    const wasFull = await save()
+    if (!wasFull && this.#writer.packCount === packCount + 1)
+      this.#pace.spend(what, 1, this.#deps.clock.nowMs())
+    return wasFull
+  }
+
+  /** Returns the entries that could not be had. */
+  async #saveOutputs(entries: readonly Saved[], signal: AbortSignal): Promise<Digest[]> {
+    const failed: Digest[] = []
+    const group = new Map<Digest, BlobRef[]>()
+    let blobCount = 0
+    const flush = async (): Promise<void> => {
+      const lost = await this.#writer.save([...group.values()].flat(), [], signal)
+      for (const [root, refs] of group)
+        if (refs.some(({ digest }) => lost.has(digest))) failed.push(root)
+      group.clear()
+      blobCount = 0
+    }
+    for await (const [{ digest }, refs] of gather(this.#gatherer, entries)) {
+      if (refs === undefined) failed.push(digest)
+      else group.set(digest, refs)
+      blobCount += refs?.length ?? 0
+      if (blobCount >= BLOBS_PER_SAVE) await flush()
+    }
+    await flush()
+    return failed
+  }
+
+  /** Fetches blobs that are to be written again, and that only the bucket has. */
+  async #obtain(refs: readonly BlobRef[]): Promise<void> {
+    const { bucket, store, blobs } = this.#deps
+    const absent = refs.filter(({ digest }) => !store.isListed(digest))
+    try {
+      await blobs.fromBucket(absent, this.#lifetime.signal)
+    } catch (error) {
+      if (!hasCode(error, 'MESH0501')) throw error
+    }
+    if (bucket.reader.failure !== undefined) throw bucket.reader.failure
+  }
+
+  async #refreshAfter(msPerRequest: number): Promise<void> {
+    const { clock, bucket } = this.#deps
+    const { refreshedAtMs = -Infinity, objectCount } = bucket.view
+    const requestCount = 1 + Math.floor(objectCount / OBJECTS_PER_REQUEST)
+    const ageMsMax = Math.min(LISTING_MS_MAX, msPerRequest * requestCount)
+    if (clock.nowMs() - refreshedAtMs >= ageMsMax) await this.#refresh()
+  }
+
+  /** A bucket that cannot be listed is not read either. One that only refuses writes is. */
+  async #refresh(): Promise<void> {
+    const { view, reader } = this.#deps.bucket
+    try {
+      await view.refresh(this.#lifetime.signal)
+      reader.failure = undefined
+    } catch (error) {
+      if (error instanceof MeshError && hasCode(error, 'MESH0510', 'MESH0511'))
+        reader.failure = error
+      throw error
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
+    await this.#running
+  }
+}

@@ -1,0 +1,63 @@
+/** Describes a store node's bucket for `mesh status` and `mesh du`. */
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { shortened } from '../../base/shortened.ts'
+import { formatSize, plural } from '../../base/units.ts'
+import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
+import { heldBytesOf, usedBytesOf } from '../../store/bucket/collect-plan.ts'
+import { PROBLEM_CHARS_MAX, type BucketState } from '../../wire/bucket.ts'
+import type { HoldKeeper } from './hold-keeper.ts'
+import type { OpenBucket } from './open-bucket.ts'
+
+/** Damage and oversized blobs are reported for this long after they were found. */
+const REPORTED_MS = 24 * 3600_000
+
+interface Facts {
+  readonly node: string
+  readonly nowMs: number
+  readonly holds: HoldKeeper
+  readonly failure: unknown
+  readonly tooLarge: BucketWriter['tooLarge']
+  /** Without pins and images. */
+  readonly waiting: number
+  readonly isRootOld: boolean
+}
+
+export function bucketState(bucket: OpenBucket, facts: Facts): BucketState {
+  const { objects, view, quotaBytes } = bucket
+  const { node, holds, waiting } = facts
+  return {
+    node,
+    url: objects.url,
+    isLoaded: view.refreshedAtMs !== undefined,
+    objects: view.objectCount,
+    usedBytes: usedBytesOf(view),
+    quotaBytes,
+    heldBytes: heldBytesOf(view),
+    pins: holds.held('pin').length,
+    images: holds.held('image').length,
+    waiting: waiting + holds.unsaved.length,
+    requests: objects.requestCount,
+    problems: problemsOf(bucket, facts).map((problem) =>
+      shortened(`${node}: ${problem}`, PROBLEM_CHARS_MAX - 1).toWellFormed(),
+    ),
+  }
+}
+
+function problemsOf({ objects: { url }, view }: OpenBucket, facts: Facts): string[] {
+  const { nowMs, holds, failure, tooLarge, isRootOld } = facts
+  const code = failure instanceof MeshError ? `${failure.code} ` : ''
+  const damaged = [...view.damaged].filter(
+    ([key, atMs]) => nowMs - atMs < REPORTED_MS || view.holds.has(key),
+  )
+  return [
+    failure !== undefined && code + messageOf(failure),
+    holds.problem,
+    damaged.length > 0 &&
+      `MESH0513 ${url} has ${plural(damaged.length, 'damaged object')}, such as v1/${damaged[0]?.[0]}; check the disks of its server`,
+    tooLarge !== undefined &&
+      nowMs - tooLarge.atMs < REPORTED_MS &&
+      `MESH0512 a file of ${formatSize(tooLarge.sizeBytes)} is too large for ${url}; raise --bucket-quota`,
+    isRootOld &&
+      `results and images are not saved in ${url}, since the root is too old; upgrade it`,
+  ].filter((problem) => typeof problem === 'string')
+}

@@ -1,0 +1,72 @@
+/**
+ * Connects the index of the named caches to the bucket, like one more replica: it saves the change log, and merges the
+ * entries of each pack. Values stay in the bucket until a client asks for them.
+ */
+import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
+import { CACHE_ITEMS_MAX, type CacheEntry } from '../../wire/cache-messages.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import type { OpenReplica } from '../caches/open-replica.ts'
+import type { OpenBucket } from './open-bucket.ts'
+
+/** A use of an entry is saved if the saved one is older than this, or than this share of the cache's maximum age. */
+const USE_MS = 3600_000
+const USE_SHARE = 1 / 8
+const MERGED = 'bucket merged'
+
+interface CacheSaverDeps extends Pick<OpenBucket, 'index' | 'objects'> {
+  readonly writer: BucketWriter
+  readonly isAtHand: (ref: BlobRef) => boolean
+  /** Undefined for a cache that does not exist. */
+  readonly ageMsOf: (cache: string) => number | undefined
+}
+
+export class CacheSaver {
+  readonly #deps: CacheSaverDeps
+  /** The name of the mark has the URL, since a node that is given another bucket has to save everything again. */
+  readonly #saved: string
+
+  constructor(deps: CacheSaverDeps) {
+    this.#deps = deps
+    this.#saved = `saved ${Buffer.from(deps.objects.url).toString('latin1')}`
+  }
+
+  isBehind({ table }: OpenReplica): boolean {
+    return table.head > table.markOf(this.#saved)
+  }
+
+  async restore({ table, replica }: OpenReplica, signal: AbortSignal): Promise<void> {
+    for (;;) {
+      signal.throwIfAborted()
+      const next = await this.#deps.index.entriesAfter(table.markOf(MERGED))
+      if (next === undefined) return
+      if (next.entries.length > 0) await replica.merge(next.entries)
+      await table.setMark(MERGED, next.upTo)
+    }
+  }
+
+  /** Saves one batch of changes. Returns true if there are more. */
+  async save({ table, fromPeers }: OpenReplica, signal: AbortSignal): Promise<boolean> {
+    const { index, writer, isAtHand, ageMsOf } = this.#deps
+    const changes = await table.changes(table.markOf(this.#saved), CACHE_ITEMS_MAX)
+    const isLasting = writer.lasting()
+    const isSaved = (entry: CacheEntry): boolean => {
+      const saved = index.findEntry(entry)
+      const useMs = Math.min(USE_MS, (ageMsOf(entry.cache) ?? 0) * USE_SHARE)
+      return (
+        saved?.writtenAtWallMs === entry.writtenAtWallMs &&
+        entry.usedAtWallMs - saved.usedAtWallMs < useMs &&
+        isLasting(saved.pack)
+      )
+    }
+    const entries = changes.entries.filter(({ cache }) => ageMsOf(cache) !== undefined)
+    const values = entries.map(({ blob }) => blob)
+    await fromPeers(values.filter((blob) => blob.size > 0 && !isAtHand(blob)))
+    await writer.save(
+      values,
+      entries.filter((entry) => !isSaved(entry)),
+      signal,
+    )
+    await table.setMark(this.#saved, changes.upTo)
+    return changes.hasMore
+  }
+}

@@ -1,0 +1,70 @@
+/** Lists the blobs of outputs, pins and images, and has those copied here that neither this node nor the bucket has. */
+import { hasCode } from '../../base/errors.ts'
+import { nextTurn } from '../../io/async/map-limited.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { Saved } from '../../wire/bucket.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
+import { decodeTree } from '../../wire/tree.ts'
+
+/** The fetcher has the same limit. */
+const TREE_BLOBS_MAX = 500_000
+const BLOBS_PER_TURN = 256
+
+export interface GathererDeps {
+  /** The store, with the bucket behind it. */
+  readonly served: Pick<BlobStore, 'read'>
+  /** Tells without reading it whether the store or the bucket has the blob. */
+  readonly isAtHand: (ref: BlobRef) => boolean
+  /** Asks the root to copy these here. Never rejects. */
+  readonly bring: (entries: readonly Saved[]) => Promise<void>
+}
+
+/** Gives each entry with its blobs; with undefined if one of them cannot be had. */
+export async function* gather(
+  deps: GathererDeps,
+  entries: readonly Saved[],
+): AsyncGenerator<readonly [Saved, BlobRef[] | undefined]> {
+  const lacking: Saved[] = []
+  for (const entry of entries) {
+    const refs = await blobsOf(deps, entry)
+    if (refs === undefined) lacking.push(entry)
+    else yield [entry, refs]
+  }
+  if (lacking.length > 0) await deps.bring(lacking)
+  for (const entry of lacking) yield [entry, await blobsOf(deps, entry)]
+}
+
+/** The blobs come level by level, as the fetcher asks for them: a batch of a reader is then one range of a pack. */
+async function blobsOf(deps: GathererDeps, root: Saved): Promise<BlobRef[] | undefined> {
+  const refs: BlobRef[] = []
+  // A file may have the bytes of a listing.
+  const seen = { file: new Set<Digest>(), dir: new Set<Digest>() }
+  for (let level = [root]; level.length > 0;) {
+    const next: Saved[] = []
+    for (const { digest, size, kind } of level) {
+      if (size === 0) continue
+      if (refs.push({ digest, size }) % BLOBS_PER_TURN === 1) await nextTurn()
+      if (!deps.isAtHand({ digest, size })) return undefined
+      const children = kind === 'dir' ? await childrenOf(deps, digest) : []
+      if (children === undefined) return undefined
+      for (const child of children)
+        if (seen[child.kind].size < seen[child.kind].add(child.digest).size) next.push(child)
+      if (seen.file.size + seen.dir.size > TREE_BLOBS_MAX) return undefined
+    }
+    level = next
+  }
+  return refs
+}
+
+async function childrenOf({ served }: GathererDeps, digest: Digest): Promise<Saved[] | undefined> {
+  try {
+    const bytes = await served.read(digest, OBJECT_BYTES_MAX)
+    return (
+      bytes && decodeTree(bytes).flatMap(({ entry }) => (entry.kind === 'symlink' ? [] : entry))
+    )
+  } catch (error) {
+    if (hasCode(error, 'MESH0210', 'MESH0211', 'MESH0501', 'MESH0502')) return undefined
+    throw error
+  }
+}

@@ -1,0 +1,185 @@
+/**
+ * Gives each pin of this node and each named image a sound hold in the bucket, and repairs the holds of other nodes.
+ * Pins belong to the bucket: they outlive their node, and any node with the bucket lists and removes them.
+ */
+import { backoffMs } from '../../base/backoff.ts'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import type { Random } from '../../base/random.ts'
+import type { ListedHold } from '../../store/bucket/bucket-view.ts'
+import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
+import type { Pins } from '../../store/retention/pins.ts'
+import type { Hold } from '../../wire/bucket-format.ts'
+import type { BucketWork } from '../../wire/bucket.ts'
+import { cidOf, type Digest } from '../../wire/digest.ts'
+import type { Pin } from '../../wire/storage.ts'
+import { gather, type GathererDeps } from './gatherer.ts'
+import type { OpenBucket } from './open-bucket.ts'
+
+const RETRY = { firstMs: 10_000, maxMs: 600_000 }
+/** Results get their turn after this many holds. */
+const HOLDS_PER_ROUND = 16
+/** The label of a pin that a root has made for an image. The root's list of images decides about those. */
+const IMAGE_LABEL = /^image \S+ for 12D3KooW\w+$/
+
+type Wanted = Omit<Hold, 'packs'>
+
+interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GathererDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly writer: BucketWriter
+  readonly pins: Pick<Pins, 'list'>
+  /** Undefined unless the root has chosen this node to save them. */
+  readonly images: () => BucketWork['images']
+  readonly refresh: (signal: AbortSignal) => Promise<void>
+}
+
+interface Failure {
+  readonly count: number
+  readonly againAtMs: number
+  readonly problem: string
+}
+
+const nameOf = ({ reason, digest }: Wanted): string => `${reason} ${digest}`
+
+export class HoldKeeper {
+  readonly #deps: HoldKeeperDeps
+  readonly #failures = new Map<string, Failure>()
+  /** The keys of holds that this node has deleted, for as long as the view has them. */
+  readonly #deleted = new Set<string>()
+  /** The pin that is being written, and whether it was removed meanwhile. */
+  #writing: { readonly digest: Digest; isReleased: boolean } | undefined
+
+  constructor(deps: HoldKeeperDeps) {
+    this.#deps = deps
+  }
+
+  get #listed(): ListedHold[] {
+    return [...this.#deps.view.holds.values()].filter(({ key }) => !this.#deleted.has(key))
+  }
+
+  held(reason: Hold['reason']): Wanted[] {
+    const holds = this.#listed.flatMap(({ hold }) => (hold?.reason === reason ? hold : []))
+    return [...new Map(holds.map((hold) => [hold.digest, hold])).values()]
+  }
+
+  get pins(): Pin[] {
+    return this.held('pin').map(pinOf)
+  }
+
+  get problem(): string | undefined {
+    const [first, ...others] = this.#failures.values()
+    return first && first.problem + (others.length > 0 ? `; and ${others.length} more` : '')
+  }
+
+  /** The pins and images that have no sound hold. */
+  get unsaved(): Wanted[] {
+    const { clock, writer, pins, images } = this.#deps
+    const atWall = new Date(clock.wallMs()).toISOString()
+    const all: Wanted[] = [
+      ...this.held('pin'),
+      ...pins
+        .list()
+        .flatMap((pin) =>
+          IMAGE_LABEL.test(pin.label) ? [] : { ...pinOf(pin), reason: 'pin' as const },
+        ),
+      ...(images() ?? []).map(({ name: label, digest, size }): Wanted => {
+        return { reason: 'image', kind: 'dir', digest, size, label, atWall }
+      }),
+    ]
+    const wanted = new Map(all.map((one) => [nameOf(one), one]))
+    for (const listed of this.#listed)
+      if (listed.hold !== undefined && writer.isSound(listed)) wanted.delete(nameOf(listed.hold))
+    return [...wanted.values()]
+  }
+
+  /** Returns true if more is due at once. */
+  async round(signal: AbortSignal): Promise<boolean> {
+    const { clock, view, refresh } = this.#deps
+    for (const key of this.#deleted) if (!view.holds.has(key)) this.#deleted.delete(key)
+    const due = (): Wanted[] =>
+      this.unsaved.filter(
+        (one) => (this.#failures.get(nameOf(one))?.againAtMs ?? 0) <= clock.nowMs(),
+      )
+    // Another node may have written or removed these holds since the last listing.
+    if (due().length > 0) await refresh(signal)
+    let count = 0
+    for (let [next] = due(); next !== undefined; [next] = due()) {
+      if (count++ === HOLDS_PER_ROUND) return true
+      await this.#save(next, signal)
+    }
+    const names = new Set(this.unsaved.map(nameOf))
+    for (const name of this.#failures.keys()) if (!names.has(name)) this.#failures.delete(name)
+    await this.#delete(this.#needless(), signal)
+    return false
+  }
+
+  async #save(wanted: Wanted, signal: AbortSignal): Promise<void> {
+    const { clock, random, writer, objects } = this.#deps
+    const { digest, size, kind, reason, label } = wanted
+    const writing = { digest, isReleased: false }
+    this.#writing = writing
+    try {
+      for await (const [, refs] of gather(this.#deps, [{ digest, size, kind }])) {
+        if (refs === undefined) throw new MeshError('MESH0501', 'no connected node has all of it')
+        await writer.hold(wanted, refs, signal)
+      }
+    } catch (error) {
+      if (!(error instanceof MeshError) || hasCode(error, 'MESH0108', 'MESH0510', 'MESH0511'))
+        throw error
+      const count = (this.#failures.get(nameOf(wanted))?.count ?? 0) + 1
+      const what = reason === 'image' ? label : cidOf(digest, kind === 'dir' ? 'object' : 'raw')
+      this.#failures.set(nameOf(wanted), {
+        count,
+        againAtMs: clock.nowMs() + backoffMs(random, count, RETRY),
+        problem: `the ${reason} ${what} is not saved in ${objects.url}: ${error.code} ${error.message}`,
+      })
+    } finally {
+      this.#writing = undefined
+    }
+    if (writing.isReleased) await this.release(digest, signal)
+  }
+
+  /** Holds of images that have no name any more, and unsound holds that were replaced. */
+  #needless(): ListedHold[] {
+    const { writer, images } = this.#deps
+    const named = images() && new Set(images()?.map(({ digest }) => digest))
+    const { sound = [], unsound = [] } = Object.groupBy(this.#listed, (listed) =>
+      writer.isSound(listed) ? 'sound' : 'unsound',
+    )
+    const safe = new Set(sound.flatMap(({ hold }) => (hold ? [nameOf(hold), hold.digest] : [])))
+    return [
+      ...unsound.filter(({ hold, digest }) => safe.has(hold ? nameOf(hold) : digest)),
+      ...this.#listed.filter(
+        ({ hold, digest }) => hold?.reason === 'image' && named?.has(digest) === false,
+      ),
+    ]
+  }
+
+  /** Removes the pin from the bucket, and returns it if it was there. Throws MESH0510 and MESH0511. */
+  async release(digest: Digest, signal: AbortSignal): Promise<Pin | undefined> {
+    if (this.#writing?.digest === digest) this.#writing.isReleased = true
+    const holds = this.#listed.filter(
+      (listed) => listed.digest === digest && listed.hold?.reason !== 'image',
+    )
+    await this.#delete(holds, signal)
+    const [first] = holds
+    return first && pinOf(first.hold ?? { digest, size: 0, kind: 'dir', label: '', atWall: '' })
+  }
+
+  async #delete(holds: readonly ListedHold[], signal: AbortSignal): Promise<void> {
+    for (const { key } of holds) {
+      await this.#deps.objects.delete(key, signal)
+      this.#deleted.add(key)
+    }
+  }
+
+  /** The view still shows holds that are gone. */
+  get hasDeleted(): boolean {
+    return this.#deleted.values().some((key) => this.#deps.view.holds.has(key))
+  }
+}
+
+const pinOf = ({ digest, size, kind, label, atWall }: Pin): Pin => {
+  return { digest, size, kind, label, atWall }
+}

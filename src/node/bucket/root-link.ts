@@ -1,0 +1,117 @@
+/** A store node's calls to the root about its bucket: it reports the state, and takes batches of outputs to save. */
+import type { Logger } from 'pino'
+import { sleep, type Clock } from '../../base/clock.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import {
+  Brought,
+  BucketWork,
+  type BringOrder,
+  type BucketTurn,
+  type Saved,
+} from '../../wire/bucket.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import type { Digest } from '../../wire/digest.ts'
+
+const REPORT_MS = 4_000
+const RETRY_MS = 1_000
+const OLD_ROOT_MS = 20_000
+
+interface RootLinkDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly selfId: string
+  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly report: () => Pick<BucketTurn, 'state' | 'isWell' | 'wantsBatch' | 'hasCacheIndex'>
+  readonly onWork: () => void
+  readonly signal: AbortSignal
+}
+
+export class RootLink {
+  batch: BucketWork['batch']
+  /** Undefined while the root is away: another node may have been chosen. */
+  images: BucketWork['images']
+  /** True while the root is away, since clients go on writing to caches. */
+  savesCaches = false
+  /** The root is of a version without buckets. */
+  isRootOld = false
+  readonly #deps: RootLinkDeps
+  readonly #alarm: Alarm
+  #done: BucketTurn['done']
+
+  constructor(deps: RootLinkDeps) {
+    this.#deps = deps
+    this.#alarm = new Alarm(deps.clock)
+  }
+
+  /** Ends the batch. */
+  finish(failed: readonly Digest[]): void {
+    if (this.batch !== undefined) this.#done = { batch: this.batch.id, failed: [...failed] }
+    this.batch = undefined
+    this.changed()
+  }
+
+  /** To be called when the report may have changed. */
+  changed(): void {
+    this.#alarm.ring()
+  }
+
+  /** Runs until the signal aborts. Never rejects. */
+  async run(): Promise<void> {
+    const { clock, log, signal } = this.#deps
+    while (!signal.aborted)
+      try {
+        const hasWaited = await this.#turn()
+        if (!hasWaited && this.#done === undefined) await this.#alarm.wait(REPORT_MS, signal)
+      } catch (error) {
+        log.debug({ reason: messageOf(error) }, 'the root was not asked for outputs to save')
+        this.images = undefined
+        this.savesCaches = true
+        this.isRootOld = hasCode(error, 'MESH0601')
+        await sleep(clock, this.isRootOld ? OLD_ROOT_MS : RETRY_MS, signal).catch(() => undefined)
+      }
+  }
+
+  /** Returns true if the root has waited for a batch. */
+  async #turn(): Promise<boolean> {
+    const { selfId, report, onWork } = this.#deps
+    const done = this.#done
+    const turn: BucketTurn = {
+      ...report(),
+      node: selfId,
+      ...(this.batch && { wantsBatch: false, batch: this.batch.id }),
+      ...(done && { done }),
+    }
+    const work = parseWith(
+      BucketWork,
+      await this.#ask('/api/bucket-turn', turn),
+      'work of a bucket',
+    )
+    if (this.#done === done) this.#done = undefined
+    this.isRootOld = false
+    this.images = work.images
+    this.savesCaches = work.savesCaches
+    if (work.batch !== undefined) this.batch = work.batch
+    onWork()
+    return turn.wantsBatch
+  }
+
+  /** Never rejects: the caller sees what has not come. */
+  async bring(entries: readonly Saved[]): Promise<void> {
+    const { log, selfId } = this.#deps
+    const order: BringOrder = { node: selfId, entries: [...entries] }
+    try {
+      for (let isDone = false; !isDone;)
+        ({ isDone } = parseWith(Brought, await this.#ask('/api/bucket-bring', order), 'copies'))
+    } catch (error) {
+      log.debug({ reason: messageOf(error) }, 'outputs were not brought')
+    }
+  }
+
+  #ask(path: string, body: object): Promise<unknown> {
+    const { ask, signal } = this.#deps
+    signal.throwIfAborted()
+    return orAborted(ask(path, JSON.stringify(body)), signal)
+  }
+}

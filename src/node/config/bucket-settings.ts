@@ -1,0 +1,83 @@
+/** The section `[bucket]` of the configuration: the S3 bucket in which a store node keeps blobs for good. */
+import * as z from 'zod'
+import { parseSize } from '../../base/units.ts'
+import type { S3Credentials, S3Place } from '../../store/bucket/s3-store.ts'
+import type { Env } from './config-io.ts'
+import { isOrigin, isPath, PATH_FORM } from './config-values.ts'
+
+const QUOTA_BYTES_MIN = 1024 * 1024
+const BUCKET_URL = /^s3:\/\/([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:\/[\w-][\w.-]*)*)\/?$/
+
+const written = (isRight: (text: string) => boolean, form: string) =>
+  z.string(`expected ${form}`).max(512).refine(isRight, `expected ${form}`)
+
+export const BucketSettings = z.strictObject({
+  url: written(
+    (text) => BUCKET_URL.test(text),
+    's3://NAME/PREFIX such as "s3://builds/mesh", with a prefix of a-z A-Z 0-9 _ . - /',
+  )
+    .optional()
+    .describe('S3 bucket that keeps results, images, pins and caches'),
+  endpoint: written(isOrigin, 'an http or https URL without a path such as "https://s3.lan:9000"')
+    .optional()
+    .describe('S3 server of the bucket (default: that of AWS)'),
+  region: written((text) => /^[\w-]{1,64}$/.test(text), 'a region such as "eu-central-1"')
+    .default('us-east-1')
+    .describe('region of the bucket'),
+  'key-file': written(isPath, PATH_FORM)
+    .optional()
+    .describe('file with its access key (default: AWS_ACCESS_KEY_ID)'),
+  quota: written(
+    (text) => (parseSize(text) ?? 0) >= QUOTA_BYTES_MIN,
+    'a size of at least 1 MiB, such as "2 TiB"',
+  )
+    .default('100 GiB')
+    .describe('maximum size of all objects in the bucket'),
+})
+type BucketSettings = z.infer<typeof BucketSettings>
+
+export interface BucketConfig extends S3Place {
+  readonly quotaBytes: number
+  /** The path of a file, or the values of the environment. */
+  readonly key: string | S3Credentials
+}
+
+function keyOf(settings: BucketSettings, env: Env): BucketConfig['key'] | undefined {
+  if (settings['key-file'] !== undefined) return settings['key-file']
+  const accessKeyId = env['AWS_ACCESS_KEY_ID']?.trim()
+  const secretAccessKey = env['AWS_SECRET_ACCESS_KEY']?.trim()
+  const sessionToken = env['AWS_SESSION_TOKEN']?.trim()
+  if (!accessKeyId || !secretAccessKey) return undefined
+  return { accessKeyId, secretAccessKey, ...(sessionToken ? { sessionToken } : {}) }
+}
+
+/** Undefined for a node without a bucket. */
+export function bucketConfigOf(settings: BucketSettings, env: Env): BucketConfig | undefined {
+  const [, name, path = ''] = BUCKET_URL.exec(settings.url ?? '') ?? []
+  const key = keyOf(settings, env)
+  const quotaBytes = parseSize(settings.quota)
+  if (name === undefined || key === undefined || quotaBytes === undefined) return undefined
+  const { endpoint, region } = settings
+  const aws = `s3.${region}.amazonaws.com`
+  // The certificate of AWS does not cover a name with dots.
+  const atAws = name.includes('.') ? `https://${aws}/${name}/` : `https://${name}.${aws}/`
+  return {
+    url: `s3://${name}${path}`,
+    base: endpoint === undefined ? atAws : `${new URL(endpoint).origin}/${name}/`,
+    prefix: path === '' ? '' : `${path.slice(1)}/`,
+    region,
+    quotaBytes,
+    key,
+  }
+}
+
+/** Why these settings, each of which is right, do not go together. */
+export function bucketProblemOf(settings: BucketSettings, env: Env): string | undefined {
+  if (settings.url === undefined)
+    return settings.endpoint === undefined && settings['key-file'] === undefined
+      ? undefined
+      : '--bucket-endpoint and --bucket-key-file need --bucket s3://NAME/PREFIX'
+  return keyOf(settings, env) === undefined
+    ? `${settings.url} needs an access key: give --bucket-key-file, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY`
+    : undefined
+}

@@ -1,0 +1,264 @@
+/**
+ * The root's side of a bucket. Store nodes that have one ask for batches of outputs, so a slow bucket only makes a queue
+ * grow. The root has no credentials, and does nothing until such a node has reported.
+ */
+import type { Logger } from 'pino'
+import { deadline, sleep, type Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { randomId, type Random } from '../../../base/random.ts'
+import { plural } from '../../../base/units.ts'
+import { Alarm } from '../../../io/async/alarm.ts'
+import { mapLimited } from '../../../io/async/map-limited.ts'
+import type { State } from '../../../scheduler/state/state.ts'
+import {
+  PROBLEMS_MAX,
+  type BringOrder,
+  type Brought,
+  type BucketState,
+  type BucketTurn,
+  type BucketWork,
+  type Saved,
+} from '../../../wire/bucket.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { ActionResult } from '../../../wire/result.ts'
+import type { Entry } from '../../../wire/tree.ts'
+import { transferMs } from '../../blobs/transfer-limit.ts'
+import { checkSpeaksFor } from '../../trust/speaks-for.ts'
+import { BucketQueue, type Queued } from './bucket-queue.ts'
+import { carry } from './carry.ts'
+import type { ReplicatorDeps } from './replicator.ts'
+import { jobEntries } from './save-outputs.ts'
+
+/** A call waits this long for its work. */
+const WAIT_MS = 4_000
+/** The first output of a batch waits this long for others. */
+const GATHER_MS = 1_000
+const SILENT_MS = 30_000
+const FORGET_MS = 3600_000
+const NODES_MAX = 64
+const COPY_MS = 600_000
+const COPIES_AT_ONCE = 4
+
+interface BucketFeedDeps extends Pick<
+  ReplicatorDeps,
+  'recordOf' | 'providersOf' | 'carry' | 'onCopied'
+> {
+  readonly clock: Clock
+  readonly random: Random
+  readonly log: Logger
+  readonly state: State
+  readonly isRoot: boolean
+  readonly hasCaches: () => boolean
+  readonly signal: AbortSignal
+}
+
+interface BucketNode {
+  turn: BucketTurn
+  heardAtMs: number
+  batch?: { readonly id: string; readonly queued: readonly Queued[] } | undefined
+  copies?: { isDone: boolean } | undefined
+}
+
+export class BucketFeed {
+  readonly #deps: BucketFeedDeps
+  readonly #nodes = new Map<string, BucketNode>()
+  readonly #alarm: Alarm
+  #queue: BucketQueue | undefined
+
+  constructor(deps: BucketFeedDeps) {
+    this.#deps = deps
+    this.#alarm = new Alarm(deps.clock)
+  }
+
+  get isUsed(): boolean {
+    return this.#queue !== undefined
+  }
+
+  /** A connected node has read the bucket's contents, or has found that it cannot. */
+  get isKnown(): boolean {
+    return this.#present().some(
+      ({ turn: { state } }) => state.isLoaded || state.problems.length > 0,
+    )
+  }
+
+  /** `isNew` is false for a cache hit. */
+  offer({ outputs, log }: ActionResult, { isNew }: { readonly isNew: boolean }): void {
+    if (this.#queue === undefined) return
+    const nowMs = this.#deps.clock.nowMs()
+    for (const entry of [...Object.values(outputs), entryOf({ ...log, kind: 'file' })])
+      if (isNew) this.#queue.renew(entry, nowMs)
+      else this.#queue.add(entry, nowMs)
+    this.#alarm.ring()
+  }
+
+  beat(): void {
+    const nowMs = this.#deps.clock.nowMs()
+    for (const [peerId, node] of this.#nodes) {
+      if (!this.#isPresent(node)) this.#takeBack(node)
+      if (nowMs - node.heardAtMs > FORGET_MS) this.#nodes.delete(peerId)
+    }
+    if (this.#nodes.size === 0) this.#queue = undefined
+  }
+
+  /** Throws MESH0120 at a node that is not the root, and MESH0603. */
+  async turn(turn: BucketTurn, user: string): Promise<BucketWork> {
+    const { clock, log, state } = this.#deps
+    const node = this.#admit(turn, user)
+    const queue = (this.#queue ??= new BucketQueue(() => jobEntries(state)))
+    if (node.batch !== undefined && node.batch.id === turn.done?.batch) {
+      const count = queue.finish(node.batch.queued, new Set(turn.done.failed), clock.nowMs())
+      if (count > 0) log.warn({ count }, 'outputs were not saved in the bucket: no node gave them')
+      node.batch = undefined
+    }
+    if (node.batch?.id !== turn.batch) this.#takeBack(node)
+    if (turn.wantsBatch) await this.#giveBatch(node, queue)
+    const ranked = this.#present().toSorted((a, b) => Number(b.turn.isWell) - Number(a.turn.isWell))
+    const { batch } = node
+    const images = state.images.list().map(({ name, digest, size }) => ({ name, digest, size }))
+    return {
+      ...(turn.wantsBatch &&
+        batch && { batch: { id: batch.id, entries: batch.queued.map(({ entry }) => entry) } }),
+      ...(ranked[0] === node && { images }),
+      savesCaches: ranked.find((one) => one.turn.hasCacheIndex) === node,
+    }
+  }
+
+  async #giveBatch(node: BucketNode, queue: BucketQueue): Promise<void> {
+    const { clock, random, signal } = this.#deps
+    const { turn } = node
+    let queued = queue.take(clock.nowMs())
+    if (queued.length === 0) {
+      const { size } = queue
+      if (await this.#alarm.until(() => queue.size > size, WAIT_MS, signal))
+        await sleep(clock, GATHER_MS, signal)
+      // The node may have given this call up, and made another.
+      if (node.turn === turn) queued = queue.take(clock.nowMs())
+    }
+    if (queued.length > 0) node.batch = { id: randomId(random, 'b'), queued }
+  }
+
+  #takeBack(node: BucketNode): void {
+    if (node.batch === undefined) return
+    this.#queue?.giveBack(node.batch.queued)
+    node.batch = undefined
+    this.#alarm.ring()
+  }
+
+  #admit(turn: BucketTurn, user: string): BucketNode {
+    const { clock, isRoot } = this.#deps
+    if (!isRoot) throw new MeshError('MESH0120', 'only the root knows what a bucket should have')
+    const node = this.#nodes.get(turn.node) ?? { turn, heardAtMs: 0 }
+    this.#storeOf(turn.node, user)
+    if (!this.#nodes.has(turn.node) && this.#nodes.size >= NODES_MAX) {
+      const gone = this.#nodes.values().find((other) => !this.#isPresent(other))
+      if (gone === undefined)
+        throw new MeshError('MESH0211', `${NODES_MAX} store nodes write to the bucket already`)
+      this.#takeBack(gone)
+      this.#nodes.delete(gone.turn.node)
+    }
+    this.#nodes.set(turn.node, Object.assign(node, { turn, heardAtMs: clock.nowMs() }))
+    return node
+  }
+
+  #storeOf(peerId: string, user: string): PeerRecord {
+    const record = this.#deps.recordOf(peerId)
+    if (record?.roles.includes('store') !== true)
+      throw new MeshError('MESH0603', `${peerId} is no connected store node`)
+    checkSpeaksFor(record, user)
+    return record
+  }
+
+  /** Throws MESH0603 for a node that has not reported. */
+  async bring({ node: peerId, entries }: BringOrder, user: string): Promise<Brought> {
+    const { log, signal } = this.#deps
+    const store = this.#storeOf(peerId, user)
+    const node = this.#nodes.get(peerId)
+    if (node === undefined) throw new MeshError('MESH0603', `${store.name} has reported no bucket`)
+    const copies = node.copies ?? { isDone: false }
+    if (node.copies === undefined)
+      void this.#copy(entries.map(entryOf), store)
+        .catch((error: unknown) => log.debug({ err: error }, 'outputs were not copied'))
+        .finally(() => {
+          copies.isDone = true
+          this.#alarm.ring()
+        })
+    node.copies = copies
+    await this.#alarm.until(() => copies.isDone, WAIT_MS, signal)
+    if (copies.isDone) node.copies = undefined
+    return { isDone: copies.isDone }
+  }
+
+  /** Entries with the same holders travel together, since a holder that pushes must have all of them. */
+  async #copy(entries: readonly Lasting[], store: PeerRecord): Promise<void> {
+    const { clock, recordOf, providersOf, onCopied, signal } = this.#deps
+    const groups = Map.groupBy(entries, ({ digest }) =>
+      providersOf(digest)
+        .filter((peerId) => recordOf(peerId) !== undefined)
+        .toSorted()
+        .join(),
+    )
+    await mapLimited([...groups], COPIES_AT_ONCE, async ([holders, some]) => {
+      const providers = holders.split(',').flatMap((peerId) => recordOf(peerId) ?? [])
+      const late = (): Error => new MeshError('MESH0505', 'the copy took too long')
+      using limit = deadline(clock, transferMs(COPY_MS, some), late, signal)
+      const { bytes } = await carry(
+        this.#deps.carry,
+        { entries: some, providers, store },
+        limit.signal,
+      )
+      if (bytes !== undefined) for (const entry of some) onCopied(entry, store.peerId)
+    })
+  }
+
+  #isPresent({ turn, heardAtMs }: BucketNode): boolean {
+    const { clock, recordOf } = this.#deps
+    return recordOf(turn.node) !== undefined && clock.nowMs() - heardAtMs < SILENT_MS
+  }
+
+  #present(): BucketNode[] {
+    return [...this.#nodes.values()].filter((node) => this.#isPresent(node))
+  }
+
+  /** The bucket as all of its nodes see it; undefined for a mesh without one. */
+  summary(): BucketState | undefined {
+    const present = this.#present()
+    const states = present.map(({ turn }) => turn.state)
+    const shown =
+      states.find(({ isLoaded }) => isLoaded) ??
+      states[0] ??
+      [...this.#nodes.values()].at(-1)?.turn.state
+    if (shown === undefined) return undefined
+    // A node's report has its batch only from its next call on.
+    const waiting = present.reduce(
+      (sum, { turn, batch }) => sum + Math.max(turn.state.waiting, batch?.queued.length ?? 0),
+      this.#queue?.size ?? 0,
+    )
+    const problems = this.#problemsOf(shown, present, waiting)
+    const requests = states.reduce((sum, state) => sum + state.requests, 0)
+    return { ...shown, waiting, requests, problems }
+  }
+
+  #problemsOf(shown: BucketState, present: readonly BucketNode[], waiting: number): string[] {
+    const { node, url, quotaBytes } = shown
+    if (present.length === 0)
+      return [
+        `no store node with ${url} is connected; ${plural(waiting, 'output')} waiting to be saved`,
+      ]
+    const states = present.map(({ turn }) => turn.state)
+    const other = states.find((state) => state.url !== url || state.quotaBytes !== quotaBytes)
+    const lacksKeeper = !present.some(({ turn }) => turn.hasCacheIndex) && this.#deps.hasCaches()
+    return [
+      other &&
+        `${node} and ${other.node} differ in --bucket or --bucket-quota; give all store nodes the same`,
+      lacksKeeper && `named caches are not saved in ${url}: give --bucket to one of their keepers`,
+      ...states.flatMap((state) => state.problems),
+    ]
+      .filter((problem) => typeof problem === 'string')
+      .slice(0, PROBLEMS_MAX)
+  }
+}
+
+type Lasting = Exclude<Entry, { kind: 'symlink' }>
+
+const entryOf = ({ digest, size, kind }: Saved): Lasting =>
+  kind === 'dir' ? { kind, digest, size } : { kind, digest, size, executable: false }

@@ -1,0 +1,99 @@
+/**
+ * The outputs that wait to be saved in a bucket. Pure. It is not durable: the outputs of all known jobs are offered again
+ * after a restart and after an overflow, and store nodes skip what the bucket has.
+ */
+import { remember } from '../../../base/oldest.ts'
+import { BATCH_ENTRIES_MAX, type Saved } from '../../../wire/bucket.ts'
+import type { Digest } from '../../../wire/digest.ts'
+import type { Entry } from '../../../wire/tree.ts'
+
+const WAITING_MAX = 100_000
+const RECENT_MAX = 100_000
+/** A cache hit offers its outputs again after this time, which keeps them from collection. */
+const RECENT_MS = 3600_000
+/** The waits after the first, second and third failure; then the output is given up. */
+const RETRY_MS = [10_000, 60_000, 600_000] as const
+
+export interface Queued {
+  readonly entry: Saved
+  readonly failureCount: number
+  readonly dueAtMs: number
+}
+
+export class BucketQueue {
+  readonly #known: () => Iterator<Entry>
+  readonly #waiting = new Map<Digest, Queued>()
+  /** The times at which outputs were given out. */
+  readonly #recent = new Map<Digest, number>()
+  #scan: Iterator<Entry> | undefined
+  #needsScan = true
+
+  /** `known` gives the outputs of all jobs that the scheduler has. */
+  constructor(known: () => Iterator<Entry>) {
+    this.#known = known
+  }
+
+  get size(): number {
+    return this.#waiting.size
+  }
+
+  add(entry: Entry, nowMs: number): void {
+    if (entry.kind === 'symlink' || entry.size === 0) return
+    const { digest, size, kind } = entry
+    if (nowMs - (this.#recent.get(digest) ?? -Infinity) < RECENT_MS) return
+    this.#put({ entry: { digest, size, kind }, failureCount: 0, dueAtMs: nowMs })
+  }
+
+  /** The output was built just now, so an earlier save does not count: its copy may be the one that was lost. */
+  renew(entry: Entry, nowMs: number): void {
+    if (entry.kind !== 'symlink') this.#recent.delete(entry.digest)
+    this.add(entry, nowMs)
+  }
+
+  #put(queued: Queued): void {
+    if (this.#waiting.size < WAITING_MAX) this.#waiting.set(queued.entry.digest, queued)
+    else this.#needsScan = true
+  }
+
+  take(nowMs: number): Queued[] {
+    this.#scanSome(nowMs)
+    const due = this.#waiting.values().filter(({ dueAtMs }) => dueAtMs <= nowMs)
+    const batch = due.take(BATCH_ENTRIES_MAX).toArray()
+    for (const { entry } of batch) {
+      this.#waiting.delete(entry.digest)
+      remember(this.#recent, entry.digest, nowMs, RECENT_MAX)
+    }
+    return batch
+  }
+
+  #scanSome(nowMs: number): void {
+    if (this.#waiting.size > WAITING_MAX / 2) return
+    if (this.#scan === undefined && this.#needsScan) {
+      this.#scan = this.#known()
+      this.#needsScan = false
+    }
+    for (let count = 0; this.#scan !== undefined && count < 4 * BATCH_ENTRIES_MAX; count++) {
+      const next = this.#scan.next()
+      if (next.done === true) this.#scan = undefined
+      else this.add(next.value, nowMs)
+    }
+  }
+
+  /** Takes a batch back that its node did not finish. */
+  giveBack(batch: readonly Queued[]): void {
+    for (const queued of batch) this.#put(queued)
+  }
+
+  /** Ends a batch. Returns the number of outputs that are given up. */
+  finish(batch: readonly Queued[], failed: ReadonlySet<Digest>, nowMs: number): number {
+    let lostCount = 0
+    for (const { entry, failureCount } of batch) {
+      if (!failed.has(entry.digest) || this.#waiting.has(entry.digest)) continue
+      this.#recent.delete(entry.digest)
+      const waitMs = RETRY_MS[failureCount]
+      if (waitMs === undefined) lostCount += 1
+      else this.#put({ entry, failureCount: failureCount + 1, dueAtMs: nowMs + waitMs })
+    }
+    return lostCount
+  }
+}

@@ -1,0 +1,11 @@
+/** Tells whether the sender of an API call is the node that the call names. */
+import { MeshError } from '../../base/errors.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+
+/** Throws MESH0603 if `user` is another member. */
+export function checkSpeaksFor(record: PeerRecord, user: string): void {
+  if (user === record.name) return
+  // The name of a node without a certificate is below that of the node that admitted it.
+  if (record.certificate === undefined && user.endsWith(`/${record.name}`)) return
+  throw new MeshError('MESH0603', `${user} speaks for the node ${record.name}`)
+}

@@ -1,0 +1,43 @@
+/** The root's queue of outputs for a bucket. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { BucketQueue } from '../../../src/node/coordinator/blobs/bucket-queue.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+
+const output = (at: number) => ({ kind: 'dir', digest: sha256(String(at)), size: 1 }) as const
+
+test('bucket queue: a cache hit offers an output once an hour, and a rebuild at once', () => {
+  const queue = new BucketQueue(() => [output(0)].values())
+  assert.equal(queue.take(0).length, 1)
+  queue.add(output(0), 1_000)
+  assert.equal(queue.size, 0)
+  queue.renew(output(0), 1_000)
+  assert.equal(queue.take(1_000).length, 1)
+  queue.add(output(0), 3601_000)
+  assert.equal(queue.size, 1)
+})
+
+test('bucket queue: an output that no node gives is tried four times', () => {
+  const queue = new BucketQueue(() => [output(0)].values())
+  const lostCounts = [0, 10_000, 70_000, 670_000].map((nowMs) => {
+    const batch = queue.take(nowMs)
+    assert.equal(batch.length, 1)
+    const lostCount = queue.finish(batch, new Set([output(0).digest]), nowMs)
+    assert.deepEqual(queue.take(nowMs + 9_999), [])
+    return lostCount
+  })
+  assert.deepEqual([lostCounts, queue.size], [[0, 0, 0, 1], 0])
+})
+
+test('bucket queue: outputs beyond its limit are found again among the known jobs', () => {
+  const all = Array.from({ length: 100_010 }, (_, at) => output(at))
+  let known: typeof all = []
+  const queue = new BucketQueue(() => known.values())
+  queue.take(0)
+  known = all.slice(-20)
+  for (const entry of all) queue.add(entry, 0)
+  assert.equal(queue.size, 100_000)
+  const taken = new Set<string>()
+  while (queue.size > 0) for (const { entry } of queue.take(0)) taken.add(entry.digest)
+  assert.equal(taken.size, all.length)
+})
