@@ -40,6 +40,7 @@ const ORDER: readonly (readonly [start: string, together: number])[] = [
   ['test/e2e/cross', 1],
   ['test/e2e/images', 1],
   ['test/e2e/registry', 1],
+  ['test/e2e/bucket/', 1],
   ['test/e2e/malice', 1],
   ['test/e2e/init', 1],
   ['test/e2e/shutdown', 1],

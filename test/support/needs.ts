@@ -78,6 +78,7 @@ export const BOOT = placeOf('MESH_TEST_BOOT', 'boot')
 export const ARM64 = placeOf('MESH_TEST_ARM64', 'arm64')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
+export const S3_SERVER = join(placeOf('MESH_TEST_S3', 's3'), 'bin/minio')
 
 interface Made {
   readonly isThere: () => boolean
@@ -118,7 +119,12 @@ const MADE = {
     command: `scripts/newer-tools.sh ${NEWER_TOOLS}`,
     after: ['mmdebstrap'],
   },
-  // It comes last, since Debian has no package of the micromamba that the script needs.
+  // These come last, since Debian has no package of the micromamba that their scripts need.
+  'an S3 server': {
+    isThere: () => has(S3_SERVER),
+    command: `scripts/s3-server.sh ${join(S3_SERVER, '../..')}`,
+    after: [],
+  },
   'a newer Bazel': {
     isThere: () => has(NEWER_BAZEL),
     command: `scripts/newer-bazel.sh ${join(NEWER_BAZEL, '..')}`,

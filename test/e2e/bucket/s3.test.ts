@@ -1,0 +1,81 @@
+/** The S3 client and the collector against a real server. */
+import assert from 'node:assert/strict'
+import { randomBytes } from 'node:crypto'
+import { test } from 'node:test'
+import { hasCode } from '../../../src/base/errors.ts'
+import { mapLimited } from '../../../src/io/async/map-limited.ts'
+import { usedBytesOf } from '../../../src/store/bucket/collect-plan.ts'
+import { rangeHeader } from '../../../src/store/bucket/object-store.ts'
+import { refOfBytes } from '../../../src/wire/digest.ts'
+import { openNode } from '../../store/bucket/memory-objects.ts'
+import { lacks } from '../../support/needs.ts'
+import { keysIn, openObjects, startS3Server } from '../../support/s3-server.ts'
+
+test('bucket: the S3 client', { timeout: 120_000, skip: lacks('an S3 server') }, async (t) => {
+  const { signal } = t
+  await using server = await startS3Server()
+  await using bucket = await server.createBucket('client')
+  await using objects = openObjects(bucket.front.origin, 'client')
+  const range = { key: 'a', offsetBytes: 2, lengthBytes: 3 }
+
+  await t.test('an absent key is a value, and an absent bucket an error', async () => {
+    assert.equal(await objects.read(range, signal), undefined)
+    await objects.delete('a', signal)
+    await using absent = openObjects(server.origin, 'absent')
+    await assert.rejects(absent.read(range, signal), /404 NoSuchBucket .*create the bucket/)
+    await assert.rejects(keysIn(absent), { code: 'MESH0511' })
+  })
+
+  await t.test('a presigned URL gives its own range and nothing else', async () => {
+    await objects.put('a', [Buffer.from('0123'), Buffer.from('456789')], signal)
+    const url = await objects.presign(range)
+    assert.equal(await (await fetch(url, { headers: { range: rangeHeader(range) } })).text(), '234')
+    for (const headers of [{}, { range: 'bytes=0-9' }])
+      assert.equal((await fetch(url, { headers })).ok, false)
+  })
+
+  await t.test('the server refuses an upload that was damaged on the way', async () => {
+    bucket.fault = (request) => {
+      request.prependListener('data', (bytes: Buffer) => bytes.fill(0))
+      return false
+    }
+    await assert.rejects(objects.put('b', [Buffer.from('text')], signal), /BadDigest/)
+  })
+
+  await t.test('a web page is not taken for an empty bucket', async () => {
+    bucket.fault = (_, response) => response.end('<html>Welcome</html>').writableEnded
+    await assert.rejects(keysIn(objects), /no complete S3 listing/)
+    bucket.fault = undefined
+  })
+
+  await t.test('a listing has all of its pages', async () => {
+    const keys = Array.from({ length: 9 }, (_, at) => `many/${at}`)
+    await mapLimited(keys, 8, (key) => bucket.objects.put(key, [], signal))
+    const listed = await keysIn({ list: () => objects.list(signal, 3) })
+    assert.deepEqual(listed, ['a', ...keys])
+  })
+
+  await t.test('two nodes write and pin while a third one collects', async () => {
+    await using shared = await server.createBucket('shared')
+    await using a = await openNode(shared.objects, 2 ** 30)
+    await using b = await openNode(shared.objects, 2 ** 30)
+    await using collector = await openNode(shared.objects, 30_000)
+    const pinned: Buffer[] = []
+    const writing = [a, b].map(async (node) => {
+      for (let step = 0; step < 8; step++) {
+        const bytes = randomBytes(500)
+        await node.save(randomBytes(10_000), bytes)
+        await node.pin(bytes).then(
+          () => pinned.push(bytes),
+          (error: unknown) => assert(hasCode(error, 'MESH0512')),
+        )
+      }
+    })
+    for (let step = 0; step < 8; step++) await collector.save(randomBytes(1_000)).catch(() => [])
+    await Promise.all(writing)
+    await collector.save(randomBytes(1_000))
+    await using fresh = await openNode(shared.objects, 30_000)
+    assert(usedBytesOf(fresh.view) <= 30_000 && pinned.length > 8)
+    for (const bytes of pinned) assert.deepEqual(await fresh.read(refOfBytes(bytes)), bytes)
+  })
+})
