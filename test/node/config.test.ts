@@ -58,6 +58,7 @@ test('config: without any setting one machine is root, worker and store on loopb
     proxies: {},
     httpUrl: undefined,
     endpoint: undefined,
+    bucket: undefined,
     ha: {
       urls: [],
       prefix: undefined,

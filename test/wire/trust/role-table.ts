@@ -16,6 +16,7 @@ const TABLE = `
   readResults    x      x      .       x      x       .        x
   answer         x      x      x       x      .       .        .
   power          x      x      x       x      .       .        .
+  holdCaches     .      .      .       x      .       .        .
   look           x      x      x       x      .       x        x
   submit         .      .      .       .      .       x        x
   own            .      .      .       .      .       x        x
