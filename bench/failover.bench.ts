@@ -27,8 +27,8 @@ const FAILOVERS = 20
 const MOVES = 5
 const NAMES = ['r1', 'r2', 'r3']
 
-/** One root's way to etcd. While it is cut, nothing gets through and no connection ends. */
-class Way implements Disposable {
+/** A proxy between one root and etcd. While it is cut, nothing gets through and no connection ends. */
+class EtcdProxy implements Disposable {
   readonly urls: string[] = []
   readonly #sockets = new Set<Socket>()
   readonly #stack = new DisposableStack()
@@ -96,9 +96,9 @@ export const subject: Subject = {
     await using mesh = await openMesh()
     await using etcd = await startEtcd(mesh.directory)
     using stack = new DisposableStack()
-    const ways = new Map(NAMES.map((name) => [name, stack.use(new Way())]))
-    for (const way of ways.values()) for (const url of etcd.urls) await way.add(url)
-    const flagsOf = (name: string): string[] => ['--etcd', ways.get(name)?.urls.join() ?? '']
+    const proxies = new Map(NAMES.map((name) => [name, stack.use(new EtcdProxy())]))
+    for (const proxy of proxies.values()) for (const url of etcd.urls) await proxy.add(url)
+    const flagsOf = (name: string): string[] => ['--etcd', proxies.get(name)?.urls.join() ?? '']
     const roots = new SeveralRoots(mesh)
     const first = await roots.start('r1', ...flagsOf('r1'))
     for (const name of NAMES.slice(1)) await roots.add(name, ...flagsOf(name))
@@ -144,14 +144,14 @@ export const subject: Subject = {
       await order(leader, `members/stolen-${round}/revoke`, {})
       const ms = await timed(async () => {
         if (fault === 'paused') process.kill(leader.pid, 'SIGSTOP')
-        else if (fault === 'cut off from etcd') ways.get(name)?.cut()
+        else if (fault === 'cut off from etcd') proxies.get(name)?.cut()
         else await Promise.all([roots.kill(name), fault === 'lost' || etcd.kill(member)])
         await untilLed((other) => other !== name)
       })
       failovers.push(ms / 1000)
       log(`${round + 1}: ${name} is ${fault}: ${(ms / 1000).toFixed(1)} s`)
       if (fault === 'paused') process.kill(leader.pid, 'SIGCONT')
-      else if (fault === 'cut off from etcd') ways.get(name)?.heal()
+      else if (fault === 'cut off from etcd') proxies.get(name)?.heal()
       else {
         if (fault !== 'lost') etcd.start(member)
         rmSync(join(mesh.directory, name), { recursive: true })

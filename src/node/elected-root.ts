@@ -4,7 +4,7 @@
  */
 import { tmpdir } from 'node:os'
 import { sleep } from '../base/clock.ts'
-import { MeshError } from '../base/errors.ts'
+import { hasCode, MeshError } from '../base/errors.ts'
 import { keepAlive } from '../base/keep-alive.ts'
 import type { Config } from './config/config.ts'
 import { identityDirectory } from './process/identity.ts'
@@ -25,6 +25,8 @@ import { nameIn } from './trust/register.ts'
 const FIRST_ELECTION_MS = 1_000
 /** A former leader cannot write, so its daemon may never stop by itself. */
 const DEPOSED_STOP_MS = 1_000
+/** A leader that is stopped gives up its lease after this time at the latest. */
+const RESIGN_MS = 5_000
 
 type Lead = (
   config: Config,
@@ -63,8 +65,7 @@ export async function startElectedRoot(
     if (isStopping) return undefined
     term.lost.addEventListener('abort', () => void stepDown())
     return (leader = takeOver(term)).catch((error: unknown) => {
-      if (!term.lost.aborted && !(error instanceof MeshError && error.code === 'MESH0117'))
-        throw error
+      if (!term.lost.aborted && !hasCode(error, 'MESH0117')) throw error
       return stepDown().then(() => undefined)
     })
   })
@@ -95,20 +96,29 @@ export async function startElectedRoot(
     leader === undefined ? openStandby({ clock, log, directory, candidate }, config) : undefined
   if (opening !== undefined) waiting.defer(async () => (await opening)[Symbol.asyncDispose]())
   const first = opening === undefined ? await leading : undefined
+  // A root that has lost its first term at once waits here for its restart.
   const ready =
     first?.ready ?? (await opening)?.ready ?? (await new Promise<never>(() => undefined))
   const closing = stack.move()
-  const ifLeading = async (): Promise<Daemon | undefined> => leader?.catch(() => undefined)
-  let running: Daemon | undefined = first
-  void leading.then(
-    (daemon) => (running = daemon),
-    () => undefined,
-  )
+  let running = first
+  /** The settings that a standby was given last, which it applies when it leads. */
+  let reloaded: Config | undefined
+  leading
+    .then((daemon) => {
+      running = daemon
+      return reloaded && daemon?.reload(reloaded)
+    })
+    .catch((error: unknown) =>
+      log.warn({ err: error }, 'the daemon did not start with its current settings'),
+    )
   return {
     ready,
     summary: first?.summary ?? [],
     failed,
-    reload: async (next) => (await ifLeading())?.reload(next),
+    async reload(next) {
+      reloaded = next
+      await running?.reload(next)
+    },
     drain: async (signal) => running?.drain(signal),
     running: () => running?.running() ?? 0,
     handBack: async () => running?.handBack(),
@@ -117,7 +127,7 @@ export async function startElectedRoot(
       // Without etcd the daemon cannot end its last writes.
       await Promise.race([
         stopLeader(),
-        election.changed.until(() => election.problem !== undefined, 5 * DEPOSED_STOP_MS),
+        election.changed.until(() => election.problem !== undefined, RESIGN_MS),
       ])
       await closing.disposeAsync()
     },

@@ -1,5 +1,5 @@
 /**
- * What the root tells the nodes that serve named caches, and what they report to it. The root signs what it tells, so
+ * The catalog that the root gives the nodes that serve named caches, and their reports. The root signs the catalog, so
  * relays and other nodes can pass it on but cannot change it.
  *
  * | method and path | body → answer |
@@ -28,7 +28,7 @@ export const OIDC_TOKEN_CHARS_MAX = 8_192
 
 /** A cache gets a new id when it is cleared, which makes all of its entries unreachable at once. */
 export const CacheId = z.string().regex(/^[a-z0-9]{12}$/)
-/** It grows with each change of the catalog, and is at least the root's wall clock at that change. */
+/** The version grows with each change of the catalog, and is at least the root's wall clock at that change. */
 export const CatalogVersion = z.int().min(0)
 
 export const CatalogCache = z.object({
@@ -54,9 +54,9 @@ export type CatalogToken = z.infer<typeof CatalogToken>
 
 export const CatalogNode = z.object({
   record: PeerRecord,
-  /** It has a replica of the index of all caches. Other nodes ask one that has. */
+  /** The node has a replica of the index of all caches. Other nodes ask one that has. */
   hasIndex: z.boolean(),
-  /** It also stores all values. */
+  /** The node also stores all values. */
   isKeeper: z.boolean(),
 })
 export type CatalogNode = z.infer<typeof CatalogNode>
@@ -88,7 +88,7 @@ export const CATALOG: StatementKind<Catalog> = {
   bytesMax: OBJECT_BYTES_MAX,
 }
 
-/** What the holder of one OIDC token may do. */
+/** The rights of the holder of one OIDC token. */
 const Grant = z.object({
   ...signedByRoot,
   /** sha256 of the token. */

@@ -39,7 +39,7 @@ export const CacheEntry = KeyedValue.extend({
 })
 export type CacheEntry = z.infer<typeof CacheEntry>
 
-/** What a client has shown. A node passes it on with each call, and the node with the index checks it again. */
+/** The credential that a client has shown. A node passes it on with each call, and the node with the index checks it again. */
 export const Credential = z.discriminatedUnion('kind', [
   /** A cache token or an OIDC token. */
   z.object({ kind: z.literal('token'), text: text(OIDC_TOKEN_CHARS_MAX) }),

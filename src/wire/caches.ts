@@ -57,7 +57,7 @@ export const QuotaBytes = z.int().min(QUOTA_BYTES_MIN).max(QUOTA_BYTES_MAX)
 /** An entry is evicted when it was not used for this long. */
 export const AgeMs = z.int().min(1000).max(AGE_MS_MAX)
 
-/** What is left out has its default in a new cache, and stays as it is in an existing one. */
+/** A field that is left out has its default in a new cache, and stays as it is in an existing one. */
 export const CacheOrder = z.object({ quotaBytes: QuotaBytes.optional(), ageMs: AgeMs.optional() })
 export type CacheOrder = z.infer<typeof CacheOrder>
 
@@ -110,7 +110,7 @@ export const CacheView = z.object({
   by: z.string(),
   createdAt: iso,
   entries: count,
-  /** What counts against the quota: each value in whole blocks of 4 KiB. */
+  /** The size that counts against the quota: each value in whole blocks of 4 KiB. */
   bytes: count,
   /** The last 24 hours. */
   traffic: Traffic,
@@ -136,7 +136,7 @@ export type Series = z.infer<typeof Series>
 export const CacheNodeView = z.object({
   name: z.string(),
   isOnline: z.boolean(),
-  /** It stores all values. Other nodes fetch a value when a client asks for it. */
+  /** The node stores all values. Other nodes fetch a value when a client asks for it. */
   isKeeper: z.boolean(),
   isEndpoint: z.boolean(),
   /** The origin at which clients find an endpoint, if it knows one; `plainUrl` if it also takes plain HTTP. */
@@ -160,7 +160,7 @@ export const CacheDetail = CacheView.extend({
     /** The size of the cache at the end of each step; null before it existed. */
     bytes: z.array(count.nullable()),
   }),
-  /** Who wrote the entries that the cache has now, the largest share first. */
+  /** The writers of the entries that the cache has now, the largest share first. */
   writers: z.array(z.object({ writer: z.string(), entries: count, bytes: count })),
   nodes: z.array(CacheNodeView),
   /** Sentences about what keeps the cache from working well, each with what to do. */
@@ -174,7 +174,7 @@ const unconfirmed = z.array(z.string())
 export const CacheChanged = z.object({
   /** After the change; for `remove`, before it. */
   cache: CacheView,
-  /** What `clear` and `remove` took away, and for `clear` with `by` the writer that it stood for. */
+  /** The entries that `clear` and `remove` took away, and for `clear` with `by` the writer that it stood for. */
   removed: z.object({ entries: count, bytes: count, writer: z.string().optional() }).optional(),
   unconfirmed,
   problems: z.array(z.string()),
@@ -184,7 +184,7 @@ export type CacheChanged = z.infer<typeof CacheChanged>
 export const CacheTokenOrder = z.object({
   cache: CacheName,
   mayWrite: z.boolean(),
-  /** Its entries and traffic are shown as `token:NAME`. The default is its id. Several tokens may share a name. */
+  /** The token's entries and traffic are shown as `token:NAME`. The default is its id. Several tokens may share a name. */
   name: WriterName.optional(),
   ttlMs: z.int().min(1000).max(CACHE_TOKEN_MS_MAX),
   /** sha256 of the whole token. */

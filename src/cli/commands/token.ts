@@ -57,7 +57,7 @@ export async function token(context: Context, args: Arguments): Promise<number> 
       `mesh token pass --cache takes no --${stray}, which is for join tokens`,
     )
   }
-  // Whoever asks for the token of a cache must not get one with other rights.
+  // A user who asks for the token of a cache must not get one with other rights.
   const stray = OF_CACHE_TOKENS.find((name) => args.flag(name))
   if (stray !== undefined)
     throw new MeshError('MESH0002', `mesh token ${verb}: --${stray} is for the token of a cache`, {

@@ -48,7 +48,7 @@ export class MemberRoute implements Route {
     this.#member = member
     this.#visitor = visitor
     this.#met = met
-    // It ends by the abort.
+    // The loop ends by the abort.
     this.#followLeader().catch(() => undefined)
   }
 

@@ -1,4 +1,4 @@
-/** What differs between the tools that use a cache over HTTP: how they are recognised, their keys, and the statuses they survive. */
+/** The differences between the tools that use a cache over HTTP: how they are recognised, their keys, and the statuses they survive. */
 import type { IncomingHttpHeaders } from 'node:http'
 import { KEPT_HEADER_CHARS_MAX, type CacheValue } from '../../wire/cache-messages.ts'
 import type { Tool } from '../../wire/caches.ts'

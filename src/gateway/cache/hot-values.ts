@@ -7,7 +7,7 @@ import type { Digest } from '../../wire/digest.ts'
 
 const HOT_BYTES_MAX = 32 * 1024 ** 2
 const HOT_MS = 30_000
-/** What the map and a buffer take beside the bytes. */
+/** The memory that the map and a buffer take beside the bytes. */
 const OVERHEAD_BYTES = 512
 
 export class HotValues {

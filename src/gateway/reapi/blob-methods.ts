@@ -128,7 +128,7 @@ async function findMissing(
   return encode(set(FIND_MISSING_ANSWER.missing, missing.flat()))
 }
 
-/** Those that are neither in the store nor at another endpoint. */
+/** The blobs that are neither in the store nor at another endpoint. */
 export async function absentOf(blobs: ReadBlobs, refs: readonly BlobRef[]): Promise<BlobRef[]> {
   const absent = await missingOf(blobs.store, refs)
   return absent.length > 0 && (await blobs.gather(absent)) ? missingOf(blobs.store, absent) : absent

@@ -67,7 +67,7 @@ export interface Client {
   readonly requests: Requests
   readonly headers: Call['headers']
   readonly connection: Connection
-  /** It may be on another machine. */
+  /** The client may be on another machine. */
   readonly isRemote: boolean
 }
 

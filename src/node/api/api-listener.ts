@@ -73,7 +73,7 @@ export interface ApiParts {
   readonly backup: (() => AsyncIterable<Uint8Array>) | undefined
   /** The current URL of the HTTP server, empty if there is none. */
   readonly http: () => string
-  /** What is wrong with the certificate of an endpoint. */
+  /** Problems with the certificate of an endpoint. */
   readonly listenerProblems: () => readonly string[]
   /** Ends with the node. */
   readonly signal: AbortSignal

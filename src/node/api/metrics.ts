@@ -41,9 +41,9 @@ export interface MetricsSource {
   relayedBytes(): number
   /** Of a node with the role `mirror`. */
   mirror(): PullStats | undefined
-  /** Of the root. */
+  /** Only the root lists any. */
   caches(): readonly CacheView[]
-  /** What this node's clients did, by cache and tool. */
+  /** The traffic of this node's clients, by cache and tool. */
   cacheTraffic(): Promise<ReadonlyMap<string, ReadonlyMap<Tool, Traffic>>>
 }
 

@@ -18,7 +18,7 @@ export interface ShownCertificate {
   readonly certificate: string
   /** sha256 of its public key in base64, as curl's --pinnedpubkey takes it. */
   readonly pin: string
-  /** Its first name that is no wildcard. */
+  /** The certificate's first name that is no wildcard. */
   readonly host: string | undefined
   readonly notAfterWallMs: number
 }

@@ -24,7 +24,7 @@ export const Totals = z.object({
   isRecovering: z.boolean().default(false),
   /** Also those whose nodes run; older owners do not tell. */
   brokenMachines: z.int().optional(),
-  /** What is wrong with etcd or with other roots. */
+  /** Problems with etcd or with other roots. */
   problems: z.array(z.string()).optional(),
   bucket: Status.shape.bucket,
 })

@@ -73,7 +73,7 @@ export async function openListener(
     readonly host: string
     readonly port: number
     readonly tls: Pem
-    /** What clients that are no members are shown instead. It returns the same object until that changes. */
+    /** The certificate for clients that are no members. The function returns the same object until that changes. */
     readonly publicTls?: (() => Pem) | undefined
     readonly limits: ListenerLimits
   },

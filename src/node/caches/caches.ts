@@ -43,7 +43,7 @@ export interface CachesDeps extends Omit<CachePeersDeps, 'onLink'> {
   readonly store: FsBlobStore
   readonly catalog: CatalogFollower
   readonly principals: Principals
-  /** Of a connected node; undefined once it is revoked. */
+  /** The roles of a connected node; undefined once it is revoked. */
   readonly standingOf: (peerId: string) => Standing | undefined
   readonly self: () => PeerRecord
   /** Sends a command to the root in this node's name. */

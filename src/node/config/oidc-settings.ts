@@ -8,7 +8,7 @@ const RULES_MAX = 256
 const PATTERNS_MAX = 64
 export const VALID_MS_MAX = 24 * 3600_000
 
-/** Whoever answers at the URL decides whose tokens count, so plain HTTP is taken only on this machine. */
+/** The server at the URL decides whose tokens count, so plain HTTP is taken only on this machine. */
 export function isIssuerUrl(text: string): boolean {
   if (!isHttpUrl(text)) return false
   const { protocol, hostname } = new URL(text)

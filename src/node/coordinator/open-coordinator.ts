@@ -35,7 +35,7 @@ export interface OpenCoordinatorDeps extends Omit<
 > {
   readonly log: Logger
   readonly host: Host
-  /** Of the node's private key. */
+  /** The seed of the node's private key. */
   readonly seed: Uint8Array
   /** At the leader of several roots. */
   readonly roots: Roots | undefined

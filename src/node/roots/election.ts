@@ -41,7 +41,7 @@ const UNTOLD_MS = 2_000
 
 const Known = RootInfo.extend({
   version: z.string(),
-  /** It tells two data directories with one name apart. */
+  /** This id tells two data directories with one name apart. */
   instance: z.string(),
   isRemoved: z.boolean().optional(),
 })

@@ -22,7 +22,7 @@ const JUDGED_PER_TURN = 500
 
 /** The right to write, from an election until another root may have won one. */
 export interface Term {
-  /** It is higher than that of every earlier term. */
+  /** The number is higher than that of every earlier term. */
   readonly number: number
   readonly lost: AbortSignal
   /** Repeats the write until it is durable. Throws MESH0116 once the term is lost. */

@@ -122,7 +122,7 @@ export class Leadership implements Roots {
       const request = encode(set(COMPACTION.revision, election.state.revision))
       await election.changed.until(() => false, HISTORY_MS, lost)
       if (lost.aborted) return
-      // It also fails where somebody else has compacted further.
+      // The call also fails where another client has compacted further.
       await space.client
         .call('KV/Compact', request, CALL_MS)
         .catch((error: unknown) =>

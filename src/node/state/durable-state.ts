@@ -22,7 +22,7 @@ export interface Journal extends AsyncDisposable {
   compact(isNeeded: (fact: Fact) => boolean, more?: Iterable<Fact>): Promise<void>
   /** Facts since the last compaction, kept ones included. */
   readonly length: number
-  /** It asks for a compaction because of its size in bytes. */
+  /** The journal asks for a compaction because of its size in bytes. */
   readonly isLarge?: boolean
   /**
    * Reports of facts that the journal has lost, now or earlier, until a person removes the damaged files that were

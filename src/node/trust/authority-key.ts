@@ -146,7 +146,7 @@ const follows = (later: AuthorityFile, earlier: AuthorityFile): boolean =>
     (succession, at) => Buffer.compare(succession, later.successions[at] ?? new Uint8Array()) === 0,
   )
 
-/** Of the contents of two files: whether the first key was made from the second one by rotations. */
+/** Takes the contents of two files, and tells whether the first key was made from the second one by rotations. */
 export const isLaterAuthority = (later: Uint8Array, earlier: Uint8Array): boolean =>
   follows(
     decodeObject(AuthorityFile, later, 'the CA key'),

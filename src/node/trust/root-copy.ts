@@ -96,7 +96,7 @@ export class RootCopies {
   async #look(): Promise<string | undefined> {
     const listening = await Promise.all(this.#earlier.map(isListening))
     for (const address of this.#earlier.filter((_, at) => listening[at])) {
-      // It is dialled with another key than this node's, and told nothing.
+      // That node is dialled with another key than this one's, and told nothing.
       const seed = new Uint8Array(this.#deps.random.bytes(SEED_BYTES))
       const { peerId } = await probe(this.#deps, address, { seed, limitMs: ANSWER_MS })
       if (peerId === this.#self.peerId) return address

@@ -8,7 +8,7 @@ import type { CacheEntry } from '../../wire/cache-messages.ts'
 /** Each value is a file, which takes whole blocks of the disk. This also bounds the number of entries in a quota. */
 const BLOCK_BYTES = 4096
 
-/** What a value counts against the quota. */
+/** The bytes that a value counts against the quota. */
 export const chargeOf = (sizeBytes: number): number =>
   Math.max(1, Math.ceil(sizeBytes / BLOCK_BYTES)) * BLOCK_BYTES
 
@@ -22,7 +22,7 @@ export const isCleared = ({ writer, version }: CacheEntry, { cleared }: CatalogC
 export const isLive = (entry: CacheEntry, cache: CatalogCache, nowWallMs: number): boolean =>
   nowWallMs - entry.usedAtWallMs < cache.ageMs && !isCleared(entry, cache)
 
-/** Of two entries for one key the later write wins, with its latest use. Returns `known` itself if `told` adds nothing. */
+/** The later of two writes for one key wins, with its latest use. Returns `known` itself if `told` adds nothing. */
 export function merged(known: CacheEntry, told: CacheEntry): CacheEntry {
   const order =
     told.writtenAtWallMs - known.writtenAtWallMs ||

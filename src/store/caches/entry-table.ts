@@ -1,5 +1,5 @@
 /**
- * One node's replica of the index of all named caches, in Level. Nothing of it is in memory, so its size costs neither
+ * A node's replica of the index of all named caches, in Level. Nothing of it is in memory, so its size costs neither
  * start-up time nor heap. Every change keeps these rows consistent in one write:
  *
  * | row | value |

@@ -72,7 +72,7 @@ export interface RepositoryPlace {
 
 type Asked = Pick<HttpRequest, 'method' | 'headers'>
 
-/** Its methods throw MESH0508, MESH0608, MESH0609 and MESH0610. */
+/** The methods throw MESH0508, MESH0608, MESH0609 and MESH0610. */
 export class Repository {
   readonly #deps: RepositoryDeps
   readonly #place: RepositoryPlace

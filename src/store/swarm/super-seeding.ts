@@ -36,7 +36,7 @@ interface Viewer {
   /** When it last gained anything, and anything that we did not send. */
   grewAtMs: number
   grewElsewhereAtMs: number
-  /** It has got a chunk from another neighbour. */
+  /** The neighbour has got a chunk from another one. */
   isConnected: boolean
   /** When it first gained anything here. */
   firstGrewAtMs: number | undefined

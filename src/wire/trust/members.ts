@@ -51,7 +51,7 @@ export const StoredToken = z.object({
   revokedBy: text(256).optional(),
   /** It is for this machine, which keeps no keys. */
   machine: NodeName.optional(),
-  /** Its holder gets the key of the root, and becomes a standby. */
+  /** The holder gets the key of the root, and becomes a standby. */
   isStandby: z.literal(true).optional(),
 })
 export type StoredToken = z.infer<typeof StoredToken>

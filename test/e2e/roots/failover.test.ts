@@ -180,6 +180,8 @@ test('roots: a mesh outlives its leader', options, async (t) => {
       const exported = async ({ directory }: typeof leader) =>
         (await run(MESH_NODE, ['authority', 'export', '--data', directory])).stdout
       await leader.stop()
+      const stale = await run(MESH_NODE, ['authority', 'rotate', '--data', leader.directory])
+      assert.match(stale.stderr, /only the running leader/)
       roots.running.delete(leader.name)
       const next = await roots.leader()
       assert.equal(await exported(next), await exported(leader))

@@ -61,7 +61,7 @@ export async function beginRun(directory: string, bytesMax: number): Promise<Run
     const scratch = join(current, RUNS, `${process.pid}-${pidSpace()}`)
     const leave = (): void => rmSync(scratch, { recursive: true, force: true })
     mkdirSync(scratch, { recursive: true })
-    // Whoever removes a generation has seen a newer one first, and so finds this registration.
+    // A process that removes a generation has seen a newer one first, and so finds this registration.
     if (newestIn(directory) === generation)
       return {
         current,

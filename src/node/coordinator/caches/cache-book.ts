@@ -1,4 +1,4 @@
-/** What the root keeps about named caches: their settings, their tokens and the nodes that serve them, in one document. */
+/** The root's state of named caches: their settings, their tokens and the nodes that serve them, in one document. */
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'

@@ -1,4 +1,4 @@
-/** What users see of named caches, from the root's book, its history and the reports of the nodes. */
+/** Builds the views of named caches from the root's book, its history and the reports of the nodes. */
 import { listSome } from '../../../base/units.ts'
 import type { Holding } from '../../../wire/cache-catalog.ts'
 import type { CacheDetail, CacheNodeView, CacheView, Span } from '../../../wire/caches.ts'

@@ -48,7 +48,7 @@ export interface FeedDeps {
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   readonly book: CacheBook
-  /** Of a node that is connected, or of the root itself. */
+  /** The record of a connected node, or of the root itself. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly isRevoked: (peerId: string) => boolean
   /** A node needs one of these tags to hold caches; empty allows every store node. */
@@ -212,7 +212,7 @@ export class CatalogFeed {
     return this.#askers.has(record.peerId) && this.#deps.recordOf(record.peerId) !== undefined
   }
 
-  /** What a node with an index has last reported; undefined while it is offline. */
+  /** The last report of a node with an index; undefined while it is offline. */
   replicaOf(node: StoredNode): ReplicaState | undefined {
     return node.hasIndex && this.isOnline(node)
       ? this.#askers.get(node.record.peerId)?.replica

@@ -1,4 +1,4 @@
-/** What the rules of `[[trust.oidc]]` allow the holder of a verified token. Pure. */
+/** The rights that the rules of `[[trust.oidc]]` give the holder of a verified token. Pure. */
 import { matchesGlob } from '../../../base/glob.ts'
 import type { OidcRule } from '../../config/oidc-settings.ts'
 

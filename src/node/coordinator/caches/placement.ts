@@ -16,7 +16,7 @@ export const FORGET_MS = 7 * 24 * 3600_000
 export interface Candidate {
   readonly record: PeerRecord
   readonly endpoint: EndpointUrls | undefined
-  /** Its roles and tags allow it to hold caches. */
+  /** The node's roles and tags allow it to hold caches. */
   readonly mayHold: boolean
   readonly isRoot: boolean
   /** Other machines can dial it. */
@@ -32,7 +32,7 @@ function rankOf({ record, endpoint, isRoot, isReachable }: Candidate): number {
   return isRoot ? 3 : record.roles.includes('worker') ? 2 : 1
 }
 
-/** Those that may be keepers, the best first. Among equals the order of `nodes` counts. */
+/** The nodes that may be keepers, the best first. Among equals the order of `nodes` counts. */
 export function rankedKeepers(
   nodes: readonly StoredNode[],
   candidates: ReadonlyMap<string, Candidate>,

@@ -59,7 +59,7 @@ export interface MembersApiDeps {
   /** Whether this node was started to be reached from other machines, whatever addresses its own machine has now. */
   readonly isForOthers?: { readonly nodes: boolean; readonly http: boolean } | undefined
   readonly self: { readonly name: string; readonly peerId: string }
-  /** Of the key that this node shows to curl: see TlsIdentity. */
+  /** The pin of the key that this node shows to curl: see TlsIdentity. */
   readonly tlsPin: () => string
 }
 

@@ -105,7 +105,7 @@ export class RootFinder implements Disposable {
     if (known === undefined) return
     for (const { name, places } of known.roots)
       for (const address of places.flatMap(multiaddrOf))
-        // It ends by the abort.
+        // The loop ends by the abort.
         this.#watch(known, { name, address }, signal).catch(() => undefined)
   }
 

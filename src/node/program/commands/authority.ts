@@ -1,12 +1,16 @@
 /** `mesh-node authority …`: the key that signs for the mesh, on its way to a safe place and back, and its successor. */
+import { readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { formatDuration } from '../../../base/units.ts'
+import { NODE_FILE, NodeFile } from '../../../wire/node-file.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { askReload } from '../../process/ask-reload.ts'
 import { findHolder, openNodeDirectory } from '../../process/node-directory.ts'
 import { identityDirectory, openIdentity } from '../../process/identity.ts'
+import { hasMarker } from '../../roots/etcd-marker.ts'
 import { exportAuthority, importAuthority, rotateAuthority } from '../../trust/authority-key.ts'
 import { readMembership } from '../../trust/membership-file.ts'
 import { checkAlone } from '../../trust/own-mesh.ts'
@@ -83,6 +87,7 @@ async function rotate(
 ): Promise<number> {
   const wallMs = clock.wallMs()
   const directory = identityDirectory(config.data)
+  await checkLeading(config.data)
   await checkNewest(config.data)
   const { mesh } = await rotateAuthority({ random }, directory, { wallMs, overlapMs })
   err(
@@ -94,6 +99,20 @@ async function rotate(
   )
   err(await told(clock, config.data))
   return EXIT.ok
+}
+
+/** The key on the disk of a standby may be outdated, and its successor would then be dropped. */
+async function checkLeading(data: string): Promise<void> {
+  if (!hasMarker(data)) return
+  const isRunning = (await findHolder(data)) !== undefined
+  const text = isRunning
+    ? await readFile(join(data, NODE_FILE), 'utf8').catch(() => undefined)
+    : undefined
+  if (text !== undefined && NodeFile.parse(JSON.parse(text)).listen.length > 0) return
+  throw new MeshError('MESH0116', 'only the running leader can rotate the CA key', {
+    where: data,
+    hints: ['see which root leads: mesh root ls'],
+  })
 }
 
 /** A node that runs takes it up at once, any other at its next start. */
