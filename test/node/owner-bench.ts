@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import type { z } from 'zod'
+import { MeshError } from '../../src/base/errors.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { MachineBook } from '../../src/node/power/machine-book.ts'
 import { singleRoot } from '../../src/node/coordinator/fleet/roots.ts'
@@ -129,7 +130,9 @@ export class Bench implements AsyncDisposable {
         fileDocument(this.#directory, 'machines'),
       ),
       clock,
-      caches: () => assert.fail('this coordinator has no caches'),
+      caches() {
+        throw new MeshError('MESH0120', 'this coordinator has no caches')
+      },
       roots: singleRoot(self, '1'),
       tellPower: () => undefined,
       onLeft: ({ wire }) => void this.left.push(wire.graph.name),

@@ -115,7 +115,7 @@ test('http-routes: answers as a mirror does', async (context) => {
   for (const [path, status] of statuses) assert.equal((await get(path)).statusCode, status, path)
   const refused = await get(`/cas/${digest}`, {}, 'PUT')
   assert.equal(refused.statusCode, 405)
-  assert.match(refused.bytes.toString(), /no cache over HTTP; Bazel takes .*grpc:/)
+  assert.match(refused.bytes.toString(), /a cache over HTTP is at \/cache\/NAME\//)
   assert.equal((await get('/cas/batch', {}, 'POST')).statusCode, 400)
 })
 

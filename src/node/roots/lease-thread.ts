@@ -1,7 +1,7 @@
 /** The thread of lease-guard.ts. */
-import { setTimeout as delay } from 'node:timers/promises'
 import { workerData } from 'node:worker_threads'
-import { systemClock } from '../../base/clock.ts'
+import { sleep, systemClock } from '../../base/clock.ts'
+import { keepAlive } from '../../base/keep-alive.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
 import { EtcdClient } from './etcd-client.ts'
 import { LEASE } from './etcd-messages.ts'
@@ -11,9 +11,10 @@ const LOOK_MS = 500
 const RENEW_MS = 1_000
 
 const { urls, access, lease, beats, stallMsMax }: GuardData = workerData
+using _ = keepAlive()
 const clock = systemClock()
 const client = new EtcdClient(clock, urls, access)
-for (let seen = 0, seenAtMs = clock.nowMs(); ; await delay(LOOK_MS)) {
+for (let seen = 0, seenAtMs = clock.nowMs(); ; await sleep(clock, LOOK_MS)) {
   const count = Atomics.load(beats, 0)
   if (count !== seen) [seen, seenAtMs] = [count, clock.nowMs()]
   else if (clock.nowMs() - seenAtMs < stallMsMax)

@@ -27,6 +27,9 @@ const TABLE = `
   drain          .      .      .       .      .       .        x
   slots          .      .      .       .      .       .        x
   machines       .      .      .       .      .       .        x
+  readCaches     .      .      .       .      .       x        x
+  manageRoots    .      .      .       .      .       .        x
+  writeCaches    .      .      .       .      .       .        x
   tend           .      .      .       .      .       .        x
   members        .      .      .       .      .       .        x
   secrets        .      .      .       .      .       .        x
