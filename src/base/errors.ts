@@ -359,7 +359,7 @@ const TABLE = {
   ),
   MESH0509: entry(
     'an image registry sent a damaged image',
-    EXIT.temporary,
+    EXIT.unavailable,
     false,
     'A manifest, the config or a layer does not match its digest or size, or is in a format that mesh does not read. Nothing of the image was kept. Push it to the registry again; a registry may keep a damaged blob until that is deleted.',
   ),
@@ -377,14 +377,14 @@ const TABLE = {
   ),
   MESH0512: entry(
     'the bucket is full',
-    EXIT.temporary,
+    EXIT.noSpace,
     false,
     'Pins and images leave no room within --bucket-quota, or the server has reached a limit of its own. The bucket is still read. Raise the quota, remove pins or images, or make room on the server.',
   ),
   MESH0513: entry(
     'an object in the bucket is damaged',
     EXIT.temporary,
-    false,
+    true,
     'Bytes from the bucket did not match their sha256, and were not used. A damaged blob is saved again from a node that has it, or rebuilt. Check the disks of the S3 server.',
   ),
   MESH0601: entry(

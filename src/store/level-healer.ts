@@ -5,7 +5,7 @@
  */
 import type { Level } from 'level'
 import { MeshError, messageOf } from '../base/errors.ts'
-import { diskSpace } from './disk.ts'
+import { diskSpace } from '../io/fs/disk-space.ts'
 
 /** What opening and the first compaction need at most. */
 const ROOM_BYTES = 8 * 1024 * 1024

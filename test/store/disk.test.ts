@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { glob } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { spaceOf } from '../../src/store/disk.ts'
+import { spaceOf } from '../../src/io/fs/disk-space.ts'
 
 test('disk: blocks are counted in fragments, whatever the size of transfers', () => {
   // As virtiofs tells it: transfers of 1 MiB, 25 blocks of 4 KiB.
@@ -21,5 +21,5 @@ test('disk: free space is asked for in one place', async () => {
   const askers: string[] = []
   for await (const name of glob('**/*.ts', { cwd: source }))
     if (/\bstatfs(?:Sync)?\(/.test(readFileSync(join(source, name), 'utf8'))) askers.push(name)
-  assert.deepEqual(askers, ['store/disk.ts'])
+  assert.deepEqual(askers, ['io/fs/disk-space.ts'])
 })

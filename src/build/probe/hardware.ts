@@ -4,7 +4,7 @@ import { cpus } from 'node:os'
 import { dirname, join } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
 import { ifThere } from '../../io/fs/if-there.ts'
-import { diskSpace, type DiskSpace } from '../../store/disk.ts'
+import { diskSpace, type DiskSpace } from '../../io/fs/disk-space.ts'
 import { oneLine, probed, type Known } from './known.ts'
 
 const MODEL_CHARS_MAX = 128

@@ -6,7 +6,7 @@
  * besides. Either runs programs for some 100 ms and leaves nothing behind.
  */
 import { machine, release } from 'node:os'
-import type { DiskSpace } from '../../store/disk.ts'
+import type { DiskSpace } from '../../io/fs/disk-space.ts'
 import type { SandboxChoice } from '../executor/executor-protocol.ts'
 import { outerIds } from '../sandbox/sandbox-layout.ts'
 import { probeAbilities, type Abilities } from './abilities.ts'

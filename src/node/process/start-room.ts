@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
-import { diskSpace } from '../../store/disk.ts'
+import { diskSpace } from '../../io/fs/disk-space.ts'
 
 const SPARE_FILE = 'spare'
 /**

@@ -7,7 +7,7 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
-import type { DiskSpace } from '../disk.ts'
+import type { DiskSpace } from '../../io/fs/disk-space.ts'
 import { Listeners } from './listeners.ts'
 
 /** Shares of the quota: above the high water removing begins, and ends at the low water. */

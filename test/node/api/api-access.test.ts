@@ -36,7 +36,12 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
   ],
   readResults: ['GET /ac/:hex'],
   submit: ['PUT /api/requests/:id', 'POST /api/nix/objects', 'POST /api/nix/serve', 'PUT /nix/*'],
-  machine: ['POST /api/local-builds', 'GET /api/jobs/:id/shell', 'POST /api/passes'],
+  machine: [
+    'POST /api/local-builds',
+    'GET /api/jobs/:id/shell',
+    'POST /api/passes',
+    'POST /api/backup',
+  ],
   owner: [
     'POST /api/sessions',
     'GET /api/requests/:id/events',
@@ -116,8 +121,10 @@ test('api-access: by its own socket everything is answered, by the shared one wh
   const root = await startNode(t, 'root', { flags: ['--shared-socket', path] })
   for (const [route, operation] of operationsOf) {
     assert(!(await isRefused(route, 'http://mesh', { socketPath: root.ready.socket })), route)
+    // A backup holds the keys of the mesh.
     const isAllowed =
-      ['machine', 'owner'].includes(operation) || rolesFor(operation).includes('client')
+      route !== 'POST /api/backup' &&
+      (['machine', 'owner'].includes(operation) || rolesFor(operation).includes('client'))
     assert.equal(await isRefused(route, 'http://mesh', { socketPath: path }), !isAllowed, route)
   }
 })

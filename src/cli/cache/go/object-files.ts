@@ -1,16 +1,9 @@
 /** Go's objects and action entries as files in one directory. A file appears whole or not at all. */
-import {
-  linkSync,
-  mkdirSync,
-  readFileSync,
-  renameSync,
-  statfsSync,
-  statSync,
-  writeFileSync,
-} from 'node:fs'
+import { linkSync, mkdirSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs'
 import { rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { MeshError } from '../../../base/errors.ts'
+import { diskSpaceNow } from '../../../io/fs/disk-space.ts'
 import { ifThere } from '../../../io/fs/if-there.ts'
 import { Hasher, isDigest, sha256, type Digest } from '../../../wire/digest.ts'
 import type { Run } from './generations.ts'
@@ -60,8 +53,7 @@ export class ObjectFiles {
   }
 
   hasRoomFor(sizeBytes: number): boolean {
-    const { bavail, bsize } = statfsSync(this.#run.scratch)
-    return bavail * bsize >= sizeBytes + HEADROOM_BYTES
+    return diskSpaceNow(this.#run.scratch).freeBytes >= sizeBytes + HEADROOM_BYTES
   }
 
   /** Throws MESH0502 where the bytes do not have the digest. */

@@ -6,7 +6,7 @@ import { hasCode, MeshError, messageOf } from '../../../../base/errors.ts'
 import type { SandboxChoice } from '../../../../build/executor/executor.ts'
 import { cpusOf, memoryBytesOf } from '../../../../build/probe/limits.ts'
 import { probeSystems } from '../../../../build/probe/systems.ts'
-import { diskSpace } from '../../../../store/disk.ts'
+import { diskSpace } from '../../../../io/fs/disk-space.ts'
 import type { Disk, Machine } from '../machine.ts'
 import { findOwnerSigns } from './owner-signs.ts'
 
