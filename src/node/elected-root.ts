@@ -114,6 +114,7 @@ export async function startElectedRoot(
   return {
     ready,
     summary: first?.summary ?? [],
+    isStandby: first === undefined,
     failed,
     async reload(next) {
       reloaded = next

@@ -20,6 +20,8 @@ export interface Daemon {
   readonly ready: NodeFile
   /** How builds run here, for people. */
   readonly summary: readonly string[]
+  /** It started as a root that waits for the leader to fail. */
+  readonly isStandby?: boolean
   /** Resolves with the reason if the daemon cannot go on. */
   readonly failed?: Promise<unknown>
   /** Applies the settings of `config` that may change while the node runs, and looks at the machine again. */

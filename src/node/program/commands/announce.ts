@@ -9,7 +9,7 @@ import { packageVersion } from '../../process/version.ts'
 export function announce(
   { settings, file }: Resolution,
   config: Config,
-  { ready, summary }: Pick<Daemon, 'ready' | 'summary'>,
+  { ready, summary, isStandby }: Pick<Daemon, 'ready' | 'summary' | 'isStandby'>,
   {
     log,
     err,
@@ -31,7 +31,7 @@ export function announce(
     )
     return
   }
-  if (ready.protocols.length === 0) {
+  if (isStandby === true) {
     err(
       `mesh-node ${version}  root "${ready.name}"  data ${data}\n  standby   it takes over when the leader fails: mesh root ls\n`,
     )
