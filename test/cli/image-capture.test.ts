@@ -66,7 +66,9 @@ test('image-capture: a program comes with its loader and all libraries, under th
     hasBase: false,
     path: '/usr/bin:/bin',
   })
-  assert.deepEqual(warnings, [])
+  // A checkout below /tmp has its Node there, which the /tmp of a build hides.
+  const hidden = `${process.execPath} is hidden by the directory that each build has there: install it elsewhere`
+  assert.deepEqual(warnings, process.execPath.startsWith('/tmp/') ? [hidden] : [])
   const elf = readElf(process.execPath)
   assert(elf?.interpreter !== undefined)
   assert.ok(reaches(picked, process.execPath))
