@@ -56,18 +56,26 @@ const damaged = (at: number): Uint8Array => {
 }
 
 test('swarm: eight at once get the blob, and the origin sends it once', async () => {
+  // On a real clock, a slow disk looks like isolated peers, to which the origin rightly sends more.
+  const clock = new StepClock()
   await using mesh = new SwarmMesh()
-  const origin = await withOrigin(mesh)
-  const nodes = await Promise.all(Array.from({ length: 8 }, (_, at) => mesh.add(`node ${at}`)))
-  const fetched = await Promise.all(
-    nodes.map((node) => node.fetcher.fetch(REF, { hints: origin.hints(node), signal: never })),
+  const origin = await mesh.add('origin', { clock })
+  mesh.track((await origin.store.put(WHOLE)).digest, origin)
+  const nodes = await Promise.all(
+    Array.from({ length: 8 }, (_, at) => mesh.add(`node ${at}`, { clock })),
+  )
+  const fetched = await clock.run(
+    Promise.all(
+      nodes.map((node) => node.fetcher.fetch(REF, { hints: origin.hints(node), signal: never })),
+    ),
+    1,
   )
   for (const node of nodes) assert.deepEqual(refOf(await bytesIn(node, REF)), REF)
   assert.deepEqual(fetched[0], { local: 0, peer: REF.size, mirror: 0 })
   const egress = origin.sentBytes() / REF.size
   assert(egress <= 1.1, `${egress} blobs`)
   // Nobody has to be told any more.
-  await until(() => [origin, ...nodes].every(({ swarms }) => swarms.count === 0))
+  await clock.run(until(() => [origin, ...nodes].every(({ swarms }) => swarms.count === 0)))
 })
 
 test('swarm: the origin may leave when each chunk is with somebody', async () => {
