@@ -158,10 +158,13 @@ export const subject: Subject = {
         await roots.add(name, ...flagsOf(name))
       }
     }
+    // A former leader answers for a moment longer, so the roots are not asked who leads.
+    let leading = (await roots.leader()).name
     for (let round = 0; round < MOVES && !calm.signal.aborted; round++) {
       await untilWhole()
-      const leader = await roots.leader()
+      const leader = roots.running.get(leading) ?? assert.fail(`${leading} is not running`)
       const next = dice.pick(NAMES.filter((name) => name !== leader.name))
+      leading = next
       const ms = await timed(async () => {
         await order(leader, `roots/${next}/lead`, {})
         await untilLed((name) => name === next)

@@ -5,7 +5,7 @@
  * |---|---|
  * | `roots/leader` | the name of the leader, under its lease; the revision of its creation is the term |
  * | `roots/next` | the root that alone may win, for a few seconds |
- * | `roots/live/NAME` | nothing, under the lease of that root |
+ * | `roots/live/NAME` | under the lease of that root: nothing, or `restarting` after it has handed over |
  * | `roots/known/NAME` | its addresses and version |
  * | `roots/founder` | the instance that has brought the state in; absent while etcd has none |
  *
@@ -28,6 +28,7 @@ export const ROOTS = 'roots'
 export const FOUNDER = `${ROOTS}/founder`
 const LEADER = `${ROOTS}/leader`
 const NEXT = `${ROOTS}/next`
+const RESTARTING = 'restarting'
 /** A standby looks more often, since a planned move waits for it. */
 const TICK_MS = 200
 const LEADER_TICK_MS = 400
@@ -54,6 +55,8 @@ export interface RootsState {
   readonly founder: string | undefined
   readonly known: readonly KnownRoot[]
   readonly live: ReadonlySet<string>
+  /** The live roots that have handed over. They cannot win before they have started again. */
+  readonly restarting: ReadonlySet<string>
 }
 
 /** Throws what `EtcdSpace.read` throws. */
@@ -62,6 +65,8 @@ export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<Ro
   const at = (key: string): Row | undefined => rows.find((row) => row.key === key)
   const below = (kind: string): Row[] =>
     rows.filter(({ key }) => key.startsWith(`${ROOTS}/${kind}/`))
+  const namesOf = (some: readonly Row[]): Set<string> =>
+    new Set(some.map(({ key }) => key.slice(key.lastIndexOf('/') + 1)))
   const leader = at(LEADER)
   return {
     revision,
@@ -69,7 +74,8 @@ export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<Ro
     next: at(NEXT)?.value.toString(),
     founder: at(FOUNDER)?.value.toString(),
     known: below('known').map(({ value }) => Known.parse(JSON.parse(String(value)))),
-    live: new Set(below('live').map(({ key }) => key.slice(key.lastIndexOf('/') + 1))),
+    live: namesOf(below('live')),
+    restarting: namesOf(below('live').filter(({ value }) => String(value) === RESTARTING)),
   }
 }
 
@@ -272,10 +278,19 @@ export class Election implements AsyncDisposable {
     }
   }
 
-  /** Ends the term, and lets only that root win the next one. Throws MESH0117. */
+  /** Ends the term, and lets only that root win the next one. Throws MESH0117, and MESH0116 if it has ended already. */
   async handOver(name: string): Promise<void> {
     const next = { put: NEXT, value: Buffer.from(name), lease: await this.#grant(NEXT_SECONDS) }
-    await this.#deps.space.write([[LEADER, this.#term ?? -1]], [next, { delete: LEADER }], WRITE_MS)
+    const changes: Change[] = [next, { delete: LEADER }]
+    if (this.#lease !== undefined)
+      changes.push({
+        put: `${ROOTS}/live/${this.#options.self.name}`,
+        value: Buffer.from(RESTARTING),
+        lease: this.#lease,
+      })
+    if (await this.#deps.space.write([[LEADER, this.#term ?? -1]], changes, WRITE_MS)) return
+    this.#lose()
+    this.#lost.signal.throwIfAborted()
   }
 
   /** Leaves the election. Another root can win at once. */

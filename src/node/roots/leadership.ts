@@ -15,6 +15,8 @@ import { COMPACTION } from './etcd-messages.ts'
 /** etcd keeps every old value until its history is compacted. The leader does so up to the revision of this time ago. */
 const HISTORY_MS = 60_000
 const CALL_MS = 5_000
+/** A move waits this long for a former leader to come back as a standby. */
+const RESTART_MS = 10_000
 
 const listed = ({ state }: Election): KnownRoot[] =>
   state.known.filter(({ isRemoved }) => isRemoved !== true)
@@ -82,7 +84,11 @@ export class Leadership implements Roots {
     const { election } = this.#candidate
     this.#named(name)
     if (name === this.#name) return this.view()
-    if (!election.state.live.has(name))
+    const canWin = (): boolean =>
+      election.state.live.has(name) && !election.state.restarting.has(name)
+    if (election.state.restarting.has(name))
+      await election.changed.until(canWin, RESTART_MS, this.#term.lost)
+    if (!canWin())
       throw new MeshError('MESH0604', `the root ${name} is offline`, { hints: ['start it first'] })
     await election.handOver(name)
     return this.view()

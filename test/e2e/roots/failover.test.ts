@@ -143,6 +143,14 @@ test('roots: a mesh outlives its leader', options, async (t) => {
       await printed(desk, 'root', 'move', paused.name),
       new RegExp(`^${paused.name} +leader`, 'm'),
     )
+    // The former leader is still starting again when it is named.
+    for (const name of [paused.name === 'r2' ? 'r3' : 'r2', paused.name]) {
+      await untilRoots(
+        desk,
+        ...['r2', 'r3'].map((one) => `${one}:${one === name ? 'standby' : 'leader'}`),
+      )
+      assert.match(await printed(desk, 'root', 'move', name), new RegExp(`^${name} +leader`, 'm'))
+    }
     await again()
   })
 
