@@ -167,7 +167,9 @@ export const subject: Subject = {
       leading = next
       const ms = await timed(async () => {
         await order(leader, `roots/${next}/lead`, {})
-        await untilLed((name) => name === next)
+        const atNext = mesh.desk(roots.running.get(next) ?? assert.fail(`${next} is not running`))
+        await until('the new leader', () => atNext.ask(Status, '/api/status'))
+        await atNext.untilReady('w1', 'w2')
       })
       moves.push(ms / 1000)
       log(`moved to ${next}: ${(ms / 1000).toFixed(1)} s`)
