@@ -40,6 +40,7 @@ const UNKNOWN: RootsState = {
   founder: undefined,
   known: [],
   live: new Set(),
+  restarting: new Set(),
 }
 
 interface CandidateDeps {

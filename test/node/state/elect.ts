@@ -14,6 +14,7 @@ const NONE: RootsState = {
   founder: undefined,
   known: [],
   live: new Set(),
+  restarting: new Set(),
 }
 
 export async function electOn(
