@@ -4,7 +4,7 @@ import { statfs } from 'node:fs/promises'
 
 export interface DiskSpace {
   readonly totalBytes: number
-  /** What this user may still write. */
+  /** The space that this user may still write to. */
   readonly freeBytes: number
 }
 

@@ -20,7 +20,7 @@ export interface Daemon {
   readonly ready: NodeFile
   /** How builds run here, for people. */
   readonly summary: readonly string[]
-  /** It started as a root that waits for the leader to fail. */
+  /** The daemon started as a root that waits for the leader to fail. */
   readonly isStandby?: boolean
   /** Resolves with the reason if the daemon cannot go on. */
   readonly failed?: Promise<unknown>

@@ -89,7 +89,7 @@ export class TrafficHistory {
       const last = steps.at(-1)
       if (last !== undefined && last.at >= at) return last
       const step: Step = { at, tools: [], users: [], bytes: last?.bytes }
-      // One step more than the span shows holds the size at its beginning.
+      // The history keeps one extra step, which holds the size at the beginning of the span.
       spans[span] = [...steps.slice(-count), step]
       return step
     })
