@@ -47,6 +47,8 @@ const BARS = `(() => {
     cut: names.filter((one) => one.scrollWidth > one.clientWidth && getComputedStyle(one).overflow === 'hidden').length,
   }
 })()`
+/** Resolves when the effects of the last redraw have run. */
+const DRAWN = 'new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))'
 const Link = z.object({ url: z.string() })
 
 test(
@@ -266,6 +268,48 @@ test(
         )
       },
     )
+
+    await t.test('a live update leaves alone what a user is entering', async () => {
+      await page.goto(new URL('/requests', home).href)
+      const user = page.getByPlaceholder('anybody, or ann*')
+      await page.getByRole('link', { name: 'slow.mesh.toml' }).first().waitFor()
+      await user.fill('ann')
+      await desk.mesh('submit', desk.write('typed.mesh.toml', endless('typed')), '--detach')
+      await page.getByRole('link', { name: 'typed.mesh.toml' }).waitFor()
+      assert.equal(await user.inputValue(), 'ann')
+      await user.blur()
+      await page.waitForURL(/user=ann/)
+
+      await page.goto(new URL(`/requests/${(await desk.request())?.id}`, home).href)
+      const priority = page.getByLabel('Priority')
+      await priority.fill('70')
+      assert.equal((await desk.mesh('hold', 'typed.mesh.toml')).code, 0)
+      await page.getByRole('button', { name: 'Release' }).waitFor()
+      assert.equal(await priority.inputValue(), '70')
+      await priority.blur()
+      await desk.untilRequest('of priority 70', (request) => request.priority === 70)
+      assert.equal((await operator.mesh('boost', 'typed.mesh.toml', '60')).code, 0)
+      await until(
+        'the priority that another user has set',
+        async () => (await priority.inputValue()) === '60' || undefined,
+      )
+      assert.equal((await desk.mesh('cancel', 'typed.mesh.toml')).code, 0)
+
+      await page.goto(new URL('/nodes/w1', home).href)
+      const slider = page.getByLabel('CPUs for builds')
+      await slider.hover({ position: { x: 2, y: 8 } })
+      await page.mouse.down()
+      assert.equal((await operator.mesh('slots', 'w1', '1')).code, 0)
+      await page.getByText('Set by').waitFor()
+      await page.evaluate(DRAWN)
+      assert.equal(await slider.inputValue(), '0')
+      await page.mouse.up()
+      await until('no processor', async () => {
+        const nodes = await desk.ask(z.array(NodeView), '/api/nodes')
+        return nodes?.find(({ name, slots }) => name === 'w1' && slots?.cpus === 0)
+      })
+      assert.equal((await operator.mesh('slots', 'w1', 'auto')).code, 0)
+    })
 
     await t.test(
       'a node that was restarted, or a machine that slept, is seen as it is at once',

@@ -1,5 +1,5 @@
 /** One machine: what it offers, what it runs, and how much of it builds may have. */
-import { useEffect, useMemo, useState } from 'preact/hooks'
+import { useMemo, useState } from 'preact/hooks'
 import { formatSize, plural } from '../../base/units.ts'
 import type { JobView, NodeView, RequestView, Top } from '../../wire/api.ts'
 import type { Timeline } from '../../wire/timeline.ts'
@@ -15,6 +15,7 @@ import {
   StateBadge,
   Unanswered,
 } from '../parts/basics.tsx'
+import { useDraft } from '../parts/draft.ts'
 import { ACTIVE_REQUESTS, SharedJobTable } from '../parts/job-table.tsx'
 import { Stream } from '../parts/stream.tsx'
 import { useMay } from '../who.ts'
@@ -148,30 +149,27 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
 function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number }) {
   const may = useMay()
   const { give, isBusy, outcome } = useOrders()
-  const [wanted, setWanted] = useState(cpus)
-  useEffect(() => setWanted(cpus), [cpus])
-  if (!may('slots')) return null
-  const most = Math.max(node.policy?.of ?? 0, cpus, node.slots?.cpus ?? 0)
-  const set = (count: number | null): Promise<void> =>
+  const set = (count: number | null): Promise<boolean> =>
     give(
       '/api/nodes/slots',
       { selector: node.name, cpus: count },
       count === null ? "the node's default" : `${plural(count, 'CPU')} for builds`,
     )
+  const draft = useDraft(String(cpus), ({ valueAsNumber }) => set(valueAsNumber))
+  if (!may('slots')) return null
+  const most = Math.max(node.policy?.of ?? 0, cpus, node.slots?.cpus ?? 0)
   return (
     <div class="slots">
       <input
         type="range"
         min={0}
         max={most}
-        value={wanted}
         disabled={isBusy}
         aria-label="CPUs for builds"
-        onInput={(event) => setWanted(event.currentTarget.valueAsNumber)}
-        onChange={(event) => void set(event.currentTarget.valueAsNumber)}
+        {...draft}
       />
       <output>
-        {wanted} of {most}
+        {draft.value} of {most}
       </output>
       {node.slots !== undefined && (
         <Button isBusy={isBusy} onClick={() => void set(null)}>

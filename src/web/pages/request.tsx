@@ -28,6 +28,7 @@ import {
   Took,
   Unanswered,
 } from '../parts/basics.tsx'
+import { useDraft } from '../parts/draft.ts'
 import { BuildCards, ReportCounts } from '../parts/build-cards.tsx'
 import { BuiltAnew, cachedText } from '../parts/built-anew.tsx'
 import { Failures } from '../parts/failures.tsx'
@@ -203,8 +204,11 @@ function Levers({ request }: { readonly request: RequestView }) {
   const { id, user, state, counts, priority = 50, held } = request
   const may = useMay()
   const { give, isBusy, outcome } = useOrders()
-  if (!may('steer', user)) return null
   const path = `/api/requests/${id}`
+  const draft = useDraft(String(priority), ({ valueAsNumber }) =>
+    give(`${path}/boost`, { priority: valueAsNumber }, 'priority set'),
+  )
+  if (!may('steer', user)) return null
   const isActive = state === 'running' || state === 'waiting'
   return (
     <span class="actions">
@@ -212,21 +216,7 @@ function Levers({ request }: { readonly request: RequestView }) {
       {isActive && (
         <>
           <label>
-            Priority{' '}
-            <input
-              type="number"
-              min={0}
-              max={100}
-              value={priority}
-              disabled={isBusy}
-              onChange={(event) =>
-                void give(
-                  `${path}/boost`,
-                  { priority: event.currentTarget.valueAsNumber },
-                  'priority set',
-                )
-              }
-            />
+            Priority <input type="number" min={0} max={100} disabled={isBusy} {...draft} />
           </label>
           {held === undefined ? (
             <Button isBusy={isBusy} onClick={() => void give(`${path}/hold`, {}, 'held')}>

@@ -2,6 +2,7 @@
 import type { RequestView } from '../../wire/api.ts'
 import { useLive } from '../live.ts'
 import { Card, Empty, Loading, ProblemNote } from '../parts/basics.tsx'
+import { useDraft } from '../parts/draft.ts'
 import { RequestTable } from '../parts/request-table.tsx'
 import { setQuery } from '../route.ts'
 import { newestFirst } from './overview.tsx'
@@ -25,6 +26,10 @@ export function Requests({ query }: { readonly query: URLSearchParams }) {
     requests: `/api/requests?${asked}`,
   })
   const { requests } = answers
+  const draft = useDraft(user, ({ value }) => {
+    setQuery({ user: value.trim() })
+    return true
+  })
   return (
     <>
       <h1>Requests</h1>
@@ -42,13 +47,7 @@ export function Requests({ query }: { readonly query: URLSearchParams }) {
           ))}
         </span>
         <label>
-          By{' '}
-          <input
-            type="search"
-            placeholder="anybody, or ann*"
-            value={user}
-            onChange={(event) => setQuery({ user: event.currentTarget.value.trim() })}
-          />
+          By <input type="search" placeholder="anybody, or ann*" {...draft} />
         </label>
       </div>
       {problem !== undefined && <ProblemNote problem={problem} />}

@@ -9,8 +9,8 @@ import { later } from '../time.ts'
 const SURE_MS = 4_000
 
 export interface Orders {
-  /** Sends it, and shows what came of it. */
-  readonly give: (path: string, body?: object, done?: string) => Promise<void>
+  /** Sends it, and shows what came of it. Resolves with whether it was obeyed. */
+  readonly give: (path: string, body?: object, done?: string) => Promise<boolean>
   readonly isBusy: boolean
   /** What is said after the last order. */
   readonly outcome: ComponentChildren
@@ -32,10 +32,13 @@ export function useOrders(): Orders {
       try {
         await order(path, body)
         setSaid({ done })
+        return true
       } catch (error) {
         setSaid({ problem: problemOf(error) })
+        return false
+      } finally {
+        setBusy(false)
       }
-      setBusy(false)
     },
     outcome: (
       <span class="outcome" role="status">

@@ -1,0 +1,37 @@
+/** Keeps what a user enters into a field that shows a live value. Each redraw would otherwise put that value back. */
+import type { TargetedEvent } from 'preact'
+import { useState } from 'preact/hooks'
+
+interface Draft {
+  readonly text: string
+  /** The live value at the time when the text was committed. The text is shown until that value changes. */
+  readonly replaces?: string
+}
+
+interface DraftProps {
+  readonly value: string
+  readonly onInput: (event: TargetedEvent<HTMLInputElement>) => void
+  readonly onChange: (event: TargetedEvent<HTMLInputElement>) => void
+  readonly onBlur: () => void
+}
+
+/** Returns the properties of the input. `commit` says whether the text was accepted. */
+export function useDraft(
+  live: string,
+  commit: (field: HTMLInputElement) => boolean | Promise<boolean>,
+): DraftProps {
+  const [draft, setDraft] = useState<Draft>()
+  if (draft?.replaces !== undefined && draft.replaces !== live) setDraft(undefined)
+  const send = async (field: HTMLInputElement): Promise<void> => {
+    const sent: Draft = { text: field.value, replaces: live }
+    setDraft(sent)
+    if (!(await commit(field))) setDraft((now) => (now === sent ? undefined : now))
+  }
+  return {
+    value: draft?.text ?? live,
+    onInput: ({ currentTarget }) => setDraft({ text: currentTarget.value }),
+    onChange: ({ currentTarget }) => void send(currentTarget),
+    // A browser reports no change if the user has restored the first text.
+    onBlur: () => setDraft((now) => (now?.replaces === undefined ? undefined : now)),
+  }
+}
