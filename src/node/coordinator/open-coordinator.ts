@@ -8,7 +8,7 @@ import { may } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { Links, PROTOCOLS, type LinkRules } from '../links/links.ts'
-import { probe } from '../links/probe.ts'
+import { isListening, probe } from '../links/probe.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
 import type { Coordinator } from './calls/coordinator.ts'
@@ -154,7 +154,13 @@ function openFinder(
     return answer?.type === 'welcome' ? answer.roots?.term : undefined
   }
   return new RootFinder(
-    { clock, log: log.child({ component: 'uplink' }), termAt, cut: (peerId) => host.cut(peerId) },
+    {
+      clock,
+      log: log.child({ component: 'uplink' }),
+      isListening,
+      termAt,
+      cut: (peerId) => host.cut(peerId),
+    },
     identityDirectory(data),
   )
 }

@@ -13,7 +13,6 @@ import { RootList } from '../../../wire/roots.ts'
 import { multiaddrOf } from '../../../wire/trust/join-token.ts'
 import { splitAddress } from '../../links/links.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
-import { isListening } from '../../links/probe.ts'
 
 const FILE = 'roots'
 const CONNECTED_MS = 500
@@ -33,14 +32,22 @@ type Known = z.infer<typeof Known>
 interface FinderDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly isListening: (address: string) => Promise<boolean>
   /** The term of the root that answers at this address; undefined if none does. */
   readonly termAt: (address: string, peerId: string) => Promise<number | undefined>
   /** Ends the connections to a peer without a word. */
   readonly cut: (peerId: string) => void
 }
 
+interface Place {
+  readonly name: string
+  readonly address: string
+}
+
+type Link = Pick<PeerLink, 'close'>
+
 interface Uplinked {
-  link(): PeerLink | undefined
+  link(): Link | undefined
   /** Gives up the dial under way, and begins again without a pause. */
   redial(): void
 }
@@ -51,11 +58,11 @@ export class RootFinder implements Disposable {
   #known: Known | undefined
   #uplink: Uplinked | undefined
   #watching = new AbortController()
-  /** The address that has begun to listen last. */
-  #found: string | undefined
+  /** The address to dial, and the term that the root there has answered with, or 0 if it was not asked. */
+  #found: { readonly address: string; readonly term: number } | undefined
   #dialled = ''
   /** The link over which the list came. */
-  #teller: PeerLink | undefined
+  #teller: Link | undefined
   #linkedAtMs: number
 
   /** `directory` is the node's private one. Throws MESH0104 and MESH0109. */
@@ -80,7 +87,7 @@ export class RootFinder implements Disposable {
     const known = this.#known
     const isOfRoot = parent === known?.parent || splitAddress(parent).peerId === known?.peerId
     return known !== undefined && isOfRoot && this.#found !== undefined
-      ? `${this.#found}/p2p/${known.peerId}`
+      ? `${this.#found.address}/p2p/${known.peerId}`
       : parent
   }
 
@@ -109,41 +116,43 @@ export class RootFinder implements Disposable {
         this.#watch(known, { name, address }, signal).catch(() => undefined)
   }
 
-  async #watch(
-    known: Known,
-    { name, address }: { readonly name: string; readonly address: string },
-    signal: AbortSignal,
-  ): Promise<void> {
-    const { clock, log, termAt, cut } = this.#deps
-    for (let wasListening = false; ;) {
+  async #watch(known: Known, { name, address }: Place, signal: AbortSignal): Promise<void> {
+    const { clock, isListening } = this.#deps
+    for (;;) {
       const link = this.#uplink?.link()
       if (link !== undefined) this.#linkedAtMs = clock.nowMs()
       const isRival = link !== undefined && link === this.#teller && name !== known.leader
-      const isOpen: boolean = (link === undefined || isRival) && (await isListening(address))
+      const isOpen = (link === undefined || isRival) && (await isListening(address))
       signal.throwIfAborted()
-      if (link !== undefined && isOpen) {
-        const term = (await termAt(address, known.peerId)) ?? 0
-        if (term > known.term && link === this.#uplink?.link()) {
-          log.info({ root: name }, 'another root leads now')
-          this.#found = address
-          cut(known.peerId)
-          link.close(`${name} leads now`)
-          this.#uplink.redial()
-        } else await sleep(clock, HANDSHAKE_GAP_MS, signal)
-      } else if (
-        isOpen &&
-        !wasListening &&
-        this.#found !== address &&
-        this.#uplink?.link() === undefined
-      ) {
-        this.#found = address
+      if (link !== this.#uplink?.link()) continue
+      if (!isOpen) {
+        if (link === undefined && this.#found?.address === address) this.#found = undefined
+      } else if (link === undefined && this.#found === undefined) {
+        this.#found = { address, term: 0 }
         this.#uplink?.redial()
-      } else if (link === undefined && !isOpen && this.#found === address) this.#found = undefined
-      wasListening = isOpen && this.#found !== undefined
+      } else if (link !== undefined || this.#found?.address !== address)
+        await this.#challenge(known, { name, address }, signal)
       const isSearching =
         link === undefined && !isOpen && clock.nowMs() - this.#linkedAtMs < EAGER_MS
       await sleep(clock, isSearching ? SEARCHING_MS : CONNECTED_MS, signal)
     }
+  }
+
+  /** Moves to this root if it answers with a later term. An open port proves nothing, since a paused root has one too. */
+  async #challenge(known: Known, { name, address }: Place, signal: AbortSignal): Promise<void> {
+    const { clock, log, termAt, cut } = this.#deps
+    const link = this.#uplink?.link()
+    const term = await termAt(address, known.peerId)
+    signal.throwIfAborted()
+    // A root that is starting will answer in a moment.
+    if (link !== this.#uplink?.link() || (link === undefined && term === undefined)) return
+    if (term === undefined || term <= (link === undefined ? (this.#found?.term ?? 0) : known.term))
+      return sleep(clock, HANDSHAKE_GAP_MS, signal)
+    log.info({ root: name }, 'another root leads now')
+    this.#found = { address, term }
+    cut(known.peerId)
+    link?.close(`${name} leads now`)
+    this.#uplink?.redial()
   }
 
   [Symbol.dispose](): void {
