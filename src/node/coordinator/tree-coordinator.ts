@@ -389,8 +389,8 @@ class TreeCoordinator implements Coordinator {
   /** What can be said while nobody above is reached. */
   async #answerAlone(call: ApiCall): Promise<ApiAnswer> {
     const isList = /^\/api\/requests(?:\?|$)/.test(call.path)
-    // Names of images are the root's: what this node knows of them would not be what they mean.
-    const isForRoot = /^\/api\/images(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
+    // Names of images are the root's: what this node knows of them would not be what they mean. Nor is it one of the roots.
+    const isForRoot = /^\/api\/(?:images|roots)(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
     if (isForRoot) return problemAnswer(unreachable(this.#uplink.status()))
     if (!this.#uplink.isCutOff && !isList) return problemAnswer(unreachable(this.#uplink.status()))
     const answer = await this.#local.answer(call)

@@ -1,7 +1,9 @@
 /** What a node answers that does not reach its root, and what its user is told about that. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
+import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { MeshError } from '../../../src/base/errors.ts'
+import { CUT_OFF_MS } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { Status } from '../../../src/wire/api.ts'
 import { mesh, ownClient, startNode, type NodeHere } from '../nodes-here.ts'
 import { signerOf } from '../../wire/samples.ts'
@@ -26,6 +28,17 @@ test('cut-off: a list of what is known here says that the root is not reached', 
   assert.equal(await mesh(env, 'requests', '--json'), `${note}[]\n`)
   const root = await startNode(t, 'root')
   assert.doesNotMatch(await mesh({ MESH_DATA: root.directory }, 'requests'), /note/)
+})
+
+test('cut-off: a node does not pass itself off as the only root', async (t) => {
+  const system = systemClock()
+  let aheadMs = 0
+  const clock: Clock = { ...system, nowMs: () => system.nowMs() + aheadMs }
+  const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE], clock })
+  aheadMs = CUT_OFF_MS
+  const env = { MESH_DATA: node.directory }
+  assert.match(await mesh(env, 'jobs'), /this covers only alone/)
+  await assert.rejects(mesh(env, 'root', 'ls'), { code: 'MESH0120' })
 })
 
 test('cut-off: the address of the root is told once, with the reason', async (t) => {
