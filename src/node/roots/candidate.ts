@@ -19,7 +19,7 @@ import {
 } from '../process/identity.ts'
 import { packageVersion } from '../process/version.ts'
 import { readAuthority } from '../trust/authority-key.ts'
-import { Election, FOUNDER, readRoots, type RootsState } from './election.ts'
+import { Election, FOUNDER, readRoots, UNREAD_ROOTS, type RootsState } from './election.ts'
 import { EtcdClient, readSetting } from './etcd-client.ts'
 import type { Term } from './etcd-log.ts'
 import { readMarker, writeMarker, type EtcdMarker } from './etcd-marker.ts'
@@ -33,15 +33,6 @@ import { sharedFiles } from './shared-identity.ts'
 const FIRST_READ_MS = 10_000
 const RETRY_MS = 200
 const KEY_CHARS_MIN = 32
-const UNKNOWN: RootsState = {
-  revision: 0,
-  leader: undefined,
-  next: undefined,
-  founder: undefined,
-  known: [],
-  live: new Set(),
-  restarting: new Set(),
-}
 
 interface CandidateDeps {
   readonly clock: Clock
@@ -142,7 +133,7 @@ async function firstRead(
       return await readRoots(space)
     } catch (error) {
       if (!hasCode(error, 'MESH0117') || (isNeeded && clock.nowMs() > endMs)) throw error
-      if (!isNeeded) return UNKNOWN
+      if (!isNeeded) return UNREAD_ROOTS
       await sleep(clock, RETRY_MS)
     }
   }

@@ -5,7 +5,7 @@
  * |---|---|
  * | `roots/leader` | the name of the leader, under its lease; the revision of its creation is the term |
  * | `roots/next` | the root that alone may win, for a few seconds |
- * | `roots/live/NAME` | under the lease of that root: nothing, or `restarting` after it has handed over |
+ * | `roots/live/NAME` | nothing, under the lease of that root; or `restarting`, for a while after it has handed over |
  * | `roots/known/NAME` | its addresses and version |
  * | `roots/founder` | the instance that has brought the state in; absent while etcd has none |
  *
@@ -37,6 +37,8 @@ const CALL_MS = 1_000
 const WRITE_MS = 5_000
 /** So long the other roots leave the election to the one that was named. */
 const NEXT_SECONDS = 3
+/** A root that has handed over counts as restarting for this long. On a busy machine that outlasts its own lease. */
+const RESTART_SECONDS = 20
 /** Shorter failures are the normal course of an election in etcd. */
 const UNTOLD_MS = 2_000
 
@@ -57,6 +59,17 @@ export interface RootsState {
   readonly live: ReadonlySet<string>
   /** The live roots that have handed over. They cannot win before they have started again. */
   readonly restarting: ReadonlySet<string>
+}
+
+/** The state before the first read. */
+export const UNREAD_ROOTS: RootsState = {
+  revision: 0,
+  leader: undefined,
+  next: undefined,
+  founder: undefined,
+  known: [],
+  live: new Set(),
+  restarting: new Set(),
 }
 
 /** Throws what `EtcdSpace.read` throws. */
@@ -280,14 +293,13 @@ export class Election implements AsyncDisposable {
 
   /** Ends the term, and lets only that root win the next one. Throws MESH0117, and MESH0116 if it has ended already. */
   async handOver(name: string): Promise<void> {
+    const restarting = {
+      put: `${ROOTS}/live/${this.#options.self.name}`,
+      value: Buffer.from(RESTARTING),
+      lease: await this.#grant(RESTART_SECONDS),
+    }
     const next = { put: NEXT, value: Buffer.from(name), lease: await this.#grant(NEXT_SECONDS) }
-    const changes: Change[] = [next, { delete: LEADER }]
-    if (this.#lease !== undefined)
-      changes.push({
-        put: `${ROOTS}/live/${this.#options.self.name}`,
-        value: Buffer.from(RESTARTING),
-        lease: this.#lease,
-      })
+    const changes = [next, restarting, { delete: LEADER }]
     if (await this.#deps.space.write([[LEADER, this.#term ?? -1]], changes, WRITE_MS)) return
     this.#lose()
     this.#lost.signal.throwIfAborted()

@@ -2,20 +2,10 @@
 import { pino } from 'pino'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { Election, type RootsState } from '../../../src/node/roots/election.ts'
+import { Election, UNREAD_ROOTS } from '../../../src/node/roots/election.ts'
 import { EtcdClient } from '../../../src/node/roots/etcd-client.ts'
 import { EtcdSpace } from '../../../src/node/roots/etcd-space.ts'
 import { openEtcdState } from '../../../src/node/roots/etcd-state.ts'
-
-const NONE: RootsState = {
-  revision: 0,
-  leader: undefined,
-  next: undefined,
-  founder: undefined,
-  known: [],
-  live: new Set(),
-  restarting: new Set(),
-}
 
 export async function electOn(
   urls: readonly string[],
@@ -29,7 +19,11 @@ export async function electOn(
   const space = new EtcdSpace({ client, random }, { prefix, seed: new Uint8Array(32) })
   const self = { name, places: [], version: '1', instance: name }
   const election = stack.use(
-    new Election({ clock, random, log, space }, { self, leaseSeconds, mayFound: true }, NONE),
+    new Election(
+      { clock, random, log, space },
+      { self, leaseSeconds, mayFound: true },
+      UNREAD_ROOTS,
+    ),
   )
   const term = await election.won
   const state = await openEtcdState(clock, space, term)

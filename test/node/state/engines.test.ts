@@ -209,6 +209,29 @@ suite('durable state', () => {
   )
 
   test(
+    'etcd: a root that has handed over counts as restarting after its own lease has ended',
+    options,
+    async () => {
+      {
+        await using former = await electOn(etcd.urls, '/restart')
+        await former.election.handOver('other')
+      }
+      await using next = await electOn(etcd.urls, '/restart', 'other')
+      assert.deepEqual([...next.election.state.restarting], ['root'])
+    },
+  )
+
+  test('etcd: a former leader cannot hand over, and its successor stays', options, async () => {
+    await using former = await electOn(etcd.urls, '/deposed')
+    await etcd.control('del', '/deposed/roots/leader')
+    await using next = await electOn(etcd.urls, '/deposed', 'other')
+    await assert.rejects(former.election.handOver('third'), { code: 'MESH0116' })
+    assert(former.term.lost.aborted)
+    assert.doesNotMatch(await stored('/deposed/roots/'), /third|restarting/)
+    await next.term.write([{ put: 'proof', value: bytes('of the term') }])
+  })
+
+  test(
     'etcd: a leader keeps its term while its main thread is busy for longer than its lease',
     options,
     async () => {
