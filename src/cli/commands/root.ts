@@ -1,6 +1,6 @@
 /** `mesh root`: the roots of a mesh, and which of them leads. */
 import { sleep } from '../../base/clock.ts'
-import { hasCode, MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
 import { RootsView } from '../../wire/roots.ts'
 import { openClient, type Client } from '../client/client.ts'
@@ -11,6 +11,10 @@ import { viewOptions } from '../views/query-views.ts'
 
 const MOVE_MS_MAX = 30_000
 const LOOK_MS = 100
+/** A leader that has handed over lists itself until it next reads etcd, which takes less than this. */
+const REPEAT_MS = 1_000
+/** A change of the leader causes these errors: a lost or stopping node, an ended term, a slow etcd, and a closed link. */
+const CHANGING = ['MESH0101', 'MESH0108', 'MESH0116', 'MESH0117', 'MESH0120', 'MESH0505'] as const
 
 export async function root(context: Context, args: Arguments): Promise<number> {
   const [verb, name] = args.operands
@@ -63,34 +67,54 @@ function notesOf({ engine, roots }: RootsView, removed: string | undefined): str
     : []
 }
 
-/** The old leader may be gone before it answers, and no root answers for a moment. */
-async function move(client: Client, name: string): Promise<RootsView> {
+/**
+ * The old leader may be gone before it answers, and no root answers for a moment. The order may also be lost with it, or
+ * another root may win, so the order is repeated while another root leads. A leader ignores an order that names itself.
+ */
+export async function move(
+  client: Pick<Client, 'context' | 'json'>,
+  name: string,
+): Promise<RootsView> {
   const { clock } = client.context
+  let failure: unknown
   const unlessChanging = (error: unknown): undefined => {
-    if (hasCode(error, 'MESH0116', 'MESH0120', 'MESH0108', 'MESH0101')) return undefined
-    throw error
+    if (!hasCode(error, ...CHANGING)) throw error
+    failure = error
+    return undefined
   }
-  using _ = keepAlive()
-  const order = { method: 'POST', isTriedOnce: true } as const
-  await client
-    .json(RootsView, `/api/roots/${encodeURIComponent(name)}/lead`, order)
-    .catch((error: unknown) => {
-      if (hasCode(error, 'MESH0116')) throw error
-      unlessChanging(error)
+  const order = (): Promise<RootsView> =>
+    client.json(RootsView, `/api/roots/${encodeURIComponent(name)}/lead`, {
+      method: 'POST',
+      isTriedOnce: true,
     })
+  using _ = keepAlive()
+  await order().catch((error: unknown) => {
+    // A standby refuses every order. Behind a member, the same code comes from a leader whose term has just ended.
+    if (hasCode(error, 'MESH0116') && messageOf(error).includes(' is a standby')) throw error
+    unlessChanging(error)
+  })
+  let orderedAtMs = clock.nowMs()
   for (
     const endMs = clock.nowMs() + MOVE_MS_MAX;
     clock.nowMs() < endMs;
     await sleep(clock, LOOK_MS)
   ) {
     const view = await client.json(RootsView, '/api/roots').catch(unlessChanging)
-    if (view?.roots.some((one) => one.name === name && one.state === 'leader') === true) return view
+    const leader = view?.roots.find(({ state }) => state === 'leader')
+    if (view === undefined || leader === undefined) continue
+    if (leader.name === name) return view
+    if (clock.nowMs() - orderedAtMs < REPEAT_MS) continue
+    await order().catch(unlessChanging)
+    orderedAtMs = clock.nowMs()
   }
   throw new MeshError(
     'MESH0120',
     `${name} has not become the leader within ${MOVE_MS_MAX / 1000} s`,
     {
-      hints: [`see the log of ${name}, and: mesh root ls`],
+      hints: [
+        ...(failure === undefined ? [] : [`the last error: ${messageOf(failure)}`]),
+        `see the log of ${name}, and: mesh root ls`,
+      ],
     },
   )
 }

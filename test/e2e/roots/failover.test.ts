@@ -89,10 +89,11 @@ test('roots: a mesh outlives its leader', options, async (t) => {
     )
     const standby = mesh.desk(roots.running.get('r2') ?? assert.fail())
     assert.match(await printed(standby, 'root', 'ls'), /^r1 +leader +127\.0\.0\.1:\d+ /m)
-    assert.match(
-      problem(await standby.mesh('status', '--json')).message,
-      /r2 is a standby; r1 leads/,
-    )
+    for (const command of [['status'], ['root', 'move', 'r3']])
+      assert.match(
+        problem(await standby.mesh(...command, '--json')).message,
+        /r2 is a standby; r1 leads/,
+      )
     await until(
       'the members to know all roots',
       async () =>
