@@ -104,7 +104,9 @@ test('containers: in Kubernetes a worker leaves the node some memory, and its nu
 })
 
 test('containers: workers have the rights that the sandbox says it needs', () => {
-  const source = readFileSync(join(ROOT, 'src/build/sandbox/mesh-sandbox.c'), 'utf8')
+  const source = ['mesh-sandbox.c', 'build-start.c']
+    .map((name) => readFileSync(join(ROOT, 'src/build/sandbox', name), 'utf8'))
+    .join('')
   const needs = [...source.matchAll(/\(a container needs (?:the capability )?([\w=]+)\)/g)].map(
     ([, need = '']) => need,
   )

@@ -107,258 +107,16 @@ struct attributes {
 	uint64_t set, clear, propagation, userns;
 };
 
-#define INNER_ID 1000
-#define STATUS_FD 3
 /* Descriptors of an init that the spawner has started. */
 #define SPAWNER_FD 4 /* the pidfd of the spawner */
 #define SWEEPER_FD 5 /* the socket of sweeper.c */
 #define SHARED_ROOT_FD 6 /* the mount namespace of spare-namespaces.c */
-#define SPEC_BYTES_MAX (256u * 1024 * 1024)
-#define PATH_BYTES_MAX 4096u
-#define LAYERS_MAX 8
-#define CREDENTIALS_MAX 16
-#define GROUPS_MAX 8
-/* A build with more mounts of its own makes its whole root: each takes a descriptor on the way into a shared one. */
-#define TAKEN_MAX 512
-#define OPEN_FILES_SOFT 1024u
-/* Far from those that scripts use themselves; src/build/jobserver/build-jobs.ts tells tools of the same. */
-static const int JOBSERVER_FDS[] = {198, 199};
 
-struct spec {
-	char *bytes;
-	size_t size;
-	uid_t uid;
-	gid_t gid;
-	pid_t parent;
-	gid_t inner_gid;
-	const char *root, *cwd, *jobserver, *program, *host;
-	int network, linux32, fixed_addresses, terminal;
-	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
-	int layer_count, in_memory;
-	const char *overlay, *upper, *scratch;
-	const char *credentials[CREDENTIALS_MAX];
-	int credential_count;
-	/* Of builds that the spawner starts. */
-	const char *groups[GROUPS_MAX];
-	int group_count, plain;
-	int is_init; /* this process is the first of a new pid namespace */
-	size_t shared_size; /* of the words up to `shared`; 0 where all places are made for this build alone */
-	int has_root; /* SHARED_ROOT_FD is a mount namespace that has those places */
-	int offers_network; /* its network namespace may serve a later build: spare-namespaces.c */
-	int has_network; /* this process has entered the namespace of an earlier build */
-	int id_map; /* as root: the user namespace through which layers are seen */
-	char **argv, **env;
-};
-
-static void report(const char *kind, const char *format, va_list values)
-{
-	char text[8192];
-	int used = snprintf(text, sizeof text, "%s ", kind);
-	int more = vsnprintf(text + used, sizeof text - (size_t)used - 1, format, values);
-	size_t length = strnlen(text, (size_t)(used + (more < 0 ? 0 : more)));
-	if (length > sizeof text - 2) length = sizeof text - 2;
-	for (size_t i = 0; i < length; i++) /* one line, whatever is in a path */
-		if ((unsigned char)text[i] < ' ') text[i] = '?';
-	text[length++] = '\n';
-	for (size_t sent = 0; sent < length;) {
-		ssize_t count = send(STATUS_FD, text + sent, length - sent, MSG_NOSIGNAL);
-		if (count < 0 && errno == EINTR) continue;
-		if (count < 0) return;
-		sent += (size_t)count;
-	}
-}
-
-__attribute__((format(printf, 2, 3))) static void tell(const char *kind, const char *format, ...)
-{
-	va_list values;
-	va_start(values, format);
-	report(kind, format, values);
-	va_end(values);
-}
-
-__attribute__((noreturn, format(printf, 1, 2))) static void fail(const char *format, ...)
-{
-	va_list values;
-	va_start(values, format);
-	report("failed", format, values);
-	va_end(values);
-	_exit(125);
-}
-
-#define check(call, ...) do { if ((call) < 0) fail_errno(__VA_ARGS__); } while (0)
-__attribute__((noreturn, format(printf, 1, 2))) static void fail_errno(const char *format, ...)
-{
-	int number = errno;
-	char text[6000];
-	va_list values;
-	va_start(values, format);
-	vsnprintf(text, sizeof text, format, values);
-	va_end(values);
-	fail("%s: %s", text, strerror(number));
-}
-
-static void write_file(const char *path, const char *text)
-{
-	int fd = open(path, O_WRONLY | O_CLOEXEC);
-	check(fd, "open %s", path);
-	check(write(fd, text, strlen(text)), "write \"%s\" to %s", text, path);
-	close(fd);
-}
-
-/* ---- the specification ---- */
-
-static const char *next_string(const struct spec *spec, size_t *at)
-{
-	if (*at >= spec->size) fail("the specification has no end");
-	const char *text = spec->bytes + *at;
-	*at += strlen(text) + 1; /* read_spec() made sure that the last byte is NUL */
-	return text;
-}
-
-static unsigned number_of(const char *text)
-{
-	char *end;
-	errno = 0;
-	unsigned long value = strtoul(text, &end, 10);
-	if (errno != 0 || end == text || *end != 0 || *text < '0' || *text > '9' || value >= UINT32_MAX)
-		fail("\"%s\" in the specification is not a number", text);
-	return (unsigned)value;
-}
-
-/* Absolute, without empty, `.` and `..` segments, and short enough to be opened. */
-static const char *path_of(const char *path)
-{
-	size_t length = strlen(path);
-	int ok = length > 1 && length < PATH_BYTES_MAX && path[0] == '/' && path[length - 1] != '/';
-	for (const char *at = path; ok && at != NULL; at = strchr(at + 1, '/')) {
-		size_t segment = strcspn(at + 1, "/");
-		ok = segment > 0 && !(segment == 1 && at[1] == '.') && !(segment == 2 && at[1] == '.' && at[2] == '.');
-	}
-	if (!ok) fail("\"%s\" in the specification is not a canonical path", path);
-	return path;
-}
-
-static int is_mount(const char *key)
-{
-	return !strcmp(key, "dir") || !strcmp(key, "file") || !strcmp(key, "copy") || !strcmp(key, "default") || !strcmp(key, "rw") || !strcmp(key, "dev") || !strcmp(key, "link");
-}
-
-/* Keys without a value. */
-static int is_flag(const char *key)
-{
-	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") ||
-		!strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared") || !strcmp(key, "in-memory");
-}
-
-static void add_layer(struct spec *spec, const char *path)
-{
-	if (spec->layer_count == LAYERS_MAX) fail("the specification has more than %d layers", LAYERS_MAX);
-	spec->layers[spec->layer_count++] = path_of(path);
-}
-
-static void add_credential(struct spec *spec, const char *text)
-{
-	if (spec->credential_count == CREDENTIALS_MAX) fail("the specification has more than %d credentials", CREDENTIALS_MAX);
-	spec->credentials[spec->credential_count++] = text;
-}
-
-static void add_group(struct spec *spec, const char *path)
-{
-	if (spec->group_count == GROUPS_MAX) fail("the specification has more than %d groups", GROUPS_MAX);
-	spec->groups[spec->group_count++] = path_of(path);
-}
-
-/* Reads until the executor closes its side for writing. */
-static void read_spec(struct spec *spec)
-{
-	size_t room = 0;
-	for (;;) {
-		if (spec->size == room) {
-			room = room == 0 ? 64 * 1024 : room * 2;
-			if (room > SPEC_BYTES_MAX) fail("the specification has more than %u bytes", SPEC_BYTES_MAX);
-			spec->bytes = realloc(spec->bytes, room);
-			if (spec->bytes == NULL) fail("no memory for the specification");
-		}
-		ssize_t count = read(STATUS_FD, spec->bytes + spec->size, room - spec->size);
-		if (count < 0 && errno == EINTR) continue;
-		check(count, "read the specification");
-		if (count == 0) break;
-		spec->size += (size_t)count;
-	}
-	if (spec->size == 0 || spec->bytes[spec->size - 1] != 0) fail("the specification ended early");
-}
-
-static void parse_spec(struct spec *spec)
-{
-	size_t strings = 0, args = 0, envs = 0;
-	for (size_t i = 0; i < spec->size; i++) strings += spec->bytes[i] == 0;
-	spec->argv = calloc(strings + 1, sizeof *spec->argv);
-	spec->env = calloc(strings + 1, sizeof *spec->env);
-	if (spec->argv == NULL || spec->env == NULL) fail("no memory for the specification");
-	int has_uid = 0, has_gid = 0, own_mounts = 0;
-	for (size_t at = 0;;) {
-		const char *key = next_string(spec, &at);
-		if (!strcmp(key, "end")) break;
-		if (is_flag(key)) {
-			if (!strcmp(key, "network")) spec->network = 1;
-			else if (!strcmp(key, "linux32")) spec->linux32 = 1;
-			else if (!strcmp(key, "fixed-addresses")) spec->fixed_addresses = 1;
-			else if (!strcmp(key, "plain")) spec->plain = 1;
-			else if (!strcmp(key, "shared")) spec->shared_size = at;
-			else if (!strcmp(key, "in-memory")) spec->in_memory = 1;
-			else spec->terminal = 1;
-			continue;
-		}
-		const char *value = next_string(spec, &at);
-		if (!strcmp(key, "uid")) has_uid = 1, spec->uid = number_of(value);
-		else if (!strcmp(key, "gid")) has_gid = 1, spec->gid = number_of(value);
-		else if (!strcmp(key, "parent")) spec->parent = (pid_t)number_of(value);
-		else if (!strcmp(key, "root")) spec->root = path_of(value);
-		else if (!strcmp(key, "cwd")) spec->cwd = path_of(value);
-		else if (!strcmp(key, "program")) spec->program = value;
-		else if (!strcmp(key, "host")) spec->host = value;
-		else if (!strcmp(key, "group-id")) spec->inner_gid = number_of(value);
-		else if (!strcmp(key, "jobserver")) spec->jobserver = path_of(value);
-		else if (!strcmp(key, "layer")) add_layer(spec, value);
-		else if (!strcmp(key, "changes")) spec->changes = path_of(value);
-		else if (!strcmp(key, "overlay")) spec->overlay = path_of(value);
-		else if (!strcmp(key, "upper")) spec->upper = path_of(value);
-		else if (!strcmp(key, "scratch")) spec->scratch = path_of(value);
-		else if (!strcmp(key, "emulator")) spec->emulator = path_of(value);
-		else if (!strcmp(key, "binary")) spec->binary = value;
-		else if (!strcmp(key, "flags")) spec->flags = value;
-		else if (!strcmp(key, "credential")) add_credential(spec, value);
-		else if (!strcmp(key, "group")) add_group(spec, value);
-		else if (!strcmp(key, "arg")) spec->argv[args++] = (char *)value;
-		else if (!strcmp(key, "env")) spec->env[envs++] = (char *)value;
-		else if (is_mount(key)) {
-			path_of(next_string(spec, &at));
-			own_mounts += spec->shared_size > 0 && strcmp(key, "link");
-		} else fail("unknown key \"%s\" in the specification", key);
-	}
-	if ((!spec->plain && (!has_uid || !has_gid || spec->root == NULL)) || spec->parent == 0 || spec->cwd == NULL || args == 0)
-		fail("the specification is not complete");
-	if ((spec->layer_count > 0) != (spec->changes != NULL || spec->in_memory) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL) ||
-		(spec->overlay == NULL) != (spec->upper == NULL) || (spec->overlay == NULL) != (spec->scratch == NULL))
-		fail("the specification has only some of the words that belong together");
-	/* Only root can enter the mount namespace of another build, and only an init can take its /proc along. */
-	if (spec->uid == geteuid() || !spec->is_init || own_mounts > TAKEN_MAX) spec->shared_size = 0;
-}
-
-/* ---- files and network ---- */
-
+#include "report.c"
+#include "spec.c"
+#include "root-files.c"
 #include "new-root.c"
-
-static void loopback_up(void)
-{
-	struct ifreq request = {0};
-	strcpy(request.ifr_name, "lo");
-	int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-	check(fd, "open a socket");
-	request.ifr_flags = IFF_UP;
-	check(ioctl(fd, SIOCSIFFLAGS, &request), "bring the loopback up (a container needs the capability NET_ADMIN)");
-	close(fd);
-}
+#include "build-start.c"
 
 /* ---- rights ---- */
 
@@ -407,71 +165,7 @@ static void drop_rights(gid_t gid)
 	apply_filter(gid);
 }
 
-static void limit(int resource, rlim_t soft)
-{
-	struct rlimit value;
-	check(getrlimit(resource, &value), "getrlimit");
-	value.rlim_cur = value.rlim_max < soft ? value.rlim_max : soft;
-	check(setrlimit(resource, &value), "setrlimit");
-}
-
 /* ---- the three processes ---- */
-
-/* make 4.2 and 4.3 take their tokens from inherited descriptors alone. */
-static void open_jobserver(const char *path)
-{
-	for (int i = 0; i < 2; i++) {
-		int fd = open(path, O_RDWR | O_CLOEXEC); /* never waits for another end */
-		check(fd, "open %s", path);
-		check(dup2(fd, JOBSERVER_FDS[i]), "place a descriptor of %s", path);
-		close(fd);
-	}
-}
-
-/* What a terminal sends to everybody in its foreground. */
-static void handle_terminal(void (*handler)(int))
-{
-	static const int signals[] = {SIGINT, SIGQUIT, SIGTSTP, SIGTTOU, SIGTTIN};
-	for (size_t i = 0; i < sizeof signals / sizeof *signals; i++) signal(signals[i], handler);
-}
-
-/*
- * Whether the file is a script with Windows line ends: the kernel then looks for the interpreter "/bin/sh\r", which
- * does not exist.
- */
-static int has_windows_lines(const char *path)
-{
-	char head[256] = {0};
-	int file = open(path, O_RDONLY | O_CLOEXEC);
-	ssize_t length = file < 0 ? 0 : read(file, head, sizeof head - 1);
-	const char *end = strchr(head, '\n');
-	return length > 2 && head[0] == '#' && head[1] == '!' && end != NULL && end[-1] == '\r';
-}
-
-__attribute__((noreturn)) static void run_build(const struct spec *spec)
-{
-	if (spec->terminal) {
-		/* A group that this pid namespace knows, for a shell gives the terminal back to the one it began with. */
-		check(setpgid(0, 0), "setpgid");
-		tcsetpgrp(STDIN_FILENO, getpid()); /* fails where there is no terminal, and is not needed there */
-		handle_terminal(SIG_DFL);
-	} else check(setsid(), "setsid");
-	if (spec->linux32) check(personality(PER_LINUX32), "set the personality linux32");
-	if (spec->fixed_addresses) personality((spec->linux32 ? PER_LINUX32 : PER_LINUX) | ADDR_NO_RANDOMIZE);
-	check(chdir(spec->cwd), "chdir %s", spec->cwd);
-	if (spec->jobserver != NULL) open_jobserver(spec->jobserver);
-	umask(022);
-	sigset_t none;
-	sigemptyset(&none);
-	sigprocmask(SIG_SETMASK, &none, NULL);
-	environ = spec->env; /* execvp looks the builder up in the build's own PATH */
-	const char *program = spec->program == NULL ? spec->argv[0] : spec->program;
-	execvp(program, spec->argv);
-	const char *why = strerror(errno);
-	tell("builder", "%s: %s", program,
-		has_windows_lines(program) ? "it has Windows line ends: save it with those of Unix (LF)" : why);
-	_exit(127);
-}
 
 /* Returns when no other process of the namespace is alive. `lifeline` can be read once the parent is dead. */
 static void run_init(const struct spec *spec, int as_root, int lifeline)
@@ -479,13 +173,8 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 	int emulator = -1;
 	if (spec->emulator != NULL) check(emulator = open(spec->emulator, O_RDONLY | O_CLOEXEC), "open %s", spec->emulator);
 	make_root(spec, as_root);
-	const char *host = spec->host == NULL ? "mesh" : spec->host;
-	check(sethostname(host, strlen(host)), "sethostname (a container needs seccomp=unconfined)");
-	check(setdomainname("(none)", 6), "setdomainname");
-	if (!spec->network) loopback_up();
-	write_file("/proc/self/oom_score_adj", "500"); /* rather a build than the daemon */
-	limit(RLIMIT_CORE, 0);
-	limit(RLIMIT_NOFILE, OPEN_FILES_SOFT);
+	if (!spec->network) interface_up("lo");
+	prepare_start(spec);
 	if (as_root) {
 		check(setgroups(0, NULL), "setgroups");
 		check(setresgid(spec->gid, spec->gid, spec->gid), "setresgid %u", spec->gid);
@@ -510,18 +199,7 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 	if (poll(parent, 2, 0) != 0) _exit(125);
 	close(lifeline);
 
-	pid_t build = vfork(); /* nothing of this process is copied for a child that only prepares its exec */
-	check(build, "fork");
-	if (build == 0) run_build(spec);
-	int status;
-	for (pid_t pid = 0; pid != build;) {
-		pid = waitpid(-1, &status, 0);
-		if (pid < 0 && errno != EINTR) fail_errno("wait for the build");
-	}
-	kill(-1, SIGKILL);
-	while (waitpid(-1, NULL, 0) > 0 || errno == EINTR) continue;
-	if (WIFSIGNALED(status)) tell("signalled", "%d", WTERMSIG(status));
-	else tell("exited", "%d", WEXITSTATUS(status));
+	run_and_reap(spec);
 }
 
 static long long cpu_ms(const struct rusage *usage)
@@ -587,7 +265,7 @@ int main(int count, char **arguments)
 	check(syscall(NR_CLOSE_RANGE, 3u, ~0u, CLOSE_ON_EXEC), "close_range (needs Linux 5.11)");
 	if (getenv("MESH_SPAWNER") != NULL) serve();
 	struct spec spec = {.id_map = -1};
-	read_spec(&spec);
+	read_spec(&spec, STATUS_FD);
 	parse_spec(&spec);
 	if (spec.terminal) handle_terminal(SIG_IGN);
 	return wall_in(&spec);

@@ -4,70 +4,11 @@
 /* The size is that of /dev/shm, and the memory limit of the build covers both. */
 #define IN_MEMORY_OPTIONS "mode=0755,size=50%"
 
-/* The owner of what is made in the root; in an image that is the build. Without one, whoever makes it. */
-static uid_t root_uid = (uid_t)-1;
-static gid_t root_gid = (gid_t)-1;
-
-/* What open_parent() has opened last. */
-static int last_fd = -1;
-
-/*
- * Opens the directory that holds `path` below `root`, making what is missing; `*name` becomes the last
- * segment. Follows no link. Keeps the last one open: sorted inputs mostly share theirs.
- */
-static int open_parent(int root, const char *path, const char **name)
-{
-	static char last[PATH_BYTES_MAX];
-	size_t length = (size_t)(strrchr(path, '/') - path);
-	*name = path + length + 1;
-	if (last_fd >= 0 && strlen(last) == length && memcmp(last, path, length) == 0) return last_fd;
-	int at = fcntl(root, F_DUPFD_CLOEXEC, 10);
-	check(at, "duplicate a descriptor");
-	memcpy(last, path, length);
-	last[length] = 0;
-	char walk[PATH_BYTES_MAX], *rest;
-	strcpy(walk, last);
-	for (char *segment = strtok_r(walk, "/", &rest); segment != NULL; segment = strtok_r(NULL, "/", &rest)) {
-		if (mkdirat(at, segment, 0755) == 0) check(fchownat(at, segment, root_uid, root_gid, AT_SYMLINK_NOFOLLOW), "chown the directory of %s", path);
-		else if (errno != EEXIST) fail_errno("make the directory of %s", path);
-		int next = openat(at, segment, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-		check(next, "open the directory of %s", path);
-		close(at);
-		at = next;
-	}
-	if (last_fd >= 0) close(last_fd);
-	return last_fd = at;
-}
-
-/* A layer may have anything where something is to be mounted: what is of another kind makes room. */
-static int make_room(int parent, const char *name, const char *path, mode_t type)
-{
-	struct stat stat;
-	if (fstatat(parent, name, &stat, AT_SYMLINK_NOFOLLOW) < 0) {
-		if (errno != ENOENT) fail_errno("stat %s", path);
-		return 0;
-	}
-	if ((stat.st_mode & S_IFMT) == type) return 1;
-	if (type != S_IFDIR && S_ISREG(stat.st_mode)) return 1;
-	if (S_ISDIR(stat.st_mode)) fail("the image has a directory at %s, where something else is needed", path);
-	check(unlinkat(parent, name, 0), "make room at %s", path);
-	return 0;
-}
-
 /* Mounts `tree`, which is closed, upon what is made for it. */
 static void mount_at(int root, int tree, const char *path, mode_t type)
 {
 	const char *name;
-	int parent = open_parent(root, path, &name);
-	if (make_room(parent, name, path, type)) {
-		/* It is mounted upon. */
-	} else if (type == S_IFDIR) {
-		if (mkdirat(parent, name, 0755) < 0 && errno != EEXIST) fail_errno("mkdir %s", path);
-	} else {
-		int fd = openat(parent, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0444);
-		if (fd < 0 && errno != EEXIST) fail_errno("make %s", path);
-		if (fd >= 0) close(fd);
-	}
+	int parent = make_mount_point(root, path, type, &name);
 	check(syscall(NR_MOVE_MOUNT, tree, "", parent, name, MOVE_FROM_EMPTY_PATH), "mount at %s", path);
 	close(tree);
 }
@@ -94,43 +35,6 @@ static void attach(int root, const char *host, const char *path, mode_t type, ui
 	mount_at(root, tree, path, type);
 }
 
-/* No mount: a file that is mounted upon can be neither replaced nor removed. */
-static void copy_file(int root, const char *host, const char *path, int is_default)
-{
-	const char *name;
-	int parent = open_parent(root, path, &name);
-	if (!is_default && make_room(parent, name, path, S_IFLNK)) check(unlinkat(parent, name, 0), "make room at %s", path);
-	int to = openat(parent, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0644);
-	if (to < 0 && errno == EEXIST && is_default) return;
-	check(to, "make %s", path);
-	int from = open(host, O_RDONLY | O_CLOEXEC);
-	check(from, "open %s", host);
-	char bytes[16 * 1024];
-	ssize_t count;
-	while ((count = read(from, bytes, sizeof bytes)) > 0)
-		if (write(to, bytes, (size_t)count) != count) fail_errno("write %s", path);
-	check(count, "read %s", host);
-	check(fchown(to, root_uid, root_gid), "chown %s", path);
-	close(from);
-	close(to);
-}
-
-struct place { const char *kind, *host, *path; };
-
-/* Reads the next place of the words from byte `*at` on. Returns 0 at `shared` where that counts, and at the end. */
-static int next_place(const struct spec *spec, size_t *at, struct place *place)
-{
-	for (;;) {
-		place->kind = next_string(spec, at);
-		if (!strcmp(place->kind, "end") || *at == spec->shared_size) return 0;
-		if (is_flag(place->kind)) continue;
-		place->host = next_string(spec, at);
-		if (!is_mount(place->kind)) continue;
-		place->path = next_string(spec, at);
-		return 1;
-	}
-}
-
 /* Of the places from byte `at` on. Those after `shared` were taken before. */
 static void place_mounts(const struct spec *spec, size_t at, int root)
 {
@@ -142,17 +46,6 @@ static void place_mounts(const struct spec *spec, size_t at, int root)
 		else if (!strcmp(it.kind, "dev")) attach(root, it.host, it.path, S_IFCHR, ATTR_NOSUID | ATTR_NOEXEC, is_taken);
 		else if (!strcmp(it.kind, "copy")) copy_file(root, it.host, it.path, 0);
 		else if (!strcmp(it.kind, "default")) copy_file(root, it.host, it.path, 1);
-	}
-}
-
-static void place_links(const struct spec *spec, size_t at, int root)
-{
-	for (struct place it; next_place(spec, &at, &it);) {
-		if (strcmp(it.kind, "link")) continue;
-		const char *name;
-		int parent = open_parent(root, it.path, &name);
-		if (make_room(parent, name, it.path, S_IFLNK)) check(unlinkat(parent, name, 0), "make room at %s", it.path);
-		check(symlinkat(it.host, parent, name), "link %s", it.path);
 	}
 }
 
@@ -255,12 +148,6 @@ static int open_id_map(const struct spec *spec)
 	return fd;
 }
 
-static void make_owned(const char *path, mode_t mode)
-{
-	check(mkdir(path, mode), "mkdir %s", path);
-	check(chown(path, root_uid, root_gid), "chown %s", path);
-}
-
 /*
  * Puts the layers on top of each other at `merged` below the working directory. What the build changes goes
  * to `changes` and nowhere else; all that is in a layer is the build's own.
@@ -319,31 +206,10 @@ static void mount_overlay(const struct spec *spec, int as_root)
 	for (int i = 0; i < 3; i++) close(fds[i]);
 }
 
-/* Makes `/dev`, `/proc` or a directory below them, which an image may already have. */
-static void make_directory(const char *path, mode_t mode)
-{
-	if (mkdir(path, mode) < 0 && errno != EEXIST) fail_errno("make /%s", path);
-}
-
 static void make_read_only(const char *path)
 {
 	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV};
 	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, path, 0u, &attributes, sizeof attributes), "make the root read-only");
-}
-
-static int open_root(void)
-{
-	int root = open(".", O_PATH | O_DIRECTORY | O_CLOEXEC);
-	check(root, "open the new root");
-	return root;
-}
-
-/* No descriptor of it stays open: one would lead into the namespace in which it was opened. */
-static void close_root(int root)
-{
-	close(root);
-	if (last_fd >= 0) close(last_fd);
-	last_fd = -1;
 }
 
 /* Makes the root with the first mounts of the specification, and leaves this process in it. */
