@@ -1,12 +1,11 @@
 /** Makes `dist/` of a package: the programs in a few files, and those in C for each machine that can be compiled for. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { compileHelper } from '../src/build/sandbox/helper-program.ts'
+import { compileProgram, CROSS_COMPILERS } from '../src/build/sandbox/c-program.ts'
+import { HELPER } from '../src/build/sandbox/helper-program.ts'
+import { GUEST_INIT, LAUNCHER } from '../src/build/vm/vm-programs.ts'
 import { bundle } from './bundle.ts'
 import { compileSmallParts } from './compile-small.ts'
-
-/** By the machine that their programs run on. A compiler that is not there leaves the helper to the users' machines. */
-const COMPILERS = { x64: 'x86_64-linux-gnu-gcc', arm64: 'aarch64-linux-gnu-gcc' }
 
 /** In a place of its own below the checkout `root`, since the bundler resolves packages from there. */
 export async function buildDist(root: string): Promise<Disposable & { readonly path: string }> {
@@ -17,12 +16,13 @@ export async function buildDist(root: string): Promise<Disposable & { readonly p
   }
   try {
     await bundle(root, scratch)
-    for (const [arch, compiler] of Object.entries(COMPILERS)) {
+    for (const [arch, compiler] of Object.entries(CROSS_COMPILERS)) {
       compileSmallParts(dist.path, arch, compiler)
-      const made = compileHelper(join(dist.path, 'build/sandbox'), { arch, compilers: [compiler] })
-      await made.catch((error: unknown) =>
-        console.warn(`no sandbox helper for ${arch}: ${String(error)}`),
-      )
+      // A compiler that is not there leaves them to the users' machines.
+      for (const program of [HELPER, LAUNCHER, GUEST_INIT])
+        await compileProgram(program, join(dist.path, 'build/sandbox'), arch).catch(
+          (error: unknown) => console.warn(`no ${program.name} for ${arch}: ${String(error)}`),
+        )
     }
     return dist
   } catch (error) {

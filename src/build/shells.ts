@@ -9,16 +9,17 @@ import { chmod, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import { runJob, type FileWorkers } from '../files/threads/file-workers.ts'
-import type { Action } from '../wire/action.ts'
+import { entriesOfAction, type Action } from '../wire/action.ts'
 import type { Entry } from '../wire/tree.ts'
 import { makeAttemptDirectory } from './attempt/attempt-directory.ts'
-import { entriesOfAction, layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
+import { layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
 import type { BuildSpec, SandboxChoice } from './executor/executor.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { Runnable } from './probe/systems.ts'
 import { shellCommand, shellScript } from './sandbox/sandbox-command.ts'
 import { readHostLayout } from './sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from './sandbox/sandbox.ts'
+import type { Launcher } from './vm/guest-build.ts'
 
 /** Shells that are open at once. */
 const SHELLS_MAX = 16
@@ -39,6 +40,7 @@ export interface ShellDeps {
   readonly executor: { readonly sandbox: SandboxChoice }
   /** Whose programs it runs. */
   readonly machine: { readonly systems: readonly Runnable[] }
+  readonly vms: { shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> }
   readonly workers: FileWorkers
   readonly obtain: Obtain
   readonly hold: (entries: readonly Entry[]) => Disposable
@@ -73,7 +75,7 @@ export class Shells {
 
   /** Throws MESH0501 for an input that nobody has, MESH0604 where this machine cannot open it. */
   async open(request: ShellRequest, signal: AbortSignal): Promise<OpenShell> {
-    const { executor, workers } = this.#deps
+    const { executor, workers, vms } = this.#deps
     const { action } = request
     this.#refuse(action)
     if (this.#openCount >= SHELLS_MAX)
@@ -86,10 +88,19 @@ export class Shells {
     const directory = join(this.#directory, `shell-${process.pid}-${(this.#count += 1)}`)
     await mkdir(directory, { mode: 0o711 })
     cleanup.defer(() => runJob(workers, 'remove-tree', directory))
-    const spec = await this.#specOf(request, directory, { cleanup, signal })
+    const own = await this.#specOf(request, directory, { cleanup, signal })
+    const script = join(directory, 'home', 'builder.sh')
+    // A guest has a home of its own.
+    const shown = {
+      path: '/build/home/builder.sh',
+      source: { kind: 'file', hostPath: script },
+    } as const
+    const spec =
+      own.guest === undefined
+        ? own
+        : cleanup.use(await vms.shellOf({ ...own, inputs: [...own.inputs, shown] }, signal)).spec
     const layout = readHostLayout(sandboxDirectory(this.#data))
     makeAttemptDirectory(spec, layout)
-    const script = join(directory, 'home', 'builder.sh')
     await writeFile(script, shellScript(action.argv))
     await chmod(script, 0o644) // the umask may have removed bits
     const command = shellCommand(executor.sandbox, layout, spec, request.parentPid)
@@ -103,7 +114,7 @@ export class Shells {
       ? 'it is not hermetic (sealed = false), and so has no environment of its own'
       : sandbox.method !== 'helper'
         ? `this machine's sandbox is ${sandbox.method}, which has no shells`
-        : action.image !== undefined
+        : action.image !== undefined && action.vm === undefined
           ? sandbox.imageProblem
           : undefined
     if (problem !== undefined)
@@ -122,7 +133,7 @@ export class Shells {
     const { trees, obtain, hold, machine } = this.#deps
     cleanup.use(hold(entriesOfAction(action)))
     await obtainInputs(obtain, action, { name: env['MESH_JOB'] ?? 'the job', signal })
-    const { inputs, image } = cleanup.use(
+    const { inputs, image, guest } = cleanup.use(
       await layInputs({ trees, systems: machine.systems }, action, host, { mayOverlay: false }),
     )
     return {
@@ -134,6 +145,7 @@ export class Shells {
       cwd: action.cwd,
       inputs,
       image,
+      guest,
       network: action.network,
       limits: NO_LIMITS,
     }

@@ -11,7 +11,7 @@ import type { Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/file-workers.ts'
-import type { Action } from '../wire/action.ts'
+import { entriesOfAction, type Action } from '../wire/action.ts'
 import { isCompile } from '../wire/compile-action.ts'
 import { diskSpace } from '../io/fs/disk-space.ts'
 import type { Usage } from '../wire/result.ts'
@@ -32,7 +32,7 @@ import { credentialsFor, type GiveCredentials } from './attempt/credentials.ts'
 import { AttemptDirectories } from './attempt/directories.ts'
 import { isWell, measuredOf, outcomeOfEnd, outcomeOfError, refusalOf } from './attempt/ends.ts'
 import { ExpectedInputs } from './attempt/expected-inputs.ts'
-import { entriesOfAction, layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
+import { layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
 import { KnownClosures } from './attempt/known-closures.ts'
 import { KeptLogs, type KeptLogsDeps } from './attempt/kept-logs.ts'
 import { signedResult, storeOutputs, type Outputs } from './attempt/results.ts'
@@ -48,13 +48,14 @@ import { isBuiltin } from '../nix/download.ts'
 import { downloadObject } from './attempt/store-download.ts'
 import { fetchObjects } from './attempt/store-fetch.ts'
 import { storeObjects } from './attempt/store-objects.ts'
-import type { BuildEnd, BuildSpec, Executor } from './executor/executor.ts'
+import type { BuildEnd, BuildSpec, Isolator } from './executor/executor.ts'
 import { withoutSecrets } from './credentials/censor.ts'
 import { CREDENTIALS_DIRECTORY, JOBS_FILE } from './executor/executor-protocol.ts'
 import { diskLimitOf } from './executor/limit-failure.ts'
 import { shareOut, type Share } from './host/local-share.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { Runnable } from './probe/systems.ts'
+import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
 import type { Digest } from '../wire/digest.ts'
 import { OVERLAID_VARIABLE } from '../wire/remote-action.ts'
 
@@ -70,7 +71,7 @@ const FINISHED_MAX = 2048
 
 export interface WorkerDeps extends KeptLogsDeps {
   readonly trees: MaterializedTrees
-  readonly executor: Executor
+  readonly executor: Isolator
   /** Without them attempts are cleared away on the main thread. */
   readonly workers?: FileWorkers
   readonly obtain: Obtain
@@ -379,7 +380,12 @@ export class Worker {
     signal.throwIfAborted()
     attempt.enter('building')
     const { inputs, image, overlay } = laid
-    const given = { inputs, image, overlay, credentials }
+    const guest = laid.guest && {
+      ...laid.guest,
+      reservedBytes: lease.memoryBytes,
+      keepsFailed: attempt.limits.keepFailed,
+    }
+    const given = { inputs, image, overlay, guest, credentials }
     const { usage, ...done } = await this.#execute(attempt, action, { ...given, storeBuild })
     attempt.measured = measuredOf(done, usage, speed?.())
     attempt.enter('uploading')
@@ -409,10 +415,10 @@ export class Worker {
     {
       storeBuild,
       ...given
-    }: Pick<BuildSpec, 'inputs' | 'image' | 'overlay' | 'credentials'> & {
+    }: Pick<BuildSpec, 'inputs' | 'image' | 'overlay' | 'guest' | 'credentials'> & {
       readonly storeBuild: StoreBuild | undefined
     },
-  ): ReturnType<Executor['start']>['outcome'] {
+  ): ReturnType<Isolator['start']>['outcome'] {
     const { lease, signal } = attempt
     const jobs = this.#sharesWith(attempt).at(-1)?.jobs ?? attempt.cpus
     const build = this.#deps.executor.start({
@@ -446,7 +452,11 @@ export class Worker {
       isHard: this.#slots !== undefined,
       jobsMost: lease.terms?.cpusMax ?? lease.cpusMax,
       memoryLimitBytes: lease.memoryLimitBytes,
-      diskLimitBytes: diskLimitOf(lease.diskBytes, this.#deps.space?.()),
+      diskLimitBytes: diskLimitOf(
+        lease.diskBytes,
+        this.#deps.space?.(),
+        given.guest && HOST_BYTES_PER_DISK_BYTE,
+      ),
     })
     attempt.build = build
     this.#share()

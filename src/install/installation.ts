@@ -59,7 +59,7 @@ export async function installationFiles(
 }
 
 const isProgram = (path: string): boolean =>
-  /^bin\/|\/mesh-sandbox$|\/mesh-(?:client|serve)-(?:x64|arm64)$/.test(path)
+  /^bin\/|\/mesh-(?:sandbox|vm|init)$|\/mesh-(?:client|serve)-(?:x64|arm64)$/.test(path)
 
 /** The packages of OUTSIDE with all that they need, by name. */
 async function packagesOf(root: string): Promise<Map<string, string>> {

@@ -3,7 +3,7 @@
  */
 import { encoded, makeAction, type Action } from '../wire/action.ts'
 import { DEFAULT_LIMITS, VERIFY_MAX } from '../wire/derivation.ts'
-import { toolOf, fingerprintOf, type Environment } from '../wire/environment.ts'
+import { toolOf, type Environment } from '../wire/environment.ts'
 import { FEATURE_TREE, TOOLS_WANTED_MAX, type Lease, type Limits } from '../wire/work-messages.ts'
 import type { Ledger } from './state/ledger.ts'
 import type { Queues } from './queue/queue.ts'
@@ -18,7 +18,7 @@ import type { Desired, Grant } from './state/events.ts'
 import { isLive, isOfEarlierLife, priorityOf, type Attempt, type Job } from './state/model.ts'
 import type { NodeEntry } from './state/node-entry.ts'
 import { classOf } from './match/requirement-wire.ts'
-import { FETCH_FINGERPRINT } from './match/userlands.ts'
+import { fingerprintOfUserland } from './match/userlands.ts'
 import type { Parent } from './tree/parent.ts'
 import { programNameOf } from '../wire/tool-search.ts'
 
@@ -172,14 +172,9 @@ export class DesiredStates {
   }
 }
 
-function actionOf(attempt: Attempt): Action {
-  const { userland, job, system, machine } = attempt
-  const fingerprint =
-    userland === null
-      ? FETCH_FINGERPRINT
-      : (fingerprintOf({ system, ...userland }, Object.keys(userland.tools).toSorted()) ??
-        FETCH_FINGERPRINT)
-  return makeAction(job.resolved, { system, machine }, fingerprint)
+function actionOf({ userland, job, system, machine, kernel }: Attempt): Action {
+  const place = { system, machine, vm: { kernel } }
+  return makeAction(job.resolved, place, fingerprintOfUserland(system, userland))
 }
 
 /** Builds in an image do not see the programs of the host. */

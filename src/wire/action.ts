@@ -57,6 +57,14 @@ const Action = z
     image: z.array(EntryWire).min(1).max(LAYERS_MAX).optional(),
     sealed: z.boolean(),
     network: z.boolean(),
+    /** It runs in a virtual machine, with the kernel in a tree or with the worker's own kernel of that digest. */
+    vm: z
+      .object({
+        isRoot: z.boolean(),
+        kernel: EntryWire.optional(),
+        ownKernel: DigestBytes.optional(),
+      })
+      .optional(),
     /** Only for `builtin:fetch`: the digest that the output must have. */
     fetch: DigestBytes.optional(),
   })
@@ -144,8 +152,22 @@ export function makeAction(
   }
   if (image.length > 0) action.image = [...image]
   if (resolved.fetch !== undefined) action.fetch = resolved.fetch
+  if (resolved.vm !== undefined) {
+    const ownKernel = resolved.vm.kernel === undefined ? place.vm?.kernel : undefined
+    action.vm = { ...resolved.vm, ...(ownKernel && { ownKernel }) }
+  }
   return action
 }
+
+/** What has to be in the store before the action begins, by what people know it as. */
+export function entriesByName({ inputs, image = [], vm }: Action): [string, Entry][] {
+  const all = [...inputs, ...image.map((layer, at): [string, Entry] => [`image ${at + 1}`, layer])]
+  if (vm?.kernel !== undefined) all.push(['kernel', vm.kernel])
+  return all
+}
+
+export const entriesOfAction = (action: Action): Entry[] =>
+  entriesByName(action).map(([, entry]) => entry)
 
 /** What stands for the userland of a build in an image: nothing of the machine takes part. */
 function imageFingerprint(system: string, image: readonly Entry[]): Digest {

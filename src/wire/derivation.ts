@@ -7,6 +7,7 @@
 import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { encodeObject } from './codec/cbor.ts'
+import { inputsOf, type WithInputs } from './derivation-inputs.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from './digest.ts'
 import {
   CredentialName,
@@ -61,6 +62,11 @@ export const RECIPE = 'recipe.drv'
 export const OBJECTS = 'recipe.narinfo'
 /** What nodes tell that can build those. */
 export const STORE_FEATURE = 'store-builds'
+/**
+ * No node has this feature. Clients ask for it together with `vm`, and the scheduler ignores it there. An older node drops
+ * `vm` and keeps the feature, so the job never runs outside of a virtual machine.
+ */
+export const VM_GUARD = 'newer-mesh-for-vm'
 
 /** An input as written: a source that is in the store, or the output of another derivation. */
 export type InputRef =
@@ -139,23 +145,13 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
   digest: D,
   entry: E,
 ) => {
-  const inputs = z.record(
-    InputName,
-    z.discriminatedUnion('kind', [
-      z.object({ kind: z.literal('entry'), entry }),
-      z.object({ kind: z.literal('output'), derivation: DerivationName, output: OutputName }),
-    ]),
-  )
+  const input = z.discriminatedUnion('kind', [
+    z.object({ kind: z.literal('entry'), entry }),
+    z.object({ kind: z.literal('output'), derivation: DerivationName, output: OutputName }),
+  ])
+  const inputs = z.record(InputName, input)
   /** File systems on top of each other, the uppermost first; none: the host's own tools. */
-  const image = z
-    .array(
-      z.discriminatedUnion('kind', [
-        z.object({ kind: z.literal('entry'), entry }),
-        z.object({ kind: z.literal('output'), derivation: DerivationName, output: OutputName }),
-      ]),
-    )
-    .max(LAYERS_MAX)
-    .optional()
+  const image = z.array(input).max(LAYERS_MAX).optional()
   return z.object({
     name: DerivationName,
     /** Absolute path, `./NAME` of an input, a bare program name, or `builtin:fetch`. */
@@ -182,6 +178,8 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     network: z.boolean(),
     /** Whether it must be built in a private root with nothing undeclared. */
     sealed: z.boolean(),
+    /** It is built in a virtual machine. `kernel` is a tree with a kernel; without one the worker's own is used. */
+    vm: z.object({ isRoot: z.boolean(), kernel: input.optional() }).optional(),
     /** Further programs of the host whose contents belong to the fingerprint. Sorted, no duplicates. */
     tools: z.array(ToolName).max(256),
     needs: Needs,
@@ -244,6 +242,7 @@ const Resolved = z.object({
   ),
   network: z.boolean(),
   sealed: z.boolean(),
+  vm: z.object({ isRoot: z.boolean(), kernel: EntryWire.optional() }).optional(),
   tools: z.array(ToolName),
   fetch: DigestBytes.optional(),
 })
@@ -259,7 +258,10 @@ export function resolveDerivation(
 ): ResolvedDerivation | undefined {
   const inputs = resolveInputs(derivation.inputs, lookup)
   const image = resolveImage(derivation.image, lookup)
+  const { vm } = derivation
+  const kernel = vm?.kernel && entryOf(vm.kernel, lookup)
   if (inputs === undefined || image === undefined) return undefined
+  if (vm?.kernel !== undefined && kernel === undefined) return undefined
   const variants: ResolvedDerivation['variants'] = []
   for (const { host, machine, args, env, ...variant } of derivation.variants) {
     const resolved = resolveInputs(variant.inputs, lookup)
@@ -287,6 +289,7 @@ export function resolveDerivation(
     variants,
     network: derivation.network,
     sealed: derivation.sealed,
+    ...(vm && { vm: { isRoot: vm.isRoot, ...(kernel && { kernel }) } }),
     tools: derivation.tools,
     ...(derivation.fetch === undefined ? {} : { fetch: derivation.fetch.sha256 }),
   }
@@ -334,24 +337,16 @@ export function dependenciesOf(derivation: Derivation): string[] {
   return [...names]
 }
 
-/** All that it may take in any of its variants, images included. */
-export function inputsOf(
-  derivation: Pick<Derivation, 'inputs' | 'image' | 'variants'>,
-): InputRef[] {
-  return [derivation, ...derivation.variants].flatMap(({ inputs, image = [] }) => [
-    ...Object.values(inputs),
-    ...image,
-  ])
-}
+/** All that a resolved derivation may take. */
+export const entriesOf = (resolved: WithInputs<Entry>): Entry[] => inputsOf(resolved)
 
-/** The same of a resolved one. */
-export function entriesOf(
-  resolved: Pick<ResolvedDerivation, 'inputs' | 'image' | 'variants'>,
-): Entry[] {
-  return [resolved, ...resolved.variants].flatMap(({ inputs, image = [] }) => [
-    ...Object.values(inputs),
-    ...image,
-  ])
+/** The derivation as a client submits it for a virtual machine. */
+export function inVirtualMachine<D extends Pick<Derivation, 'needs'>, V>(
+  derivation: D,
+  vm: V,
+): D & { vm: V } {
+  const { needs } = derivation
+  return { ...derivation, vm, needs: { ...needs, features: [...needs.features, VM_GUARD] } }
 }
 
 /** Where a derivation may run: what an environment is as far as variants look at it. */
@@ -359,6 +354,8 @@ export interface Place {
   readonly system: string
   /** The machine's own system, where it emulates that one. */
   readonly machine?: string | undefined
+  /** Of a virtual machine: the digest of its worker's own kernel. */
+  readonly vm?: { readonly kernel?: Digest | undefined } | undefined
 }
 
 /** The variant for an environment: one for just its machine comes before one for whatever machine. */

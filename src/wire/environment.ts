@@ -40,6 +40,11 @@ const environmentSchema = <D extends z.ZodType<Digest>>(digest: D) =>
     features: z.array(Feature).max(64),
     /** The machine's own system, where it runs programs of `system` by emulating it. */
     machine: System.optional(),
+    /**
+     * Builds run in virtual machines, whose root is made as `isolation` says. `kernel` is the digest of the node's own;
+     * without one it takes only jobs that bring theirs.
+     */
+    vm: z.object({ isAccelerated: z.boolean(), kernel: digest.optional() }).optional(),
     /** Images that the node keeps ready; it fetches others when they are needed. */
     images: z
       .array(z.object({ name: ImageName, digest }))
@@ -49,6 +54,20 @@ const environmentSchema = <D extends z.ZodType<Digest>>(digest: D) =>
 export const EnvironmentWire = environmentSchema(DigestBytes)
 export const EnvironmentJson = environmentSchema(DigestHex)
 export type Environment = z.infer<typeof EnvironmentWire>
+
+/** The kernel that a job in a virtual machine needs: any that it brings, any of a node's own, or one of those. */
+export const KernelNeed = z.union([z.enum(['brought', 'own']), DigestHex])
+export type KernelNeed = z.infer<typeof KernelNeed>
+
+/** `namespace debian-12`, `image`, `vm debian-12` or `vm image`. */
+export function environmentName({
+  isolation,
+  label,
+  isVm,
+}: Pick<Environment, 'isolation' | 'label'> & { readonly isVm: boolean }): string {
+  const kind = isVm ? 'vm' : isolation
+  return kind === label ? kind : `${kind} ${label}`
+}
 
 /** What is known of a tool: its digest, null where the host lacks it, undefined while it is not probed. Tools may be named like members of every object. */
 export function toolOf(userland: Pick<Userland, 'tools'>, tool: string): Digest | null | undefined {

@@ -215,6 +215,8 @@ export const Fact = z.discriminatedUnion('type', [
     /** The machine's own system, where it emulates that one. */
     machine: System.optional(),
     isolation: StoredIsolation,
+    /** The node's own kernel, for a virtual machine that brings none. */
+    kernel: DigestBytes.optional(),
     label: text(64),
     action: DigestBytes,
     userland: UserlandWire.nullable(),

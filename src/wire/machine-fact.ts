@@ -15,3 +15,8 @@ export const Fact = z.object({
   how: text(512),
 })
 export type Fact = z.infer<typeof Fact>
+
+/** The fact that says whether a node runs virtual machines, and why not. */
+export const VM_FACT = 'vm'
+/** The same for the guests of one system, on a node that is told to run virtual machines. */
+export const vmFactOf = (system: string): string => `${VM_FACT} ${system}`

@@ -10,7 +10,7 @@ import { ACTION_INLINE_BYTES_MAX } from './action-limits.ts'
 import { Announcement, Fingerprint } from './announcement.ts'
 import { BlobRefWire, DigestBytes, Size } from './digest.ts'
 import { CREDENTIALS_MAX, RunLimits, VERIFY_MAX } from './derivation.ts'
-import { EnvironmentWire, Isolation, UserlandWire } from './environment.ts'
+import { EnvironmentWire, Isolation, KernelNeed, UserlandWire } from './environment.ts'
 import { BytesMoved, NodeRef, Phases, RequestWire } from './facts.ts'
 import {
   AttemptId,
@@ -57,6 +57,8 @@ export const FEATURE_TREE = 'tree'
 export const FEATURE_REFUSE = 'refuse'
 /** In the hello of a node that answers `images`. */
 export const FEATURE_IMAGES = 'images'
+/** In the hello of a node that tells environments with `vm` from others. */
+export const FEATURE_VM = 'vm'
 
 /** A lease runs this long after the last exchange; both sides count on their own monotonic clock. */
 export const LEASE_MS = 20_000
@@ -130,6 +132,8 @@ export const RequirementWire = z.object({
     .optional(),
   /** Only on machines of this system: builds that are compared, of a job that is made otherwise elsewhere. */
   machine: System.optional(),
+  /** Left out for jobs outside of virtual machines. */
+  vm: KernelNeed.optional(),
 })
 export type RequirementWire = z.infer<typeof RequirementWire>
 
@@ -164,6 +168,8 @@ export const Lease = z.object({
   jobKey: DigestBytes,
   userland: UserlandWire.nullable(),
   isolation: Isolation,
+  /** What the action says of its virtual machine, for nodes that pass it on. */
+  vm: KernelNeed.optional(),
   /** System of the environment; that of the action where it is left out. */
   host: System.optional(),
   /** What the job needs of its environment beyond that. */

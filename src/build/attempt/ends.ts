@@ -13,6 +13,8 @@ import { MissingInputs } from './inputs.ts'
 const MESSAGE_CHARS_MAX = 4096
 /** Exit code of what SIGKILL has ended. */
 const KILLED = 137
+/** The exit code of a build whose virtual machine crashed, as of a container that could not be run. */
+const CRASHED = 125
 const SIGNALS: Readonly<Record<string, number>> = constants.signals
 
 export type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
@@ -30,7 +32,9 @@ export function failed(code: Failed['code'], message: string, exitCode: number):
 }
 
 /** Why the action cannot be built anywhere; undefined where it can. */
-export function refusalOf({ image = [] }: Action): Failed | undefined {
+export function refusalOf({ image = [], vm }: Action): Failed | undefined {
+  if (vm?.kernel !== undefined && vm.kernel.kind !== 'dir')
+    return failed('MESH0406', `its kernel is a ${vm.kernel.kind}, not a directory with /boot`, 127)
   const at = image.findIndex(({ kind }) => kind !== 'dir')
   if (at === -1) return undefined
   const what = `layer ${at + 1} of its image is a ${image[at]?.kind}, not a directory`
@@ -60,6 +64,8 @@ export function outcomeOfEnd(
       throw new MeshError('MESH0505', end.message)
     case 'builder-not-found':
       return failed('MESH0406', end.message, 127)
+    case 'crashed':
+      return failed('MESH0401', end.message, CRASHED)
     case 'signalled':
       return failed('MESH0401', `ended by ${end.signal}`, exitCodeOf(end))
     case 'limit': {

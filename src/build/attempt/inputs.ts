@@ -4,14 +4,14 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
-import type { Action } from '../../wire/action.ts'
+import { entriesByName, type Action } from '../../wire/action.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { BytesMoved } from '../../wire/facts.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/tree.ts'
 import type { Lease } from '../../wire/work-messages.ts'
 import type { BuildInput } from '../executor/executor.ts'
-import type { ImageRoot } from '../executor/executor-protocol.ts'
+import type { GuestSpec, ImageRoot } from '../executor/executor-protocol.ts'
 import { imageRoot } from '../inputs/image-root.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { Runnable } from '../probe/systems.ts'
@@ -39,14 +39,6 @@ export class MissingInputs extends Error {
     this.inputs = inputs
   }
 }
-
-/** What has to be in the store before it begins, by what people know it as. */
-function entriesByName({ inputs, image = [] }: Action): [string, Entry][] {
-  return [...inputs, ...image.map((layer, at): [string, Entry] => [`image ${at + 1}`, layer])]
-}
-
-export const entriesOfAction = (action: Action): Entry[] =>
-  entriesByName(action).map(([, entry]) => entry)
 
 interface Holders {
   readonly peers: readonly PeerRecord[]
@@ -111,6 +103,7 @@ export interface LaidInputs extends Disposable {
   /** Undefined for the host's own tools. */
   readonly image: ImageRoot | undefined
   readonly overlay: string | undefined
+  readonly guest: GuestSpec | undefined
 }
 
 /** All must be in the store. `host` is the system of the environment. Throws MESH0501 for what is not, MESH0505 where this machine cannot enter the image. */
@@ -147,26 +140,38 @@ export async function layInputs(
           : { kind: entry.kind, hostPath: await pathOf(entry) },
     })
   }
-  const image = action.image && (await rootOf(action.image, host, { systems, pathOf }))
+  const layers = action.image && (await layersOf(action.image, pathOf))
+  const guest = action.vm && (await guestOf(action.vm, host, pathOf))
+  // A guest runs the programs of its system itself.
+  const image = layers && (guest ? { layers } : imageRoot(layers, runnableOf(systems, host)))
   const kept = held.move()
-  return { inputs, image, overlay, [Symbol.dispose]: () => kept.dispose() }
+  return { inputs, image, overlay, guest, [Symbol.dispose]: () => kept.dispose() }
 }
 
-async function rootOf(
-  image: readonly Entry[],
-  host: string,
-  deps: {
-    readonly systems: readonly Runnable[]
-    readonly pathOf: (entry: Extract<Entry, { kind: 'dir' }>) => Promise<string>
-  },
-): Promise<ImageRoot> {
-  const runnable = deps.systems.find(({ system }) => system === host)
-  if (runnable === undefined)
-    throw new MeshError('MESH0505', `this machine runs no programs of ${host}`)
+type PathOf = (entry: Extract<Entry, { kind: 'dir' }>) => Promise<string>
+
+function runnableOf(systems: readonly Runnable[], host: string): Runnable {
+  const runnable = systems.find(({ system }) => system === host)
+  if (runnable !== undefined) return runnable
+  throw new MeshError('MESH0505', `this machine runs no programs of ${host}`)
+}
+
+async function layersOf(image: readonly Entry[], pathOf: PathOf): Promise<string[]> {
   const layers: string[] = []
   for (const layer of image) {
     if (layer.kind !== 'dir') throw new MeshError('MESH0505', `a layer is a ${layer.kind}`)
-    layers.push(await deps.pathOf(layer))
+    layers.push(await pathOf(layer))
   }
-  return imageRoot(layers, runnable)
+  return layers
+}
+
+async function guestOf(
+  { isRoot, kernel, ownKernel }: NonNullable<Action['vm']>,
+  system: string,
+  pathOf: PathOf,
+): Promise<GuestSpec> {
+  if (kernel === undefined) return { system, isRoot, kernel: { kind: 'own', digest: ownKernel } }
+  if (kernel.kind !== 'dir') throw new MeshError('MESH0505', `its kernel is a ${kernel.kind}`)
+  const { digest } = kernel
+  return { system, isRoot, kernel: { kind: 'tree', digest, path: await pathOf(kernel) } }
 }

@@ -109,7 +109,8 @@ export class KeptLogs {
   }
 
   #note({ lease }: Attempt, what: Pick<AttemptRecord, 'end' | 'lastLine' | 'log' | 'kept'>): void {
-    const { attempt, job, name, isolation, host: system = '' } = lease
+    const { attempt, job, name, host: system = '' } = lease
+    const isolation = lease.vm === undefined ? lease.isolation : 'vm'
     const endedAtWall = this.#deps.clock.wallMs()
     this.#deps.records?.add({ v: 1, attempt, job, name, system, isolation, endedAtWall, ...what })
   }

@@ -8,6 +8,7 @@ import * as z from 'zod'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX, LAYERS_MAX } from '../../wire/derivation.ts'
 import { STORES, type StoreDirectory } from '../../nix/store-path.ts'
+import type { Digest } from '../../wire/digest.ts'
 import { Isolation } from '../../wire/environment.ts'
 import { CredentialName } from '../../wire/names.ts'
 import { Usage } from '../../wire/result.ts'
@@ -85,6 +86,20 @@ export interface ImageRoot {
   readonly emulator?: Emulator | undefined
 }
 
+/** The virtual machine of a build. */
+export interface GuestSpec {
+  readonly system: string
+  readonly isRoot: boolean
+  readonly kernel:
+    | { readonly kind: 'tree'; readonly digest: Digest; readonly path: string }
+    /** The worker's own kernel must still have this digest, where one is given. */
+    | { readonly kind: 'own'; readonly digest: Digest | undefined }
+  /** The memory that the scheduler has reserved for the build. */
+  readonly reservedBytes?: number | undefined
+  /** A build that fails leaves its directories, as one outside of a virtual machine always does. */
+  readonly keepsFailed?: boolean | undefined
+}
+
 export interface StorePlace {
   readonly directory: StoreDirectory
   /** Files that the builder finds where it begins, by their names. */
@@ -109,6 +124,10 @@ export interface BuildSpec {
   readonly inputs: readonly BuildInput[]
   /** With isolation `image`, and only then. */
   readonly image?: ImageRoot | undefined
+  /** The build runs in a virtual machine, whose root is made as the other fields say. Only vm/vm-executor.ts takes it. */
+  readonly guest?: GuestSpec | undefined
+  /** The builder is QEMU's launcher. It gets no jobserver, and at a limit it finds STOP_FILE and has a moment to end. */
+  readonly isLauncher?: boolean | undefined
   /** A directory of this host that /build/out starts with, copy-on-write. It needs a sandbox that has images. */
   readonly overlay?: string | undefined
   /** With layers: all that the build writes outside /build/out is in a tmpfs, and counts as its memory. */
@@ -143,6 +162,9 @@ export const JOBS_FILE = '/build/control/jobs'
 /** Where a build finds its credentials, which it knows from the variable that systemd uses as well. */
 export const CREDENTIALS_DIRECTORY = '/build/credentials'
 
+/** In the directory of the attempt; see `BuildSpec.isLauncher`. */
+export const STOP_FILE = 'home/.mesh-stop'
+
 /** What a build can have too much of; `processes` is of the machine, `disk` of the machine or its needs, the others of its run. */
 const LIMIT_NAMES = ['timeout', 'silent', 'log', 'output', 'disk', 'processes', 'fatal'] as const
 type LimitName = (typeof LIMIT_NAMES)[number]
@@ -160,6 +182,8 @@ export type BuildEnd =
     }
   | { readonly kind: 'cancelled' }
   | { readonly kind: 'builder-not-found'; readonly message: string }
+  /** Its virtual machine crashed or hung, which is the fault of the build or of its kernel. */
+  | { readonly kind: 'crashed'; readonly message: string }
   /** The set-up failed, the executor process died, the disk is full: nothing is said about the build. */
   | { readonly kind: 'infrastructure'; readonly message: string }
 
@@ -218,6 +242,7 @@ const Spec: z.ZodType<BuildSpec> = z
       })
       .optional(),
     overlay: HostPath.optional(),
+    isLauncher: z.boolean().optional(),
     isInMemory: z.boolean().optional(),
     mayRunMake: z.boolean().optional(),
     devices: z.array(HostPath).max(16).optional(),
@@ -280,9 +305,10 @@ export function whyRefused(
 
 /** Why the sandbox of this machine cannot hold the build. */
 export function whyNotSealed(
-  { isolation }: BuildSpec,
+  { isolation, guest }: BuildSpec,
   { method, reasons }: SandboxChoice,
 ): string | undefined {
+  if (guest !== undefined) return 'this executor runs no virtual machines'
   if (isolation !== 'host' && method === 'none')
     return `no sandbox on this machine: ${reasons.join('; ')}`
   if (isolation === 'image' && method !== 'helper')

@@ -40,8 +40,12 @@ export interface Build {
   onLog(listener: (sizeBytes: number) => void): void
 }
 
-export interface Executor extends AsyncDisposable {
+/** Isolates builds in one way or several: as plain processes, in a sandbox, or in virtual machines. */
+export interface Isolator {
+  start(spec: BuildSpec): Build
+}
+
+export interface Executor extends Isolator, AsyncDisposable {
   readonly sandbox: SandboxChoice
   readonly controls: Controls
-  start(spec: BuildSpec): Build
 }

@@ -51,14 +51,16 @@ export function describeLimit(
 
 /**
  * What a build may take of the disk: what it said that it needs; else what leaves free what the store wants
- * free, but at least half of what there is, so that a node that is nearly full still builds small things.
+ * free, but at least half of what there is, so that a node that is nearly full still builds small things. `cost` is what
+ * each of its bytes takes of the disk.
  */
 export function diskLimitOf(
   declaredBytes: number,
   space: { readonly freeBytes: number; readonly floorBytes: number } | undefined,
+  cost = 1,
 ): number | undefined {
   if (declaredBytes > 0) return declaredBytes
   if (space === undefined) return undefined
   const { freeBytes, floorBytes } = space
-  return Math.floor(Math.max(freeBytes - floorBytes, freeBytes / 2))
+  return Math.floor(Math.max(freeBytes - floorBytes, freeBytes / 2) / cost)
 }

@@ -8,14 +8,13 @@ import {
   SANDBOX_METHODS,
   whyNotSealed,
   whyRefused,
-  type BuildLimits,
-  type BuildOutcome,
   type BuildSpec,
   type Controls,
   type SandboxChoice,
   type SandboxForbid,
 } from './executor-protocol.ts'
 import type { Build, Executor, ExecutorDeps } from './executor.ts'
+import { RefusedBuild } from './refused-build.ts'
 import { helperProgram } from '../sandbox/helper-program.ts'
 import { RunningBuild } from '../running/running-build.ts'
 import { prepareDirectory } from '../sandbox/sandbox.ts'
@@ -107,21 +106,4 @@ class LocalExecutor implements Executor {
     await Promise.all(builds.map((build) => build.outcome))
     await this.#parts[Symbol.asyncDispose]()
   }
-}
-
-class RefusedBuild implements Build {
-  readonly outcome: Promise<BuildOutcome>
-
-  constructor(message: string) {
-    this.outcome = Promise.resolve({
-      end: { kind: 'infrastructure', message },
-      usage: { wallMs: 0, cpuMs: 0, maxRssBytes: 0 },
-      logBytes: 0,
-    })
-  }
-  cancel(): void {}
-  setLimits(_limits: BuildLimits): void {}
-  setJobs(): void {}
-  freeze(): void {}
-  onLog(): void {}
 }

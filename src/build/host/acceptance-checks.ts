@@ -86,7 +86,7 @@ function environmentOf(lease: Lease, action: Action, node: string): Record<strin
     MESH_NAME: lease.name,
     MESH_NODE: node,
     MESH_SYSTEM: action.system,
-    MESH_ISOLATION: lease.isolation,
+    MESH_ISOLATION: lease.vm === undefined ? lease.isolation : 'vm',
     MESH_NETWORK: action.network ? '1' : '0',
     MESH_CPUS: String(lease.cpus),
     MESH_MEMORY: String(lease.memoryBytes),
@@ -111,6 +111,7 @@ function answerOf(path: string, end: BuildEnd, output: Uint8Array, limitMs: numb
   switch (end.kind) {
     case 'cancelled':
       throw new MeshError('MESH0304', 'nobody needs it any more')
+    case 'crashed':
     case 'infrastructure':
       throw new MeshError('MESH0505', `check ${path}: ${end.message}`)
     case 'builder-not-found':

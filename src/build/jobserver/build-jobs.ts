@@ -64,7 +64,7 @@ interface Served {
 export class BuildJobs implements AsyncDisposable {
   readonly #deps: BuildJobsDeps
   readonly #pool: TokenPool
-  readonly #probe: MakeProbe
+  readonly #probe = new MakeProbe()
   readonly #spares: Spares<Spare>
   /** Whom sealed builds run as, where that is not who we are. */
   readonly #owner: BuildJobsDeps['owner'] | undefined
@@ -73,7 +73,6 @@ export class BuildJobs implements AsyncDisposable {
   constructor(deps: BuildJobsDeps) {
     this.#deps = deps
     this.#pool = new TokenPool(deps.clock, deps.onError)
-    this.#probe = new MakeProbe(deps.runTrial)
     this.#spares = new Spares<Spare>(deps, discard)
     this.#owner = deps.owner.uid === process.geteuid?.() ? undefined : deps.owner
   }
@@ -87,7 +86,7 @@ export class BuildJobs implements AsyncDisposable {
     jobs: number,
     descriptors: readonly [number, number],
   ): Promise<JobControl> {
-    const style = await this.#probe.styleFor(spec)
+    const style = await this.#probe.styleFor(spec, this.#deps.runTrial)
     let control: JobControl | undefined
     const build = { id: spec.attempt, jobs, jobsMost: spec.jobsMost, busy: () => control?.busy() }
     const served = await (spec.isolation === 'host'

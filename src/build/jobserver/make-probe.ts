@@ -9,7 +9,7 @@ const PROBE_MS = 10_000
 const PROBE_LOG_BYTES = 64 * 1024
 
 /** How a trial ended. */
-type TrialEnd =
+export type TrialEnd =
   | { readonly kind: 'exited'; readonly code: number; readonly stdout: string }
   | { readonly kind: 'absent' }
   | { readonly kind: 'failed' }
@@ -18,28 +18,23 @@ type TrialEnd =
 export type RunTrial = (spec: Omit<BuildSpec, 'attempt' | 'directory'>) => Promise<TrialEnd>
 
 export class MakeProbe {
-  readonly #run: RunTrial
   readonly #known = new Map<string, Promise<MakeStyle>>()
 
-  constructor(run: RunTrial) {
-    this.#run = run
-  }
-
-  styleFor(spec: BuildSpec): Promise<MakeStyle> {
+  styleFor(spec: BuildSpec, run: RunTrial): Promise<MakeStyle> {
     if (spec.mayRunMake === false) return Promise.resolve('none')
     const trial = trialOf(spec)
     const key = JSON.stringify(trial)
     let known = this.#known.get(key)
     if (known === undefined) {
       if (this.#known.size >= KNOWN_MAX) this.#known.clear()
-      known = this.#probe(trial, key)
+      known = this.#probe(run(trial), key)
       this.#known.set(key, known)
     }
     return known
   }
 
-  async #probe(trial: Omit<BuildSpec, 'attempt' | 'directory'>, key: string): Promise<MakeStyle> {
-    const end = await this.#run(trial).catch((error: unknown) => {
+  async #probe(trial: Promise<TrialEnd>, key: string): Promise<MakeStyle> {
+    const end = await trial.catch((error: unknown) => {
       this.#known.delete(key)
       throw error
     })

@@ -3,8 +3,9 @@ import { mkdtemp, readFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { LogDecoder } from '../../wire/log-record.ts'
+import type { BuildOutcome } from '../executor/executor.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
-import type { RunTrial } from './make-probe.ts'
+import type { RunTrial, TrialEnd } from './make-probe.ts'
 
 /** In temporary directories below `directory`, which is that of the sandbox. */
 export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
@@ -16,18 +17,25 @@ export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
         { ...spec, attempt: basename(attempt), directory: attempt },
         () => {},
       )
-      const { end, logBytes } = await build.outcome
-      if (end.kind === 'builder-not-found') return { kind: 'absent' }
-      if (end.kind !== 'exited') return { kind: 'failed' }
-      if (logBytes === 0) return { kind: 'exited', code: end.code, stdout: '' }
-      const stdout = new LogDecoder()
-        .push(await readFile(join(attempt, 'log')))
-        .filter(({ stream }) => stream === 'stdout')
-        .map(({ bytes }) => String(bytes))
-        .join('')
-      return { kind: 'exited', code: end.code, stdout }
+      return await trialEndOf(await build.outcome, attempt)
     } finally {
       await removeTree(attempt)
     }
   }
+}
+
+/** `directory` has the log of the trial. */
+export async function trialEndOf(
+  { end, logBytes }: BuildOutcome,
+  directory: string,
+): Promise<TrialEnd> {
+  if (end.kind === 'builder-not-found') return { kind: 'absent' }
+  if (end.kind !== 'exited') return { kind: 'failed' }
+  if (logBytes === 0) return { kind: 'exited', code: end.code, stdout: '' }
+  const stdout = new LogDecoder()
+    .push(await readFile(join(directory, 'log')))
+    .filter(({ stream }) => stream === 'stdout')
+    .map(({ bytes }) => String(bytes))
+    .join('')
+  return { kind: 'exited', code: end.code, stdout }
 }

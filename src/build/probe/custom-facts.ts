@@ -157,6 +157,7 @@ function problemOf(end: BuildEnd, limitMs: number): string {
         ? `printed more than ${OPERATOR_OUTPUT_BYTES_MAX} bytes`
         : `did not answer within ${limitMs / 1000} s`
     case 'builder-not-found':
+    case 'crashed':
     case 'infrastructure':
       return `cannot be run: ${oneLine(end.message, FACT_VALUE_CHARS_MAX)}`
     case 'cancelled':

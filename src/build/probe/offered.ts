@@ -10,6 +10,7 @@ import { PROBED_FEATURES, isProbed, type CustomFacts } from './custom-facts.ts'
 import type { Known } from './known.ts'
 import type { OfferFacts } from './machine-facts.ts'
 import type { Runnable } from './systems.ts'
+import { vmEnvironments, type VmOffer } from './vm-offer.ts'
 
 /** Of the configuration, [worker]. */
 export interface Declared {
@@ -19,6 +20,8 @@ export interface Declared {
   readonly features: readonly string[]
   /** The only ones to be offered; undefined: all that run. */
   readonly systems?: readonly string[] | undefined
+  /** No job is taken outside of a virtual machine. */
+  readonly isVmOnly?: boolean | undefined
 }
 
 export interface Offered {
@@ -47,9 +50,18 @@ export function offeredOf(options: {
   readonly isSecure: boolean
   /** Why builds have none, where they could have some. */
   readonly noWalls?: string | undefined
+  /** The guests of the machine's own system come first. */
+  readonly vms?: readonly VmOffer[] | undefined
 }): Offered {
-  const { facts, declared, custom, environments, isSecure, noWalls } = options
+  const { facts, declared, custom, isSecure, noWalls, vms = [] } = options
+  const environments = [
+    ...(declared.isVmOnly === true ? [] : options.environments),
+    ...vmEnvironments(vms, options.environments),
+  ]
   const notices = [...(noWalls === undefined ? [] : [noWalls]), ...custom.problems]
+  const [ownVms] = vms
+  if (ownVms !== undefined && ownVms.vm === undefined)
+    notices.push(`virtual machines do not work here: ${ownVms.why}`)
   const [node, ...more] = facts.otherNodes
   if (node !== undefined && declared.cpus === undefined)
     notices.push(
@@ -59,6 +71,7 @@ export function offeredOf(options: {
   const systems = facts.systems.filter(({ system }) => isWanted(system))
   for (const system of declared.systems ?? []) {
     if (facts.systems.some((runnable) => runnable.system === system)) continue
+    if (vms.some((offer) => offer.system === system && offer.vm !== undefined)) continue
     const why = facts.otherSystems.find((other) => other.system === system)?.why
     notices.push(
       `worker.systems has ${system}, whose programs do not run here: ${why ?? 'no probe exists for them'}`,
@@ -126,18 +139,18 @@ function capped(
 }
 
 function probedFeatures(
-  { system, isolation, machine, features }: Environment,
+  { system, isolation, machine, features, vm }: Environment,
   facts: OfferFacts,
   { isSecure }: { readonly isSecure: boolean },
 ): string[] {
-  const isNative =
-    machine === undefined &&
-    !facts.systems.some((runnable) => runnable.system === system && runnable.how === 'emulated')
+  const isEmulated = ({ system: other, how }: Runnable): boolean =>
+    other === system && how === 'emulated'
+  const isNative = vm?.isAccelerated ?? (machine === undefined && !facts.systems.some(isEmulated))
   const kvm = isolation === 'host' ? facts.kvm.host : facts.kvm.sandbox
   return [
     ...features.filter((name) => !isProbed(name)),
     ...(isNative ? ['native'] : []),
-    ...(isNative && kvm.ok ? ['kvm'] : []),
+    ...(isNative && kvm.ok && vm === undefined ? ['kvm'] : []),
     ...(isSecure && isolation !== 'host' ? ['secure'] : []),
   ]
 }

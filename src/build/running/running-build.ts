@@ -2,17 +2,19 @@
  * The life cycle of one build in the executor: directory, sandbox, log, limits and end, each a module in `running/`.
  * This file puts them in order and records why the build ended: the first reason wins.
  */
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Clock } from '../../base/clock.ts'
+import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { copyInputs, makeAttemptDirectory, takeOwnership } from '../attempt/attempt-directory.ts'
 import { writeCredentials } from '../credentials/credential-files.ts'
-import type {
-  BuildEnd,
-  BuildLimits,
-  BuildOutcome,
-  BuildSpec,
-  SandboxChoice,
+import {
+  STOP_FILE,
+  type BuildEnd,
+  type BuildLimits,
+  type BuildOutcome,
+  type BuildSpec,
+  type SandboxChoice,
 } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import type { ExecutorGroups } from '../cgroups/executor-groups.ts'
@@ -34,6 +36,9 @@ import { BuildMeter } from './build-meter.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { Spares } from '../executor/spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
+
+/** A launcher that was asked to stop is killed after this time. */
+const STOP_MS = 30_000
 
 export interface BuildDeps {
   readonly clock: Clock
@@ -69,6 +74,7 @@ export class RunningBuild {
   /** What was asked for last, also before there was anything to stop. */
   #isFrozen = false
   #killedBy: BuildEnd | undefined
+  #stopping: Timer | undefined
   #isOver = false
 
   constructor(deps: BuildDeps, spec: BuildSpec, onLog: (sizeBytes: number) => void) {
@@ -170,7 +176,7 @@ export class RunningBuild {
     const isScript = !isPlain && sandbox.method !== 'helper'
     const problem = await this.#processors?.open(
       // Builders of Nix and Guix get no jobserver: their outputs may depend on nothing of the machine.
-      this.#spec.store === undefined ? jobs : undefined,
+      this.#spec.store === undefined && this.#spec.isLauncher !== true ? jobs : undefined,
       this.#spec,
       { isScript },
     )
@@ -246,6 +252,7 @@ export class RunningBuild {
   async #clear(end: { readonly isReaped: boolean }): Promise<void> {
     this.#isOver = true
     this.#time.end()
+    this.#stopping?.cancel()
     const signals = this.#signals
     this.#signals = undefined
     const left = (await signals?.killLeft(end)) ?? 0
@@ -268,8 +275,24 @@ export class RunningBuild {
   }
 
   #kill(end: BuildEnd): void {
-    if (this.#killedBy !== undefined) return
+    if (this.#killedBy !== undefined) {
+      if (end.kind === 'cancelled' && this.#stopping !== undefined) this.#signals?.kill()
+      return
+    }
     this.#killedBy = end
-    this.#signals?.kill()
+    if (end.kind !== 'limit' || !this.#askToStop()) this.#signals?.kill()
+  }
+
+  /** A guest can then still send the directories of its build, or its launcher print the console of one that hangs. */
+  #askToStop(): boolean {
+    if (this.#spec.isLauncher !== true || this.#signals === undefined || this.#isFrozen)
+      return false
+    try {
+      writeFileSync(join(this.#spec.directory, STOP_FILE), '', { flag: 'wx' })
+    } catch {
+      return false
+    }
+    this.#stopping = this.#deps.clock.setTimer(STOP_MS, () => this.#signals?.kill())
+    return true
   }
 }

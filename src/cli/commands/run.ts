@@ -12,7 +12,13 @@ import { dirname, join } from 'node:path'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import { PRIORITY_DEFAULT } from '../../wire/api.ts'
-import { ARGS_MAX, DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
+import {
+  ARGS_MAX,
+  DEFAULT_LIMITS,
+  DEFAULT_NEEDS,
+  inVirtualMachine,
+  type Derivation,
+} from '../../wire/derivation.ts'
 import { DerivationName, VariableName } from '../../wire/names.ts'
 import { SYSTEM_FORM, systemNamed } from '../../wire/systems.ts'
 import type { Entry } from '../../wire/tree.ts'
@@ -45,6 +51,7 @@ import {
   type RunDeps,
   type Submitted,
 } from '../run/run-follow.ts'
+import { virtualMachineOf } from '../run/run-vm.ts'
 import { withProgram } from '../run/run-program.ts'
 
 /** Exit codes beside those of the command, as `docker run`, `env` and shells have them. */
@@ -86,6 +93,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const names = args.all('image')
   const system = systemOf(args)
   const images = await Promise.all(names.map((name) => imageOf(client, name, { system })))
+  const vm = await virtualMachineOf(client, args, system)
   const say = (text: string): void =>
     void context.stderr.write(
       `${paint(context.stderr.style, 'dim', `mesh: ${printableLine(text)}`)}\n`,
@@ -101,7 +109,8 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     untilSteady(async () => {
       const upload = new Upload()
       sent = await packInputs(context, upload, inputs)
-      const described = describe(args, outputs, sent)
+      const plain = describe(args, outputs, sent)
+      const described = vm === undefined ? plain : inVirtualMachine(plain, vm)
       const placed = inImages(described, images, args.text('system') === undefined)
       const whole = withProgram(placed, program, found)
       const derivation = requiresProgram ? whole : { ...whole, tools: [] }
@@ -224,6 +233,8 @@ function describe(
       cpus: { min: cpus, max: cpus },
       memoryBytes:
         args.parsed('memory', parseSize, 'a size such as "8 GiB"') ?? DEFAULT_NEEDS.memoryBytes,
+      diskBytes:
+        args.parsed('disk', parseSize, 'a size such as "20 GiB"') ?? DEFAULT_NEEDS.diskBytes,
     },
     run: {
       ...DEFAULT_LIMITS,

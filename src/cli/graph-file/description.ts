@@ -25,7 +25,7 @@ import {
   VariableName,
 } from '../../wire/names.ts'
 import { AnySystem } from '../../wire/systems.ts'
-import { ImageNeed, IsolationNeed } from './image-description.ts'
+import { ImageNeed, IsolationNeed, Layer } from './image-description.ts'
 import { nearest } from '../../base/nearest.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 
@@ -204,6 +204,8 @@ const Needs = strict({
   host: z.array(AnySystem).max(16).optional(),
   image: ImageNeed.optional(),
   isolation: IsolationNeed.optional(),
+  /** An image with the kernel of its virtual machine. */
+  kernel: Layer.optional(),
 })
 
 const Run = strict({
@@ -226,6 +228,8 @@ const Run = strict({
     .refine((names) => new Set(names).size === names.length, 'a credential is named twice')
     .optional(),
   cache: z.boolean().optional(),
+  /** The build is root in its virtual machine. */
+  root: z.boolean().optional(),
   nice: later,
 })
 

@@ -6,7 +6,7 @@ import { ImageReference } from '../../wire/image-reference.ts'
 import { text } from '../../wire/names.ts'
 
 /** How strong the walls must be at least. */
-export const IsolationNeed = z.enum(['host', 'namespace', 'image'])
+export const IsolationNeed = z.enum(['host', 'namespace', 'image', 'vm'])
 export type IsolationNeed = z.infer<typeof IsolationNeed>
 
 const EXPECTED =
@@ -23,7 +23,7 @@ const LayerObject = z.union([
   z.strictObject({ output: text(256).min(1) }),
 ])
 type LayerObject = z.infer<typeof LayerObject>
-const Layer = z.union([ImageReference, LayerObject], { error: EXPECTED })
+export const Layer = z.union([ImageReference, LayerObject], { error: EXPECTED })
 export type Layer = z.infer<typeof Layer>
 
 export const ImageNeed = z.union([Layer, z.array(Layer).max(LAYERS_MAX)], { error: EXPECTED })

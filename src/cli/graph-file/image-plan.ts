@@ -81,7 +81,7 @@ export function wallsOf({
       problem: 'isolation = "image", and a block of "when" has image = []: the host\'s own tools',
       key: 'isolation',
     }
-  if ((isolation === 'namespace' || isolation === 'image') && sealed === false)
+  if (isolation !== undefined && isolation !== 'host' && sealed === false)
     return {
       problem: `isolation = "${isolation}" is always hermetic, which contradicts sealed = false`,
       key: 'isolation',

@@ -5,7 +5,7 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import { matchesAny } from '../../files/path-globs.ts'
 import { ChangedFile } from '../../files/refusal.ts'
-import { hostsOf, type Graph, type InputRef } from '../../wire/derivation.ts'
+import { hostsOf, inVirtualMachine, type Graph, type InputRef } from '../../wire/derivation.ts'
 import { TREE_ENTRIES_MAX, type Entry } from '../../wire/tree.ts'
 import { composeTree } from '../upload/compose-tree.ts'
 import { envOfLayers, withImageEnv } from '../image/image-env.ts'
@@ -82,7 +82,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
     Promise.all(layers.flatMap((layer) => knownLayers.get(keyOf(layer, hosts)) ?? []))
   const derivations: Graph['derivations'] = []
   for (const derivation of plan.derivations) {
-    const { image, inputs, ...rest } = derivation
+    const { image, inputs, vm, ...rest } = derivation
     const hosts = hostsOf(derivation)
     const variants = []
     const variantEnvs = []
@@ -114,8 +114,10 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
       variants,
       ...(layers === undefined ? {} : { image: layers }),
     }
+    const whole = withImageEnv(converted, { env: envOfLayers(read), system, variants: variantEnvs })
+    const [kernel] = vm?.kernel ? await convertLayers([vm.kernel], derivation, hosts) : []
     derivations.push(
-      withImageEnv(converted, { env: envOfLayers(read), system, variants: variantEnvs }),
+      vm ? inVirtualMachine(whole, { isRoot: vm.isRoot, ...(kernel && { kernel }) }) : whole,
     )
   }
   checkSystems(context.located, plan)

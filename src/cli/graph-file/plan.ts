@@ -3,6 +3,7 @@
  * what nobody asked for pruned. Reads no file; `ingest-plan.ts` does the rest.
  */
 import type { MeshError } from '../../base/errors.ts'
+import { inputsOf, type WithInputs } from '../../wire/derivation-inputs.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
 import { isDigest } from '../../wire/digest.ts'
 import { InputName, VariableName } from '../../wire/names.ts'
@@ -31,7 +32,8 @@ export type PlannedInput =
   | { readonly kind: 'local'; readonly input: Input; readonly path: Path }
 export type PlannedInputs = Readonly<Record<string, PlannedInput>>
 
-interface PlannedDerivation extends Omit<Derivation, 'inputs' | 'image' | 'variants'> {
+interface PlannedDerivation extends Omit<Derivation, 'inputs' | 'image' | 'variants' | 'vm'> {
+  readonly vm?: { readonly isRoot: boolean; readonly kernel?: PlannedLayer } | undefined
   readonly inputs: PlannedInputs
   readonly image?: readonly PlannedLayer[]
   readonly variants: readonly (Omit<Derivation['variants'][number], 'inputs' | 'image'> & {
@@ -83,27 +85,14 @@ export function planGraph(
 
 type OutputInput = Extract<PlannedInput, { kind: 'output' }>
 
-interface Uses<I, L> {
-  readonly inputs: Readonly<Record<string, I>>
-  readonly image?: readonly L[] | undefined
-}
-interface WithInputs<I, L> extends Uses<I, L> {
-  readonly variants: readonly Uses<I, L>[]
-}
-
-/** The outputs of other derivations that it takes as inputs and images, in any variant. */
+/** The outputs of other derivations that it takes as inputs, images and kernel, in any variant. */
 export function outputsUsedBy<
   I extends { readonly kind: string },
   L extends { readonly kind: string },
 >(derivation: WithInputs<I, L>): Extract<I | L, { kind: 'output' }>[] {
   const isOutput = (input: I | L): input is Extract<I | L, { kind: 'output' }> =>
     input.kind === 'output'
-  const used: Extract<I | L, { kind: 'output' }>[] = []
-  for (const { inputs, image = [] } of [derivation, ...derivation.variants]) {
-    for (const input of Object.values(inputs)) if (isOutput(input)) used.push(input)
-    for (const layer of image) if (isOutput(layer)) used.push(layer)
-  }
-  return used
+  return inputsOf(derivation).filter(isOutput)
 }
 
 function planSource(
@@ -116,6 +105,7 @@ function planSource(
   return {
     ...derivationOfSource(sourceDerivation(name), { urls, sha256 }),
     where: whereOf(located, located.positions.find('key', ['sources', name])),
+    vm: undefined,
   }
 }
 
@@ -168,6 +158,7 @@ class DerivationPlan {
         ? undefined
         : this.#layers([...imageParent, 'needs', 'image'], needs.image)
     const { sealed } = this.#walls(own, image, variants)
+    const vm = this.#vm(own)
     for (const given of [inputs, ...variants.map((variant) => variant.inputs)])
       for (const name of Object.keys(given))
         if (outputs.includes(name))
@@ -219,7 +210,28 @@ class DerivationPlan {
       where: whereOf(this.#located, this.#located.positions.find('key', path)),
       lines: this.#lines(own),
       ...(image === undefined || image.length === 0 ? {} : { image }),
+      ...(vm === undefined ? {} : { vm }),
     }
+  }
+
+  /** Undefined outside of a virtual machine. Throws MESH0203 for keys that need one there. */
+  #vm(own: DerivationDescription): PlannedDerivation['vm'] {
+    const { defaults = {} } = this.#description
+    const { isolation, kernel } = { ...defaults.needs, ...own.needs }
+    const isRoot = own.run?.root ?? defaults.run?.root ?? false
+    const parentOf = (value: unknown): Path =>
+      value === undefined ? ['defaults'] : ['derivation', this.#name]
+    const kernelPath = [...parentOf(own.needs?.kernel), 'needs', 'kernel']
+    if (isolation === 'vm') {
+      const [planned] = kernel === undefined ? [] : this.#layers(kernelPath, kernel)
+      return { isRoot, ...(planned && { kernel: planned }) }
+    }
+    const lacking = 'a virtual machine: add needs.isolation = "vm"'
+    if (isRoot)
+      throw this.#bad([...parentOf(own.run?.root), 'run', 'root'], `run.root needs ${lacking}`)
+    // The kernel in the defaults is for those derivations that have a virtual machine.
+    if (own.needs?.kernel !== undefined) throw this.#bad(kernelPath, `a kernel needs ${lacking}`)
+    return undefined
   }
 
   /** Where the file asks for what a node must have: in the derivation itself, or in the defaults. */

@@ -1,5 +1,6 @@
 /** Summarizes the build environments of a node, and the systems whose images it can run. Pure. */
 import type { NodeView } from '../../wire/api.ts'
+import { environmentName } from '../../wire/environment.ts'
 
 type Environment = NodeView['environments'][number]
 
@@ -11,7 +12,14 @@ export function environmentTexts(environments: readonly Environment[]): string[]
   const texts: string[] = []
   const images = new Map<string, { readonly first: Environment; readonly systems: string[] }>()
   for (const environment of environments) {
-    const { system, isolation, label, features, machine } = environment
+    const { system, isolation, label, features, machine, vm } = environment
+    if (vm !== undefined) {
+      const name = environmentName({ isolation, label, isVm: true })
+      texts.push(
+        `${system} ${name}, ${vm.isAccelerated ? 'accelerated' : 'emulated'}${byFeatures(features)}`,
+      )
+      continue
+    }
     if (isolation !== 'image') {
       texts.push(`${system} ${isolation} ${label}${byFeatures(features)}`)
       continue
@@ -36,8 +44,8 @@ export function environmentTexts(environments: readonly Environment[]): string[]
 export function systemsText(environments: readonly Environment[]): string {
   const native = new Set<string>()
   const emulated = new Set<string>()
-  for (const { system, machine } of environments)
-    (machine === undefined ? native : emulated).add(system)
+  for (const { system, machine, vm } of environments)
+    ((vm?.isAccelerated ?? machine === undefined) ? native : emulated).add(system)
   const more = [...emulated].filter((system) => !native.has(system))
   // The few are worth their names.
   if (more.length <= 2) return [...native, ...more].join(',')

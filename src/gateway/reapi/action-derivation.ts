@@ -2,7 +2,13 @@
 import { envCommand } from '../../base/env-command.ts'
 import { MeshError } from '../../base/errors.ts'
 import { quote } from '../../base/quote.ts'
-import { ARGS_MAX, DEFAULT_LIMITS, type Derivation } from '../../wire/derivation.ts'
+import {
+  ARGS_MAX,
+  DEFAULT_LIMITS,
+  inVirtualMachine,
+  type Derivation,
+  type InputRef,
+} from '../../wire/derivation.ts'
 import type { BlobRef } from '../../wire/digest.ts'
 import type { Entry } from '../../wire/tree.ts'
 import type { ImageView } from '../../wire/images.ts'
@@ -12,7 +18,7 @@ import { ACTION_SCRIPT, outputWords } from './action-script.ts'
 import type { Blobs } from './blob-methods.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
 import { ACTION, COMMAND, DIRECTORY_FORMAT, DURATION, PAIR, parseRef, refOf } from './messages.ts'
-import { imageIn, wantedBy } from './platform.ts'
+import { imageIn, kernelIn, wantedBy } from './platform.ts'
 import { readStored } from './stored-blobs.ts'
 import { placesOf, segmentsOf, workingTree } from './working-tree.ts'
 import { unsupported } from './node-properties.ts'
@@ -113,7 +119,11 @@ export async function derivationOf(
   const isLong = words.length + kept.length > WORDS_MAX
   const isForAny = image === undefined || image.system === 'any'
   const timeoutMs = millisecondsOf(action.get(ACTION.timeout)) || TIMEOUT_MS
-  const wanted = wantedBy(platform, isForAny ? system : image.system)
+  const asked = wantedBy(platform, isForAny ? system : image.system)
+  const kernelName = kernelIn(platform)
+  const kernel =
+    kernelName === undefined ? {} : { kernel: inputOf(await imageNamed(kernelName, asked.system)) }
+  const wanted = asked.vm ? inVirtualMachine(asked, { ...asked.vm, ...kernel }) : asked
   const format = command.get(COMMAND.outputDirectoryFormat)
   const isCacheable = !action.get(ACTION.doNotCache)
   return {
@@ -146,13 +156,7 @@ export async function derivationOf(
         [ACTION_VARIABLE]: `${ref.digest}/${ref.size}`,
         ...(isCacheable ? {} : { [UNSHARED_VARIABLE]: name }),
       },
-      ...(image === undefined
-        ? {}
-        : {
-            image: [
-              { kind: 'entry', entry: { kind: 'dir', digest: image.digest, size: image.size } },
-            ],
-          }),
+      ...(image === undefined ? {} : { image: [inputOf(image)] }),
       where: WHERE,
       run: {
         ...DEFAULT_LIMITS,
@@ -166,6 +170,11 @@ export async function derivationOf(
     },
   }
 }
+
+const inputOf = ({ digest, size }: BlobRef): InputRef => ({
+  kind: 'entry',
+  entry: { kind: 'dir', digest, size },
+})
 
 /** Throws MESH0210. */
 function checkCommand(command: Message): void {

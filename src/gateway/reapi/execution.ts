@@ -374,7 +374,8 @@ export class Executions {
       this.told.add(response.result.refs)
       const isDone = isDerivedHere && ending.outputs !== undefined
       // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
-      if (isDone && action.isCacheable && action.derivation.image === undefined)
+      const { image, vm } = action.derivation
+      if (isDone && action.isCacheable && image === undefined && vm?.kernel === undefined)
         await this.#remember(operation, action, response.result)
       operation.response = response.bytes
     } catch (error) {

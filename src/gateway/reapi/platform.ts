@@ -10,10 +10,11 @@ import { systemNamed } from '../../wire/systems.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import { PAIR, PLATFORM } from './messages.ts'
 
-type Wanted = Pick<Derivation, 'system' | 'needs' | 'network' | 'env'>
+type Wanted = Pick<Derivation, 'system' | 'needs' | 'network' | 'env' | 'vm'>
 type Rule = (wanted: Wanted, value: string) => Wanted | undefined
 
 const IMAGE = 'container-image'
+const KERNEL = 'kernel-image'
 
 const systemRule: Rule = (wanted, value) => {
   const system = systemNamed(ISA[value] ?? value)
@@ -65,6 +66,18 @@ const siloRule: Rule = (wanted, value) => ({
 const neverRule: Rule = (wanted, value) =>
   ['', 'false', '0'].includes(value.toLowerCase()) ? wanted : undefined
 
+/** The values are those of `needs.isolation`, and BuildBuddy's name for its virtual machines. */
+const isolationRule: Rule = (wanted, value) => {
+  if (['vm', 'firecracker'].includes(value)) return { vm: { isRoot: false }, ...wanted }
+  return ['', 'namespace', 'image'].includes(value) ? wanted : undefined
+}
+
+/** Only a virtual machine has a root. */
+const rootRule: Rule = (wanted, value) =>
+  ['true', '1'].includes(value.toLowerCase())
+    ? { ...wanted, vm: { isRoot: true } }
+    : neverRule(wanted, value)
+
 const RULES: Readonly<Record<string, Rule>> = {
   OSFamily: (wanted, value) => (value.toLowerCase() === 'linux' ? wanted : undefined),
   ISA: systemRule,
@@ -84,6 +97,10 @@ const RULES: Readonly<Record<string, Rule>> = {
   features: featuresRule,
   Pool: poolRule,
   'cache-silo-key': siloRule,
+  isolation: isolationRule,
+  'workload-isolation-type': isolationRule,
+  root: rootRule,
+  [KERNEL]: (wanted, value) => isolationRule(wanted, value === '' ? '' : 'vm'),
   dockerPrivileged: neverRule,
   dockerRunAsRoot: neverRule,
   dockerSiblingContainers: neverRule,
@@ -97,10 +114,16 @@ export const asProperties = (message: string): string =>
     .replaceAll(/\brun\.timeout\b/g, 'the time limit of the action')
 
 /** The name of the image in which the action is to run. */
-export function imageIn(platform: Message | undefined): string | undefined {
+export const imageIn = (platform: Message | undefined): string | undefined =>
+  nameIn(platform, IMAGE)
+/** The name of the image with the kernel of its virtual machine. */
+export const kernelIn = (platform: Message | undefined): string | undefined =>
+  nameIn(platform, KERNEL)
+
+function nameIn(platform: Message | undefined, key: string): string | undefined {
   const property = platform
     ?.get(PLATFORM.properties)
-    .find((one) => one.get(PAIR.name) === IMAGE && one.get(PAIR.value) !== '')
+    .find((one) => one.get(PAIR.name) === key && one.get(PAIR.value) !== '')
   return property?.get(PAIR.value).replace(/^docker:\/\//, '')
 }
 

@@ -72,8 +72,10 @@ export interface Config {
   readonly joinTokenFile: string | undefined
   /** Absolute path of a second socket, for a group. */
   readonly sharedSocket: string | undefined
-  /** `host`: no walls around builds even where there could be some; they are then unsealed. */
-  readonly isolation: 'auto' | 'host'
+  /** `host`: no walls around builds even where there could be some; they are then unsealed. `vm`: only virtual machines. */
+  readonly isolation: 'auto' | 'host' | 'vm'
+  /** `kernelRoots` are the directories with the node's own kernels; empty for the machine itself. */
+  readonly vm: { readonly isWanted: boolean; readonly kernelRoots: readonly string[] }
   /** Absolute paths of programs that are asked before an attempt begins. */
   readonly checks: readonly string[]
   /** Programs that tell facts of the machine. */
@@ -169,6 +171,7 @@ export function configOf(
     policy: policyConfigOf(worker),
     machineRoot: worker['machine-root'],
     isolation: worker.isolation,
+    vm: { isWanted: worker.vm || worker.isolation === 'vm', kernelRoots: worker['vm-kernels'] },
     checks: worker.checks,
     facts: worker.facts,
     ignoreChanges: worker['ignore-changes'],

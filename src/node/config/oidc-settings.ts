@@ -43,6 +43,10 @@ const Rule = z.strictObject({
     .boolean('expected true or false')
     .default(false)
     .describe('allow remote execution and the Nix cache, as the role client does'),
+  isolation: z
+    .literal('vm', 'expected "vm"')
+    .optional()
+    .describe('vm: the jobs of the token run only in virtual machines'),
   'valid-for': z
     .string()
     .max(64)
@@ -73,15 +77,29 @@ export interface OidcRule {
   readonly read: readonly string[]
   readonly write: readonly string[]
   readonly maySubmit: boolean
+  readonly requiresVm: boolean
   readonly validMs: number
 }
 
 export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
-  rules.map(({ name, issuer, audience, claims, read, write, submit, 'valid-for': validFor }) => ({
-    ...{ name, issuer, audience, maySubmit: submit, validMs: parseDuration(validFor) ?? 0 },
-    claims: Object.fromEntries(
-      Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
-    ),
-    read: [read].flat(),
-    write: [write].flat(),
-  }))
+  rules.map(
+    ({
+      name,
+      issuer,
+      audience,
+      claims,
+      read,
+      write,
+      submit,
+      'valid-for': validFor,
+      isolation,
+    }) => ({
+      requiresVm: isolation === 'vm',
+      ...{ name, issuer, audience, maySubmit: submit, validMs: parseDuration(validFor) ?? 0 },
+      claims: Object.fromEntries(
+        Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
+      ),
+      read: [read].flat(),
+      write: [write].flat(),
+    }),
+  )

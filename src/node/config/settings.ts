@@ -38,6 +38,7 @@ const ALLOWED_PEERS_MAX = 10_000
 const CPUS_MAX = 4096
 const CHECKS_MAX = 8
 const FACT_PROGRAMS_MAX = 8
+const VM_KERNELS_MAX = 8
 const IGNORED_PATHS_MAX = 64
 const FEATURES_MAX = 32
 const SYSTEMS_MAX = 16
@@ -132,9 +133,18 @@ export const Settings = z.strictObject({
         .default('auto')
         .describe('memory for builds, as "8 GiB" (default: auto, all)'),
       isolation: z
-        .enum(['auto', 'host'])
+        .enum(['auto', 'host', 'vm'])
         .default('auto')
-        .describe('auto: strongest sandbox; host: none, not hermetic'),
+        .describe('auto: strongest sandbox; host: none; vm: only jobs in VMs'),
+      vm: z
+        .boolean('expected true or false')
+        .default(false)
+        .describe('also take jobs in virtual machines (QEMU)'),
+      'vm-kernels': z
+        .array(written((path) => isAbsolute(path) && !path.includes('\0'), 'an absolute path'))
+        .max(VM_KERNELS_MAX)
+        .default([])
+        .describe('directory with boot/ and lib/modules/ (default: /)'),
       checks: z
         .array(written(isCheckPath, 'an absolute path, not below /build'))
         .max(CHECKS_MAX)

@@ -3,7 +3,12 @@ import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { VERIFY_MAX } from '../../wire/derivation.ts'
 import { Tag, TAGS_MAX } from '../../wire/trust/certificate.ts'
-import type { Policy } from '../../wire/trust/trust-fact.ts'
+import {
+  MemberPattern,
+  VM_MEMBERS_MAX,
+  type Policy,
+  type VmPolicy,
+} from '../../wire/trust/trust-fact.ts'
 import { oidcRulesOf, OidcSettings, type OidcRule } from './oidc-settings.ts'
 
 const CERTIFICATE_MS_MIN = 60_000
@@ -25,6 +30,16 @@ export const TrustSettings = z.strictObject({
     .max(TAGS_MAX)
     .default([])
     .describe('keep caches only on nodes with one of these tags'),
+  'vm-members': z
+    .array(MemberPattern)
+    .max(VM_MEMBERS_MAX)
+    .default([])
+    .describe('run the jobs of this member only in VMs; * is any text'),
+  'vm-tags': z
+    .array(Tag)
+    .max(TAGS_MAX)
+    .default([])
+    .describe('run the jobs of members with this tag only in VMs'),
   agree: z
     .int({ error: `expected a whole number from 1 to ${VERIFY_MAX}` })
     .min(1)
@@ -46,7 +61,9 @@ export const TrustSettings = z.strictObject({
 export type TrustSettings = z.infer<typeof TrustSettings>
 
 export interface TrustConfig {
-  readonly policy: Pick<Policy, 'builders' | 'agree' | 'openLogs'>
+  readonly policy: Pick<Policy, 'builders' | 'agree' | 'openLogs'> & {
+    readonly vm?: Pick<VmPolicy, 'members' | 'tags'>
+  }
   readonly certificateMs: number
   /** A store node needs one of these to hold caches; empty allows all. */
   readonly cacheTags: readonly string[]
@@ -57,8 +74,9 @@ export function trustConfigOf(settings: TrustSettings): TrustConfig {
   const certificateMs = parseDuration(settings['certificate-life'])
   if (certificateMs === undefined) throw new Error('the schema let a wrong duration pass')
   const { builders, agree, 'open-logs': openLogs } = settings
+  const vm = { members: settings['vm-members'], tags: settings['vm-tags'] }
   return {
-    policy: { builders: [...new Set(builders)].toSorted(), agree, openLogs },
+    policy: { builders: [...new Set(builders)].toSorted(), agree, openLogs, vm },
     certificateMs,
     cacheTags: settings['cache-tags'],
     oidc: oidcRulesOf(settings.oidc),

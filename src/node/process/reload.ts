@@ -16,7 +16,7 @@ import type { ReloadOutcome } from './reload-outcome.ts'
 const LIVE: Readonly<Record<string, readonly string[]>> = {
   worker: ['cpus', 'memory', 'facts', 'features', 'systems', 'policy'],
   registries: ['allow', 'internal', 'secrets', 'refresh'],
-  trust: ['builders', 'agree', 'open-logs', 'cache-tags'],
+  trust: ['builders', 'agree', 'open-logs', 'cache-tags', 'vm-members', 'vm-tags'],
 }
 
 const TABLES: Readonly<Record<string, (config: Config) => unknown>> = {

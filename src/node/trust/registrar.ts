@@ -4,6 +4,7 @@
  */
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
+import { sameLists } from '../../base/same-lists.ts'
 import type { Clock } from '../../base/clock.ts'
 import { derivedId, type Random } from '../../base/random.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
@@ -29,6 +30,7 @@ import {
   REVOCATIONS_MAX,
   signTrustFact,
   type Policy,
+  type VmPolicy,
   type Revocation,
   type TrustFact,
 } from '../../wire/trust/trust-fact.ts'
@@ -58,7 +60,9 @@ export interface RegistrarDeps {
 /** Who is asked for: by what people call it. */
 type Named = { readonly holder: string; readonly name: string }
 
-type PolicySettings = Pick<Policy, 'builders' | 'agree' | 'openLogs'>
+type PolicySettings = Pick<Policy, 'builders' | 'agree' | 'openLogs'> & {
+  readonly vm?: Pick<VmPolicy, 'members' | 'tags'>
+}
 
 interface RevocationOrder {
   readonly reason: string
@@ -93,6 +97,11 @@ export class Registrar {
   }
   get members(): readonly StoredMember[] {
     return [...this.#deps.register.members.values()].toSorted((a, b) => (a.name < b.name ? -1 : 1))
+  }
+  /** The tags of all members with these names. */
+  tagsOf(names: readonly string[]): string[] {
+    const named = this.#deps.register.members.values().filter(({ name }) => names.includes(name))
+    return named.flatMap(({ tags }) => tags).toArray()
   }
   /** With the time after which each is forgotten, in no order. */
   get ephemeral(): { readonly member: StoredMember; readonly forMs: number }[] {
@@ -357,7 +366,10 @@ export class Registrar {
    */
   async answer(facts: readonly TrustFact[]): Promise<void> {
     await this.endTokens(facts.filter((fact) => fact.type === 'revocation'))
-    if (this.#policy !== undefined && facts.some(({ type }) => type === 'policy'))
+    if (
+      this.#policy !== undefined &&
+      facts.some(({ type }) => type === 'policy' || type === 'vm-policy')
+    )
       await this.setPolicy(this.#policy)
   }
 
@@ -399,8 +411,10 @@ export class Registrar {
   }
 
   /** Says it to everybody, if that is new. */
-  async setPolicy(policy: PolicySettings): Promise<void> {
-    this.#policy = policy
+  async setPolicy(settings: PolicySettings): Promise<void> {
+    const { vm = { members: [], tags: [] }, ...policy } = settings
+    this.#policy = settings
+    await this.#setVmPolicy(vm)
     const { book, clock, proclaim } = this.#deps
     const before = book.policy
     const isSame =
@@ -414,13 +428,23 @@ export class Registrar {
     await proclaim([this.#sign({ ...this.#head(), type: 'policy', atWallMs, ...policy })])
   }
 
+  /** A mesh that has never had one gets none, since older members cannot keep it. */
+  async #setVmPolicy({ members, tags }: Pick<VmPolicy, 'members' | 'tags'>): Promise<void> {
+    const { book, clock, proclaim } = this.#deps
+    const before = book.vmPolicy
+    const isSame = sameLists(before?.members ?? [], members) && sameLists(before?.tags ?? [], tags)
+    if (isSame && (before?.issuer ?? book.authority) === book.authority) return
+    const atWallMs = Math.max(clock.wallMs(), (before?.atWallMs ?? 0) + 1)
+    await proclaim([this.#sign({ ...this.#head(), type: 'vm-policy', atWallMs, members, tags })])
+  }
+
   /** A new authority says anew what the old one has said. */
   async succeed(): Promise<void> {
     const { book, authority, proclaim } = this.#deps
-    const { revocations, policy } = book
+    const { revocations, policy, vmPolicy } = book
     const { issuer } = this.#head()
-    const again = [...revocations, ...(policy === undefined ? [] : [policy])].map((fact) =>
-      this.#sign({ ...fact, issuer }),
+    const again = [...revocations, policy, vmPolicy].flatMap((fact) =>
+      fact === undefined ? [] : [this.#sign({ ...fact, issuer })],
     )
     await proclaim([...authority().successions, ...again])
   }

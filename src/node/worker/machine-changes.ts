@@ -23,7 +23,8 @@ export function findChanges(before: Offered, after: Offered): string[] {
   return changes
 }
 
-const nameOf = ({ system, isolation }: Environment): string => `${system} ${isolation}`
+const nameOf = ({ system, isolation, vm }: Environment): string =>
+  `${system} ${isolation}${vm === undefined ? '' : ' in a vm'}`
 
 function differences(name: string, before: Environment, after: Environment): string[] {
   const gone = before.features.filter((feature) => !after.features.includes(feature))
@@ -31,6 +32,7 @@ function differences(name: string, before: Environment, after: Environment): str
   return [
     ...(gone.length > 0 ? [`${name}: without ${gone.join(', ')}`] : []),
     ...(come.length > 0 ? [`${name}: with ${come.join(', ')}`] : []),
+    ...(before.vm?.kernel === after.vm?.kernel ? [] : [`${name}: its kernel was changed`]),
     ...(before.base === after.base
       ? []
       : [`${name}: its compilers, C library or release were changed (${after.label})`]),

@@ -4,8 +4,9 @@ import type { CustomFacts } from '../../build/probe/custom-facts.ts'
 import type { OfferFacts } from '../../build/probe/machine-facts.ts'
 import type { Offered } from '../../build/probe/offered.ts'
 import type { Known } from '../../build/probe/known.ts'
+import { vmText, type VmOffer } from '../../build/probe/vm-offer.ts'
 import { MACS_FACT } from '../power/machine-state.ts'
-import { FACTS_MAX, type Fact } from '../../wire/machine-fact.ts'
+import { FACTS_MAX, VM_FACT, vmFactOf, type Fact } from '../../wire/machine-fact.ts'
 
 const VALUE_CHARS_MAX = 256
 const HOW_CHARS_MAX = 512
@@ -16,8 +17,10 @@ export function shownFacts(options: {
   readonly custom: CustomFacts
   /** Addresses of its network cards. */
   readonly macs: readonly string[]
+  /** Undefined where the operator has not asked for virtual machines. */
+  readonly vms?: readonly VmOffer[] | undefined
 }): Fact[] {
-  const { facts, offered, custom, macs } = options
+  const { facts, offered, custom, macs, vms } = options
   const { kernel, userland, kvm } = facts
   const probed = (name: string, value: string, how: string): Fact => ({
     name,
@@ -37,6 +40,11 @@ export function shownFacts(options: {
     probed('kernel', `${kernel.system} ${kernel.release}`, 'uname'),
     probed('userland', `${userland.system} ${userland.platform.label}`, userland.how),
     probed('kvm', kvm.host.ok ? (kvm.sandbox.ok ? 'yes' : 'host only') : 'no', kvm.sandbox.why),
+    ...(vms === undefined
+      ? [probed(VM_FACT, 'no', 'it was started without --vm (worker.vm)')]
+      : []),
+    ...(vms?.length === 0 ? [probed(VM_FACT, 'no', 'its trial boot has not ended yet')] : []),
+    ...(vms ?? []).map((offer) => probed(vmFactOf(offer.system), vmText(offer), offer.why)),
     ...offered.systems.map(({ system, how, why }) => probed(system, how, why)),
     ...(macs.length === 0 ? [] : [probed(MACS_FACT, macs.join(' '), 'network cards')]),
     ...(offered.obstacle === undefined ? [] : [probed('builds', 'none', offered.obstacle)]),

@@ -18,6 +18,8 @@ import { otherNodes } from '../../build/probe/other-nodes.ts'
 import { noWallsNotice } from '../../build/probe/no-walls.ts'
 import { offeredOf, type Declared, type Offered } from '../../build/probe/offered.ts'
 import type { Runnable } from '../../build/probe/systems.ts'
+import type { Ability } from '../../build/probe/known.ts'
+import type { VmOffer } from '../../build/probe/vm-offer.ts'
 import { diskSpaceNow } from '../../io/fs/disk-space.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Environment } from '../../wire/environment.ts'
@@ -62,12 +64,15 @@ export interface MachineOptions {
   readonly declared: Declared
   /** Programs of the operator that print facts about the machine. */
   readonly factPaths: readonly string[]
+  /** The operator has asked for virtual machines. */
+  readonly wantsVms?: boolean
 }
 
 /** The settings that limit what the machine offers. They may change while the node runs. */
 export function machineOptions(config: Config): Omit<MachineOptions, 'data' | 'firstLook'> {
   const { cpus, memoryBytes, features, systems, facts } = config
-  return { declared: { cpus, memoryBytes, features, systems }, factPaths: facts }
+  const declared = { cpus, memoryBytes, features, systems, isVmOnly: config.isolation === 'vm' }
+  return { declared, factPaths: facts, wantsVms: config.vm.isWanted }
 }
 
 /** Probes the machine; tests pass one with fixed results. */
@@ -86,6 +91,7 @@ export class Machine implements Disposable {
   #facts: OfferFacts
   #custom: CustomFacts
   #offered: Offered
+  #vms: readonly VmOffer[] = []
   /** Asked for with each message to the parent. */
   #shown: readonly Fact[]
   #diskBytes: number
@@ -156,6 +162,10 @@ export class Machine implements Disposable {
   get environments(): readonly Environment[] {
     return this.#offered.environments
   }
+  /** Whether builds in the sandbox may use KVM. */
+  get kvm(): Ability {
+    return this.#facts.kvm.sandbox
+  }
   /** For `mesh nodes show`. */
   get facts(): readonly Fact[] {
     return this.#shown
@@ -165,9 +175,21 @@ export class Machine implements Disposable {
     return this.#userland.probeTool(name, path)
   }
 
-  /** Applies changed settings. */
-  async declare(options: Pick<MachineOptions, 'declared' | 'factPaths'>): Promise<void> {
-    this.#options = { ...this.#options, ...options }
+  /** Takes what the trials of virtual machines have found so far. */
+  offerVms(vms: readonly VmOffer[]): void {
+    this.#vms = vms
+    this.#tellChanges()
+    this.#shown = this.#show()
+    this.#onChange()
+  }
+
+  /** Applies changed settings. The isolation changes only with a restart. */
+  async declare({
+    declared,
+    factPaths,
+  }: Pick<MachineOptions, 'declared' | 'factPaths'>): Promise<void> {
+    const { isVmOnly } = this.#options.declared
+    this.#options = { ...this.#options, declared: { ...declared, isVmOnly }, factPaths }
     await this.look()
   }
 
@@ -293,12 +315,14 @@ export class Machine implements Disposable {
       environments: [...this.#userland.environments, ...images],
       isSecure: controls.isSecure,
       noWalls: noWallsNotice(sandbox),
+      vms: this.#vms,
     })
   }
 
   #show(): Fact[] {
     const [facts, offered, custom] = [this.#facts, this.#offered, this.#custom]
-    return shownFacts({ facts, offered, custom, macs: networkCards() })
+    const vms = this.#options.wantsVms === true ? this.#vms : undefined
+    return shownFacts({ facts, offered, custom, macs: networkCards(), vms })
   }
 
   #arm(): void {

@@ -36,6 +36,7 @@ import { Machine, machineOptions, type FirstLook } from './machine.ts'
 import { PolicyKeeper } from './policy-keeper.ts'
 import { openSensors } from './sensors/sensors.ts'
 import { Slots } from './slots.ts'
+import { VirtualMachines } from './virtual-machines.ts'
 import { HostFiles } from './host-files.ts'
 import { startFileWatcher } from '../../build/running/file-watcher.ts'
 import { outerIds } from '../../build/sandbox/sandbox-layout.ts'
@@ -112,6 +113,7 @@ export class NodeWorker implements AsyncDisposable {
   readonly #log: Logger
   readonly #executor: Executor
   readonly #machine: Machine
+  readonly #vms: VirtualMachines
   readonly #tools: HashedTools
   readonly #hostFiles: HostFiles
   readonly #takers: TakerPool
@@ -134,6 +136,8 @@ export class NodeWorker implements AsyncDisposable {
     this.#log = log
     this.#executor = executor
     this.#machine = machine
+    const vms = new VirtualMachines({ clock, log, executor, machine }, config)
+    this.#vms = vms
     const onChange = (): void => this.#onChange()
     this.#tools = new HashedTools({ host: machine, log, onChange })
     this.#hostFiles = new HostFiles({
@@ -166,7 +170,7 @@ export class NodeWorker implements AsyncDisposable {
         store,
         trees,
         workers,
-        executor,
+        executor: vms,
         obtain,
         get systems() {
           return machine.systems
@@ -191,7 +195,7 @@ export class NodeWorker implements AsyncDisposable {
       { name: config.name, directory, mirrors: config.mirrors, proxies: config.proxies },
     )
     this.shells = new Shells(
-      { trees, executor, machine, workers, obtain, hold },
+      { trees, executor, machine, vms, workers, obtain, hold },
       { data: config.data, directory },
     )
     const takers = new TakerPool(machine.capacity.cpus)
@@ -296,6 +300,7 @@ export class NodeWorker implements AsyncDisposable {
   beat(): void {
     this.#machine.lookAtDisk()
     this.#machine.lookAtNodes()
+    this.#vms.look()
     void this.#lookAtPrograms()
   }
 
@@ -315,6 +320,7 @@ export class NodeWorker implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.builds.stop()
+    await this.#vms[Symbol.asyncDispose]()
     this.#policy[Symbol.dispose]()
     this.#hostFiles[Symbol.dispose]()
     this.#tools[Symbol.dispose]()
@@ -351,6 +357,7 @@ export class NodeWorker implements AsyncDisposable {
     } catch (error) {
       this.#log.warn({ err: error }, 'speed of a CPU could not be measured')
     }
+    this.#vms.look()
   }
 
   // ---- for people
@@ -371,6 +378,7 @@ export class NodeWorker implements AsyncDisposable {
       .filter(({ isolation }) => isolation === 'image')
       .map(({ system, machine }) => (machine === undefined ? system : `${system} (emulated)`))
     if (images.length > 0) kinds.push(`images of ${images.join(', ')}`)
+    if (this.#vms.isWanted) kinds.push('virtual machines after a trial boot')
     const walls =
       sandbox.method === 'none'
         ? 'no sandbox: only non-hermetic builds'

@@ -1,7 +1,7 @@
 /** What the user of a waiting job can do: each with the place in the graph file or the command. */
 import { formatSize, listSome } from '../../base/units.ts'
 import type { Verdict, WaitClass, WhyGroup } from '../../wire/api.ts'
-import { ONLY_IMAGES } from '../match/match.ts'
+import { ONLY_IMAGES, ONLY_VM } from '../match/match.ts'
 import type { Step } from '../state/model.ts'
 
 export interface Fix {
@@ -142,7 +142,16 @@ function relaxed(step: Step, verdict: Verdict, most: number): Fix | undefined {
       return most === 0
         ? undefined
         : { text: `lower needs.cpus to ${most} or less`, how: placeOf(step, 'cpus') }
+    case 'kernel':
+      return { text: 'name an image with a kernel in needs.kernel', how: 'mesh image ls' }
     case 'isolation':
+      if (verdict.have === ONLY_VM)
+        return { text: 'set needs.isolation = "vm"', how: placeOf(step, 'sealed') }
+      if (verdict.want === 'vm' && verdict.have !== ONLY_IMAGES)
+        return {
+          text: 'let a worker run virtual machines; it tells what it lacks:',
+          how: 'mesh-node guess-env --vm',
+        }
       // Without its image it would be another job.
       if (verdict.want.includes('image')) return undefined
       if (verdict.have === ONLY_IMAGES)

@@ -79,7 +79,9 @@ function shownAs(
     case 'userland':
       return { req: 'userland of request', brief: have === 'not probed yet' ? 'unprobed' : 'other' }
     case 'isolation':
-      return { req, brief: have }
+      return { req, brief: have.replace(/:.*/s, '') }
+    case 'kernel':
+      return { req: 'own kernel', brief: have }
     default:
       return { req, brief: have.length <= BRIEF_MAX ? have : '' }
   }

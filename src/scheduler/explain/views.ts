@@ -1,6 +1,7 @@
 /**
  * Jobs, requests, nodes and reasons in the form of the API. Pure.
  */
+import { environmentName } from '../../wire/environment.ts'
 import { ERRORS, EXIT, isErrorCode } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import type {
@@ -68,8 +69,10 @@ function attemptView(attempt: Attempt): AttemptView {
   }
 }
 
-function environmentText({ isolation, label, machine }: Attempt): string {
-  const what = isolation === label ? isolation : `${isolation} ${label}`
+function environmentText({ isolation, label, machine, job }: Attempt): string {
+  const isVm = job.resolved.vm !== undefined
+  const what = environmentName({ isolation, label, isVm })
+  if (isVm && machine !== undefined) return `${what}, emulated`
   return `${what}${machine === undefined ? '' : `, emulated on ${machine}`}`
 }
 

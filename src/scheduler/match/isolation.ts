@@ -6,9 +6,13 @@ import { Isolation, type Environment } from '../../wire/environment.ts'
 /** The feature of every environment that is not emulated, whatever the node reports. */
 const NATIVE = 'native'
 
-/** Whether the machine only acts as if it were of that system. */
-export function isEmulated({ machine, system }: Pick<Environment, 'machine' | 'system'>): boolean {
-  return machine !== undefined && machine !== system
+/** Whether the machine only acts as if it were of that system, or runs its virtual machines without KVM. */
+export function isEmulated({
+  machine,
+  system,
+  vm,
+}: Pick<Environment, 'machine' | 'system' | 'vm'>): boolean {
+  return (machine !== undefined && machine !== system) || vm?.isAccelerated === false
 }
 
 /** The system of the machine itself. */
@@ -21,7 +25,8 @@ export function hasFeature(environment: Environment, feature: string): boolean {
   return environment.features.includes(feature)
 }
 
-const strengthOf = ({ isolation }: Environment): number => Isolation.options.indexOf(isolation)
+const strengthOf = ({ isolation, vm }: Environment): number =>
+  vm === undefined ? Isolation.options.indexOf(isolation) : Isolation.options.length
 
 export function isStronger(a: Environment, b: Environment): boolean {
   return strengthOf(a) > strengthOf(b)
@@ -32,5 +37,5 @@ export function strongestOf(environments: readonly Environment[]): string {
   let strongest: Environment | undefined
   for (const environment of environments)
     if (strongest === undefined || isStronger(environment, strongest)) strongest = environment
-  return strongest?.isolation ?? 'none'
+  return strongest?.vm === undefined ? (strongest?.isolation ?? 'none') : 'vm'
 }

@@ -4,7 +4,7 @@
  * what it then needs of a node hangs on the environment that is looked at.
  */
 import { hostsOf, imageFor, type Derivation } from '../../wire/derivation.ts'
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment, KernelNeed } from '../../wire/environment.ts'
 import { machineOf } from './isolation.ts'
 import type { JobPlace } from '../state/requirement.ts'
 
@@ -15,6 +15,8 @@ export interface Placed {
   readonly sealed: boolean
   readonly places: readonly JobPlace[]
   readonly machine?: string | undefined
+  readonly isFetch?: boolean
+  readonly vm?: KernelNeed | undefined
 }
 
 /** No machine is of this system: what is for any machine is asked for with it. */
@@ -60,15 +62,30 @@ export function systemServes(
   return hosts.includes('any') || hosts.includes(environment.system)
 }
 
-/** Whether its walls are what the job asks for: an image takes only jobs that name one, and those take nothing else. */
+/** Whether the environment has the kernel that the job needs, if it needs one. */
+export function hasKernel({ vm: need }: Placed, { vm }: Environment): boolean {
+  if (need === undefined || need === 'brought') return true
+  return need === 'own' ? vm?.kernel !== undefined : vm?.kernel === need
+}
+
+/**
+ * Whether its walls are what the job asks for: an image takes only jobs that name one, and those take nothing else. The
+ * same holds for virtual machines, but a download runs no program, so a node that has nothing else may do it.
+ */
 export function hasWalls(placed: Placed, environment: Environment): boolean {
+  if ((placed.vm === undefined) !== (environment.vm === undefined) && placed.isFetch !== true)
+    return false
   if (needsImage(placed, environment)) return environment.isolation === 'image'
   if (environment.isolation === 'image') return false
   return !placed.sealed || environment.isolation !== 'host'
 }
 
 export function doesServe(placed: Placed, environment: Environment): boolean {
-  return systemServes(placed, environment) && hasWalls(placed, environment)
+  return (
+    systemServes(placed, environment) &&
+    hasWalls(placed, environment) &&
+    hasKernel(placed, environment)
+  )
 }
 
 /** The isolation that the job asks for in these environments, in words; undefined if any will do. */
@@ -76,6 +93,7 @@ export function wallsWanted(
   placed: Placed,
   environments: readonly Environment[],
 ): string | undefined {
+  if (placed.vm !== undefined) return 'vm'
   const isAnyImage =
     environments.length === 0
       ? placed.places.some(({ image }) => image)

@@ -4,8 +4,9 @@
  */
 import { formatSize } from '../../base/units.ts'
 import { programOf, toolOf, type Environment, type Userland } from '../../wire/environment.ts'
+import { VM_FACT, vmFactOf, type Fact } from '../../wire/machine-fact.ts'
 import { hasFeature, isEmulated, isStronger, strongestOf } from './isolation.ts'
-import { doesServe, hasWalls, systemServes, wallsWanted } from './job-places.ts'
+import { doesServe, hasKernel, hasWalls, systemServes, wallsWanted } from './job-places.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -15,6 +16,8 @@ import { programNameOf } from '../../wire/tool-search.ts'
 const NOT_PROBED = 'not probed yet'
 /** The walls of a node that runs the system in images alone. */
 export const ONLY_IMAGES = 'only images'
+/** The walls of a node that takes no job outside of virtual machines. */
+export const ONLY_VM = 'only vm'
 
 /** The result of one check, with the observed value. */
 export interface Verdict {
@@ -113,7 +116,7 @@ function checkAll(
   job?: Job,
   obstacle?: string,
 ): void {
-  checkEnvironments(requirement, node.environments, check)
+  checkEnvironments(requirement, node.environments, check, node.facts)
   checkRoom(requirement, node, check)
   checkJob(node, check, job, obstacle)
   checkState(node, check)
@@ -204,6 +207,7 @@ function checkEnvironments(
   requirement: Requirement,
   environments: readonly Environment[],
   check: Check,
+  facts: readonly Fact[] = [],
 ): void {
   const serving = environments.filter((environment) => systemServes(requirement, environment))
   check(
@@ -225,7 +229,15 @@ function checkEnvironments(
       isWalled,
       true,
       () => walls ?? 'host',
-      () => (isWalled ? strongestOf(fitting) : wallsOf(near)),
+      () => (isWalled ? strongestOf(fitting) : wallsOf(requirement, near, facts)),
+    )
+  if (isWalled && !fitting.some((one) => hasKernel(requirement, one)))
+    check(
+      'kernel',
+      false,
+      true,
+      () => "of the node's own",
+      () => (requirement.vm === 'own' ? 'none' : 'another'),
     )
   for (const feature of requirement.features) {
     const ok = environment !== undefined && hasFeature(environment, feature)
@@ -234,10 +246,21 @@ function checkEnvironments(
   if (environment !== undefined) checkUserland(requirement, environment, check)
 }
 
-const wallsOf = (environments: readonly Environment[]): string =>
-  environments.every(({ isolation }) => isolation === 'image')
-    ? ONLY_IMAGES
-    : strongestOf(environments)
+/** What a node has in the place of the walls that the job asks for. */
+function wallsOf(
+  requirement: Requirement,
+  environments: readonly Environment[],
+  facts: readonly Fact[],
+): string {
+  const isVm = requirement.vm !== undefined
+  const alike = environments.filter(({ vm }) => (vm !== undefined) === isVm)
+  if (alike.length > 0)
+    return alike.every(({ isolation }) => isolation === 'image') ? ONLY_IMAGES : strongestOf(alike)
+  if (!isVm) return ONLY_VM
+  const names = [...requirement.hosts.map(vmFactOf), VM_FACT]
+  const why = names.flatMap((name) => facts.find((fact) => fact.name === name) ?? []).at(0)?.how
+  return `no vm: ${why ?? 'the node has not said why, as older versions do not'}`
+}
 
 function checkUserland(requirement: Requirement, environment: Environment, check: Check): void {
   // Nothing of the host takes part in what is built in an image.

@@ -49,7 +49,8 @@ export class RecentRequirements {
 
 /** Whether the requirement of the step follows from the fields of `Recent` and from the bindings alone. */
 function isUsual({ derivation, slots, job }: Step): boolean {
-  if (slots !== undefined || derivation.variants.length > 0) return false
+  if (slots !== undefined || derivation.variants.length > 0 || derivation.vm !== undefined)
+    return false
   return job === undefined || (job.votesWanted <= 1 && job.memoryFloorBytes === 0)
 }
 

@@ -41,6 +41,7 @@ export function requirementToWire({
     ...(places.length === 0 ? {} : { places: [...places] }),
     ...(programs.length === 0 ? {} : { programs: [...programs] }),
     ...(parts.machine === undefined ? {} : { machine: parts.machine }),
+    ...(parts.vm === undefined ? {} : { vm: parts.vm }),
   }
 }
 
@@ -77,6 +78,7 @@ export function requirementOfLease(lease: Lease): Requirement {
     diskBytes,
     places: isImage ? [{ system: host, image: true }] : [],
     ...(terms?.machine === undefined ? {} : { machine: terms.machine }),
+    ...(lease.vm === undefined ? {} : { vm: lease.vm }),
   }
   const isBound = userland !== null && terms !== undefined
   const made = makeRequirement(parts, new Map(isBound ? [[terms.host, userland]] : []))

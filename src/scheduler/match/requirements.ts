@@ -1,14 +1,14 @@
 /** Makes the requirement of a job out of what its waiters ask for. */
 import { remember } from '../../base/oldest.ts'
-import type { Userland } from '../../wire/environment.ts'
-import { hostsOf, BUILTIN_FETCH } from '../../wire/derivation.ts'
+import type { KernelNeed, Userland } from '../../wire/environment.ts'
+import { hostsOf, BUILTIN_FETCH, VM_GUARD } from '../../wire/derivation.ts'
 import { placesOf } from './job-places.ts'
 import { comparedFor, comparedMachine } from '../state/votes.ts'
 import { mergeUserlands } from './userlands.ts'
 import { RecentRequirements } from './recent-requirements.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
-import { bindingsOfStep, type Step } from '../state/model.ts'
+import { bindingsOfStep, isLive, type Step } from '../state/model.ts'
 import { declaredOf, toolsOf } from './tools.ts'
 
 const recent = new RecentRequirements((step) => requirementOfAll([step]))
@@ -42,6 +42,8 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   const { derivation } = first
   const isFetch = derivation.builder === BUILTIN_FETCH
   const machine = first.job === undefined ? undefined : comparedMachine(first.job)
+  if (derivation.vm !== undefined) features.delete(VM_GUARD)
+  const vm = isFetch ? undefined : kernelFor(first)
   const parts = {
     hosts: isFetch ? ['any'] : hostsFor(first),
     isFetch,
@@ -55,6 +57,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     diskBytes,
     places: isFetch ? [] : placesOf(derivation),
     ...(machine === undefined ? {} : { machine }),
+    ...(vm === undefined ? {} : { vm }),
   }
   return makeRequirement(parts, bindings)
 }
@@ -108,6 +111,16 @@ export function makeRequirement(
     ...(programs.length === 0 ? {} : { programs }),
   }
   return { ...parts, bindings, key: JSON.stringify([named, sorted]) }
+}
+
+/** Builds that are compared all run on one kernel: that of the first. */
+function kernelFor({ derivation: { vm }, job }: Step): KernelNeed | undefined {
+  if (vm === undefined) return undefined
+  if (vm.kernel !== undefined) return 'brought'
+  const compared = job?.attempts.find(
+    (attempt) => job.votesWanted > 1 && (isLive(attempt) || attempt.state === 'done'),
+  )
+  return compared?.kernel ?? 'own'
 }
 
 /** Builds that are compared are all made for one system: that of the first. */

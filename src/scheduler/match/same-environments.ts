@@ -15,6 +15,7 @@ const FIELDS: Record<keyof Environment, (a: Environment, b: Environment) => bool
   base: (a, b) => a.base === b.base,
   tools: isEqualUserland,
   features: (a, b) => sameLists(a.features, b.features),
+  vm: (a, b) => a.vm?.isAccelerated === b.vm?.isAccelerated && a.vm?.kernel === b.vm?.kernel,
   images: (a, b) =>
     a.images === undefined || b.images === undefined
       ? a.images === b.images

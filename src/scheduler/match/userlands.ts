@@ -118,7 +118,7 @@ export function userlandOfJob(requirement: Requirement, environment: Environment
 }
 
 /** The fingerprint of fetches, which depend on no userland. */
-export const FETCH_FINGERPRINT = sha256('mesh builtin:fetch v1')
+const FETCH_FINGERPRINT = sha256('mesh builtin:fetch v1')
 
 /** The fingerprint of the userland, as it is part of the action. */
 export function fingerprintFor(
@@ -127,4 +127,10 @@ export function fingerprintFor(
   tools: readonly string[],
 ): Digest {
   return (isFetch ? undefined : fingerprintOf(environment, tools)) ?? FETCH_FINGERPRINT
+}
+
+/** The same for the userland of an attempt or a result. */
+export function fingerprintOfUserland(system: string, userland: Userland | null): Digest {
+  if (userland === null) return FETCH_FINGERPRINT
+  return fingerprintFor(false, { system, ...userland }, Object.keys(userland.tools).toSorted())
 }

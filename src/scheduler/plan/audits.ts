@@ -244,7 +244,8 @@ function derivationOf({ resolved }: Job, { name, needs, run }: Derivation): Deri
     )
   const layers = (image: readonly Entry[] | undefined): Pick<Derivation, 'image'> =>
     image === undefined ? {} : { image: image.map((entry) => ({ kind: 'entry', entry })) }
-  const { builder, args, env, outputs, system, hosts, network, sealed, tools } = resolved
+  const { builder, args, env, outputs, system, hosts, network, sealed, tools, vm } = resolved
+  const kernel = vm?.kernel && ({ kind: 'entry', entry: vm.kernel } as const)
   return {
     name,
     builder,
@@ -262,6 +263,7 @@ function derivationOf({ resolved }: Job, { name, needs, run }: Derivation): Deri
     })),
     network,
     sealed,
+    ...(vm && { vm: { isRoot: vm.isRoot, ...(kernel && { kernel }) } }),
     tools,
     needs,
     run: { ...run, verify: 2 },

@@ -264,6 +264,7 @@ function inputsOf({ resolved }: Job, place: Place | undefined): Input[] {
   const found: Input[] = []
   addInputs(found, resolved.inputs)
   addLayers(found, place === undefined ? resolved.image : imageFor(resolved, place))
+  addInput(found, KERNEL_NAME, resolved.vm?.kernel)
   if (place !== undefined) addInputs(found, variantFor(resolved.variants, place)?.inputs)
   else
     for (const { inputs, image } of resolved.variants) {
@@ -289,12 +290,15 @@ function addInput(found: Input[], name: string, entry: Entry | undefined): void 
 interface Taken<I> {
   readonly inputs: Readonly<Record<string, I>>
   readonly image?: readonly I[] | undefined
+  readonly vm?: { readonly kernel?: I | undefined } | undefined
 }
 
 /** A layer is shown as `image 1`: with a blank, which no name of an input has. */
 const layerName = (at: number): string => `image ${at + 1}`
+const KERNEL_NAME = 'the kernel'
 
 /** Without listing the others: this is asked for each input of a job, which may have thousands. */
-function inputNamed<I>({ inputs, image }: Taken<I>, name: string): I | undefined {
+function inputNamed<I>({ inputs, image, vm }: Taken<I>, name: string): I | undefined {
+  if (name === KERNEL_NAME) return vm?.kernel
   return Object.hasOwn(inputs, name) ? inputs[name] : image?.find((_, at) => layerName(at) === name)
 }

@@ -175,7 +175,7 @@ export class UserlandChoice {
         if (toolsHere.size < TOOLS_MAX) toolsHere.add(tool)
       // Most derivations of a request need the same: the requirement is made once for them.
       const { cpus, memoryBytes, diskBytes, features } = derivation.needs
-      const key = `${cpus.min} ${memoryBytes} ${diskBytes} ${features.join()} ${derivation.sealed} ${derivation.tools.join()} ${own.join()}`
+      const key = `${cpus.min} ${memoryBytes} ${diskBytes} ${features.join()} ${derivation.sealed} ${derivation.vm !== undefined} ${derivation.tools.join()} ${own.join()}`
       if (here.size < REQUIREMENTS_MAX && !here.has(key))
         here.set(key, withoutBindings(requirementOf([step])))
     }

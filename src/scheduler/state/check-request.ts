@@ -3,7 +3,8 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import { checkActionLimits } from '../../wire/action-limits.ts'
-import { BUILTIN_FETCH, dependenciesOf, inputsOf, type Graph } from '../../wire/derivation.ts'
+import { BUILTIN_FETCH, dependenciesOf, type Graph } from '../../wire/derivation.ts'
+import { inputsOf } from '../../wire/derivation-inputs.ts'
 
 /** Throws MESH0202-0211 for a graph with duplicate or unknown names, a circle, a malformed fetch, or an action that is too large. */
 export function checkGraph(graph: Graph): void {

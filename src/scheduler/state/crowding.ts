@@ -3,7 +3,8 @@
  * weight of a request is the memory that it takes of the owner, in derivations of the usual size.
  */
 import type { BuildReport } from '../../wire/build-report.ts'
-import { inputsOf, type Derivation, type Graph } from '../../wire/derivation.ts'
+import type { Derivation, Graph } from '../../wire/derivation.ts'
+import { inputsOf } from '../../wire/derivation-inputs.ts'
 import type { Request } from './model.ts'
 
 type Kept = Pick<Request, 'state' | 'weight'> & { readonly wire: { readonly user: string } }

@@ -1,5 +1,5 @@
 /** Which steps have what rests on the word of revoked nodes. Pure; nothing is changed here. */
-import { inputsOf } from '../../wire/derivation.ts'
+import { inputsOf } from '../../wire/derivation-inputs.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Built } from '../../wire/facts.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'

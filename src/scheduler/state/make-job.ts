@@ -55,6 +55,7 @@ export function makeAttempt(
     system: fact.system,
     machine: fact.machine,
     isolation: fact.isolation,
+    kernel: fact.kernel,
     label: fact.label,
     action: fact.action,
     userland: fact.userland,

@@ -253,6 +253,8 @@ export interface Attempt {
   /** The machine's own system, where it emulates the other. */
   readonly machine: string | undefined
   readonly isolation: Isolation
+  /** The node's own kernel, for a virtual machine that brings none. */
+  readonly kernel: Digest | undefined
   readonly label: string
   readonly action: Digest
   readonly userland: Userland | null

@@ -1,5 +1,5 @@
 /** What a job requires of a node. */
-import type { Userland } from '../../wire/environment.ts'
+import type { KernelNeed, Userland } from '../../wire/environment.ts'
 
 /** A place where a job may run. If several match an environment, the one with its machine counts. */
 export interface JobPlace {
@@ -27,6 +27,8 @@ export interface Requirement {
   readonly places: readonly JobPlace[]
   /** The system of the machine, native or emulating: a lease names the chosen environment. */
   readonly machine?: string | undefined
+  /** Set for a job that runs in a virtual machine. */
+  readonly vm?: KernelNeed | undefined
   /** By system: the userland that the requests are bound to. */
   readonly bindings: ReadonlyMap<string, Userland>
   /** Equal for equal requirements. */

@@ -4,9 +4,14 @@
  *
  * The digest is no part of the userland that a request is bound to: machines with the same compilers and declared tools
  * build one request together, whatever else they have installed.
+ *
+ * Likewise, a result from a virtual machine with a worker's own kernel is a cache hit only while some worker has that kernel.
  */
+import { actionDigest, makeAction } from '../../wire/action.ts'
+import type { ResolvedDerivation } from '../../wire/derivation.ts'
 import { sha256, type Digest } from '../../wire/digest.ts'
 import type { ActionResult } from '../../wire/result.ts'
+import { fingerprintOfUserland } from '../match/userlands.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
@@ -15,6 +20,8 @@ export type Verdict = 'fresh' | 'stale' | 'scanning' | 'returning'
 
 interface Workers {
   readonly digests: ReadonlySet<Digest>
+  /** Also of workers that are offline. */
+  readonly kernels: ReadonlySet<Digest>
   readonly isScanning: boolean
   /** Some report no state, or there are none: nothing speaks against a result without a label. */
   readonly isPartial: boolean
@@ -44,8 +51,21 @@ export class Freshness {
     const bases = [...nodes.values()].flatMap(({ environments }) =>
       environments.map(({ base }) => base),
     )
-    const workers = [...new Set([...bases, ...this.#workers().digests])].toSorted()
+    const { digests, kernels } = this.#workers()
+    const workers = [...new Set([...bases, ...digests, ...kernels])].toSorted()
     return sha256([state.epoch, marks.replacedCount, state.nodeFacts.revoked.size, workers].join())
+  }
+
+  /** A result does not name its kernel, but the digest of its action covers it. */
+  hasKernelOf(resolved: ResolvedDerivation, { action, builder, userland }: ActionResult): boolean {
+    if (resolved.vm === undefined || resolved.vm.kernel !== undefined) return true
+    const { system } = builder
+    const fingerprint = fingerprintOfUserland(system, userland)
+    const digestWith = (kernel: Digest): Digest =>
+      actionDigest(makeAction(resolved, { system, vm: { kernel } }, fingerprint))
+    return this.#workers()
+      .kernels.values()
+      .some((kernel) => digestWith(kernel) === action)
   }
 
   /** The answer for a caller that cannot wait. */
@@ -88,6 +108,9 @@ export class Freshness {
     const isUnknown = connected.length === 0 && (all.length === 0 || all.some(isSilent))
     return {
       digests: new Set(counted.flatMap(({ hostFiles }) => hostFiles?.digests ?? [])),
+      kernels: new Set(
+        all.flatMap(({ environments }) => environments.flatMap(({ vm }) => vm?.kernel ?? [])),
+      ),
       isScanning: connected.some(({ hostFiles }) => hostFiles?.isScanning === true),
       isPartial:
         isUnknown || counted.some((node) => isSilent(node) || node.hostFiles?.isPartial === true),

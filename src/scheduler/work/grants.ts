@@ -7,6 +7,7 @@ import type { Fact } from '../../wire/facts.ts'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Occupancy } from '../nodes/occupancy.ts'
+import { isEmulated, machineOf } from '../match/isolation.ts'
 import { environmentFor, freeForWaiting } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -67,7 +68,10 @@ export class Grants {
       diskBytes: requirement.diskBytes,
       atWall: this.#ledger.moment.wallMs,
     }
-    if (environment.machine !== undefined) fact.machine = environment.machine
+    if (environment.machine !== undefined || isEmulated(environment))
+      fact.machine = machineOf(environment)
+    const kernel = action.action.vm?.ownKernel
+    if (kernel !== undefined) fact.kernel = kernel
     this.#ledger.fact(fact)
     const attempt = job.attempts.at(-1)
     if (attempt === undefined) return

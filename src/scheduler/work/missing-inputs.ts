@@ -2,7 +2,8 @@
  * Attempts that could not get their inputs: the nodes that should have them are asked, what is nowhere is built again, and
  * what is out of reach is waited for.
  */
-import { entriesOf, inputsOf } from '../../wire/derivation.ts'
+import { entriesOf } from '../../wire/derivation.ts'
+import { inputsOf } from '../../wire/derivation-inputs.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Entry } from '../../wire/tree.ts'
 import type { FinishedAttempt } from '../../wire/work-messages.ts'

@@ -61,7 +61,7 @@ export class Results {
     if (job === undefined || job.phase !== 'lookup') return
     const { freshness, lookups } = this.#parts
     lookups.ended(job)
-    const results = this.#trusted(told)
+    const results = this.#trusted(told).filter((one) => freshness.hasKernelOf(job.resolved, one))
     const untilMs = sinceMs + this.#waitMsFor(results)
     if (untilMs > this.#ledger.moment.nowMs) {
       this.#held.set(id, { results, sinceMs })
@@ -122,6 +122,7 @@ export class Results {
     const { userland, builder, jobKey: key } = result
     for (const job of [...(this.#ledger.state.openJobs.get(key) ?? [])]) {
       if (job.phase === 'lookup' || !takesStored(job)) continue
+      if (!this.#parts.freshness.hasKernelOf(job.resolved, result)) continue
       const takers = [...job.waiters].filter(
         (step) =>
           !step.rebuild &&

@@ -199,7 +199,16 @@ function Facts({ node }: { readonly node: NodeView }) {
     ['Systems', own.join(', ')],
     ['Emulates', emulated.join(', ')],
     ['Features', features.join(', ')],
-    ['Builds in', [...new Set(node.environments.map(({ isolation }) => isolation))].join(', ')],
+    [
+      'Builds in',
+      [
+        ...new Set(
+          node.environments.map(({ isolation, vm }) =>
+            vm === undefined ? isolation : `vm (${vm.isAccelerated ? 'accelerated' : 'emulated'})`,
+          ),
+        ),
+      ].join(', '),
+    ],
     ['Memory', node.capacity.memoryBytes > 0 ? formatSize(node.capacity.memoryBytes) : ''],
     ['Disk', node.capacity.diskBytes > 0 ? formatSize(node.capacity.diskBytes) : ''],
     [

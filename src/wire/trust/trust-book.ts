@@ -21,6 +21,7 @@ import {
   type Policy,
   type Revocation,
   type TrustFact,
+  type VmPolicy,
 } from './trust-fact.ts'
 
 /** Certificates whose signatures were found right; beyond it the one that was looked at longest ago is checked anew. */
@@ -40,6 +41,7 @@ export class TrustBook {
   #authority: string
   readonly #revocations = new Map<string, Known<Revocation>>()
   #policy: Known<Policy> | undefined
+  #vmPolicy: Known<VmPolicy> | undefined
   /** All that this is made of, in its order. */
   readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: TrustFact }>()
   /** Of what neighbours should know too. */
@@ -70,6 +72,9 @@ export class TrustBook {
   }
   get policy(): Policy | undefined {
     return this.#policy?.fact
+  }
+  get vmPolicy(): VmPolicy | undefined {
+    return this.#vmPolicy?.fact
   }
   get revocations(): readonly Revocation[] {
     return [...this.#revocations.values()].map(({ fact }) => fact)
@@ -136,14 +141,13 @@ export class TrustBook {
     if (mesh !== this.mesh || issuer !== this.#authority) return false
     if (fact.type === 'succession') return !this.#authorities.has(fact.next)
     // Of two policies the newer one holds, and of two revocations of a member the one that takes back more.
-    if (fact.type === 'policy') return fact.atWallMs > (this.#policyOfNow?.atWallMs ?? -1)
+    if (fact.type === 'policy' || fact.type === 'vm-policy') {
+      const before = fact.type === 'policy' ? this.policy : this.vmPolicy
+      return before?.issuer !== this.#authority || fact.atWallMs > before.atWallMs
+    }
     const known = this.revocationOf(fact.holder)
     if (known === undefined) return this.#revocations.size < REVOCATIONS_MAX
     return known.issuer !== this.#authority || fact.sinceWallMs < known.sinceWallMs
-  }
-
-  get #policyOfNow(): Policy | undefined {
-    return this.policy?.issuer === this.#authority ? this.policy : undefined
   }
 
   /** What the newest authority says, and how it came to be that one. */
@@ -168,6 +172,10 @@ export class TrustBook {
       case 'policy':
         this.#drop(this.#policy)
         this.#policy = { digest, fact }
+        break
+      case 'vm-policy':
+        this.#drop(this.#vmPolicy)
+        this.#vmPolicy = { digest, fact }
         break
     }
     this.#facts.set(digest, { bytes, fact })

@@ -66,7 +66,24 @@ const Policy = z.object({
 })
 export type Policy = z.infer<typeof Policy>
 
-export const TrustFact = z.discriminatedUnion('type', [Succession, Revocation, Policy])
+export const VM_MEMBERS_MAX = 32
+export const MemberPattern = z
+  .string()
+  .regex(/^[A-Za-z0-9_.*?-]{1,63}$/, 'expected the name of a member, with * for any text')
+
+/**
+ * Whose jobs run only in virtual machines. The newest one holds. It is no part of `Policy`, since older members drop a
+ * fact with an unknown field.
+ */
+const VmPolicy = z.object({
+  ...head,
+  type: z.literal('vm-policy'),
+  members: z.array(MemberPattern).max(VM_MEMBERS_MAX),
+  tags: z.array(Tag).max(TAGS_MAX),
+})
+export type VmPolicy = z.infer<typeof VmPolicy>
+
+export const TrustFact = z.discriminatedUnion('type', [Succession, Revocation, Policy, VmPolicy])
 export type TrustFact = z.infer<typeof TrustFact>
 
 /** A signed fact as it travels. */

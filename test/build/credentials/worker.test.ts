@@ -102,7 +102,15 @@ async function open(
   await worker.start()
   stack.defer(() => worker.stop())
   const shells = new Shells(
-    { trees, executor, machine: { systems: [] }, workers, obtain, hold },
+    {
+      trees,
+      executor,
+      machine: { systems: [] },
+      vms: { shellOf: () => assert.fail() },
+      workers,
+      obtain,
+      hold,
+    },
     { data, directory },
   )
   let count = 0

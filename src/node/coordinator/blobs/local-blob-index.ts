@@ -11,8 +11,8 @@ import { ProviderTable } from '../../../gossip/provider-table.ts'
 import { SwarmTracker } from '../../../gossip/swarm-tracker.ts'
 import { Watches } from '../../../gossip/watches.ts'
 import type { Request, Step } from '../../../scheduler/state/model.ts'
-import { inputsOf } from '../../../wire/derivation.ts'
-import type { Action } from '../../../wire/action.ts'
+import { inputsOf } from '../../../wire/derivation-inputs.ts'
+import { entriesOfAction, type Action } from '../../../wire/action.ts'
 import { ANNOUNCED_MS, type Announced, type Announcement } from '../../../wire/announcement.ts'
 import { isChunked } from '../../../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../../../wire/digest.ts'
@@ -188,7 +188,7 @@ export class LocalBlobIndex {
   hintsFor(action: Action): Hints {
     const named = new NamedPeers()
     const hints: [Digest, number[]][] = []
-    for (const entry of [...action.inputs.map(([, input]) => input), ...(action.image ?? [])]) {
+    for (const entry of entriesOfAction(action)) {
       const blob = blobOf(entry)
       if (blob === undefined) continue
       const indexes = named.indexesOf(this.#reachableOf(blob.digest))

@@ -20,6 +20,7 @@ import { PASS_PREFIX } from '../../../wire/trust/proof.ts'
 import { VALID_MS_MAX, type OidcRule } from '../../config/oidc-settings.ts'
 import type { Document } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'
+import { confinedUser } from '../../trust/vm-policy.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
 import { isIssuer, mismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
 
@@ -75,14 +76,14 @@ export class OidcGrants {
           hints: ['for longer builds, raise valid-for in the rule'],
         },
       )
-    const { rule, read, write, maySubmit, notAfterWallMs } = rights
+    const { rule, read, write, maySubmit, requiresVm, notAfterWallMs } = rights
     const subject = typeof claims['sub'] === 'string' ? `/${claims['sub']}` : ''
     const user = `oidc:${rule}${subject}`
       .replaceAll(/\p{C}/gu, '?')
       .slice(0, USER_CHARS_MAX)
       .toWellFormed()
     const principal = {
-      user: `${principals.node.user}/${user}`,
+      user: `${principals.node.user}/${requiresVm ? confinedUser(user) : user}`,
       roles: ['client'] as const,
       tags: [],
     }

@@ -33,6 +33,8 @@ export interface OidcRights {
   readonly read: string[]
   readonly write: string[]
   readonly maySubmit: boolean
+  /** One matching rule is enough, also after it has ended. */
+  readonly requiresVm: boolean
   /** The end of the rule that ends first. */
   readonly notAfterWallMs: number
 }
@@ -56,6 +58,7 @@ export function rightsOf(
     read: [...new Set(rules.flatMap(({ read, write }) => [...read, ...write]))],
     write: [...new Set(rules.flatMap(({ write }) => write))],
     maySubmit: rules.some(({ maySubmit }) => maySubmit),
+    requiresVm: matching.some(({ requiresVm }) => requiresVm),
     notAfterWallMs: Math.min(...rules.map(endOf)),
   }
 }

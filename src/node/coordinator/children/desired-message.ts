@@ -76,6 +76,7 @@ function leaseOf(
     hints,
     peers,
     ...(attempt.userland === null ? {} : { wantsHostFiles: true }),
+    ...(action.vm && { vm: action.vm.ownKernel ?? 'brought' }),
     ...(features.length === 0 ? {} : { features: [...features] }),
     ...(cpusMax > attempt.allotted ? { cpusMax } : {}),
     ...memoryLimitOf(attempt),

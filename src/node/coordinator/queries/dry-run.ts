@@ -7,8 +7,13 @@ import { cpusOf } from '../../../scheduler/tree/subtree-offer.ts'
 import { makeRequest, topological } from '../../../scheduler/state/make-request.ts'
 import type { ActionCache } from '../../../store/action-cache.ts'
 import { PRIORITY_DEFAULT, type DryRun } from '../../../wire/api.ts'
-import { jobKey, resolveDerivation, type Graph } from '../../../wire/derivation.ts'
-import type { Digest } from '../../../wire/digest.ts'
+import {
+  entriesOf,
+  jobKey,
+  resolveDerivation,
+  type ResolvedDerivation,
+  type Graph,
+} from '../../../wire/derivation.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'
 
@@ -29,12 +34,13 @@ type Made = Readonly<Record<string, Entry>>
 async function cachedOutputs(
   { freshness }: Scheduler,
   actions: ActionCache,
-  key: Digest,
+  resolved: ResolvedDerivation,
 ): Promise<Made | undefined> {
+  const key = jobKey(resolved)
   for (const action of await actions.actionsOf(key)) {
-    const cached = await actions.find(action)
-    if (cached?.result.jobKey === key && freshness.isFresh(cached.result))
-      return cached.result.outputs
+    const result = (await actions.find(action))?.result
+    if (result?.jobKey !== key) continue
+    if (freshness.isFresh(result) && freshness.hasKernelOf(resolved, result)) return result.outputs
   }
   return undefined
 }
@@ -103,10 +109,10 @@ export async function dryRun(
     if (made.has(derivation.name)) continue
     const resolved = resolveDerivation(derivation, (name, output) => known.get(name)?.[output])
     const outputs =
-      resolved === undefined ? undefined : await cachedOutputs(scheduler, actions, jobKey(resolved))
+      resolved === undefined ? undefined : await cachedOutputs(scheduler, actions, resolved)
     if (outputs !== undefined) known.set(derivation.name, outputs)
     let inputBytes = 0
-    const entries = [...Object.values(resolved?.inputs ?? {}), ...(resolved?.image ?? [])]
+    const entries = resolved === undefined ? [] : entriesOf({ ...resolved, variants: [] })
     for (const entry of entries) if (entry.kind !== 'symlink') inputBytes += entry.size
     const requirement = requirementOf([step])
     const { possible, misfit } = scheduler.explainer.viewOf(requirement)

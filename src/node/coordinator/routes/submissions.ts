@@ -5,6 +5,8 @@ import type { Request } from '../../../scheduler/state/model.ts'
 import type { RequestView } from '../../../wire/api.ts'
 import { subjectOfRequest, type RequestWire } from '../../../wire/facts.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
+import { openCertificate } from '../../../wire/trust/certificate.ts'
+import { openProof } from '../../../wire/trust/proof.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { Owner as OwnerAnswer } from '../../../wire/work-messages.ts'
@@ -12,6 +14,7 @@ import { denied } from '../../trust/denied.ts'
 import type { Members } from '../../trust/open-members.ts'
 import { underPolicy } from '../../trust/policy.ts'
 import type { Caller } from '../../trust/principals.ts'
+import { inVirtualMachines, namesIn, requiresVm } from '../../trust/vm-policy.ts'
 import type { Callers } from '../calls/callers.ts'
 import { withRefusals } from '../calls/audited.ts'
 import type { Passed } from '../calls/coordinator.ts'
@@ -50,15 +53,22 @@ export class Submissions {
 
   /** Throws MESH0603 for who may not submit. */
   async handOver(wire: RequestWire, { via }: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
-    const request = await this.#accept(via === undefined ? wire : await this.#judged(wire, via))
+    const request = await this.#accept(
+      via === undefined ? wire : await this.#judged(wire, via),
+      via,
+    )
     const { name, peerId } = this.#deps.self()
     if (request === undefined) return { name, peerId }
     return coordinatorAnswer({ name, peerId }, this.#viewOf(request))
   }
 
-  async #accept({ proof: _proof, ...asked }: RequestWire): Promise<Request | undefined> {
+  async #accept({ proof, ...wanted }: RequestWire, via?: string): Promise<Request | undefined> {
     const { driver, members, policy, onAccepted } = this.#deps
-    const { secrets, audit } = members
+    const { secrets, audit, trust } = members
+    const tagsOf = (): string[] => this.#tagsOf(wanted.user, proof, via)
+    const asked = requiresVm(trust.book?.vmPolicy, wanted.user, tagsOf)
+      ? inVirtualMachines(wanted)
+      : wanted
     const deed = deedOf(asked.user, asked)
     const isNew = !this.#isKnown(asked.id)
     const request = await withRefusals(audit, deed, () =>
@@ -72,6 +82,17 @@ export class Submissions {
     if (inParts === undefined) onAccepted(request, wire)
     else if (isNew) onAccepted(request, asked)
     return request
+  }
+
+  /** The root knows all members. Another coordinator knows the certificates of the signer and of the child that asks. */
+  #tagsOf(user: string, proof: Uint8Array | undefined, via: string | undefined): string[] {
+    const { trust, doorkeeper } = this.#deps.members
+    const certificate = proof && openProof(proof).certificate
+    return [
+      ...(trust.registrar?.tagsOf(namesIn(user)) ?? []),
+      ...(certificate ? openCertificate(certificate).tags : []),
+      ...(via === undefined ? [] : (doorkeeper.standingOf(via)?.tags ?? [])),
+    ]
   }
 
   /** The answer to a part has no failures: they come with the results, and have long logs. */

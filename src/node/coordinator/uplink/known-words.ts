@@ -2,18 +2,38 @@
 import {
   FEATURE_REFUSE,
   FEATURE_TREE,
+  FEATURE_VM,
   type AttemptOutcome,
   type SyncMessage,
 } from '../../../wire/work-messages.ts'
 
 /** `features` are those of the parent's hello. */
-export function inKnownWords(message: SyncMessage, features: readonly string[]): SyncMessage {
+export function inKnownWords(whole: SyncMessage, features: readonly string[]): SyncMessage {
+  const message = features.includes(FEATURE_VM) ? whole : withoutVirtualMachines(whole)
   if (features.includes(FEATURE_REFUSE) && features.includes(FEATURE_TREE)) return message
   const finished = message.finished.map((each) => ({
     ...each,
     outcome: knownOutcome(each.outcome, features),
   }))
   return { ...message, finished }
+}
+
+/** An older parent would take them for ordinary environments. */
+function withoutVirtualMachines(message: SyncMessage): SyncMessage {
+  const { environments: all, bundle, away } = message
+  const isOrdinary = ({ vm }: SyncMessage['environments'][number]): boolean => vm === undefined
+  if ([...all, ...(away?.environments ?? [])].every(isOrdinary)) return message
+  const environments = all.filter(isOrdinary)
+  const offers = (bundle?.offers ?? []).flatMap((offer) => {
+    const environment = environments.findIndex((one) => one === all[offer.environment])
+    return environment === -1 ? [] : [{ ...offer, environment }]
+  })
+  return {
+    ...message,
+    environments,
+    ...(bundle && { bundle: { ...bundle, offers } }),
+    ...(away && { away: { ...away, environments: away.environments.filter(isOrdinary) } }),
+  }
 }
 
 /** As a failure of the infrastructure: the job is tried elsewhere. */

@@ -11,7 +11,7 @@ import type { BlobStore } from '../../../store/blob-store.ts'
 import { Hasher } from '../../../wire/digest.ts'
 import { decodeTree, type Entry, type Tree } from '../../../wire/tree.ts'
 import { OBJECT_BYTES_MAX } from '../../../wire/codec/cbor.ts'
-import { cpioOf, fileEntry, MODE, type CpioEntry } from './cpio.ts'
+import { cpioOf, fileEntry, MODE, type CpioEntry } from '../../../formats/cpio.ts'
 import { INIT } from './machine-scripts.ts'
 
 /** Of images that machines started from lately. */

@@ -24,6 +24,7 @@ import type { NodeSystem } from '../node-system.ts'
 import { readGuessLine } from './guess-flags.ts'
 import type { Guess } from './guess.ts'
 import { guessHelp } from './guess-help.ts'
+import { guessVms } from './guess-vms.ts'
 import { machineText, rootText } from './guess-view.ts'
 import { machineToml, rootToml } from './guess-toml.ts'
 
@@ -57,7 +58,7 @@ const machineTold = (found: Guess): Told => ({
   text: () => machineText(found),
   toml: () => machineToml(found),
   json: () =>
-    `${JSON.stringify({ ...found.facts, custom: found.custom, offered: found.offered })}\n`,
+    `${JSON.stringify({ ...found.facts, custom: found.custom, offered: found.offered, vms: found.vms })}\n`,
 })
 
 const rootTold = (facts: RootFacts): Told => ({
@@ -109,6 +110,8 @@ async function guess(config: Config, directory: string, system: GuessSystem): Pr
           }),
     ])
     const images = sandbox.imageProblem === undefined ? imageEnvironments(facts.systems) : []
+    const onTrial = (guest: string): void => system.err(`trying a virtual machine of ${guest}\n`)
+    const vms = await guessVms(config.vm, { executor, directory, facts, onTrial })
     const offered = offeredOf({
       facts,
       declared,
@@ -116,8 +119,16 @@ async function guess(config: Config, directory: string, system: GuessSystem): Pr
       environments: [...userland.environments, ...images],
       isSecure: executor?.controls.isSecure ?? false,
       noWalls: noWallsNotice(sandbox),
+      vms: config.vm.isWanted ? vms : [],
     })
-    return { facts, declared: { features: declared.features, factPaths }, custom, offered }
+    const { kernelRoots } = config.vm
+    return {
+      facts,
+      declared: { features: declared.features, factPaths, kernelRoots },
+      custom,
+      offered,
+      vms,
+    }
   } finally {
     await executor?.[Symbol.asyncDispose]()
   }

@@ -29,6 +29,8 @@ const OF_DAEMON = [
   'feature',
   'system',
   'isolation',
+  'vm',
+  'vm-kernel',
   'help',
 ]
 

@@ -16,6 +16,7 @@ export function guessHelp(): string {
     '  --root DIR              probe the system whose root directory is DIR',
     '  --json                  one line of JSON',
     '  --toml                  a part of a configuration file',
+    '  --vm, --vm-kernel DIR   also boot a virtual machine, which may take 20 s',
     '  --data DIR              the data directory, whose disk counts',
     '  --config FILE           the configuration, which may restrict the offer',
     '  --cpus N  --memory SIZE  --isolation KIND  --facts PATH  --feature NAME  --system SYSTEM',

@@ -1,5 +1,6 @@
 /** What was found, as a part of a configuration file that holds exactly that. Pure. */
 import type { RootFacts } from '../../../build/probe/root-facts.ts'
+import { vmText } from '../../../build/probe/vm-offer.ts'
 import type { Guess } from './guess.ts'
 import { noticesOf } from './guess-view.ts'
 
@@ -8,8 +9,10 @@ const MIB = 1024 * 1024
 const VALUE_COLUMNS = 32
 
 /** `[worker]`, with the reason for each value. */
-export function machineToml({ facts, declared, custom, offered }: Guess): string {
+export function machineToml({ facts, declared, custom, offered, vms }: Guess): string {
   const { kernel, userland, sandbox } = facts
+  const guests = vms.filter(({ vm }) => vm !== undefined)
+  const isVmOnly = guests.length > 0 && offered.environments.every(({ vm }) => vm !== undefined)
   const features = new Set(offered.environments.flatMap((environment) => environment.features))
   return `${[
     `# found by mesh-node guess-env: ${userland.system} ${userland.platform.label}, kernel ${comment(kernel.release)}`,
@@ -21,11 +24,17 @@ export function machineToml({ facts, declared, custom, offered }: Guess): string
       `${offered.memoryBytes.source}: ${offered.memoryBytes.how}`,
     ),
     line(
-      `isolation = "${sandbox.method === 'none' ? 'host' : 'auto'}"`,
+      `isolation = "${sandbox.method === 'none' ? 'host' : isVmOnly ? 'vm' : 'auto'}"`,
       sandbox.method === 'none'
         ? 'no sandbox works here'
         : `hermetic builds with ${sandbox.method}`,
     ),
+    ...(guests.length === 0
+      ? []
+      : [
+          line('vm = true', guests.map((offer) => `${offer.system} ${vmText(offer)}`).join(', ')),
+          `vm-kernels = ${listOf(declared.kernelRoots)}`,
+        ]),
     ...(offered.systems.length === 0
       ? []
       : [
@@ -33,6 +42,9 @@ export function machineToml({ facts, declared, custom, offered }: Guess): string
           ...offered.systems.map(({ system, how, why }) =>
             line(`  "${system}",`, `${how}: ${why}`),
           ),
+          ...guests
+            .filter(({ system }) => !offered.systems.some((one) => one.system === system))
+            .map(({ system }) => line(`  "${system}",`, 'in virtual machines')),
           ']',
         ]),
     line(

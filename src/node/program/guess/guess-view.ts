@@ -2,6 +2,7 @@
 import { formatSize, plural } from '../../../base/units.ts'
 import type { Ability } from '../../../build/probe/known.ts'
 import type { RootFacts } from '../../../build/probe/root-facts.ts'
+import { vmText } from '../../../build/probe/vm-offer.ts'
 import type { Guess } from './guess.ts'
 
 const COLUMNS_MAX = 34
@@ -9,7 +10,7 @@ const COLUMNS_MAX = 34
 /** Name, value, source or reason. */
 type Row = readonly [name: string, value: string, why: string]
 
-export function machineText({ facts, custom, offered }: Guess): string {
+export function machineText({ facts, custom, offered, vms }: Guess): string {
   const { kernel, userland, disk, kvm, namespaces, overlay, cgroups, sandbox } = facts
   const { totalBytes, freeBytes } = disk.value
   const sections: readonly (readonly [string, readonly Row[]])[] = [
@@ -65,10 +66,11 @@ export function machineText({ facts, custom, offered }: Guess): string {
         ...facts.engines.map((engine) => able(engine.name, engine, engine.version)),
       ],
     ],
+    ['virtual machines', vms.map((offer): Row => [offer.system, vmText(offer), offer.why])],
     [
       'what it offers',
-      offered.environments.map(({ system, isolation, label, machine, features }): Row => [
-        `${system} ${isolation}`,
+      offered.environments.map(({ system, isolation, label, machine, features, vm }): Row => [
+        `${system} ${vm === undefined ? isolation : 'vm'}`,
         machine === undefined ? label : `${label} on ${machine}`,
         features.join(', '),
       ]),

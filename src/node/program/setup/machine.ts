@@ -26,6 +26,8 @@ export interface Machine {
   readonly disk: Disk
   /** How sealed builds are walled in; `none` where they cannot be. */
   readonly walls: { readonly method: string; readonly reasons: readonly string[] }
+  /** Why it cannot run virtual machines yet, with the packages to install; absent where it has all parts. */
+  readonly vmLack?: string | undefined
   /** Signs that a person works at the machine, one line each; empty for a server. */
   readonly ownerSigns: readonly string[]
   readonly hasBattery: boolean

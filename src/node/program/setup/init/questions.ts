@@ -1,5 +1,5 @@
 /**
- * The questions of the wizard: five at most, each with a proposal that the return key takes. A question
+ * The questions of the wizard: six at most, each with a proposal that the return key takes. A question
  * reads an answer into the draft; whether its values are right the schema of the configuration decides.
  */
 import { isAbsolute, join, resolve } from 'node:path'
@@ -135,6 +135,28 @@ const askBuilds: MakeQuestion = (draft) => {
   }
 }
 
+const askVms: MakeQuestion = (draft) => {
+  const { walls, vmLack } = draft.findings.machine
+  if (isSaid(draft, 'worker.vm', 'worker.isolation') || !isWorker(draft)) return undefined
+  if (walls.method === 'none') return undefined
+  return {
+    title: 'Should it run builds in virtual machines?',
+    choices: [
+      'no    all builds share the kernel of this machine',
+      'yes   also those that ask for one: untrusted code, root, another kernel',
+      'only  no other builds',
+    ],
+    proposed: 'no',
+    reason: vmLack ?? 'QEMU and a kernel are installed, but few builds need them',
+    take(answer) {
+      if (/^no?$/.test(answer)) return draft
+      if (/^y(?:es)?$/.test(answer)) return say(draft, YOU, { 'worker.vm': true })
+      if (answer === 'only') return say(draft, YOU, { 'worker.isolation': 'vm' })
+      return { problem: `${JSON.stringify(answer)} is none of no, yes, only` }
+    },
+  }
+}
+
 const askStore: MakeQuestion = (draft, places) => {
   if (isSaid(draft, 'node.data', 'store.quota')) return undefined
   const quota = proposed(draft, 'store.quota')
@@ -171,6 +193,7 @@ export const questions = (options: { readonly isKindSet: boolean }): readonly Ma
   askJobs(options.isKindSet),
   askBuilds,
   askStore,
+  askVms,
 ]
 
 const isSaid = (draft: Draft, ...settings: readonly string[]): boolean =>

@@ -6,6 +6,7 @@ import { hasCode, MeshError, messageOf } from '../../../../base/errors.ts'
 import type { SandboxChoice } from '../../../../build/executor/executor.ts'
 import { cpusOf, memoryBytesOf } from '../../../../build/probe/limits.ts'
 import { probeSystems } from '../../../../build/probe/systems.ts'
+import { findVmParts } from '../../../../build/probe/vm-parts.ts'
 import { diskSpace } from '../../../../io/fs/disk-space.ts'
 import type { Disk, Machine } from '../machine.ts'
 import { findOwnerSigns } from './owner-signs.ts'
@@ -21,10 +22,11 @@ export async function lookAtMachine(
   },
 ): Promise<Machine> {
   const [cpus, memory] = [cpusOf(), memoryBytesOf()]
-  const [{ signs, hasBattery }, systems, disk] = await Promise.all([
+  const [{ signs, hasBattery }, systems, disk, [vmParts]] = await Promise.all([
     findOwnerSigns(options.machineRoot),
     probeSystems(),
     lookAtDisk(directory, options),
+    findVmParts([]),
   ])
   const total = processorsOf().length
   const isLimited = (how: string): boolean => how.startsWith('/')
@@ -37,6 +39,7 @@ export async function lookAtMachine(
     ...(isLimited(memory.how) ? { memoryLimit: `as ${memory.how} says` } : {}),
     disk,
     walls: { method: options.sandbox.method, reasons: options.sandbox.reasons },
+    vmLack: vmParts?.lack,
     ownerSigns: signs,
     hasBattery,
     systems: systems.map(({ system }) => system),

@@ -1,0 +1,82 @@
+/** Programs in C: packages ship them for some architectures; otherwise they are compiled at their first use. */
+import { execFile } from 'node:child_process'
+import { existsSync, readFileSync } from 'node:fs'
+import { chmod, copyFile, mkdir, mkdtemp, rename } from 'node:fs/promises'
+import { dirname, join } from 'node:path'
+import { promisify } from 'node:util'
+import { removeTree } from '../../files/threads/remove-job.ts'
+import { sha256 } from '../../wire/digest.ts'
+import { findTool, SEARCH_PATH } from '../host/tool-path.ts'
+
+const COMPILE_MS = 60_000
+const OWN_COMPILERS = ['cc', 'gcc', 'clang'] as const
+/** By the architecture that they compile for. */
+export const CROSS_COMPILERS: Readonly<Record<string, string>> = {
+  x64: 'x86_64-linux-gnu-gcc',
+  arm64: 'aarch64-linux-gnu-gcc',
+}
+/** A package has the compiled programs here. */
+const SHIPPED = import.meta.dirname
+const SOURCES = join(import.meta.dirname, '..')
+
+export interface CProgram {
+  readonly name: string
+  /** Below `src/build`. The first one includes the others. */
+  readonly sources: readonly [string, ...string[]]
+  /** It runs where there is no C library. */
+  readonly mustBeStatic?: boolean
+}
+
+/** The program for `arch`: from the package, or from `directory`, where it is compiled if need be. */
+export async function findProgram(
+  program: CProgram,
+  directory: string,
+  arch: string = process.arch,
+): Promise<string> {
+  const folder = folderOf(program, arch)
+  const paths = [SHIPPED, directory].map((place) => join(place, folder, program.name))
+  return paths.find((path) => existsSync(path)) ?? (await compileProgram(program, directory, arch))
+}
+
+/** Has the digest of the sources, so that a change of them makes another program. */
+function folderOf({ sources }: CProgram, arch: string): string {
+  const texts = sources.map((path) => readFileSync(join(SOURCES, path)))
+  return `${sha256(Buffer.concat(texts))}-${arch}`
+}
+
+/** Compiles the program below `directory`, and returns its path. */
+export async function compileProgram(
+  program: CProgram,
+  directory: string,
+  arch: string = process.arch,
+): Promise<string> {
+  const { name, sources, mustBeStatic = false } = program
+  const compilers = arch === process.arch ? OWN_COMPILERS : [CROSS_COMPILERS[arch] ?? arch]
+  const compiler = compilers.map((one) => findTool(one)).find((path) => path !== undefined)
+  if (compiler === undefined)
+    throw new Error(`no C compiler (${compilers.join(', ')}) in ${SEARCH_PATH}`)
+  const path = join(directory, folderOf(program, arch), name)
+  // Two at once compile in two directories; the last rename wins, with the same program.
+  const temporary = await mkdtemp(join(directory, 'compile-'))
+  try {
+    for (const source of sources) {
+      await mkdir(dirname(join(temporary, source)), { recursive: true })
+      await copyFile(join(SOURCES, source), join(temporary, source))
+    }
+    const compile = (...options: readonly string[]): Promise<unknown> =>
+      promisify(execFile)(compiler, ['-O2', ...options, '-o', name, sources[0]], {
+        cwd: temporary,
+        env: { PATH: SEARCH_PATH, LC_ALL: 'C' },
+        timeout: COMPILE_MS,
+      })
+    // Without a dynamic linker each build starts a fifth faster; not every system has a static C library.
+    await (mustBeStatic ? compile('-static', '-s') : compile('-static').catch(() => compile()))
+    // Builds run some of these programs as another user, whatever the umask is.
+    await chmod(join(temporary, name), 0o755)
+    await mkdir(dirname(path), { recursive: true })
+    await rename(join(temporary, name), path)
+  } finally {
+    await removeTree(temporary)
+  }
+  return path
+}

@@ -1,0 +1,75 @@
+/** Writes the files that a guest boots from: a copy of its kernel, and an initial file system with our init and the drivers. */
+import { chmod, readFile, stat, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { buffer } from 'node:stream/consumers'
+import { formatSize } from '../../base/units.ts'
+import { cpioOf, fileEntry, MODE } from '../../formats/cpio.ts'
+import { Hasher, type Digest } from '../../wire/digest.ts'
+import { BadKernel, type KernelFiles } from './kernel-files.ts'
+import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modules.ts'
+
+const KERNEL_BYTES_MAX = 128 * 1024 * 1024
+/** Of all modules that are loaded at boot. */
+const BOOT_MODULES_MAX = 64
+const BOOT_MODULE_BYTES_MAX = 64 * 1024 * 1024
+/** A kernel may have any of them built in. ext4 asks for crc32c only when it mounts, so no list names that dependency. */
+const BOOT_MODULES = [
+  'virtio_pci',
+  'virtio_blk',
+  'virtio_net',
+  'virtiofs',
+  'overlay',
+  'crc32c_generic',
+  'ext4',
+]
+
+export const BOOT_FILES = { kernel: 'kernel', initrd: 'initrd', index: 'module-index' } as const
+
+/**
+ * `init` is the path of mesh-init. Returns the digest of the kernel, which covers its file, its drivers and the list of all
+ * its modules. Throws BadKernel.
+ */
+export async function writeBootFiles(
+  directory: string,
+  {
+    root,
+    files,
+    init,
+  }: { readonly root: string; readonly files: KernelFiles; readonly init: string },
+  signal: AbortSignal,
+): Promise<Digest> {
+  const image = join(root, files.image)
+  const { size } = await stat(image)
+  if (size > KERNEL_BYTES_MAX)
+    throw new BadKernel(
+      `/${files.image} has ${formatSize(size)}, the limit is ${formatSize(KERNEL_BYTES_MAX)}`,
+    )
+  const kernel = await readFile(image)
+  const place = join(root, files.modules ?? '')
+  const modules = files.modules === undefined ? new Map() : await readModules(place, signal)
+  const drivers: Buffer[] = []
+  let roomBytes = BOOT_MODULE_BYTES_MAX
+  for (const { path } of loadOrder(modules, BOOT_MODULES, BOOT_MODULES_MAX)) {
+    const bytes = await readUnpacked(place, path, roomBytes)
+    if (bytes !== undefined) drivers.push(bytes)
+    roomBytes -= bytes?.byteLength ?? 0
+  }
+  const initrd = cpioOf([
+    fileEntry('init', await readFile(init), MODE.program),
+    { path: 'modules', mode: MODE.directory, sizeBytes: 0, content: [] },
+    ...drivers.map((bytes, at) => fileEntry(`modules/${at}.ko`, bytes)),
+  ])
+  const index = Buffer.from(moduleIndex(modules))
+  await writeReadable(join(directory, BOOT_FILES.kernel), kernel)
+  await writeReadable(join(directory, BOOT_FILES.initrd), await buffer(initrd))
+  await writeReadable(join(directory, BOOT_FILES.index), index)
+  const hasher = new Hasher()
+  for (const bytes of [kernel, ...drivers, index]) hasher.update(bytes)
+  return hasher.digest()
+}
+
+/** QEMU runs as another user, whatever the umask of this process is. */
+export async function writeReadable(path: string, bytes: Uint8Array | string): Promise<void> {
+  await writeFile(path, bytes, { flag: 'wx' })
+  await chmod(path, 0o644)
+}

@@ -1,0 +1,103 @@
+/**
+ * A build as its guest is told of it. The guest gets the specification that a sandbox would get, with its own paths in the
+ * place of the host's, so both make the same root from one list of places. Pure.
+ */
+import { join } from 'node:path'
+import { FIFO_NAME } from '../../jobserver/jobserver.ts'
+import { jobserverVariables, type MakeStyle } from '../../jobserver/make-style.ts'
+import type { BuildInput, BuildSpec } from '../executor/executor.ts'
+import { DESCRIPTORS } from '../jobserver/build-jobs.ts'
+import { helperWords } from '../sandbox/helper-command.ts'
+import {
+  CONTROL,
+  INNER_ID,
+  placesOf,
+  type HostLayout,
+  type SandboxMount,
+} from '../sandbox/sandbox-layout.ts'
+import type { Disk, Shape } from './guest-size.ts'
+import { AT } from './qemu-command.ts'
+
+/** guest/mesh-init.c names the first three too. */
+const IN_GUEST = { share: '/share', disk: '/disk', control: '/control', root: '/new' }
+const RESOLVER = '/etc/resolv.conf'
+/** QEMU answers at this address with the resolver of the host. */
+const GUEST_RESOLVER = 'nameserver 10.0.2.3\n'
+
+export interface GuestJob {
+  /** Paths of the host, below `AT.share`. */
+  readonly inputs: readonly BuildInput[]
+  /** Further files of the share, by name. */
+  readonly files: ReadonlyMap<string, string>
+}
+
+export const ownerOf = ({ guest }: BuildSpec): number => (guest?.isRoot === true ? 0 : INNER_ID)
+
+export function guestJobOf(
+  host: HostLayout,
+  spec: BuildSpec,
+  { shape, disk, style }: { readonly shape: Shape; readonly disk: Disk; readonly style: MakeStyle },
+): GuestJob {
+  const share = new Share()
+  const owner = ownerOf(spec)
+  const layout = { ...host, uid: owner, gid: owner, root: IN_GUEST.root }
+  const jobserver = { path: `/build/${CONTROL}/${FIFO_NAME}`, descriptors: DESCRIPTORS }
+  const control =
+    spec.jobs === undefined || spec.store !== undefined
+      ? {}
+      : { ...jobserverVariables(style, jobserver), NIX_BUILD_CORES: String(shape.cpus) }
+  const inGuest: BuildSpec = {
+    ...spec,
+    directory: IN_GUEST.disk,
+    env: { ...control, ...spec.env },
+    image: spec.image && {
+      layers: spec.image.layers.map((layer, at) => share.add(`layers/${at}`, 'dir', layer)),
+    },
+    overlay: spec.overlay && share.add('overlay', 'dir', spec.overlay),
+    isInMemory: false,
+    devices: [],
+    // The launcher serves them from its own sandbox, so they are never on a disk.
+    credentials: undefined,
+  }
+  const places = placesOf(layout, inGuest, IN_GUEST.control).map((place, at) =>
+    placeInGuest(share, place, at),
+  )
+  for (const [at, [name, content]] of Object.entries(spec.store?.files ?? {}).entries())
+    places.push({
+      kind: 'copy',
+      from: share.write(`file-${at}`, content),
+      at: join(spec.cwd, name),
+    })
+  const inherited = style === 'descriptors' ? jobserver.path : undefined
+  const words = ['parent', '1', ...helperWords(layout, inGuest, { places, inherited }), '']
+  share.write('job', words.join('\0'))
+  const keeps = Number(spec.guest?.keepsFailed === true)
+  share.write(
+    'limits',
+    `memory ${spec.memoryLimitBytes ?? 0} disk ${disk.limitBytes} jobs ${shape.cpus} keep ${keeps}`,
+  )
+  return share
+}
+
+function placeInGuest(share: Share, place: SandboxMount, at: number): SandboxMount {
+  const { kind, from } = place
+  if (kind === 'link' || kind === 'dev' || kind === 'rw' || from === IN_GUEST.control) return place
+  if (place.at === RESOLVER) return { ...place, from: share.write('resolv.conf', GUEST_RESOLVER) }
+  return { ...place, from: share.add(`places/${at}`, kind === 'dir' ? 'dir' : 'file', from) }
+}
+
+/** Both methods return the path in the guest. */
+class Share implements GuestJob {
+  readonly inputs: BuildInput[] = []
+  readonly files = new Map<string, string>()
+
+  add(name: string, kind: 'dir' | 'file', hostPath: string): string {
+    this.inputs.push({ path: `${AT.share}/${name}`, source: { kind, hostPath } })
+    return `${IN_GUEST.share}/${name}`
+  }
+
+  write(name: string, content: string): string {
+    this.files.set(name, content)
+    return `${IN_GUEST.share}/${name}`
+  }
+}

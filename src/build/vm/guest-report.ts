@@ -1,0 +1,83 @@
+/** From how the launcher of a virtual machine ended, and its report (host/mesh-vm.c), to the outcome of the build. Pure. */
+import type { BuildEnd, BuildOutcome } from '../executor/executor.ts'
+import { signalName } from '../sandbox/sandbox-command.ts'
+
+/** In the directory of the attempt. */
+export const REPORT_FILE = 'home/.mesh-vm-report'
+
+interface Launch {
+  /** The worker has tried its own kernel, so what fails with that before the build begins is the worker's fault. */
+  readonly isOwnKernel: boolean
+  readonly diskLimitBytes: number
+}
+
+/** The rest of the first line with each key. */
+function linesOf(text: string, prefix = ''): Map<string, string> {
+  const lines = new Map<string, string>()
+  for (const line of text.split('\n')) {
+    if (!line.startsWith(prefix)) continue
+    const [key = '', ...words] = line.slice(prefix.length).split(' ')
+    if (!lines.has(key)) lines.set(key, words.join(' '))
+  }
+  return lines
+}
+
+/** A guest may say anything. */
+const numberIn = (text: string | undefined, most: number): number | undefined =>
+  text !== undefined && /^\d{1,15}$/.test(text) ? Math.min(Number(text), most) : undefined
+
+/** Undefined where the launcher has done all that it was to do. */
+export function launchFailure(
+  end: BuildEnd,
+  report: string,
+  { isOwnKernel }: Pick<Launch, 'isOwnKernel'>,
+): BuildEnd | undefined {
+  if (end.kind === 'limit' || end.kind === 'cancelled' || end.kind === 'infrastructure') return end
+  const [own, guest] = [linesOf(report), linesOf(report, 'guest ')]
+  const failed = own.get('failed')
+  if (failed !== undefined) return { kind: 'infrastructure', message: `virtual machine: ${failed}` }
+  const [broke, refused] = [own.get('broke'), guest.get('failed') ?? own.get('qemu')]
+  const message =
+    refused === undefined
+      ? broke && `its virtual machine ${broke}; the log ends with its console`
+      : `its virtual machine failed: ${refused}`
+  if (message !== undefined)
+    return { kind: isOwnKernel && !guest.has('begun') ? 'infrastructure' : 'crashed', message }
+  if (own.has('done') || own.has('full')) return undefined
+  const how = end.kind === 'exited' ? end.code : end.kind === 'signalled' ? end.signal : end.message
+  return {
+    kind: 'infrastructure',
+    message: `the launcher of its virtual machine ended with ${how}`,
+  }
+}
+
+export function guestOutcome(launcher: BuildOutcome, report: string, launch: Launch): BuildOutcome {
+  const guest = linesOf(report, 'guest ')
+  const end =
+    launchFailure(launcher.end, report, launch) ??
+    endOfBuild(guest, { ...launch, hasSentTooMuch: linesOf(report).has('full') })
+  const { usage, memory } = launcher
+  // The figures of the host include the page cache of the guest, so they would grow with each larger machine.
+  const peakBytes = numberIn(guest.get('peak'), Math.max(usage.maxRssBytes, memory?.peakBytes ?? 0))
+  if (peakBytes === undefined) return { ...launcher, end }
+  return {
+    ...launcher,
+    end,
+    usage: { ...usage, maxRssBytes: peakBytes },
+    memory: { peakBytes, from: 'cgroup', isOut: guest.has('oom') || memory?.isOut === true },
+  }
+}
+
+function endOfBuild(
+  guest: ReadonlyMap<string, string>,
+  { diskLimitBytes, hasSentTooMuch }: Launch & { readonly hasSentTooMuch: boolean },
+): BuildEnd {
+  const [builder, code] = [guest.get('builder'), numberIn(guest.get('exited'), 255)]
+  if (guest.has('full') || (hasSentTooMuch && code === 0))
+    return { kind: 'limit', limit: 'disk', value: diskLimitBytes }
+  if (builder !== undefined) return { kind: 'builder-not-found', message: builder }
+  if (code !== undefined) return { kind: 'exited', code }
+  // Without a line the init of the build was killed.
+  const signal = numberIn(guest.get('signalled'), 64)
+  return { kind: 'signalled', signal: signal === undefined ? 'SIGKILL' : signalName(signal) }
+}

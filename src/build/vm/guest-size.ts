@@ -1,0 +1,65 @@
+/** How many CPUs, how much memory and how large a disk a guest gets. Pure. */
+import type { BuildSpec } from '../executor/executor.ts'
+
+const MIB = 1024 * 1024
+const GIB = 1024 * MIB
+/** QEMU's machines need further devices for more. */
+const CPUS_MAX = 255
+/** For a build that declares no memory; less where its worker has less for each CPU. */
+const MEMORY_PER_CPU_BYTES = 2 * GIB
+const MEMORY_BYTES_MIN = 512 * MIB
+/** What the kernel of a guest takes for itself: a fixed part, some for each CPU, and a share for the tables of its pages. */
+const KERNEL_BYTES = 160 * MIB
+const KERNEL_BYTES_PER_CPU = 2 * MIB
+const KERNEL_SHARE = 1 / 32
+const DISK_BYTES_MAX = 4096 * GIB
+/** The disk is larger than the limit by its inode tables and a margin, so a build exceeds its limit before a write fails. */
+const DISK_FACTOR = 1.15
+const DISK_MARGIN_BYTES = 64 * MIB
+
+/** What QEMU and its launcher may take beside the memory of the guest. */
+export const QEMU_BYTES = 384 * MIB
+/** At the end of a build its outputs are on the host twice: in the disk of its guest, and unpacked. */
+export const HOST_BYTES_PER_DISK_BYTE = 1 + DISK_FACTOR
+
+/** Guests of one shape and kernel start from one snapshot. */
+export interface Shape {
+  readonly cpus: number
+  readonly memoryBytes: number
+}
+
+export function shapeOf(
+  { jobs = 1, memoryLimitBytes, guest }: Pick<BuildSpec, 'jobs' | 'memoryLimitBytes' | 'guest'>,
+  worker: Shape,
+): Shape {
+  const cpus = Math.min(jobs, CPUS_MAX)
+  const shareBytes = cpus * Math.min(MEMORY_PER_CPU_BYTES, worker.memoryBytes / worker.cpus)
+  const withKernel = (bytes: number): number =>
+    bytes * (1 + KERNEL_SHARE) + KERNEL_BYTES + cpus * KERNEL_BYTES_PER_CPU
+  const neededBytes =
+    memoryLimitBytes === undefined
+      ? Math.max(shareBytes, withKernel(guest?.reservedBytes ?? 0))
+      : withKernel(memoryLimitBytes)
+  return { cpus, memoryBytes: roundedUp(Math.max(MEMORY_BYTES_MIN, neededBytes)) }
+}
+
+/** There are four sizes to each doubling, so that few snapshots serve all jobs. */
+function roundedUp(bytes: number): number {
+  const stepBytes = 2 ** Math.floor(Math.log2(bytes)) / 4
+  return Math.ceil(bytes / stepBytes) * stepBytes
+}
+
+export interface Disk {
+  readonly limitBytes: number
+  readonly sizeBytes: number
+}
+
+export function diskOf({
+  diskLimitBytes = DISK_BYTES_MAX,
+}: Pick<BuildSpec, 'diskLimitBytes'>): Disk {
+  const limitBytes = Math.min(diskLimitBytes, DISK_BYTES_MAX)
+  return {
+    limitBytes,
+    sizeBytes: Math.ceil((limitBytes * DISK_FACTOR + DISK_MARGIN_BYTES) / MIB) * MIB,
+  }
+}

@@ -1,0 +1,237 @@
+/** Prepares virtual machines: keeps the boot files of kernels and the snapshots of booted guests, and makes the launcher of a build. */
+import { chown, lstat, mkdir, mkdtemp, writeFile } from 'node:fs/promises'
+import { basename, join } from 'node:path'
+import { removeTree } from '../../files/threads/remove-job.ts'
+import type { MakeStyle } from '../../jobserver/make-style.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { Build, BuildInput, BuildSpec, Isolator } from '../executor/executor.ts'
+import { MakeProbe } from '../jobserver/make-probe.ts'
+import { trialEndOf } from '../jobserver/run-trial.ts'
+import type { HostLayout } from '../sandbox/sandbox-layout.ts'
+import { BOOT_FILES, writeBootFiles } from './boot-files.ts'
+import { GuestBuild, type Launcher } from './guest-build.ts'
+import { guestJobOf, ownerOf } from './guest-job.ts'
+import { diskOf, shapeOf, type Shape } from './guest-size.ts'
+import { BadKernel, findKernel, type KernelFiles } from './kernel-files.ts'
+import {
+  bootInputs,
+  fileInput,
+  launcherSpec,
+  outcomeOf,
+  runLauncher,
+  STEP_LIMITS,
+} from './launches.ts'
+import { AT, bootCommand, jobCommand, SNAPSHOT_FILES, type Hypervisor } from './qemu-command.ts'
+import { SharedDirectories, type Held } from './shared-directories.ts'
+
+/** Each takes some 20 MiB of the disk. */
+const KERNELS_MAX = 8
+/** Each takes some 100 MiB, and 2 % of the memory of its guest. */
+const SNAPSHOTS_MAX = 8
+/** For a guest that only tries something. */
+export const TRIAL_DISK_BYTES = 16 * 1024 * 1024
+
+export interface Kernel {
+  readonly files: KernelFiles
+  readonly digest: Digest
+  /** A kernel could lie about the make of an image, so its answers count for its own guests alone. */
+  readonly makeProbe: MakeProbe
+}
+
+/** A kernel with its boot files, and the root directory that has its modules. */
+export interface BootKernel {
+  readonly held: Held<Kernel>
+  readonly root: string
+}
+
+/** How the guests of one system are run. */
+export interface GuestHost extends Hypervisor {
+  readonly ownKernel: BootKernel | undefined
+}
+
+export interface GuestsDeps {
+  readonly sandbox: Isolator
+  readonly layout: HostLayout
+  /** What the worker has for all its builds. */
+  readonly capacity: () => Shape
+}
+
+export class Guests implements AsyncDisposable {
+  readonly #deps: GuestsDeps
+  readonly #directory: string
+  readonly #kernels: SharedDirectories<Kernel>
+  readonly #snapshots: SharedDirectories<void>
+
+  /** `directory` is empty, and its own. */
+  constructor(deps: GuestsDeps, directory: string) {
+    this.#deps = deps
+    this.#directory = directory
+    this.#kernels = new SharedDirectories(directory, 'kernel', KERNELS_MAX)
+    this.#snapshots = new SharedDirectories(directory, 'snapshot', SNAPSHOTS_MAX)
+  }
+
+  start(host: GuestHost, spec: BuildSpec): Build {
+    return new GuestBuild(this.#deps.sandbox, spec, (signal) =>
+      this.launcherOf(host, spec, { isShell: false, signal }),
+    )
+  }
+
+  /** `key` stands for the contents of the kernel. Throws BadKernel. */
+  async kernelIn(
+    { guest, init }: Pick<Hypervisor, 'guest' | 'init'>,
+    {
+      key,
+      root,
+      files,
+    }: { readonly key: string; readonly root: string; readonly files?: KernelFiles },
+    signal: AbortSignal,
+  ): Promise<BootKernel> {
+    const make = async (path: string, making: AbortSignal): Promise<Kernel> => {
+      const found = files ?? (await findKernel(root))
+      if (found === undefined) throw new BadKernel('the image has no /boot/vmlinuz-VERSION')
+      if (found.system !== guest.system)
+        throw new BadKernel(
+          `/${found.image} is for ${found.system}, and the build for ${guest.system}`,
+        )
+      const digest = await writeBootFiles(path, { root, files: found, init }, making)
+      return { files: found, digest, makeProbe: new MakeProbe() }
+    }
+    return { root, held: await this.#kernels.take(`${guest.system} ${key}`, make, signal) }
+  }
+
+  /** Throws BadKernel and LaunchFailed. */
+  async launcherOf(
+    host: GuestHost,
+    spec: BuildSpec,
+    { isShell, signal }: { readonly isShell: boolean; readonly signal: AbortSignal },
+  ): Promise<Launcher> {
+    using stack = new DisposableStack()
+    const kernel = await this.#kernelOf(host, spec, signal)
+    stack.use(kernel.held)
+    const [shape, disk] = [shapeOf(spec, this.#deps.capacity()), diskOf(spec)]
+    const isOwnKernel = spec.guest?.kernel.kind === 'own'
+    const snapshot = host.hasSnapshots
+      ? stack.use(await this.#snapshotOf(host, { kernel, shape, isOwnKernel }, signal))
+      : undefined
+    const style = await this.#makeStyle(host, spec, kernel, signal)
+    const job = guestJobOf(this.#deps.layout, spec, { shape, disk, style })
+    const { attempt, directory, network, limits, jobs, isHard, credentials } = spec
+    const launcher = launcherSpec(host, shape, {
+      ...{ attempt, directory, network, limits, jobs, isHard, credentials },
+      diskLimitBytes: spec.diskLimitBytes,
+      argv: jobCommand(host, shape, { disk, owner: ownerOf(spec), network, isShell }),
+      inputs: [
+        ...bootInputs(kernel.held.path),
+        ...(snapshot === undefined ? [] : snapshotInputs(snapshot.path)),
+        ...moduleInputs(kernel),
+        ...job.inputs,
+        ...(await this.#written(directory, job.files)),
+      ],
+    })
+    const held = stack.move()
+    return { spec: launcher, [Symbol.dispose]: () => held.dispose() }
+  }
+
+  /** Runs `use` with an empty directory for a build of our own, whose name is that of its attempt. */
+  async inTrial<T>(
+    use: (place: Pick<BuildSpec, 'attempt' | 'directory'>) => Promise<T>,
+  ): Promise<T> {
+    const directory = await mkdtemp(join(this.#directory, 'vm-trial-'))
+    try {
+      return await use({ attempt: basename(directory), directory })
+    } finally {
+      await removeTree(directory)
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#snapshots[Symbol.asyncDispose]()
+    await this.#kernels[Symbol.asyncDispose]()
+  }
+
+  #kernelOf(host: GuestHost, { guest }: BuildSpec, signal: AbortSignal): Promise<BootKernel> {
+    if (guest?.kernel.kind === 'tree')
+      return this.kernelIn(host, { key: guest.kernel.digest, root: guest.kernel.path }, signal)
+    const { ownKernel } = host
+    const digest = ownKernel?.held.value.digest
+    if (ownKernel === undefined || (guest?.kernel.digest ?? digest) !== digest)
+      throw new Error('this node does not have the kernel that the job was granted for')
+    return Promise.resolve({ ...ownKernel, held: ownKernel.held.share() })
+  }
+
+  #snapshotOf(
+    host: Hypervisor,
+    of: { readonly kernel: BootKernel; readonly shape: Shape; readonly isOwnKernel: boolean },
+    signal: AbortSignal,
+  ): Promise<Held<void>> {
+    const { kernel, shape, isOwnKernel } = of
+    const boot = async (directory: string, booting: AbortSignal): Promise<void> => {
+      using files = kernel.held.share()
+      const spec = launcherSpec(host, shape, {
+        attempt: basename(directory),
+        directory,
+        argv: bootCommand(host, shape),
+        inputs: bootInputs(files.path),
+        jobs: shape.cpus,
+        diskLimitBytes: 2 * shape.memoryBytes,
+      })
+      await runLauncher(this.#deps.sandbox, spec, { isOwnKernel, signal: booting })
+      for (const name of SNAPSHOT_FILES)
+        if (!(await lstat(join(directory, 'out', name))).isFile())
+          throw new Error(`the boot has left no ${name}`)
+    }
+    const key = [kernel.held.path, host.isAccelerated, shape.cpus, shape.memoryBytes].join(' ')
+    return this.#snapshots.take(key, boot, signal)
+  }
+
+  /** The make of an image is a program of the job, so it is asked for its version in a guest too. */
+  async #makeStyle(
+    host: GuestHost,
+    spec: BuildSpec,
+    { held }: BootKernel,
+    signal: AbortSignal,
+  ): Promise<MakeStyle> {
+    const { jobs, memoryLimitBytes, guest, store } = spec
+    if (jobs === undefined || store !== undefined) return 'none'
+    const guests: Isolator = { start: (trial) => this.start(host, trial) }
+    return await held.value.makeProbe.styleFor(spec, (trial) =>
+      this.inTrial(async (place) => {
+        const whole = {
+          ...{ ...trial, ...place, jobs, memoryLimitBytes, guest, mayRunMake: false },
+          ...{ limits: STEP_LIMITS, diskLimitBytes: TRIAL_DISK_BYTES },
+        }
+        // Other builds may wait for the same answer, so a cancel of this one must not fail them.
+        const outcome = await outcomeOf(guests, whole, signal).catch(() => undefined)
+        return outcome === undefined
+          ? { kind: 'failed' }
+          : await trialEndOf(outcome, place.directory)
+      }),
+    )
+  }
+
+  /** Only the launcher may read them: the variables of a build can have the password of a proxy. */
+  async #written(directory: string, files: ReadonlyMap<string, string>): Promise<BuildInput[]> {
+    const { uid, gid } = this.#deps.layout
+    await mkdir(join(directory, 'share'), { mode: 0o700 })
+    return await Promise.all(
+      [...files].map(async ([name, content]) => {
+        const path = join(directory, 'share', name)
+        await writeFile(path, content, { mode: 0o600 })
+        await chown(path, uid, gid)
+        return fileInput(`${AT.share}/${name}`, path)
+      }),
+    )
+  }
+}
+
+const snapshotInputs = (directory: string): BuildInput[] =>
+  SNAPSHOT_FILES.map((name) => fileInput(AT[name], join(directory, 'out', name)))
+
+function moduleInputs({ held, root }: BootKernel): BuildInput[] {
+  const { modules } = held.value.files
+  if (modules === undefined) return []
+  return [
+    fileInput(`${AT.share}/${BOOT_FILES.index}`, join(held.path, BOOT_FILES.index)),
+    { path: `${AT.share}/modules`, source: { kind: 'dir', hostPath: join(root, modules) } },
+  ]
+}

@@ -1,0 +1,86 @@
+/** Finds a kernel and its modules in a root directory: that of this machine, or a tree that a job brings. */
+import { open, readdir, realpath, stat } from 'node:fs/promises'
+import { basename, join, relative } from 'node:path'
+import { hasCode } from '../../base/errors.ts'
+
+const MODULE_PLACES = ['usr/lib/modules', 'lib/modules']
+const KERNEL_NAME = /^(?:vmlinuz|bzImage|Image)(?:-(.+?))?(?:\.gz)?$/
+const HEAD_BYTES = 1024
+
+/** The fault is in the kernel, not in the machine that was to boot it. */
+export class BadKernel extends Error {}
+
+/** The paths are relative to the root, and have no links. */
+export interface KernelFiles {
+  readonly image: string
+  /** Empty for a kernel whose file has no version in its name, and no modules. */
+  readonly version: string
+  readonly modules: string | undefined
+  readonly system: string
+}
+
+/** Undefined for what is missing, and for a link that leads out of the root: a job may have made the tree. */
+export async function resolveIn(root: string, path: string): Promise<string | undefined> {
+  try {
+    const inner = relative(await realpath(root), await realpath(join(root, path)))
+    return inner === '..' || inner.startsWith('../') ? undefined : inner
+  } catch (error) {
+    if (hasCode(error, 'ENOENT', 'ENOTDIR', 'ELOOP', 'ENAMETOOLONG')) return undefined
+    throw error
+  }
+}
+
+async function pathsIn(root: string, path: string): Promise<string[]> {
+  const inner = await resolveIn(root, path)
+  if (inner === undefined || !(await stat(join(root, inner))).isDirectory()) return []
+  return (await readdir(join(root, inner))).map((name) => join(inner, name))
+}
+
+/** The kernel of the `preferred` version, else the newest one; undefined for none. Throws BadKernel. */
+export async function findKernel(
+  root: string,
+  preferred?: string,
+): Promise<KernelFiles | undefined> {
+  const modules = new Map<string, string>()
+  for (const place of MODULE_PLACES)
+    for (const path of await pathsIn(root, place)) modules.set(basename(path), path)
+  const [onlyVersion = ''] = modules.size === 1 ? modules.keys() : []
+  const candidates = [
+    ...(await pathsIn(root, 'boot')).flatMap((path) => {
+      const name = KERNEL_NAME.exec(basename(path))
+      return name === null ? [] : [{ path, version: name[1] ?? onlyVersion }]
+    }),
+    // Fedora and Arch keep a kernel beside its modules.
+    ...[...modules].map(([version, path]) => ({ path: join(path, 'vmlinuz'), version })),
+  ].map(({ path, version }) => ({
+    path,
+    version,
+    rank: version === preferred ? 2 : Number(modules.has(version)),
+  }))
+  candidates.sort(
+    (a, b) => b.rank - a.rank || b.version.localeCompare(a.version, 'en', { numeric: true }),
+  )
+  for (const { path, version } of candidates) {
+    const image = await resolveIn(root, path)
+    if (image === undefined || !(await stat(join(root, image))).isFile()) continue
+    // Alpine names the file by the flavour alone.
+    const directory =
+      modules.get(version) ?? (modules.size === 1 ? modules.get(onlyVersion) : undefined)
+    const inner = directory && (await resolveIn(root, directory))
+    const hasModules = inner !== undefined && (await stat(join(root, inner))).isDirectory()
+    const system = await systemOf(root, image)
+    return { image, version, modules: hasModules ? inner : undefined, system }
+  }
+  return undefined
+}
+
+/** Documentation/arch/x86/boot.rst and arm64/booting.rst have the marks. Only kernels for arm64 come compressed as a whole. */
+async function systemOf(root: string, image: string): Promise<string> {
+  await using file = await open(join(root, image))
+  const { buffer } = await file.read({ buffer: Buffer.alloc(HEAD_BYTES) })
+  const has = (at: number, mark: string): boolean =>
+    buffer.toString('latin1', at, at + mark.length) === mark
+  if (has(0x202, 'HdrS')) return 'x86_64-linux'
+  if (has(0x38, 'ARMd') || has(0, '\u001F\u008B') || has(4, 'zimg')) return 'aarch64-linux'
+  throw new BadKernel(`/${image} is no Linux kernel for x86_64 or aarch64`)
+}

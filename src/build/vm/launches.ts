@@ -1,0 +1,102 @@
+/** Runs the launcher of a virtual machine as an ordinary hermetic build, and reads its report. */
+import { constants } from 'node:fs'
+import { open, readFile, rm } from 'node:fs/promises'
+import { join } from 'node:path'
+import { STOP_FILE } from '../executor/executor-protocol.ts'
+import type {
+  BuildEnd,
+  BuildInput,
+  BuildOutcome,
+  BuildSpec,
+  Isolator,
+} from '../executor/executor.ts'
+import { BOOT_FILES } from './boot-files.ts'
+import { launchFailure, REPORT_FILE } from './guest-report.ts'
+import { QEMU_BYTES, type Shape } from './guest-size.ts'
+import { AT, BOOT_SECONDS, type Hypervisor } from './qemu-command.ts'
+
+const REPORT_BYTES_MAX = 256 * 1024
+/** The launcher gives up earlier, with the console. */
+const STEP_MS = 2 * BOOT_SECONDS * 1000
+export const STEP_LIMITS = { timeoutMs: STEP_MS, maxSilentMs: STEP_MS, maxLogBytes: 64 * 1024 }
+
+/** A run of the launcher before that of a build has failed. `log` has its records. */
+export class LaunchFailed extends Error {
+  readonly end: BuildEnd
+  readonly log: Uint8Array
+
+  constructor(end: BuildEnd, log: Uint8Array) {
+    super('message' in end ? end.message : `the virtual machine ended: ${end.kind}`)
+    this.end = end
+    this.log = log
+  }
+}
+
+export const fileInput = (path: string, hostPath: string): BuildInput => ({
+  path,
+  source: { kind: 'file', hostPath },
+})
+
+/** The inputs for the boot files in `directory`. */
+export const bootInputs = (directory: string): BuildInput[] => [
+  fileInput(AT.kernel, join(directory, BOOT_FILES.kernel)),
+  fileInput(AT.initrd, join(directory, BOOT_FILES.initrd)),
+]
+
+type Launch = Pick<BuildSpec, 'attempt' | 'directory' | 'argv' | 'inputs'> & Partial<BuildSpec>
+
+export function launcherSpec(hypervisor: Hypervisor, shape: Shape, launch: Launch): BuildSpec {
+  return {
+    isolation: 'namespace',
+    isLauncher: true,
+    env: { PATH: '/usr/bin:/bin', LC_ALL: 'C' },
+    cwd: '/build/work',
+    devices: hypervisor.isAccelerated ? ['/dev/kvm'] : [],
+    network: false,
+    limits: STEP_LIMITS,
+    memoryLimitBytes: shape.memoryBytes + QEMU_BYTES,
+    ...launch,
+    inputs: [fileInput(AT.launcher, hypervisor.launcher), ...launch.inputs],
+  }
+}
+
+/** Removes the report, and the file that asked the launcher to stop. A guest that has broken out may have put anything there. */
+export async function takeReport(directory: string): Promise<string> {
+  const path = join(directory, REPORT_FILE)
+  const flags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK
+  await using file = await open(path, flags).catch(() => undefined)
+  const isFile = (await file?.stat())?.isFile() === true
+  const read = isFile ? await file?.read({ buffer: Buffer.alloc(REPORT_BYTES_MAX) }) : undefined
+  await Promise.allSettled([rm(path), rm(join(directory, STOP_FILE))])
+  return read?.buffer.toString('utf8', 0, read.bytesRead) ?? ''
+}
+
+/** Runs a launcher without a job. Throws LaunchFailed. */
+export async function runLauncher(
+  sandbox: Isolator,
+  spec: BuildSpec,
+  { isOwnKernel, signal }: { readonly isOwnKernel: boolean; readonly signal: AbortSignal },
+): Promise<void> {
+  const { end } = await outcomeOf(sandbox, spec, signal)
+  const failure = launchFailure(end, await takeReport(spec.directory), { isOwnKernel })
+  if (failure !== undefined) throw new LaunchFailed(failure, await logIn(spec.directory))
+}
+
+export async function outcomeOf(
+  isolator: Isolator,
+  spec: BuildSpec,
+  signal: AbortSignal,
+): Promise<BuildOutcome> {
+  signal.throwIfAborted()
+  const build = isolator.start(spec)
+  const cancel = (): void => build.cancel()
+  signal.addEventListener('abort', cancel, { once: true })
+  const outcome = await build.outcome
+  signal.removeEventListener('abort', cancel)
+  signal.throwIfAborted()
+  return outcome
+}
+
+/** Empty for a build that did not begin. */
+export const logIn = (directory: string): Promise<Uint8Array> =>
+  readFile(join(directory, 'log')).catch(() => new Uint8Array())

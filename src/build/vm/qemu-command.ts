@@ -1,0 +1,172 @@
+/** The command lines of host/mesh-vm.c, with those of QEMU and the steps that it is taken through. Pure. */
+import type { GuestSystem } from './guest-systems.ts'
+import type { Disk, Shape } from './guest-size.ts'
+
+/** Where the launcher finds its files in its sandbox. */
+export const AT = {
+  launcher: '/build/vm/mesh-vm',
+  kernel: '/build/vm/kernel',
+  initrd: '/build/vm/initrd',
+  memory: '/build/vm/memory',
+  state: '/build/vm/state',
+  share: '/build/share',
+} as const
+/** The files of a snapshot, which are the outputs of a boot. */
+export const SNAPSHOT_FILES = ['memory', 'state'] as const
+
+/** host/qemu.c opens them. */
+const FD = { memory: 10, disk: 11, monitor: 12, share: 13 }
+/** How long a guest may be silent. An emulated one boots in 5 to 10 s on an idle machine. */
+export const BOOT_SECONDS = 180
+const SILENT_SECONDS = 60
+const PORT = 'jobs'
+
+/** How this machine runs the guests of one system. */
+export interface Hypervisor {
+  readonly guest: GuestSystem
+  /** Paths of the programs. */
+  readonly qemu: string
+  readonly mke2fs: string
+  readonly launcher: string
+  readonly init: string
+  readonly isAccelerated: boolean
+  /** Otherwise each guest boots. */
+  readonly hasSnapshots: boolean
+}
+
+export interface GuestRun {
+  readonly disk: Disk
+  readonly owner: number
+  readonly network: boolean
+  readonly isShell: boolean
+}
+
+const send = (execute: string, args: object = {}): string[] => [
+  'send',
+  JSON.stringify({ execute, arguments: args }),
+]
+const HELLO = send('qmp_capabilities')
+const READY = ['ready', '-']
+/** The launcher copies the memory itself, and only the pages that the guest has used. */
+const WITHOUT_MEMORY = send('migrate-set-capabilities', {
+  capabilities: ['events', 'x-ignore-shared'].map((capability) => ({ capability, state: true })),
+})
+const MIGRATED = ['event', '"status": "completed"']
+
+/** Starts QEMU without a kernel, which shows that it has the machine. */
+export const checkCommand = (hypervisor: Hypervisor, shape: Shape): string[] =>
+  commandOf({ memory: shape.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
+    ...machineOf(hypervisor, shape),
+    '-S',
+  ])
+
+/** Boots a guest, and saves it when it is ready for a job. */
+export function bootCommand(hypervisor: Hypervisor, shape: Shape): string[] {
+  const options = { ...bootOptions(hypervisor, shape), save: '/build/out/memory' }
+  const save = [...send('stop'), ...send('migrate', { uri: 'exec:cat >/build/out/state' })]
+  const steps = [...HELLO, ...WITHOUT_MEMORY, ...READY, ...save, ...MIGRATED]
+  return commandOf(options, steps, [...machineOf(hypervisor, shape), ...kernelOf(hypervisor)])
+}
+
+/** Runs a job. QEMU cannot save a guest with a shared file system, so the devices of the job are plugged in afterwards. */
+export function jobCommand(hypervisor: Hypervisor, shape: Shape, run: GuestRun): string[] {
+  const { hasSnapshots, mke2fs } = hypervisor
+  const { disk, owner, network, isShell } = run
+  const options = {
+    ...(hasSnapshots
+      ? { memory: shape.memoryBytes, restore: AT.memory, patience: SILENT_SECONDS }
+      : bootOptions(hypervisor, shape)),
+    ...{ disk: disk.sizeBytes, 'disk-limit': disk.limitBytes, mke2fs, owner },
+    ...(isShell && { shell: 'yes' }),
+  }
+  const load = send('migrate-incoming', { uri: `exec:cat ${AT.state}` })
+  const start = hasSnapshots ? [...WITHOUT_MEMORY, ...load, ...MIGRATED, ...send('cont')] : READY
+  return commandOf(
+    options,
+    [...HELLO, ...start, ...plugSteps(network)],
+    [
+      ...machineOf(hypervisor, shape),
+      ...['-chardev', `socket,id=share,fd=${FD.share}`],
+      ...(hasSnapshots ? ['-incoming', 'defer'] : []),
+      ...kernelOf(hypervisor),
+    ],
+  )
+}
+
+/** The devices are functions of one card, which the guest finds when function 0 is there. */
+function plugSteps(network: boolean): string[] {
+  const plug = (driver: string, place: number, options: object): string[] =>
+    send('device_add', { driver, bus: PORT, addr: `0.${place}`, romfile: '', ...options })
+  return [
+    ...send('blockdev-add', {
+      ...{ driver: 'file', 'node-name': 'disk', filename: `/proc/self/fd/${FD.disk}` },
+      ...{ locking: 'off', cache: { 'no-flush': true } },
+    }),
+    ...(network
+      ? [
+          ...send('netdev_add', { type: 'user', id: 'net' }),
+          ...plug('virtio-net-pci', 2, { netdev: 'net' }),
+        ]
+      : []),
+    ...plug('virtio-blk-pci', 1, {
+      drive: 'disk',
+      'num-queues': 1,
+      werror: 'stop',
+      rerror: 'stop',
+    }),
+    ...plug('vhost-user-fs-pci', 0, {
+      ...{ chardev: 'share', tag: 'mesh', 'queue-size': 1024, multifunction: true },
+    }),
+  ]
+}
+
+type Options = Readonly<Record<string, string | number>>
+
+const commandOf = (
+  options: Options,
+  steps: readonly string[],
+  qemu: readonly string[],
+): string[] => [
+  AT.launcher,
+  ...Object.entries(options).flatMap(([name, value]) => [name, String(value)]),
+  ...['--', ...steps, '--', ...qemu],
+]
+
+const isEmulatedX86 = ({ guest, isAccelerated }: Hypervisor): boolean =>
+  guest.arch === 'x64' && !isAccelerated
+
+const bootOptions = (hypervisor: Hypervisor, { memoryBytes }: Shape): Options => ({
+  memory: memoryBytes,
+  patience: BOOT_SECONDS,
+  ...(isEmulatedX86(hypervisor) && { counter: 'yes' }),
+})
+
+function machineOf(
+  { qemu, guest, isAccelerated }: Hypervisor,
+  { cpus, memoryBytes }: Shape,
+): string[] {
+  return [
+    ...[qemu, '-nodefaults', '-no-user-config', '-no-reboot', '-display', 'none'],
+    ...['-machine', `${guest.machine},memory-backend=ram`],
+    ...(isAccelerated
+      ? ['-accel', 'kvm', '-cpu', 'host']
+      : ['-accel', 'tcg,tb-size=128', '-cpu', guest.emulatedCpu]),
+    ...['-smp', String(cpus), '-m', `${memoryBytes}B`],
+    '-object',
+    `memory-backend-file,id=ram,size=${memoryBytes},share=on,mem-path=/proc/self/fd/${FD.memory}`,
+    ...['-chardev', `socket,id=monitor,fd=${FD.monitor}`, '-mon', 'monitor,mode=control'],
+    ...['-serial', 'stdio', '-device', `pcie-root-port,id=${PORT},chassis=1`],
+  ]
+}
+
+/** The command line of the kernel comes last: the launcher may add to it. */
+function kernelOf(hypervisor: Hypervisor): string[] {
+  const options = [
+    hypervisor.guest.kernelOptions,
+    'quiet panic=-1 net.ifnames=0 cryptomgr.notests',
+    // An emulated CPU does not speculate, and all of them read one counter.
+    ...(hypervisor.isAccelerated ? [] : ['mitigations=off']),
+    ...(isEmulatedX86(hypervisor) ? ['tsc=reliable'] : []),
+  ]
+  return ['-kernel', AT.kernel, '-initrd', AT.initrd, '-append', options.join(' ')]
+}

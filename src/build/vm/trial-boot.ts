@@ -1,0 +1,138 @@
+/** Finds out how this machine can run the guests of one system, by running one. */
+import { dirname } from 'node:path'
+import { messageOf } from '../../base/errors.ts'
+import { LogDecoder } from '../../wire/log-record.ts'
+import type { Isolator } from '../executor/executor.ts'
+import type { Ability } from '../probe/known.ts'
+import type { VmParts } from '../probe/vm-parts.ts'
+import { findProgram } from '../sandbox/c-program.ts'
+import { TRIAL_DISK_BYTES, type GuestHost, type Guests } from './guests.ts'
+import {
+  LaunchFailed,
+  launcherSpec,
+  logIn,
+  outcomeOf,
+  runLauncher,
+  STEP_LIMITS,
+} from './launches.ts'
+import { checkCommand } from './qemu-command.ts'
+import { GUEST_INIT, LAUNCHER } from './vm-programs.ts'
+
+const SMALLEST = { cpus: 1, memoryBytes: 512 * 1024 * 1024 }
+
+interface TrialDeps {
+  readonly guests: Guests
+  readonly sandbox: Isolator
+  /** Where programs are compiled. */
+  readonly directory: string
+  /** Whether builds in the sandbox may use KVM. */
+  readonly kvm: Ability
+}
+
+/** `why` says what was tried, or what went wrong. Whoever takes the host disposes of its kernel. */
+export interface Trial {
+  readonly host: GuestHost | undefined
+  readonly why: string
+}
+
+/** Takes the fastest way that works: KVM before emulation, and snapshots before a boot for each job. Throws only for `signal`. */
+export async function tryGuests(
+  deps: TrialDeps,
+  parts: VmParts,
+  signal: AbortSignal,
+): Promise<Trial> {
+  const { guest, qemu, mke2fs, kernel, lack, stamp } = parts
+  if (qemu === undefined || mke2fs === undefined || lack !== undefined)
+    return { host: undefined, why: lack ?? '' }
+  const isNative = guest.arch === process.arch
+  const programs = await Promise.all([
+    findProgram(LAUNCHER, deps.directory),
+    findProgram(GUEST_INIT, deps.directory, guest.arch),
+  ]).catch((error: unknown) => messageOf(error).split('\n')[0])
+  if (typeof programs !== 'object') {
+    const compiler = isNative ? 'gcc libc6-dev' : guest.packages.compiler
+    return { host: undefined, why: `${programs}: apt install ${compiler}` }
+  }
+  const [launcher, init] = programs
+  const ownKernel =
+    kernel &&
+    (await deps.guests
+      .kernelIn({ guest, init }, { key: stamp, ...kernel }, signal)
+      .catch(messageOf))
+  signal.throwIfAborted()
+  if (typeof ownKernel === 'string')
+    return { host: undefined, why: `its kernel cannot be read: ${ownKernel}` }
+  const problems = isNative && !deps.kvm.ok ? [deps.kvm.why] : []
+  for (const isAccelerated of isNative && deps.kvm.ok ? [true, false] : [false])
+    for (const hasSnapshots of ownKernel === undefined ? [true] : [true, false]) {
+      const host = { guest, qemu, mke2fs, launcher, init, isAccelerated, hasSnapshots, ownKernel }
+      const problem = await tryHost(deps, host, signal).catch(problemOf)
+      if (problem === undefined) return { host, why: [triedText(host), ...problems].join('; ') }
+      if (signal.aborted) break
+      problems.push(
+        `${isAccelerated ? 'with KVM' : 'emulated'}${hasSnapshots ? ' from a snapshot' : ''}: ${problem}`,
+      )
+    }
+  ownKernel?.held[Symbol.dispose]()
+  signal.throwIfAborted()
+  return { host: undefined, why: `the trial failed ${problems.at(-1)}` }
+}
+
+function triedText({ ownKernel }: GuestHost): string {
+  if (ownKernel === undefined)
+    return 'QEMU has started; jobs need a kernel of their own (needs.kernel)'
+  return `a guest has booted ${ownKernel.held.value.files.version || ownKernel.held.value.files.image}`
+}
+
+/** Throws LaunchFailed. The init of guests is the builder of the trial, and its directory the image. */
+function tryHost(
+  { guests, sandbox }: TrialDeps,
+  host: GuestHost,
+  signal: AbortSignal,
+): Promise<undefined> {
+  return guests.inTrial(async (place) => {
+    if (host.ownKernel === undefined) {
+      const spec = launcherSpec(host, SMALLEST, {
+        ...place,
+        argv: checkCommand(host, SMALLEST),
+        inputs: [],
+      })
+      await runLauncher(sandbox, spec, { isOwnKernel: true, signal })
+      return undefined
+    }
+    const { end } = await outcomeOf(
+      { start: (spec) => guests.start(host, spec) },
+      {
+        ...place,
+        isolation: 'image',
+        image: { layers: [dirname(host.init)] },
+        guest: {
+          system: host.guest.system,
+          isRoot: false,
+          kernel: { kind: 'own', digest: undefined },
+        },
+        argv: [`/${GUEST_INIT.name}`],
+        env: {},
+        cwd: '/build/work',
+        inputs: [],
+        network: false,
+        limits: STEP_LIMITS,
+        diskLimitBytes: TRIAL_DISK_BYTES,
+      },
+      signal,
+    )
+    if (end.kind === 'exited' && end.code === 0) return undefined
+    throw new LaunchFailed(end, await logIn(place.directory))
+  })
+}
+
+/** Nobody sees the log of a trial, so the line of its console that says most is part of the problem. */
+function problemOf(error: unknown): string {
+  const records = error instanceof LaunchFailed ? new LogDecoder().push(error.log) : []
+  const lines = Buffer.concat(records.map(({ bytes }) => bytes))
+    .toString()
+    .trim()
+    .split('\n')
+  const telling = lines.find((line) => /failed to start|Kernel panic/.test(line)) ?? lines.at(-1)
+  return messageOf(error).replace('the log ends with its console', `its console says: ${telling}`)
+}

@@ -1,0 +1,85 @@
+/** The isolator of a worker with virtual machines: it runs builds with a `guest` in one, and passes the others on to the sandbox. */
+import { mkdir } from 'node:fs/promises'
+import { join } from 'node:path'
+import { removeTree } from '../../files/threads/remove-job.ts'
+import type { Build, BuildSpec, Executor, Isolator } from '../executor/executor.ts'
+import { RefusedBuild } from '../executor/refused-build.ts'
+import type { Ability } from '../probe/known.ts'
+import type { VmOffer } from '../probe/vm-offer.ts'
+import type { VmParts } from '../probe/vm-parts.ts'
+import { readHostLayout } from '../sandbox/sandbox-layout.ts'
+import { sandboxDirectory } from '../sandbox/sandbox.ts'
+import type { Launcher } from './guest-build.ts'
+import type { Shape } from './guest-size.ts'
+import { Guests, type GuestHost } from './guests.ts'
+import { tryGuests } from './trial-boot.ts'
+
+interface VmExecutorDeps {
+  readonly executor: Pick<Executor, 'start' | 'sandbox'>
+  readonly capacity: () => Shape
+}
+
+export class VmExecutor implements Isolator, AsyncDisposable {
+  readonly #executor: VmExecutorDeps['executor']
+  readonly #data: string
+  readonly #guests: Guests
+  /** By system. */
+  readonly #hosts = new Map<string, GuestHost>()
+
+  private constructor({ executor, capacity }: VmExecutorDeps, data: string) {
+    this.#executor = executor
+    this.#data = data
+    const layout = readHostLayout(sandboxDirectory(data))
+    this.#guests = new Guests({ sandbox: executor, layout, capacity }, join(data, 'vm'))
+  }
+
+  /** `data` is the directory of the executor. Runs no guests before `offer`. Snapshots of an earlier process are removed. */
+  static async open(deps: VmExecutorDeps, data: string): Promise<VmExecutor> {
+    await removeTree(join(data, 'vm'))
+    await mkdir(join(data, 'vm'), { mode: 0o711 })
+    return new VmExecutor(deps, data)
+  }
+
+  /** Tries the guests of one system, and runs them that way from now on. Throws only for `signal`. */
+  async offer(parts: VmParts, kvm: Ability, signal: AbortSignal): Promise<VmOffer> {
+    const { system } = parts.guest
+    const { method, reasons } = this.#executor.sandbox
+    if (method === 'none') return { system, why: `QEMU needs a sandbox: ${reasons.at(-1)}` }
+    const directory = sandboxDirectory(this.#data)
+    const deps = { guests: this.#guests, sandbox: this.#executor, directory, kvm }
+    const { host, why } = await tryGuests(deps, parts, signal)
+    this.#forget(system)
+    if (host === undefined) return { system, why }
+    this.#hosts.set(system, host)
+    const kernel = host.ownKernel?.held.value.digest
+    return { system, why, vm: { isAccelerated: host.isAccelerated, ...(kernel && { kernel }) } }
+  }
+
+  start(spec: BuildSpec): Build {
+    if (spec.guest === undefined) return this.#executor.start(spec)
+    const host = this.#hosts.get(spec.guest.system)
+    if (host === undefined) return new RefusedBuild(noGuests(spec))
+    return this.#guests.start(host, spec)
+  }
+
+  /** For a person who starts it at their terminal. */
+  async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> {
+    const host = this.#hosts.get(spec.guest?.system ?? '')
+    if (host === undefined) throw new Error(noGuests(spec))
+    return await this.#guests.launcherOf(host, spec, { isShell: true, signal })
+  }
+
+  /** To be called when no build and no trial runs. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const system of this.#hosts.keys()) this.#forget(system)
+    await this.#guests[Symbol.asyncDispose]()
+  }
+
+  #forget(system: string): void {
+    this.#hosts.get(system)?.ownKernel?.held[Symbol.dispose]()
+    this.#hosts.delete(system)
+  }
+}
+
+const noGuests = ({ guest }: BuildSpec): string =>
+  `this node runs no virtual machines of ${guest?.system}`

@@ -1,0 +1,29 @@
+/** The two programs in C that virtual machines need. */
+import type { CProgram } from '../sandbox/c-program.ts'
+import { COMMON_SOURCES } from '../sandbox/helper-program.ts'
+
+export const LAUNCHER: CProgram = {
+  name: 'mesh-vm',
+  sources: [
+    'vm/host/mesh-vm.c',
+    'vm/host/qemu.c',
+    'vm/host/vhost-user.c',
+    'vm/host/file-server.c',
+    'vm/host/output-stream.c',
+    'vm/channels.h',
+    'sandbox/report.c',
+  ],
+}
+
+export const GUEST_INIT: CProgram = {
+  name: 'mesh-init',
+  mustBeStatic: true,
+  sources: [
+    'vm/guest/mesh-init.c',
+    'vm/guest/modules.c',
+    'vm/guest/build-root.c',
+    'vm/guest/send-outputs.c',
+    'vm/channels.h',
+    ...COMMON_SOURCES,
+  ],
+}

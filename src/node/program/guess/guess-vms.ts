@@ -1,0 +1,35 @@
+/** The virtual machines that `mesh-node guess-env` tells of. A boot takes seconds, so it is tried only where they are wanted. */
+import type { Executor } from '../../../build/executor/executor.ts'
+import type { OfferFacts } from '../../../build/probe/machine-facts.ts'
+import type { VmOffer } from '../../../build/probe/vm-offer.ts'
+import { findVmParts } from '../../../build/probe/vm-parts.ts'
+import { VmExecutor } from '../../../build/vm/vm-executor.ts'
+import type { Config } from '../../config/config.ts'
+
+interface Place {
+  readonly executor: Executor | undefined
+  /** That of the executor. */
+  readonly directory: string
+  readonly facts: OfferFacts
+  readonly onTrial: (system: string) => void
+}
+
+export async function guessVms(
+  { isWanted, kernelRoots }: Config['vm'],
+  { executor, directory, facts, onTrial }: Place,
+): Promise<VmOffer[]> {
+  const all = await findVmParts(kernelRoots)
+  if (!isWanted || executor === undefined)
+    return all.map(({ guest, lack }) => ({
+      system: guest.system,
+      why: lack ?? 'all its parts are installed; --vm tries it, and makes a node offer it',
+    }))
+  const capacity = { cpus: facts.cpus.value, memoryBytes: facts.memoryBytes.value }
+  await using vms = await VmExecutor.open({ executor, capacity: () => capacity }, directory)
+  const offers: VmOffer[] = []
+  for (const parts of all) {
+    if (parts.lack === undefined) onTrial(parts.guest.system)
+    offers.push(await vms.offer(parts, facts.kvm.sandbox, new AbortController().signal))
+  }
+  return offers
+}

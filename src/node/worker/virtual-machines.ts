@@ -1,0 +1,113 @@
+/**
+ * The virtual machines of this worker. They are tried in the background when the node is ready, and again when a package
+ * has replaced QEMU or the kernel. The worker offers them only after a trial.
+ */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import type { Build, BuildSpec, Executor, Isolator } from '../../build/executor/executor.ts'
+import { RefusedBuild } from '../../build/executor/refused-build.ts'
+import { vmText, type VmOffer } from '../../build/probe/vm-offer.ts'
+import { findVmParts } from '../../build/probe/vm-parts.ts'
+import type { Launcher } from '../../build/vm/guest-build.ts'
+import { VmExecutor } from '../../build/vm/vm-executor.ts'
+import type { Config } from '../config/config.ts'
+import type { Machine } from './machine.ts'
+
+const LOOK_MS = 10_000
+/** A trial may have failed for a passing reason, such as a full disk. */
+const RETRY_MS = 10 * 60_000
+
+interface VirtualMachinesDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly executor: Executor
+  readonly machine: Pick<Machine, 'capacity' | 'kvm' | 'offerVms'>
+}
+
+interface Tried {
+  readonly stamp: string
+  readonly atMs: number
+  readonly offer: VmOffer
+}
+
+export class VirtualMachines implements Isolator, AsyncDisposable {
+  readonly #deps: VirtualMachinesDeps
+  readonly #config: Pick<Config, 'data' | 'isolation' | 'vm'>
+  readonly #lifetime = new AbortController()
+  /** By system. */
+  readonly #tried = new Map<string, Tried>()
+  #executor: VmExecutor | undefined
+  #looking: Promise<void> | undefined
+  #lookedAtMs = -Infinity
+
+  constructor(deps: VirtualMachinesDeps, config: Pick<Config, 'data' | 'isolation' | 'vm'>) {
+    this.#deps = deps
+    this.#config = config
+  }
+
+  get isWanted(): boolean {
+    return this.#config.vm.isWanted
+  }
+
+  start(spec: BuildSpec): Build {
+    if (spec.guest === undefined && this.#config.isolation === 'vm')
+      return new RefusedBuild('this node runs builds only in virtual machines')
+    return (this.#executor ?? this.#deps.executor).start(spec)
+  }
+
+  /** Throws MESH0604. */
+  async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> {
+    try {
+      if (this.#executor === undefined) throw new Error('this node was started without --vm')
+      return await this.#executor.shellOf(spec, signal)
+    } catch (error) {
+      throw new MeshError(
+        'MESH0604',
+        `its virtual machine cannot be started here: ${messageOf(error)}`,
+      )
+    }
+  }
+
+  /** To be called often. */
+  look(): void {
+    const { clock, log } = this.#deps
+    if (!this.isWanted || this.#lifetime.signal.aborted) return
+    if (this.#looking !== undefined || clock.nowMs() - this.#lookedAtMs < LOOK_MS) return
+    this.#lookedAtMs = clock.nowMs()
+    this.#looking = this.#look()
+      .catch((error: unknown) => {
+        if (!this.#lifetime.signal.aborted)
+          log.warn({ err: error }, 'virtual machines could not be tried')
+      })
+      .finally(() => (this.#looking = undefined))
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#lifetime.abort()
+    await this.#looking
+    await this.#executor?.[Symbol.asyncDispose]()
+  }
+
+  async #look(): Promise<void> {
+    const { clock, log, executor, machine } = this.#deps
+    const { data, vm } = this.#config
+    this.#executor ??= await VmExecutor.open({ executor, capacity: () => machine.capacity }, data)
+    for (const parts of await findVmParts(vm.kernelRoots)) {
+      const { system } = parts.guest
+      const before = this.#tried.get(system)
+      const isDue =
+        before?.stamp !== parts.stamp ||
+        (before.offer.vm === undefined && clock.nowMs() - before.atMs >= RETRY_MS)
+      if (!isDue) continue
+      const offer = await this.#executor.offer(parts, machine.kvm, this.#lifetime.signal)
+      this.#tried.set(system, { stamp: parts.stamp, atMs: clock.nowMs(), offer })
+      if (offer.why !== before?.offer.why)
+        log.info(
+          { system, guests: vmText(offer), reason: offer.why },
+          'virtual machines were tried',
+        )
+      machine.offerVms([...this.#tried.values()].map((tried) => tried.offer))
+    }
+  }
+}

@@ -1,0 +1,23 @@
+/** Lists what a derivation takes. The dashboard uses this too, so it imports nothing. */
+
+interface Uses<I, L> {
+  readonly inputs: Readonly<Record<string, I>>
+  readonly image?: readonly L[] | undefined
+}
+
+/** A derivation in any of its forms, with inputs of the type `I` and with layers and kernels of the type `L`. */
+export interface WithInputs<I, L = I> extends Uses<I, L> {
+  readonly variants: readonly Uses<I, L>[]
+  readonly vm?: { readonly kernel?: L | undefined } | undefined
+}
+
+/** All that it may take in any of its variants, its images and its kernel included. */
+export function inputsOf<I, L = I>(derivation: WithInputs<I, L>): (I | L)[] {
+  const all = [derivation, ...derivation.variants].flatMap(({ inputs, image = [] }) => [
+    ...Object.values(inputs),
+    ...image,
+  ])
+  const kernel = derivation.vm?.kernel
+  if (kernel !== undefined) all.push(kernel)
+  return all
+}
