@@ -274,14 +274,17 @@ export function lastJson({ code, stdout, stderr }: Finished): unknown {
   return JSON.parse(line)
 }
 
-/** Looks again until `probe` has an answer, and fails after `READY_MS_MAX` with what was waited for. */
-export async function until<T>(what: string, probe: () => Promise<T | undefined>): Promise<T> {
-  const end = performance.now() + READY_MS_MAX
+/** Looks again until `probe` has an answer, and fails after `limitMs` with what was waited for. */
+export async function until<T>(
+  what: string,
+  probe: () => Promise<T | undefined>,
+  limitMs = READY_MS_MAX,
+): Promise<T> {
+  const end = performance.now() + limitMs
   for (let pauseMs = POLL_MS; ; pauseMs = Math.min(pauseMs * 1.2, POLL_MS_MAX)) {
     const value = await probe()
     if (value !== undefined) return value
-    if (performance.now() > end)
-      throw new Error(`waited ${READY_MS_MAX / 1000} s in vain for ${what}`)
+    if (performance.now() > end) throw new Error(`waited ${limitMs / 1000} s in vain for ${what}`)
     await delay(pauseMs)
   }
 }

@@ -32,6 +32,7 @@ const ORDER: readonly (readonly [start: string, together: number])[] = [
   // They wait for leases and time limits, or build and install the most.
   ['test/e2e/storage', 1],
   ['test/e2e/roots/failover', 1],
+  ['test/e2e/vm/vm', 1],
   ['test/e2e/partition', 1],
   ['test/e2e/tree-network', 1],
   ['test/e2e/install', 1],

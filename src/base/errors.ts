@@ -309,6 +309,12 @@ const TABLE = {
     false,
     'An output holds a socket, a device, a name that is not UTF-8, or more than the limits allow.',
   ),
+  MESH0409: entry(
+    'the virtual machine of a build failed',
+    EXIT.buildFailed,
+    false,
+    'Its kernel panicked, hung or was shut down, or the kernel in needs.kernel cannot boot. The log of the job ends with the console of the guest. A kernel needs virtio-pci, virtio-blk, virtio-fs, ext4 and overlayfs, built in or as modules. The job is not retried.',
+  ),
   MESH0501: entry(
     'an input is not available',
     EXIT.temporary,

@@ -245,6 +245,8 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
       'MESH0406',
       'MESH0407',
       'MESH0408',
+      // Only for jobs in virtual machines, which pass through no older node.
+      'MESH0409',
     ]),
     message: text(4096),
     exitCode: z.int().min(0).max(255),

@@ -185,6 +185,17 @@ test('image-graph: isolation says how sealed it is; an empty list takes the imag
   assert.deepEqual(b?.image, [named('debian-12')])
 })
 
+test('image-graph: a kernel is an image, or the output of another derivation', async () => {
+  const inVm = (lines: string): string => one(`needs.isolation = "vm"\n${lines}`)
+  const { vm, needs } = await only(inVm('needs.kernel = "debian-12"\nrun.root = true'))
+  assert.deepEqual(vm, { isRoot: true, kernel: named('debian-12') })
+  assert.deepEqual(needs.features, ['newer-mesh-for-vm'])
+  const made = `${inVm('needs.kernel = { output = "linux" }')}[derivation.linux]\nbuilder = "make"\n`
+  const [first, second] = await derivationsOf(made)
+  assert.equal(first?.name, 'linux')
+  assert.equal(second && resolveDerivation(second, () => undefined), undefined)
+})
+
 const BAD: readonly (readonly [what: string, lines: string, where: string, message: RegExp])[] = [
   ['no name of an image', 'needs.image = "Debian 12"', '4:15', /name of an image has 1-64/],
   ['a number', 'needs.image = 12', '4:15', /expected the name of an image/],
@@ -203,7 +214,16 @@ const BAD: readonly (readonly [what: string, lines: string, where: string, messa
     '6:9',
     /debian-12 is for x86_64-linux, and a may be built on aarch64-linux/,
   ],
-  ['an isolation of no kind', 'needs.isolation = "vm"', '4:19', /"host" or "namespace" or "image"/],
+  ['an isolation of no kind', 'needs.isolation = "jail"', '4:19', /"namespace" or "image" or "vm"/],
+  ['root outside of a virtual machine', 'run.root = true', '4:5', /add needs.isolation = "vm"/],
+  ['a kernel outside of one', 'needs.kernel = "debian-12"', '4:7', /add needs.isolation = "vm"/],
+  ['an unsealed one', 'sealed = false\nneeds.isolation = "vm"', '5:7', /is always hermetic/],
+  [
+    'a kernel for other machines',
+    'needs.isolation = "vm"\nneeds.kernel = "debian-12-arm"',
+    '5:16',
+    /is for aarch64-linux/,
+  ],
   [
     'an image without walls',
     'needs.isolation = "host"\nneeds.image = "debian-12"',

@@ -44,6 +44,7 @@ const PACKAGES = {
   libvirtd: 'libvirt-daemon',
   lintian: 'lintian',
   make: 'make',
+  mke2fs: 'e2fsprogs',
   mmdebstrap: 'mmdebstrap arch-test',
   nft: 'nftables',
   nginx: 'nginx-light',
@@ -76,6 +77,9 @@ const placeOf = (variable: string, name: string): string =>
 export const BARE = placeOf('MESH_TEST_BARE', 'bare')
 export const BOOT = placeOf('MESH_TEST_BOOT', 'boot')
 export const ARM64 = placeOf('MESH_TEST_ARM64', 'arm64')
+export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
+export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
+export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
 export const S3_SERVER = join(placeOf('MESH_TEST_S3', 's3'), 'bin/minio')
@@ -112,6 +116,21 @@ const MADE = {
   'an arm64 userland': {
     isThere: () => has(join(ARM64, 'usr/bin/gcc')),
     command: `scripts/arm64-userland.sh ${ARM64}`,
+    after: ['mmdebstrap'],
+  },
+  'a kernel for guests': {
+    isThere: () => has(join(GUEST_KERNEL, 'boot')),
+    command: `scripts/guest-kernel.sh amd64 ${GUEST_KERNEL}`,
+    after: [],
+  },
+  'a kernel for arm64 guests': {
+    isThere: () => has(join(ARM64_KERNEL, 'boot')) && has('qemu-system-aarch64'),
+    command: `apt-get install -y --no-install-recommends qemu-system-arm && scripts/guest-kernel.sh arm64 ${ARM64_KERNEL}`,
+    after: [],
+  },
+  'a userland for guests': {
+    isThere: () => has(join(GUEST_TOOLS, 'usr/bin/make')),
+    command: `scripts/guest-userland.sh ${GUEST_TOOLS}`,
     after: ['mmdebstrap'],
   },
   'a newer make and ninja': {

@@ -13,8 +13,6 @@ import { MissingInputs } from './inputs.ts'
 const MESSAGE_CHARS_MAX = 4096
 /** Exit code of what SIGKILL has ended. */
 const KILLED = 137
-/** The exit code of a build whose virtual machine crashed, as of a container that could not be run. */
-const CRASHED = 125
 const SIGNALS: Readonly<Record<string, number>> = constants.signals
 
 export type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
@@ -34,7 +32,7 @@ export function failed(code: Failed['code'], message: string, exitCode: number):
 /** Why the action cannot be built anywhere; undefined where it can. */
 export function refusalOf({ image = [], vm }: Action): Failed | undefined {
   if (vm?.kernel !== undefined && vm.kernel.kind !== 'dir')
-    return failed('MESH0406', `its kernel is a ${vm.kernel.kind}, not a directory with /boot`, 127)
+    return failed('MESH0409', `its kernel is a ${vm.kernel.kind}, not a directory with /boot`, 1)
   const at = image.findIndex(({ kind }) => kind !== 'dir')
   if (at === -1) return undefined
   const what = `layer ${at + 1} of its image is a ${image[at]?.kind}, not a directory`
@@ -65,7 +63,7 @@ export function outcomeOfEnd(
     case 'builder-not-found':
       return failed('MESH0406', end.message, 127)
     case 'crashed':
-      return failed('MESH0401', end.message, CRASHED)
+      return failed('MESH0409', end.message, 1)
     case 'signalled':
       return failed('MESH0401', `ended by ${end.signal}`, exitCodeOf(end))
     case 'limit': {

@@ -182,7 +182,7 @@ export type BuildEnd =
     }
   | { readonly kind: 'cancelled' }
   | { readonly kind: 'builder-not-found'; readonly message: string }
-  /** Its virtual machine crashed or hung, which is the fault of the build or of its kernel. */
+  /** Its virtual machine crashed, hung or did not boot, which is the fault of the build or of its kernel. */
   | { readonly kind: 'crashed'; readonly message: string }
   /** The set-up failed, the executor process died, the disk is full: nothing is said about the build. */
   | { readonly kind: 'infrastructure'; readonly message: string }

@@ -4,11 +4,11 @@ import { join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import { formatSize } from '../../base/units.ts'
 import { cpioOf, fileEntry, MODE } from '../../formats/cpio.ts'
+import { KERNEL_BYTES_MAX } from '../../formats/kernel-image.ts'
 import { Hasher, type Digest } from '../../wire/digest.ts'
 import { BadKernel, type KernelFiles } from './kernel-files.ts'
 import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modules.ts'
 
-const KERNEL_BYTES_MAX = 128 * 1024 * 1024
 /** Of all modules that are loaded at boot. */
 const BOOT_MODULES_MAX = 64
 const BOOT_MODULE_BYTES_MAX = 64 * 1024 * 1024

@@ -2,10 +2,9 @@
 import { open, readdir, realpath, stat } from 'node:fs/promises'
 import { basename, join, relative } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
+import { KERNEL_HEAD_BYTES, KERNEL_NAME, kernelSystemOf } from '../../formats/kernel-image.ts'
 
 const MODULE_PLACES = ['usr/lib/modules', 'lib/modules']
-const KERNEL_NAME = /^(?:vmlinuz|bzImage|Image)(?:-(.+?))?(?:\.gz)?$/
-const HEAD_BYTES = 1024
 
 /** The fault is in the kernel, not in the machine that was to boot it. */
 export class BadKernel extends Error {}
@@ -74,13 +73,10 @@ export async function findKernel(
   return undefined
 }
 
-/** Documentation/arch/x86/boot.rst and arm64/booting.rst have the marks. Only kernels for arm64 come compressed as a whole. */
 async function systemOf(root: string, image: string): Promise<string> {
   await using file = await open(join(root, image))
-  const { buffer } = await file.read({ buffer: Buffer.alloc(HEAD_BYTES) })
-  const has = (at: number, mark: string): boolean =>
-    buffer.toString('latin1', at, at + mark.length) === mark
-  if (has(0x202, 'HdrS')) return 'x86_64-linux'
-  if (has(0x38, 'ARMd') || has(0, '\u001F\u008B') || has(4, 'zimg')) return 'aarch64-linux'
+  const { buffer } = await file.read({ buffer: Buffer.alloc(KERNEL_HEAD_BYTES) })
+  const system = kernelSystemOf(buffer)
+  if (system !== undefined) return system
   throw new BadKernel(`/${image} is no Linux kernel for x86_64 or aarch64`)
 }

@@ -58,6 +58,12 @@ export class Inside {
     return collectBytes(this.#read(entry), entry.size)
   }
 
+  /** The names in a directory there; none where it is missing. */
+  async list(path: string): Promise<string[]> {
+    const entry = await this.find(path)
+    return entry?.kind === 'dir' ? (await this.#tree(entry)).map(({ name }) => name) : []
+  }
+
   /** All files and all that is in it, counted. Throws MESH0211 for more than an image may have. */
   async measure(): Promise<{ readonly sizeBytes: number; readonly fileCount: number }> {
     let sizeBytes = 0

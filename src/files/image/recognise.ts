@@ -1,5 +1,6 @@
 /** What an image is, found by looking into it: the system that its programs run on, and what people call it. */
 import { parseElf } from '../../formats/elf.ts'
+import { KERNEL_BYTES_MAX, KERNEL_NAME, kernelSystemOf } from '../../formats/kernel-image.ts'
 import type { Inside } from './inside.ts'
 
 export interface Recognised {
@@ -35,7 +36,16 @@ async function systemsOf(inside: Inside): Promise<readonly string[]> {
     const system = bytes === undefined ? undefined : parseElf(bytes)?.system
     if (system !== undefined) systems.add(system)
   }
-  return [...systems]
+  return systems.size > 0 ? [...systems] : await kernelSystems(inside)
+}
+
+/** An image may have nothing but a kernel, for `needs.kernel`. */
+async function kernelSystems(inside: Inside): Promise<readonly string[]> {
+  const name = (await inside.list('/boot')).findLast((one) => KERNEL_NAME.test(one))
+  const bytes =
+    name === undefined ? undefined : await inside.read(`/boot/${name}`, KERNEL_BYTES_MAX)
+  const system = bytes && kernelSystemOf(bytes)
+  return system === undefined ? [] : [system]
 }
 
 async function labelOf(inside: Inside): Promise<string> {

@@ -336,6 +336,7 @@ function statusOf(code: string): number {
     case 'MESH0406':
     case 'MESH0407':
     case 'MESH0408':
+    case 'MESH0409':
       return STATUS.failed
     default:
       return STATUS.transient

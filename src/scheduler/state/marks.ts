@@ -25,7 +25,7 @@ export class Marks {
   readonly requests = new Marked<Request>()
   /** Grows when a node comes to run, or no longer runs, jobs that it could not, or could, run before. */
   fleetVersion = 0
-  /** Grows when a node reports another state of its files. */
+  /** Grows when a node reports another state of its files, or other environments, which have its kernels. */
   hostFilesVersion = 0
   /** Cached results that a user has had replaced since this node started. */
   replacedCount = 0

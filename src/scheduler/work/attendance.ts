@@ -220,8 +220,10 @@ export class Attendance {
     node.lastSeenWall = this.#ledger.moment.wallMs
     node.told = { state: message.state, note: message.note, isLeaving: message.isLeaving }
     node.isStuck = message.isStuck === true
-    if (!sameEnvironments(node.environments, message.environments))
+    if (!sameEnvironments(node.environments, message.environments)) {
       node.environments = message.environments
+      this.#ledger.marks.hostFilesVersion += 1
+    }
     node.away = message.away
     if (!sameHostFiles(node.hostFiles, message.hostFiles))
       this.#setHostFiles(node, message.hostFiles)

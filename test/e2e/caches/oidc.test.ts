@@ -75,7 +75,11 @@ test(
     const rule = (name: string, ref: string, rights: string): string =>
       `[[trust.oidc]]\nname = "${name}"\nissuer = "${issuer.url}/"\naudience = "${AUDIENCE}"\nclaims = { repository = "org/app", ref = "${ref}" }\n${rights}\n`
     const pulls = rule('pulls', 'refs/pull/*', 'read = "main"')
-    writeFileSync(config, rule('main', 'refs/heads/main', 'write = "main"\nsubmit = true') + pulls)
+    const forks = rule('forks', 'refs/fork/*', 'submit = true\nisolation = "vm"')
+    writeFileSync(
+      config,
+      rule('main', 'refs/heads/main', 'write = "main"\nsubmit = true') + pulls + forks,
+    )
     const ofRoot = {
       name: 'root',
       role: 'root,worker',
@@ -107,6 +111,14 @@ test(
       assert.equal(stdout, 'built\n', message)
       await using refused = remote(pull)
       await assert.rejects(refused.run('echo built'), /may not read|only for caches/)
+      await using confined = remote(await issuer.token('org/app', 'refs/fork/1'))
+      const begun = await confined.begin(await confined.action('echo forked'))
+      await until(
+        'a job that waits for a virtual machine',
+        async () =>
+          JSON.stringify(await mesh.desk(root).jobs()).includes('isolation vm asked') || undefined,
+      )
+      await begun.giveUp()
     }
 
     const [head, claims] = main.split('.')

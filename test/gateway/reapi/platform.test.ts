@@ -31,3 +31,14 @@ test('reapi: what no action gets may be declined, and not asked for', () => {
     message: 'the platform property dockerRunAsRoot cannot be "true"',
   })
 })
+
+test('reapi: root and a kernel each ask for a virtual machine, in any order', () => {
+  assert.deepEqual(wanted({ isolation: 'vm' }).vm, { isRoot: false })
+  assert.deepEqual(wanted({ 'kernel-image': 'linux-6' }).vm, { isRoot: false })
+  assert.deepEqual(wanted({ root: 'true', 'workload-isolation-type': 'firecracker' }).vm, {
+    isRoot: true,
+  })
+  assert.deepEqual(wanted({ isolation: 'vm', root: 'true' }).vm, { isRoot: true })
+  assert.deepEqual(wanted({ isolation: 'namespace', root: 'false' }), wanted({}))
+  assert.throws(() => wanted({ isolation: 'host' }), { code: 'MESH0210' })
+})

@@ -2,7 +2,13 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { inKnownWords } from '../../../src/node/coordinator/uplink/known-words.ts'
-import { FEATURE_REFUSE, FEATURE_TREE, type SyncMessage } from '../../../src/wire/work-messages.ts'
+import {
+  FEATURE_REFUSE,
+  FEATURE_TREE,
+  FEATURE_VM,
+  type SyncMessage,
+} from '../../../src/wire/work-messages.ts'
+import { environment } from '../../scheduler/samples.ts'
 
 const told = (outcome: SyncMessage['finished'][number]['outcome']): SyncMessage => ({
   type: 'sync',
@@ -36,4 +42,19 @@ test('known-words: a refusal is a failure of the infrastructure to a parent that
   assert.equal(inKnownWords(returned, []).finished[0]?.outcome.kind, 'infrastructure')
   const cancelled = told({ kind: 'cancelled' })
   assert.deepEqual(inKnownWords(cancelled, []), cancelled)
+})
+
+test('known-words: an older parent hears of no virtual machines', () => {
+  const plain = environment()
+  const guests = { ...environment(), vm: { isAccelerated: true } }
+  const offer = { class: 'a', count: 1, speed: 1, freeInMs: 0 }
+  const offers = [0, 1].map((at) => ({ ...offer, environment: at }))
+  const message: SyncMessage = {
+    ...told({ kind: 'cancelled' }),
+    environments: [guests, plain],
+    bundle: { slots: 1, cpus: { total: 1, busy: 0 }, offers },
+  }
+  const { environments, bundle } = inKnownWords(message, [FEATURE_TREE, FEATURE_REFUSE])
+  assert.deepEqual([environments, bundle?.offers], [[plain], [{ ...offer, environment: 0 }]])
+  assert.equal(inKnownWords(message, [FEATURE_TREE, FEATURE_REFUSE, FEATURE_VM]), message)
 })

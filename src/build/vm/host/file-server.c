@@ -1,13 +1,11 @@
 /*
- * Serves a directory to the guest, read-only, by the FUSE protocol; part of mesh-vm.c. virtiofsd cannot take its place: it
+ * Serves the directory SHARE to the guest, read-only, by the FUSE protocol; part of mesh-vm.c. virtiofsd cannot take its place: it
  * needs privileges or user namespaces, and the sandbox has neither.
  *
  * Nothing in the directory changes while the guest runs, so the guest may cache all answers. A node is made only for a name
  * that a real directory has, which keeps the guest from passing through a link and bounds the number of nodes.
  */
 
-#define SHARE "/build/share"
-#define CREDENTIALS "/build/credentials"
 #define TRANSFER_BYTES_MAX (1024 * 1024)
 #define CACHED_SECONDS (365 * 24 * 3600)
 #define BUCKET_COUNT 65536

@@ -50,6 +50,9 @@
 #include <time.h>
 #include <unistd.h>
 
+#define SHARE "/build/share"
+/* The guest finds this directory of the sandbox in the share too. */
+#define CREDENTIALS "/build/credentials"
 #define REPORT_FILE "/build/home/.mesh-vm-report"
 /* The executor makes this file when the build has reached a limit. */
 #define STOP_FILE "/build/home/.mesh-stop"
