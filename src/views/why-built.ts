@@ -55,6 +55,7 @@ function ownReason({ run }: Derivation): string | undefined {
 function changeOf(before: Derivation | undefined, now: Derivation): string | undefined {
   if (before === undefined) return 'it is new'
   const same = (a: unknown, b: unknown): boolean => JSON.stringify(a) === JSON.stringify(b)
+  if (!same(before.vm, now.vm)) return 'changed: its virtual machine'
   const inputs = changedKeys(before.inputs, now.inputs)
   if (inputs.length > 0) return `changed: ${listed('input', inputs)}`
   const variables = changedKeys(before.env, now.env)

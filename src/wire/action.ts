@@ -16,6 +16,7 @@ import {
   imageFor,
   LAYERS_MAX,
   variantFor,
+  VM_GUARD,
   type Place,
   type ResolvedDerivation,
 } from './derivation.ts'
@@ -155,6 +156,9 @@ export function makeAction(
   if (resolved.vm !== undefined) {
     const ownKernel = resolved.vm.kernel === undefined ? place.vm?.kernel : undefined
     action.vm = { ...resolved.vm, ...(ownKernel && { ownKernel }) }
+    action.env = Object.fromEntries(
+      Object.entries(env).filter(([name]) => name !== VM_GUARD.variable),
+    )
   }
   return action
 }

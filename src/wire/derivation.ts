@@ -41,6 +41,7 @@ export const ARGS_MAX = 10_000
 export const ARG_BYTES_MAX = 128 * 1024
 export const OUTPUTS_MAX = 64
 export const VARIANTS_MAX = 64
+const FEATURES_MAX = 64
 /** Images on top of each other. */
 export const LAYERS_MAX = 8
 /** The most nodes that build one derivation to be compared. */
@@ -63,10 +64,10 @@ export const OBJECTS = 'recipe.narinfo'
 /** What nodes tell that can build those. */
 export const STORE_FEATURE = 'store-builds'
 /**
- * No node has this feature. Clients ask for it together with `vm`, and the scheduler ignores it there. An older node drops
- * `vm` and keeps the feature, so the job never runs outside of a virtual machine.
+ * An older node drops `vm` from a derivation, so clients add a feature that no node has, and a variable. With the feature
+ * the job runs nowhere there, and with the variable it has no cache hit. Newer nodes ignore both beside `vm`.
  */
-export const VM_GUARD = 'newer-mesh-for-vm'
+export const VM_GUARD = { feature: 'newer-mesh-for-vm', variable: 'mesh_needs_vm' } as const
 
 /** An input as written: a source that is in the store, or the output of another derivation. */
 export type InputRef =
@@ -92,7 +93,7 @@ export const Needs = z.object({
     .int()
     .min(0)
     .max(2 ** 50),
-  features: z.array(Feature).max(64),
+  features: z.array(Feature).max(FEATURES_MAX),
 })
 export type Needs = z.infer<typeof Needs>
 
@@ -340,13 +341,20 @@ export function dependenciesOf(derivation: Derivation): string[] {
 /** All that a resolved derivation may take. */
 export const entriesOf = (resolved: WithInputs<Entry>): Entry[] => inputsOf(resolved)
 
-/** The derivation as a client submits it for a virtual machine. */
-export function inVirtualMachine<D extends Pick<Derivation, 'needs'>, V>(
+/** The derivation as it is submitted for a virtual machine. */
+export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>(
   derivation: D,
   vm: V,
 ): D & { vm: V } {
-  const { needs } = derivation
-  return { ...derivation, vm, needs: { ...needs, features: [...needs.features, VM_GUARD] } }
+  const { needs, env } = derivation
+  const guarded = [...new Set([...needs.features, VM_GUARD.feature])]
+  const features = guarded.length > FEATURES_MAX ? needs.features : guarded
+  return {
+    ...derivation,
+    vm,
+    needs: { ...needs, features },
+    env: { ...env, [VM_GUARD.variable]: '1' },
+  }
 }
 
 /** Where a derivation may run: what an environment is as far as variants look at it. */

@@ -169,7 +169,7 @@ test('vm: as any other job', { timeout, skip: lacksGuests || lacks('script') }, 
     scripted(name, script, IN_BOX, IN_VM, ...more)
   /** Resolves when the log of the job has begun. */
   const begin = async (name: string, script = SLEEP) => {
-    const following = desk.follow('submit', graphAt(desk, guest(name, script)), '--json')
+    const following = desk.follow('submit', graphAt(desk, guest(name, `${script} # ${name}`)), '--json')
     await until(
       `the live log of ${name}`,
       async () => (await desk.mesh('logs', name)).stdout.includes('begun') || undefined,
@@ -249,7 +249,7 @@ test('vm: as any other job', { timeout, skip: lacksGuests || lacks('script') }, 
         `${share}; printf "${records}" > records; dd if=records of=/share/outputs conv=notrunc; sleep 100`,
         AS_ROOT,
       ),
-      guest('sparse', 'truncate -s 4T $out', AS_ROOT, 'needs.disk = "16 MiB"'),
+      guest('sparse', 'truncate -s 4000G $out', AS_ROOT, 'needs.disk = "16 MiB"'),
     )
     assert.deepEqual(failures.map(({ code, message }) => `${code} ${message}`).toSorted(), [
       'MESH0402 took more of the disk than needs.disk (16 MiB) and was killed',
@@ -317,6 +317,7 @@ test('vm: as any other job', { timeout, skip: lacksGuests || lacks('script') }, 
     const child = spawn('script', ['-qefc', `${MESH} shell opened; echo code $?`, '/dev/null'], {
       env: desk.env,
     })
+    const closed = once(child, 'close')
     let text = ''
     child.stdout.on('data', (bytes: Buffer) => (text += String(bytes)))
     const shows = (what: RegExp) =>
@@ -329,7 +330,7 @@ test('vm: as any other job', { timeout, skip: lacksGuests || lacks('script') }, 
     child.stdin.write('exit 4\n')
     await shows(/code 4/)
     child.stdin.end()
-    await once(child, 'close')
+    await closed
   })
 
   await t.test('a cancel ends QEMU', async () => {
@@ -463,13 +464,14 @@ test(
       }),
     )
     const desk = mesh.desk(old)
+    // The result of the same script outside of a virtual machine is no cache hit.
+    await built(desk, scripted('a', 'true > $out'))
     const refused = await desk.mesh(
       'submit',
       graphAt(desk, scripted('a', 'true > $out', IN_VM)),
       '--no-wait',
     )
     assert.match(refused.stderr, /newer-mesh-for-vm missing/)
-    await built(desk, scripted('b', 'true > $out'))
   },
 )
 

@@ -10,6 +10,8 @@ export interface VmOffer {
   readonly vm?: Environment['vm']
   /** What was tried, or what is missing. */
   readonly why: string
+  /** A trial has failed, though a slower way may have worked. */
+  readonly hasFailed?: boolean
 }
 
 /** A guest has an image as its root, or the tools of the host if it is of the same system. `own` are the host's environments. */

@@ -7,7 +7,7 @@ import { findTool } from '../host/tool-path.ts'
 import { GUEST_SYSTEMS, type GuestSystem } from '../vm/guest-systems.ts'
 import { findKernel, type KernelFiles } from '../vm/kernel-files.ts'
 
-export interface OwnKernel {
+interface OwnKernel {
   readonly root: string
   readonly files: KernelFiles
 }

@@ -69,7 +69,7 @@ export async function writeBootFiles(
 }
 
 /** QEMU runs as another user, whatever the umask of this process is. */
-export async function writeReadable(path: string, bytes: Uint8Array | string): Promise<void> {
+async function writeReadable(path: string, bytes: Uint8Array | string): Promise<void> {
   await writeFile(path, bytes, { flag: 'wx' })
   await chmod(path, 0o644)
 }

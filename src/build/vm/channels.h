@@ -26,14 +26,17 @@ struct orders {
  * `outputs` is a list of records. A name follows the head of a directory, a file, a link and anything else; then comes the
  * target of a link. The bytes of the last file follow the head of a data record, and its holes are not sent.
  */
-enum record_kind { DIRECTORY = 1, DIRECTORY_END, REGULAR_FILE, DATA, LINK, SPECIAL_FILE, STREAM_END };
+enum record_kind { DIRECTORY = 1, DIRECTORY_END, REGULAR_FILE, DATA, LINK, SPECIAL_FILE, STREAM_END, HARD_LINK };
 
 struct record {
 	uint8_t kind, name_length;
 	uint16_t mode;
-	uint32_t length; /* of the target or the data */
-	uint64_t position; /* the size of a file, or the offset of data in it */
+	uint32_t length; /* of the target or the data; of a file, 1 if hard links to it may follow */
+	uint64_t position; /* the size of a file, the offset of data in it, or which of those files a hard link names */
 };
+
+/* The host keeps each of them open. Further files are sent once for each of their names. */
+#define LINKED_FILES_MAX 512
 
 /* No tree is that deep, so an output that is cut off here is refused by the store. */
 #define OUTPUT_DEPTH_MAX 200

@@ -74,15 +74,15 @@ export class GuestBuild implements Build {
   }
 
   /** The log of a boot that has failed becomes that of the build. */
-  async #failed(error: unknown): Promise<BuildOutcome> {
-    const log = error instanceof LaunchFailed ? error.log : new Uint8Array()
+  async #failed(failure: unknown): Promise<BuildOutcome> {
+    const log = failure instanceof LaunchFailed ? failure.log : new Uint8Array()
     const path = join(this.#spec.directory, 'log')
     const logBytes = await writeFile(path, log, { flag: 'wx', mode: 0o600 }).then(
       () => log.byteLength,
       () => 0,
     )
     if (logBytes > 0) this.#logGrew(logBytes)
-    return { end: this.#endOf(error), usage: { wallMs: 0, cpuMs: 0, maxRssBytes: 0 }, logBytes }
+    return { end: this.#endOf(failure), usage: { wallMs: 0, cpuMs: 0, maxRssBytes: 0 }, logBytes }
   }
 
   #endOf(error: unknown): BuildEnd {

@@ -23,6 +23,9 @@ const IN_GUEST = { share: '/share', disk: '/disk', control: '/control', root: '/
 const RESOLVER = '/etc/resolv.conf'
 /** QEMU answers at this address with the resolver of the host. */
 const GUEST_RESOLVER = 'nameserver 10.0.2.3\n'
+const HOST_ADDRESS = '10.0.2.2'
+const PROXY_VARIABLE = /^(?:https?|ftp|all)_proxy$/i
+const LOOPBACK_HOST = /(?<=^|\/\/|@)(?:localhost|127\.0\.0\.1)(?=[:/]|$)/
 
 export interface GuestJob {
   /** Paths of the host, below `AT.share`. */
@@ -49,7 +52,7 @@ export function guestJobOf(
   const inGuest: BuildSpec = {
     ...spec,
     directory: IN_GUEST.disk,
-    env: { ...control, ...spec.env },
+    env: { ...control, ...(spec.network ? withGuestProxies(spec.env) : spec.env) },
     image: spec.image && {
       layers: spec.image.layers.map((layer, at) => share.add(`layers/${at}`, 'dir', layer)),
     },
@@ -77,6 +80,13 @@ export function guestJobOf(
     `memory ${spec.memoryLimitBytes ?? 0} disk ${disk.limitBytes} jobs ${shape.cpus} keep ${keeps}`,
   )
   return share
+}
+
+/** A proxy on the loopback of the host has another address in the guest. */
+function withGuestProxies(env: BuildSpec['env']): BuildSpec['env'] {
+  const seen = (name: string, value: string): string =>
+    PROXY_VARIABLE.test(name) ? value.replace(LOOPBACK_HOST, HOST_ADDRESS) : value
+  return Object.fromEntries(Object.entries(env).map(([name, value]) => [name, seen(name, value)]))
 }
 
 function placeInGuest(share: Share, place: SandboxMount, at: number): SandboxMount {

@@ -53,18 +53,22 @@ export function launchFailure(
 
 export function guestOutcome(launcher: BuildOutcome, report: string, launch: Launch): BuildOutcome {
   const guest = linesOf(report, 'guest ')
-  const end =
-    launchFailure(launcher.end, report, launch) ??
-    endOfBuild(guest, { ...launch, hasSentTooMuch: linesOf(report).has('full') })
+  const own = linesOf(report)
+  // Any kernel has booted before, for its snapshot, so it is not why QEMU refuses to start now.
+  const isOwnKernel = launch.isOwnKernel || own.has('qemu')
+  const failure = launchFailure(launcher.end, report, { isOwnKernel })
+  const end = failure ?? endOfBuild(guest, { ...launch, hasSentTooMuch: own.has('full') })
   const { usage, memory } = launcher
   // The figures of the host include the page cache of the guest, so they would grow with each larger machine.
   const peakBytes = numberIn(guest.get('peak'), Math.max(usage.maxRssBytes, memory?.peakBytes ?? 0))
+  // Without a cgroup, the host knows only that some process of the machine was killed for its memory.
+  const isHostOut = memory?.isOut === true && failure !== undefined
   if (peakBytes === undefined) return { ...launcher, end }
   return {
     ...launcher,
     end,
     usage: { ...usage, maxRssBytes: peakBytes },
-    memory: { peakBytes, from: 'cgroup', isOut: guest.has('oom') || memory?.isOut === true },
+    memory: { peakBytes, from: 'cgroup', isOut: guest.has('oom') || isHostOut },
   }
 }
 

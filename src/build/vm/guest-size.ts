@@ -17,8 +17,9 @@ const DISK_BYTES_MAX = 4096 * GIB
 const DISK_FACTOR = 1.15
 const DISK_MARGIN_BYTES = 64 * MIB
 
-/** What QEMU and its launcher may take beside the memory of the guest. */
-export const QEMU_BYTES = 384 * MIB
+/** The memory of a guest with QEMU, its launcher, and their page tables. */
+export const hostBytesOf = ({ memoryBytes }: Shape): number =>
+  Math.ceil(memoryBytes * (1 + 1 / 64)) + 384 * MIB
 /** At the end of a build its outputs are on the host twice: in the disk of its guest, and unpacked. */
 export const HOST_BYTES_PER_DISK_BYTE = 1 + DISK_FACTOR
 
@@ -36,17 +37,21 @@ export function shapeOf(
   const shareBytes = cpus * Math.min(MEMORY_PER_CPU_BYTES, worker.memoryBytes / worker.cpus)
   const withKernel = (bytes: number): number =>
     bytes * (1 + KERNEL_SHARE) + KERNEL_BYTES + cpus * KERNEL_BYTES_PER_CPU
-  const neededBytes =
+  const memoryBytes =
     memoryLimitBytes === undefined
-      ? Math.max(shareBytes, withKernel(guest?.reservedBytes ?? 0))
-      : withKernel(memoryLimitBytes)
-  return { cpus, memoryBytes: roundedUp(Math.max(MEMORY_BYTES_MIN, neededBytes)) }
+      ? Math.max(
+          rounded(shareBytes, Math.floor),
+          rounded(withKernel(guest?.reservedBytes ?? 0), Math.ceil),
+        )
+      : rounded(withKernel(memoryLimitBytes), Math.ceil)
+  return { cpus, memoryBytes }
 }
 
 /** There are four sizes to each doubling, so that few snapshots serve all jobs. */
-function roundedUp(bytes: number): number {
+function rounded(bytes: number, round: (steps: number) => number): number {
+  if (bytes <= MEMORY_BYTES_MIN) return MEMORY_BYTES_MIN
   const stepBytes = 2 ** Math.floor(Math.log2(bytes)) / 4
-  return Math.ceil(bytes / stepBytes) * stepBytes
+  return round(bytes / stepBytes) * stepBytes
 }
 
 export interface Disk {

@@ -1,11 +1,13 @@
 /** Prepares virtual machines: keeps the boot files of kernels and the snapshots of booted guests, and makes the launcher of a build. */
 import { chown, lstat, mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
+import { orAborted } from '../../base/or-aborted.ts'
+import { formatSize } from '../../base/units.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import type { MakeStyle } from '../../jobserver/make-style.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Build, BuildInput, BuildSpec, Isolator } from '../executor/executor.ts'
-import { MakeProbe } from '../jobserver/make-probe.ts'
+import { MakeProbe, type RunTrial } from '../jobserver/make-probe.ts'
 import { trialEndOf } from '../jobserver/run-trial.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import { BOOT_FILES, writeBootFiles } from './boot-files.ts'
@@ -28,6 +30,10 @@ import { SharedDirectories, type Held } from './shared-directories.ts'
 const KERNELS_MAX = 8
 /** Each takes some 100 MiB, and 2 % of the memory of its guest. */
 const SNAPSHOTS_MAX = 8
+/** A snapshot may have this size, and this share of the memory of its guest besides. */
+const SNAPSHOT_BYTES_MAX = 1024 * 1024 * 1024
+const SNAPSHOT_SHARE_MAX = 0.05
+const PROBE_LIMITS = { ...STEP_LIMITS, timeoutMs: 60_000 }
 /** For a guest that only tries something. */
 export const TRIAL_DISK_BYTES = 16 * 1024 * 1024
 
@@ -176,11 +182,24 @@ export class Guests implements AsyncDisposable {
         diskLimitBytes: 2 * shape.memoryBytes,
       })
       await runLauncher(this.#deps.sandbox, spec, { isOwnKernel, signal: booting })
-      for (const name of SNAPSHOT_FILES)
-        if (!(await lstat(join(directory, 'out', name))).isFile())
-          throw new Error(`the boot has left no ${name}`)
+      let sizeBytes = 0
+      for (const name of SNAPSHOT_FILES) {
+        const found = await lstat(join(directory, 'out', name))
+        if (!found.isFile()) throw new Error(`the boot has left no ${name}`)
+        sizeBytes += 512 * found.blocks
+      }
+      if (sizeBytes > SNAPSHOT_BYTES_MAX + shape.memoryBytes * SNAPSHOT_SHARE_MAX)
+        throw new BadKernel(
+          `it has filled ${formatSize(sizeBytes)} of memory before its init was ready`,
+        )
     }
-    const key = [kernel.held.path, host.isAccelerated, shape.cpus, shape.memoryBytes].join(' ')
+    const key = [
+      kernel.held.path,
+      host.stamp,
+      host.isAccelerated,
+      shape.cpus,
+      shape.memoryBytes,
+    ].join(' ')
     return this.#snapshots.take(key, boot, signal)
   }
 
@@ -194,19 +213,21 @@ export class Guests implements AsyncDisposable {
     const { jobs, memoryLimitBytes, guest, store } = spec
     if (jobs === undefined || store !== undefined) return 'none'
     const guests: Isolator = { start: (trial) => this.start(host, trial) }
-    return await held.value.makeProbe.styleFor(spec, (trial) =>
+    const ask: RunTrial = (trial) =>
       this.inTrial(async (place) => {
         const whole = {
           ...{ ...trial, ...place, jobs, memoryLimitBytes, guest, mayRunMake: false },
-          ...{ limits: STEP_LIMITS, diskLimitBytes: TRIAL_DISK_BYTES },
+          ...{ limits: PROBE_LIMITS, diskLimitBytes: TRIAL_DISK_BYTES },
         }
-        // Other builds may wait for the same answer, so a cancel of this one must not fail them.
-        const outcome = await outcomeOf(guests, whole, signal).catch(() => undefined)
-        return outcome === undefined
-          ? { kind: 'failed' }
-          : await trialEndOf(outcome, place.directory)
-      }),
-    )
+        return await trialEndOf(await outcomeOf(guests, whole, signal), place.directory)
+      })
+    for (;;)
+      try {
+        return await orAborted(held.value.makeProbe.styleFor(spec, ask), signal)
+      } catch (error) {
+        // The build that was asking for all of them may have been cancelled.
+        if (signal.aborted || !(error instanceof Error && error.name === 'AbortError')) throw error
+      }
   }
 
   /** Only the launcher may read them: the variables of a build can have the password of a proxy. */

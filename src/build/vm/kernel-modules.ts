@@ -9,13 +9,21 @@ import { BadKernel, resolveIn } from './kernel-files.ts'
 
 const MODULES_MAX = 20_000
 const FILE_BYTES_MAX = 128 * 1024 * 1024
-const LIST_BYTES_MAX = 16 * 1024 * 1024
+/** Distributions have lists of 2 MiB, some 3,000 aliases that count here, and less than 1 GiB of modules. */
+const LIST_BYTES_MAX = 4 * 1024 * 1024
+const ALIASES_MAX = 50_000
+const ALL_MODULES_BYTES_MAX = 4 * 1024 * 1024 * 1024
+const ALL_MODINFO_BYTES_MAX = 32 * 1024 * 1024
+const MODINFO_BYTES_MAX = 1024 * 1024
+const DEPENDS_MAX = 64
+const SECTION_HEAD_BYTES = 64
 const MODULE_FILE = /\.ko(?:\.(?:gz|xz|zst))?$/
 
 export interface KernelModule {
   /** Below the directory of the modules. */
   readonly path: string
   readonly depends: readonly string[]
+  /** Without those that have a colon, which are for hardware that no guest has. */
   readonly aliases: readonly string[]
 }
 /** By name. */
@@ -60,51 +68,79 @@ export async function readModules(directory: string, signal: AbortSignal): Promi
   const paths = (await readdir(directory, { recursive: true, withFileTypes: true }))
     .filter((entry) => entry.isFile() && MODULE_FILE.test(entry.name))
     .map(({ parentPath, name }) => relative(directory, join(parentPath, name)))
-  if (paths.length > MODULES_MAX)
-    throw new BadKernel(`it has ${paths.length} modules, the limit is ${MODULES_MAX}`)
+  checkLimit('modules', paths.length, MODULES_MAX)
   const modules = new Map<string, KernelModule>()
+  let [moduleBytes, modinfoBytes, aliasCount] = [0, 0, 0]
   for (const path of paths.toSorted()) {
     signal.throwIfAborted()
-    const fields = modinfoOf((await readUnpacked(directory, path)) ?? Buffer.alloc(0))
-    const valuesOf = (key: string): string[] =>
-      fields.flatMap((field) => (field.startsWith(`${key}=`) ? [field.slice(key.length + 1)] : []))
-    const depends = valuesOf('depends').flatMap((names) => names.split(',').filter(Boolean))
-    modules.set(nameOf(path), { path, depends: depends.map(plain), aliases: valuesOf('alias') })
+    const bytes = (await readUnpacked(directory, path)) ?? Buffer.alloc(0)
+    const modinfo = modinfoOf(bytes)
+    const valuesOf = (field: RegExp): string[] =>
+      [...modinfo.matchAll(field)].map(([, value = '']) => value)
+    const [needed = ''] = valuesOf(/(?:^|\0)depends=([^\0]*)/g)
+    const depends = needed.split(',', DEPENDS_MAX).filter(Boolean).map(plain)
+    const own = valuesOf(/(?:^|\0)alias=([^\s\0:]+)(?=\0)/g)
+    checkLimit('bytes of modules', (moduleBytes += bytes.byteLength), ALL_MODULES_BYTES_MAX)
+    checkLimit('bytes of .modinfo', (modinfoBytes += modinfo.length), ALL_MODINFO_BYTES_MAX)
+    checkLimit('aliases of modules', (aliasCount += own.length), ALIASES_MAX)
+    modules.set(nameOf(path), { path, depends, aliases: own })
   }
   return modules
 }
 
+function checkLimit(what: string, count: number, most: number): void {
+  if (count > most) throw new BadKernel(`it has more than ${most} ${what}`)
+}
+
 function listedModules(dependencies: string, aliases: string): KernelModules {
-  const byModule = Map.groupBy(aliases.matchAll(/^alias (\S+) (\S+)$/gm), ([, , name = '']) =>
-    plain(name),
+  const linesOf = (text: string, line: RegExp, what: string, most: number): RegExpExecArray[] => {
+    const lines = text
+      .matchAll(line)
+      .take(most + 1)
+      .toArray()
+    checkLimit(what, lines.length, most)
+    return lines
+  }
+  const byModule = Map.groupBy(
+    linesOf(aliases, /^alias ([^\s:]+) (\S+)$/gm, 'aliases of modules', ALIASES_MAX),
+    ([, , name = '']) => plain(name),
   )
   const modules = new Map<string, KernelModule>()
-  for (const [, path = '', needed = ''] of dependencies.matchAll(/^([^\s:]+):(.*)$/gm))
-    modules.set(nameOf(path), {
+  for (const [, path = '', needed = ''] of linesOf(
+    dependencies,
+    /^([^\s:]+):(.*)$/gm,
+    'modules',
+    MODULES_MAX,
+  )) {
+    const name = nameOf(path)
+    if (modules.has(name)) continue
+    const depends = needed.split(' ', DEPENDS_MAX).filter(Boolean).map(nameOf)
+    modules.set(name, {
       path,
-      depends: needed.split(' ').filter(Boolean).map(nameOf),
-      aliases: (byModule.get(nameOf(path)) ?? []).map(([, alias = '']) => alias),
+      depends,
+      aliases: (byModule.get(name) ?? []).map(([, alias = '']) => alias),
     })
+  }
   return modules
 }
 
-/** The strings of the section `.modinfo` of a 64-bit, little-endian ELF file (elf(5)); none for another file. */
-function modinfoOf(elf: Buffer): string[] {
+/** The section `.modinfo` of a 64-bit, little-endian ELF file (elf(5)); empty for another file. */
+function modinfoOf(elf: Buffer): string {
   const numberAt = (at: number): number => Number(elf.readBigUInt64LE(at))
   try {
-    const headAt = (index: number): number => numberAt(0x28) + index * elf.readUInt16LE(0x3a)
+    const headAt = (index: number): number => numberAt(0x28) + index * SECTION_HEAD_BYTES
     const names = numberAt(headAt(elf.readUInt16LE(0x3e)) + 0x18)
     for (let index = 0; index < elf.readUInt16LE(0x3c); index++) {
       const head = headAt(index)
       const name = names + elf.readUInt32LE(head)
       if (elf.toString('latin1', name, name + 9) !== '.modinfo\0') continue
       const [start, size] = [numberAt(head + 0x18), numberAt(head + 0x20)]
-      return elf.toString('latin1', start, start + Math.min(size, LIST_BYTES_MAX)).split('\0')
+      return elf.toString('latin1', start, start + Math.min(size, MODINFO_BYTES_MAX))
     }
   } catch (error) {
     if (!(error instanceof RangeError)) throw error
   }
-  return []
+  return ''
 }
 
 /** Those of `names` that are modules, each after all that it depends on. Throws BadKernel for more than `countMax`. */
@@ -127,13 +163,11 @@ export function loadOrder(
   return ordered
 }
 
-/** The file by which guest/modules.c loads modules on demand. Aliases with a colon are for hardware that no guest has. */
+/** The file by which guest/modules.c loads modules on demand. */
 export function moduleIndex(modules: KernelModules): string {
   const lines = [...modules].flatMap(([name, { path, depends, aliases }]) => [
     ['module', name, path, ...depends].join(' '),
-    ...aliases
-      .filter((alias) => !alias.includes(':'))
-      .map((alias) => `alias ${plain(alias)} ${name}`),
+    ...aliases.map((alias) => `alias ${plain(alias)} ${name}`),
   ])
   return `${lines.join('\n')}\n`
 }

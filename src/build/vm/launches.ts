@@ -12,7 +12,7 @@ import type {
 } from '../executor/executor.ts'
 import { BOOT_FILES } from './boot-files.ts'
 import { launchFailure, REPORT_FILE } from './guest-report.ts'
-import { QEMU_BYTES, type Shape } from './guest-size.ts'
+import { hostBytesOf, type Shape } from './guest-size.ts'
 import { AT, BOOT_SECONDS, type Hypervisor } from './qemu-command.ts'
 
 const REPORT_BYTES_MAX = 256 * 1024
@@ -54,7 +54,7 @@ export function launcherSpec(hypervisor: Hypervisor, shape: Shape, launch: Launc
     devices: hypervisor.isAccelerated ? ['/dev/kvm'] : [],
     network: false,
     limits: STEP_LIMITS,
-    memoryLimitBytes: shape.memoryBytes + QEMU_BYTES,
+    memoryLimitBytes: hostBytesOf(shape),
     ...launch,
     inputs: [fileInput(AT.launcher, hypervisor.launcher), ...launch.inputs],
   }

@@ -29,6 +29,8 @@ export interface Hypervisor {
   readonly mke2fs: string
   readonly launcher: string
   readonly init: string
+  /** Changes with QEMU, which cannot load the snapshots of another version. */
+  readonly stamp: string
   readonly isAccelerated: boolean
   /** Otherwise each guest boots. */
   readonly hasSnapshots: boolean

@@ -4,6 +4,7 @@ import { messageOf } from '../../base/errors.ts'
 import { LogDecoder } from '../../wire/log-record.ts'
 import type { Isolator } from '../executor/executor.ts'
 import type { Ability } from '../probe/known.ts'
+import type { VmOffer } from '../probe/vm-offer.ts'
 import type { VmParts } from '../probe/vm-parts.ts'
 import { findProgram } from '../sandbox/c-program.ts'
 import { TRIAL_DISK_BYTES, type GuestHost, type Guests } from './guests.ts'
@@ -29,10 +30,9 @@ interface TrialDeps {
   readonly kvm: Ability
 }
 
-/** `why` says what was tried, or what went wrong. Whoever takes the host disposes of its kernel. */
-export interface Trial {
+/** Whoever takes the host disposes of its kernel. */
+export interface Trial extends Pick<VmOffer, 'why' | 'hasFailed'> {
   readonly host: GuestHost | undefined
-  readonly why: string
 }
 
 /** Takes the fastest way that works: KVM before emulation, and snapshots before a boot for each job. Throws only for `signal`. */
@@ -51,7 +51,7 @@ export async function tryGuests(
   ]).catch((error: unknown) => messageOf(error).split('\n')[0])
   if (typeof programs !== 'object') {
     const compiler = isNative ? 'gcc libc6-dev' : guest.packages.compiler
-    return { host: undefined, why: `${programs}: apt install ${compiler}` }
+    return { host: undefined, why: `${programs}: apt install ${compiler}`, hasFailed: true }
   }
   const [launcher, init] = programs
   const ownKernel =
@@ -61,13 +61,29 @@ export async function tryGuests(
       .catch(messageOf))
   signal.throwIfAborted()
   if (typeof ownKernel === 'string')
-    return { host: undefined, why: `its kernel cannot be read: ${ownKernel}` }
-  const problems = isNative && !deps.kvm.ok ? [deps.kvm.why] : []
+    return { host: undefined, why: `its kernel cannot be read: ${ownKernel}`, hasFailed: true }
+  const noKvm = isNative && !deps.kvm.ok ? [deps.kvm.why] : []
+  const problems: string[] = []
   for (const isAccelerated of isNative && deps.kvm.ok ? [true, false] : [false])
     for (const hasSnapshots of ownKernel === undefined ? [true] : [true, false]) {
-      const host = { guest, qemu, mke2fs, launcher, init, isAccelerated, hasSnapshots, ownKernel }
+      const host = {
+        guest,
+        qemu,
+        mke2fs,
+        launcher,
+        init,
+        stamp,
+        isAccelerated,
+        hasSnapshots,
+        ownKernel,
+      }
       const problem = await tryHost(deps, host, signal).catch(problemOf)
-      if (problem === undefined) return { host, why: [triedText(host), ...problems].join('; ') }
+      if (problem === undefined)
+        return {
+          host,
+          why: [triedText(host), ...noKvm, ...problems].join('; '),
+          hasFailed: problems.length > 0,
+        }
       if (signal.aborted) break
       problems.push(
         `${isAccelerated ? 'with KVM' : 'emulated'}${hasSnapshots ? ' from a snapshot' : ''}: ${problem}`,
@@ -75,7 +91,7 @@ export async function tryGuests(
     }
   ownKernel?.held[Symbol.dispose]()
   signal.throwIfAborted()
-  return { host: undefined, why: `the trial failed ${problems.at(-1)}` }
+  return { host: undefined, why: `the trial failed ${problems.at(-1)}`, hasFailed: true }
 }
 
 function triedText({ ownKernel }: GuestHost): string {

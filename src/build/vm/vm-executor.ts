@@ -35,9 +35,13 @@ export class VmExecutor implements Isolator, AsyncDisposable {
 
   /** `data` is the directory of the executor. Runs no guests before `offer`. Snapshots of an earlier process are removed. */
   static async open(deps: VmExecutorDeps, data: string): Promise<VmExecutor> {
-    await removeTree(join(data, 'vm'))
+    await VmExecutor.clear(data)
     await mkdir(join(data, 'vm'), { mode: 0o711 })
     return new VmExecutor(deps, data)
+  }
+
+  static clear(data: string): Promise<void> {
+    return removeTree(join(data, 'vm'))
   }
 
   /** Tries the guests of one system, and runs them that way from now on. Throws only for `signal`. */
@@ -47,12 +51,12 @@ export class VmExecutor implements Isolator, AsyncDisposable {
     if (method === 'none') return { system, why: `QEMU needs a sandbox: ${reasons.at(-1)}` }
     const directory = sandboxDirectory(this.#data)
     const deps = { guests: this.#guests, sandbox: this.#executor, directory, kvm }
-    const { host, why } = await tryGuests(deps, parts, signal)
+    const { host, ...told } = await tryGuests(deps, parts, signal)
     this.#forget(system)
-    if (host === undefined) return { system, why }
+    if (host === undefined) return { system, ...told }
     this.#hosts.set(system, host)
     const kernel = host.ownKernel?.held.value.digest
-    return { system, why, vm: { isAccelerated: host.isAccelerated, ...(kernel && { kernel }) } }
+    return { system, ...told, vm: { isAccelerated: host.isAccelerated, ...(kernel && { kernel }) } }
   }
 
   start(spec: BuildSpec): Build {

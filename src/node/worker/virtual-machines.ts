@@ -15,7 +15,7 @@ import type { Config } from '../config/config.ts'
 import type { Machine } from './machine.ts'
 
 const LOOK_MS = 10_000
-/** A trial may have failed for a passing reason, such as a full disk. */
+/** A trial may have failed, or found only a slower way, for a passing reason, such as a full disk. */
 const RETRY_MS = 10 * 60_000
 
 interface VirtualMachinesDeps {
@@ -26,6 +26,7 @@ interface VirtualMachinesDeps {
 }
 
 interface Tried {
+  /** Of the parts and of KVM. */
   readonly stamp: string
   readonly atMs: number
   readonly offer: VmOffer
@@ -72,10 +73,11 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
   /** To be called often. */
   look(): void {
     const { clock, log } = this.#deps
-    if (!this.isWanted || this.#lifetime.signal.aborted) return
+    if (this.#lifetime.signal.aborted) return
     if (this.#looking !== undefined || clock.nowMs() - this.#lookedAtMs < LOOK_MS) return
-    this.#lookedAtMs = clock.nowMs()
-    this.#looking = this.#look()
+    // A node without virtual machines only removes the snapshots of an earlier start, once.
+    this.#lookedAtMs = this.isWanted ? clock.nowMs() : Infinity
+    this.#looking = (this.isWanted ? this.#look() : VmExecutor.clear(this.#config.data))
       .catch((error: unknown) => {
         if (!this.#lifetime.signal.aborted)
           log.warn({ err: error }, 'virtual machines could not be tried')
@@ -96,12 +98,13 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
     for (const parts of await findVmParts(vm.kernelRoots)) {
       const { system } = parts.guest
       const before = this.#tried.get(system)
+      const stamp = `${parts.stamp} ${machine.kvm.ok}`
       const isDue =
-        before?.stamp !== parts.stamp ||
-        (before.offer.vm === undefined && clock.nowMs() - before.atMs >= RETRY_MS)
+        before?.stamp !== stamp ||
+        (before.offer.hasFailed === true && clock.nowMs() - before.atMs >= RETRY_MS)
       if (!isDue) continue
       const offer = await this.#executor.offer(parts, machine.kvm, this.#lifetime.signal)
-      this.#tried.set(system, { stamp: parts.stamp, atMs: clock.nowMs(), offer })
+      this.#tried.set(system, { stamp, atMs: clock.nowMs(), offer })
       if (offer.why !== before?.offer.why)
         log.info(
           { system, guests: vmText(offer), reason: offer.why },

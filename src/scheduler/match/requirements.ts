@@ -42,7 +42,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   const { derivation } = first
   const isFetch = derivation.builder === BUILTIN_FETCH
   const machine = first.job === undefined ? undefined : comparedMachine(first.job)
-  if (derivation.vm !== undefined) features.delete(VM_GUARD)
+  if (derivation.vm !== undefined) features.delete(VM_GUARD.feature)
   const vm = isFetch ? undefined : kernelFor(first)
   const parts = {
     hosts: isFetch ? ['any'] : hostsFor(first),

@@ -38,12 +38,16 @@ test('guest-report: a build has succeeded only when all its outputs have arrived
 })
 
 test('guest-report: a job cannot make its worker look broken', () => {
-  for (const line of ['guest failed mount', 'broke hung', 'qemu QEMU exited with 1']) {
+  for (const line of ['guest failed mount', 'broke hung']) {
     assert.equal(outcome(line).end.kind, 'infrastructure')
     assert.equal(outcome(`guest begun, ${line}`).end.kind, 'crashed')
     assert.equal(outcome(line, { isOwnKernel: false }).end.kind, 'crashed')
   }
   assert.equal(outcome('guest begun, failed QEMU was ended by signal 9').end.kind, 'infrastructure')
+  assert.equal(
+    outcome('qemu QEMU exited with 1', { isOwnKernel: false }).end.kind,
+    'infrastructure',
+  )
   const timeout: BuildEnd = { kind: 'limit', limit: 'timeout' }
   assert.deepEqual(outcome('guest begun, broke hung', { end: timeout }).end, timeout)
 })
@@ -62,4 +66,19 @@ test('guest-report: numbers of a guest are bounded', () => {
     isOut: true,
   })
   assert.equal(memoryOf('guest peak 999999999999')?.peakBytes, 1000)
+})
+
+test('guest-report: a kill for memory elsewhere on a host without cgroups fails no build', () => {
+  const usage = { wallMs: 1, cpuMs: 1, maxRssBytes: 9 }
+  const launcher = {
+    end: EXITED,
+    usage,
+    logBytes: 0,
+    memory: { peakBytes: 9, from: 'sampled', isOut: true },
+  } as const
+  const report = 'guest exited 0\nguest peak 5\ndone'
+  assert.equal(
+    guestOutcome(launcher, report, { isOwnKernel: true, diskLimitBytes: 7 }).memory?.isOut,
+    false,
+  )
 })

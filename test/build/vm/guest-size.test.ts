@@ -8,7 +8,7 @@ const LARGE = { cpus: 8, memoryBytes: 65_536 * MIB }
 
 test('guest-size: a build that declares nothing gets its share of the worker, up to 2 GiB for each CPU', () => {
   assert.deepEqual(shapeOf({ jobs: 4 }, LARGE), { cpus: 4, memoryBytes: 8192 * MIB })
-  assert.equal(shapeOf({ jobs: 2 }, { cpus: 8, memoryBytes: 4096 * MIB }).memoryBytes, 1024 * MIB)
+  assert.equal(shapeOf({ jobs: 2 }, { cpus: 8, memoryBytes: 4500 * MIB }).memoryBytes, 1024 * MIB)
   assert.equal(shapeOf({}, { cpus: 64, memoryBytes: 4096 * MIB }).memoryBytes, 512 * MIB)
   assert.equal(shapeOf({ jobs: 384 }, LARGE).cpus, 255)
 })

@@ -15,7 +15,7 @@ import { before, describe, test } from 'node:test'
 import { directoryWith } from '../../support/directory-with.ts'
 import { lacks } from '../../support/needs.ts'
 
-const KIND = { directory: 1, up: 2, file: 3, data: 4, link: 5, special: 6, end: 7 }
+const KIND = { directory: 1, up: 2, file: 3, data: 4, link: 5, special: 6, end: 7, hardLink: 8 }
 
 function record(
   kind: number,
@@ -98,7 +98,8 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
       'data without a file': [OUT, data('a')],
       'data past the end': [OUT, file('a', 1), data('ab')],
       'a long target': [OUT, record(KIND.link, 'x', { length: 4096 })],
-      'an unknown kind': [OUT, record(8)],
+      'an unknown kind': [OUT, record(9)],
+      'a hard link to nothing': [OUT, file('a', 0), record(KIND.hardLink, 'b')],
       'too deep': [OUT, ...Array.from({ length: 201 }, () => record(KIND.directory, 'd'))],
     }
     for (const [name, records] of Object.entries(cases))
@@ -116,6 +117,11 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     assert.equal(
       stateOf(file('a', 1 << 20), ...[1, 2, 3].map((at) => data('a', at * 4096))),
       'too large',
+    )
+    const linked = [record(KIND.file, 'a', { position: 9000, length: 1 }), data('a'.repeat(9000))]
+    assert.equal(
+      stateOf(...linked, record(KIND.hardLink, 'b'), record(KIND.hardLink, 'c')),
+      'ended',
     )
     assert.equal(stateOf(file('a', 2 ** 50)), 'too large')
   })

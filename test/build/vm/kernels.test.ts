@@ -107,6 +107,15 @@ test(
   },
 )
 
+test('kernels: lists that would stall the worker are refused', async () => {
+  const listed = (dependencies: string, aliases: string) =>
+    readModules(directoryWith({ 'modules.dep': dependencies, 'modules.alias': aliases }), signal)
+  await assert.rejects(listed('a:\n'.repeat(1_000_000), ''), /more than 20000 modules/)
+  await assert.rejects(listed('a:\n', 'alias x a\n'.repeat(400_000)), /more than 50000 aliases/)
+  const repeated = await listed('a:\n'.repeat(20_000), 'alias x a\n'.repeat(50_000))
+  assert.equal(repeated.get('a')?.aliases.length, 50_000)
+})
+
 test('kernels: a machine without one is told the package', async () => {
   const [own] = await findVmParts([directoryWith({ README: '' })])
   assert.match(own?.lack ?? '', /there is no kernel in \S+\/boot: apt install .*linux-image-cloud-/)

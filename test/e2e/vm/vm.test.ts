@@ -27,7 +27,7 @@ env | grep -v '^MESH_JOB=\\|^BUILDTOKEN=\\|^BUILDSOCKET=' | sort > variables
 (id; hostname; umask; ulimit -n; echo $$; cat $MESH_JOBS_FILE /etc/passwd /etc/hosts; ls / /dev /build) > place
 stat -c '%n %F %a %u %g %h' /build/work /build/out /build/home /tmp /usr/bin /etc/hosts > modes
 stat -c '%n %F %a %u %g %s %Y' /usr/bin/busybox /build/work/a.txt $tree/tool $tree/sub/text > files
-cp -a $tree copy; ln -s /etc/passwd absolute; ln copy/tool linked; mkdir empty; truncate -s 3M holes; echo end >> holes
+cp -a $tree copy; ln -s /etc/passwd absolute; ln copy/tool linked; seq 9999 > long; ln long copy/long; mkdir empty; truncate -s 3M holes; echo end >> holes
 chmod u+s linked 2> refused || true
 echo mine > /usr/bin/new`
 

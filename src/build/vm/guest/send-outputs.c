@@ -4,6 +4,8 @@ static struct {
 	int fd;
 	/* The upper directory of an overlay has a device 0:0 for each file that was removed. */
 	int skips_whiteouts;
+	ino_t linked[LINKED_FILES_MAX];
+	unsigned linked_count;
 	size_t count;
 	unsigned char bytes[1024 * 1024];
 } sending;
@@ -44,7 +46,12 @@ static void send_range(int fd, off_t at, off_t end, const char *name)
 
 static void send_file(int parent, const char *name, const struct stat *stat)
 {
-	send_record((struct record){.kind = REGULAR_FILE, .mode = (uint16_t)(stat->st_mode & 0777), .position = (uint64_t)stat->st_size}, name, "");
+	/* The limits of a build count a file with several names once. */
+	for (unsigned i = 0; stat->st_nlink > 1 && i < sending.linked_count; i++)
+		if (sending.linked[i] == stat->st_ino) return send_record((struct record){.kind = HARD_LINK, .position = i}, name, "");
+	uint32_t is_linked = stat->st_nlink > 1 && stat->st_size > 4096 && sending.linked_count < LINKED_FILES_MAX;
+	if (is_linked) sending.linked[sending.linked_count++] = stat->st_ino;
+	send_record((struct record){.kind = REGULAR_FILE, .mode = (uint16_t)(stat->st_mode & 0777), .length = is_linked, .position = (uint64_t)stat->st_size}, name, "");
 	int fd = openat(parent, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
 	check(fd, "open the output %s", name);
 	if (stat->st_blocks * 512 >= stat->st_size) send_range(fd, 0, stat->st_size, name);

@@ -13,6 +13,8 @@ struct stream {
 	int directories[OUTPUT_DEPTH_MAX + 2], depth;
 	int file;
 	uint64_t file_bytes;
+	int linked[LINKED_FILES_MAX];
+	unsigned linked_count;
 	uint64_t bytes_left, entry_count;
 	/* The head, name and target of the record that is arriving. */
 	unsigned char held[sizeof(struct record) + NAME_MAX + PATH_MAX];
@@ -44,11 +46,11 @@ static int spend(struct stream *stream, uint64_t bytes)
 	return 1;
 }
 
-/* A name that comes twice is the fault of the guest, and any other error one of this machine. */
+/* A name that comes twice or an impossible link is the fault of the guest, and any other error one of this machine. */
 static enum stream_state state_after(int result, const char *name)
 {
 	if (result >= 0) return STREAM_OPEN;
-	if (errno == EEXIST) return STREAM_MALFORMED;
+	if (errno == EEXIST || errno == EXDEV || errno == EMLINK) return STREAM_MALFORMED;
 	if (errno == EFBIG) return STREAM_TOO_LARGE;
 	fail_errno("write the output %s", name);
 }
@@ -79,7 +81,13 @@ static enum stream_state make_entry(struct stream *stream, const struct record *
 		if (record->position > FILE_BYTES_MAX) return STREAM_TOO_LARGE;
 		stream->file_bytes = record->position;
 		stream->file = openat(parent, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, record->mode & 0777);
-		return state_after(stream->file < 0 ? -1 : ftruncate(stream->file, (off_t)record->position), name);
+		if (stream->file < 0) return state_after(-1, name);
+		if (record->length > 0 && stream->linked_count < LINKED_FILES_MAX) stream->linked[stream->linked_count++] = dup(stream->file);
+		return state_after(ftruncate(stream->file, (off_t)record->position), name);
+	case HARD_LINK:
+		if (record->position >= stream->linked_count) return STREAM_MALFORMED;
+		snprintf(target, sizeof target, "/proc/self/fd/%d", stream->linked[record->position]);
+		return state_after(linkat(AT_FDCWD, target, parent, name, AT_SYMLINK_FOLLOW), name);
 	case LINK:
 		memcpy(target, rest + record->name_length, record->length);
 		if (record->length == 0 || strlen(target) != record->length) return STREAM_MALFORMED;
@@ -124,7 +132,7 @@ static size_t hold(struct stream *stream, const unsigned char *bytes, size_t cou
 		taken += more;
 		if (stream->held_count < size) return taken;
 		memcpy(&record, stream->held, sizeof record);
-		if (record.kind < DIRECTORY || record.kind > STREAM_END || (record.kind == LINK && record.length >= PATH_MAX)) {
+		if (record.kind < DIRECTORY || record.kind > HARD_LINK || (record.kind == LINK && record.length >= PATH_MAX)) {
 			stream->state = STREAM_MALFORMED;
 			return taken;
 		}

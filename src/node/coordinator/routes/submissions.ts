@@ -14,7 +14,13 @@ import { denied } from '../../trust/denied.ts'
 import type { Members } from '../../trust/open-members.ts'
 import { underPolicy } from '../../trust/policy.ts'
 import type { Caller } from '../../trust/principals.ts'
-import { inVirtualMachines, namesIn, requiresVm } from '../../trust/vm-policy.ts'
+import {
+  certifiedTags,
+  checkVmKept,
+  inVirtualMachines,
+  namesIn,
+  requiresVm,
+} from '../../trust/vm-policy.ts'
 import type { Callers } from '../calls/callers.ts'
 import { withRefusals } from '../calls/audited.ts'
 import type { Passed } from '../calls/coordinator.ts'
@@ -53,22 +59,20 @@ export class Submissions {
 
   /** Throws MESH0603 for who may not submit. */
   async handOver(wire: RequestWire, { via }: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
-    const request = await this.#accept(
-      via === undefined ? wire : await this.#judged(wire, via),
-      via,
-    )
+    const request = await this.#accept(via === undefined ? wire : await this.#judged(wire, via))
     const { name, peerId } = this.#deps.self()
     if (request === undefined) return { name, peerId }
     return coordinatorAnswer({ name, peerId }, this.#viewOf(request))
   }
 
-  async #accept({ proof, ...wanted }: RequestWire, via?: string): Promise<Request | undefined> {
+  async #accept({ proof, ...wanted }: RequestWire): Promise<Request | undefined> {
     const { driver, members, policy, onAccepted } = this.#deps
     const { secrets, audit, trust } = members
-    const tagsOf = (): string[] => this.#tagsOf(wanted.user, proof, via)
-    const asked = requiresVm(trust.book?.vmPolicy, wanted.user, tagsOf)
-      ? inVirtualMachines(wanted)
-      : wanted
+    checkVmKept(wanted)
+    const isConfined = requiresVm(trust.book?.vmPolicy, wanted.user, () =>
+      this.#tagsOf(wanted.user, proof),
+    )
+    const asked = isConfined ? inVirtualMachines(wanted) : wanted
     const deed = deedOf(asked.user, asked)
     const isNew = !this.#isKnown(asked.id)
     const request = await withRefusals(audit, deed, () =>
@@ -84,15 +88,13 @@ export class Submissions {
     return request
   }
 
-  /** The root knows all members. Another coordinator knows the certificates of the signer and of the child that asks. */
-  #tagsOf(user: string, proof: Uint8Array | undefined, via: string | undefined): string[] {
-    const { trust, doorkeeper } = this.#deps.members
-    const certificate = proof && openProof(proof).certificate
-    return [
-      ...(trust.registrar?.tagsOf(namesIn(user)) ?? []),
-      ...(certificate ? openCertificate(certificate).tags : []),
-      ...(via === undefined ? [] : (doorkeeper.standingOf(via)?.tags ?? [])),
-    ]
+  /** The root knows all members, and another coordinator only the signer. */
+  #tagsOf(user: string, proof: Uint8Array | undefined): readonly string[] | undefined {
+    const { registrar } = this.#deps.members.trust
+    const bytes = proof && openProof(proof).certificate
+    const certificate = bytes ? openCertificate(bytes) : undefined
+    if (registrar === undefined) return certifiedTags(user, certificate)
+    return [...registrar.tagsOf(namesIn(user)), ...(certificate?.tags ?? [])]
   }
 
   /** The answer to a part has no failures: they come with the results, and have long logs. */

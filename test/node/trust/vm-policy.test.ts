@@ -1,0 +1,44 @@
+/** Who is confined to virtual machines. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import {
+  certifiedTags,
+  checkVmKept,
+  confinedUser,
+  inVirtualMachines,
+  requiresVm,
+} from '../../../src/node/trust/vm-policy.ts'
+import { derivation, requestWire } from '../../scheduler/samples.ts'
+
+test('vm-policy: a name counts wherever it stands in a user', () => {
+  const isConfined = (user: string) =>
+    requiresVm({ members: ['pr-*'], tags: [] }, user, () => assert.fail())
+  for (const user of [
+    'pr-1',
+    'pr-1/local',
+    'relay/pr-1/anybody',
+    `root/${confinedUser('oidc:pulls/repo:a/b')}`,
+  ])
+    assert(isConfined(user), user)
+  for (const user of ['ann', 'my-pr-1/local', 'root/oidc:main/job']) assert(!isConfined(user), user)
+})
+
+test('vm-policy: without the root, a user whose tags no certificate tells is confined', () => {
+  const isConfined = (user: string, name?: string, ...tags: string[]) =>
+    requiresVm({ members: [], tags: ['guest'] }, user, () =>
+      certifiedTags(user, name === undefined ? undefined : { name, tags }),
+    )
+  assert(!isConfined('ann/local', 'ann', 'staff'))
+  assert(isConfined('bob/local', 'bob', 'guest'))
+  assert(isConfined('relay/bob/local', 'relay'))
+  assert(isConfined('bob'))
+})
+
+test('vm-policy: a request that an older node has stripped is refused', () => {
+  const request = inVirtualMachines(requestWire('r', [derivation('a')]))
+  checkVmKept(request)
+  const derivations = request.graph.derivations.map((one) => ({ ...one, vm: undefined }))
+  assert.throws(() => checkVmKept({ ...request, graph: { ...request.graph, derivations } }), {
+    code: 'MESH0210',
+  })
+})
