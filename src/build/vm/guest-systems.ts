@@ -18,8 +18,8 @@ export const GUEST_SYSTEMS: readonly GuestSystem[] = [
     arch: 'x64',
     qemu: 'qemu-system-x86_64',
     machine: 'q35,sata=off,smbus=off,vmport=off',
-    // A fifth level of page tables makes each miss of the emulated TLB slower.
-    emulatedCpu: 'max,la57=off',
+    // With ERMS a guest copies memory byte by byte, four times slower. A fifth level of page tables slows each TLB miss.
+    emulatedCpu: 'max,la57=off,erms=off,fsrm=off',
     kernelOptions: 'console=ttyS0 reboot=t no_timer_check i8042.nokbd i8042.noaux',
     packages: {
       qemu: 'qemu-system-x86',

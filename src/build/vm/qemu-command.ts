@@ -166,8 +166,8 @@ function kernelOf(hypervisor: Hypervisor): string[] {
   const options = [
     hypervisor.guest.kernelOptions,
     'quiet panic=-1 net.ifnames=0 cryptomgr.notests',
-    // An emulated CPU does not speculate, and all of them read one counter.
-    ...(hypervisor.isAccelerated ? [] : ['mitigations=off']),
+    // An emulated CPU does not speculate, and is slow at clearing pages. All of them read one counter.
+    ...(hypervisor.isAccelerated ? [] : ['mitigations=off init_on_alloc=0']),
     ...(isEmulatedX86(hypervisor) ? ['tsc=reliable'] : []),
   ]
   return ['-kernel', AT.kernel, '-initrd', AT.initrd, '-append', options.join(' ')]
