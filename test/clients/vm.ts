@@ -169,7 +169,11 @@ test('vm: as any other job', { timeout, skip: lacksGuests || lacks('script') }, 
     scripted(name, script, IN_BOX, IN_VM, ...more)
   /** Resolves when the log of the job has begun. */
   const begin = async (name: string, script = SLEEP) => {
-    const following = desk.follow('submit', graphAt(desk, guest(name, `${script} # ${name}`)), '--json')
+    const following = desk.follow(
+      'submit',
+      graphAt(desk, guest(name, `${script} # ${name}`)),
+      '--json',
+    )
     await until(
       `the live log of ${name}`,
       async () => (await desk.mesh('logs', name)).stdout.includes('begun') || undefined,
