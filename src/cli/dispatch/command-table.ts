@@ -1,6 +1,9 @@
 /** All commands of `mesh`: the one place that names them, their options and their help. */
 import type { CommandSpec, OptionSpec } from '../invocation/command.ts'
 
+const RUN_RESOURCES = 'the resources for CMD (default: 1 CPU); a size is like "8 GiB"'
+const RUN_VM = "in a virtual machine, as root there, with an image's kernel"
+
 const OUT: OptionSpec = {
   name: 'out',
   short: 'o',
@@ -157,8 +160,14 @@ export const COMMANDS: readonly CommandSpec[] = [
         repeatable: true,
         text: 'an output to download; to modify a file, also name it with -i',
       },
-      { name: 'cpus', value: 'N', text: 'CPUs (default: 1)' },
-      { name: 'memory', value: 'SIZE', text: 'memory, such as "8 GiB"' },
+      { name: 'cpus', value: 'N', text: 'CPUs (default: 1)', sharedText: RUN_RESOURCES },
+      { name: 'memory', value: 'SIZE', text: 'memory, such as "8 GiB"', sharedText: RUN_RESOURCES },
+      {
+        name: 'disk',
+        value: 'SIZE',
+        text: 'disk space, such as "20 GiB"',
+        sharedText: RUN_RESOURCES,
+      },
       { name: 'system', value: 'SYSTEM', text: 'such as aarch64-linux (default: this machine)' },
       {
         name: 'env',
@@ -174,15 +183,15 @@ export const COMMANDS: readonly CommandSpec[] = [
         repeatable: true,
         text: 'run in this image; repeat for layers, top layer first',
       },
-      { name: 'isolation', value: 'KIND', text: 'vm: run in a virtual machine' },
+      { name: 'isolation', value: 'vm', text: 'run in a virtual machine', sharedText: RUN_VM },
+      { name: 'root', text: 'be root in the virtual machine', sharedText: RUN_VM },
       {
         name: 'kernel',
         value: 'NAME',
         completes: 'IMAGE',
         text: "boot the kernel of this image (default: the worker's)",
+        sharedText: RUN_VM,
       },
-      { name: 'root', text: 'be root in the virtual machine' },
-      { name: 'disk', value: 'SIZE', text: 'disk space, such as "20 GiB"' },
       { name: 'network', text: 'with network access; such a result is not cached' },
       { name: 'no-cache', text: 'run it even on a cache hit, and replace the cached result' },
       { name: 'unsealed', text: 'not hermetic: may also run on nodes without a sandbox' },

@@ -16,6 +16,8 @@ export interface OptionSpec {
   readonly completes?: string
   readonly repeatable?: true
   readonly text: string
+  /** The help lists options with the same `sharedText` on one line, with that text, so that it fits on a screen. */
+  readonly sharedText?: string
 }
 
 export interface CommandSpec {
@@ -207,13 +209,24 @@ export function helpOf(spec: CommandSpec): string[] {
     ),
     '',
     'Options:',
-    ...optionsOf(spec).map(optionLine),
+    ...optionLines(optionsOf(spec)),
     '',
     `Exit status: ${spec.exit}`,
   ]
 }
 
-export function optionLine({ name, short, value, text }: OptionSpec): string {
-  const flags = `${short === undefined ? '    ' : `-${short}, `}--${name}${value === undefined ? '' : ` ${value}`}`
-  return `  ${flags}`.padEnd(OPTION_TEXT_COLUMN - 1) + ` ${text}`
+function optionLines(options: readonly OptionSpec[]): string[] {
+  const lines = Map.groupBy(options, (option) => option.sharedText ?? option)
+  return [...lines].map(([key, group]) =>
+    typeof key === 'string' ? `      ${group.map(longFlagOf).join(', ')}  ${key}` : optionLine(key),
+  )
+}
+
+export function optionLine(option: OptionSpec): string {
+  const flags = `${option.short === undefined ? '    ' : `-${option.short}, `}${longFlagOf(option)}`
+  return `  ${flags}`.padEnd(OPTION_TEXT_COLUMN - 1) + ` ${option.text}`
+}
+
+function longFlagOf({ name, value }: OptionSpec): string {
+  return value === undefined ? `--${name}` : `--${name} ${value}`
 }
