@@ -72,8 +72,8 @@ class Person implements Disposable {
       }
       // The terminal shows again what was typed: a question counts once.
       if (keyAt !== undefined || !PROMPT.test(now.slice(answered))) return
-      const line = left.shift()
-      if (line === undefined) return
+      // A question without an answer would keep the process, and so the whole test run, waiting.
+      const line = left.shift() ?? '^C'
       answered = now.length
       child.stdin.write(line === '^C' ? '\u0003' : `${line}\r`)
     })
@@ -139,6 +139,8 @@ test(
       'c',
       'when-idle 4096',
       'when-idle 1',
+      'perhaps',
+      'yes',
       'b',
     ])
     assert.equal(said.code, 0, said.stdout)
@@ -146,6 +148,7 @@ test(
       /! "over there" is none of alone, new/,
       /! "fortran" is none of c, large-c, java, mixed/,
       /! 4096 is not from 1 to \d+/,
+      /! "perhaps" is none of no, yes, only/,
       /will be:/,
       /# you said so\n {2}policy = "when-idle"/,
       /wrote .*mesh\.toml/,
@@ -155,6 +158,7 @@ test(
       assert.match(said.stdout, words)
     assert.deepEqual(ann.files(), ['mesh.toml'], 'nothing but the configuration is written')
     assert.match(ann.check(), /^policy = "when-idle"/m)
+    assert.match(ann.check(), /^vm = true/m)
     const written = ann.read()
     assert.match(written, /^# .+\ncpus = 1$/m)
 

@@ -181,7 +181,12 @@ test('roots: a mesh outlives its leader', options, async (t) => {
     async () => {
       const leader = await roots.leader()
       await joinRoot(mesh, leader, { name: 'old', role: 'worker' })
-      await mesh.start({ name: 'old', cpus: 1, listen: 'none', programs: await releasedPrograms() })
+      const old = await mesh.start({
+        name: 'old',
+        cpus: 1,
+        listen: 'none',
+        programs: await releasedPrograms(),
+      })
       assert.equal(
         (await run(MESH_NODE, ['authority', 'rotate', '--data', leader.directory])).code,
         0,
@@ -195,6 +200,8 @@ test('roots: a mesh outlives its leader', options, async (t) => {
       const next = await roots.leader()
       assert.equal(await exported(next), await exported(leader))
       await mesh.desk(next).untilReady('w1', 'old')
+      // In this worker's sandbox, a build of `hold` would not see its gate.
+      await old.stop()
     },
   )
 

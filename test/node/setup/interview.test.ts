@@ -73,9 +73,9 @@ async function asked(lines: readonly string[], first = draft(), isKindSet = fals
 /** As plain objects, whose prototype is compared as well. */
 const tomlOf = (of: Draft) => structuredClone(parse(settingsToml(choicesOf(of), 'test')))
 
-test('init: five questions at most, and the return key takes all proposals', async () => {
-  const { result, questions, refused, text } = await asked(['', '', '', '', ''])
-  assert.deepEqual([questions, refused], [5, 0])
+test('init: six questions at most, and the return key takes all proposals', async () => {
+  const { result, questions, refused, text } = await asked(['', '', '', '', '', ''])
+  assert.deepEqual([questions, refused], [6, 0])
   assert(result !== undefined)
   assert.deepEqual(tomlOf(result), {
     node: { roles: ['root', 'worker', 'store'] },
@@ -101,8 +101,10 @@ test('init: bad answers are told with what is wrong, and asked again', async () 
     '12 parsecs',
     '12 kbit',
     '15 GiB at ~/mesh',
+    'perhaps',
+    'only',
   ])
-  assert.deepEqual([questions, refused, left], [5, 9, []])
+  assert.deepEqual([questions, refused, left], [6, 10, []])
   for (const words of [
     /"nowhere" is none of alone, new/,
     /expected HOST:PORT such as/,
@@ -112,6 +114,7 @@ test('init: bad answers are told with what is wrong, and asked again', async () 
     /! 9 is not from 1 to 8/,
     /"sometimes" is neither a number nor/,
     /"12 parsecs" is no size/,
+    /"perhaps" is none of no, yes, only/,
   ])
     assert.match(text, words)
   assert(result !== undefined)
@@ -124,7 +127,7 @@ test('init: bad answers are told with what is wrong, and asked again', async () 
     },
     worker: {
       cpus: 4,
-      isolation: 'auto',
+      isolation: 'vm',
       memory: '24 GiB',
       policy: 'when-idle',
       owner: { cpus: 2 },
@@ -144,6 +147,7 @@ test('init: what a flag said is not asked', async () => {
     'none',
     '--cpus',
     '3',
+    '--vm',
   ])
   assert.equal(jobs, 'c')
   const said = saidBy(line, {}, io)
@@ -165,13 +169,13 @@ test('init: a node that does not build is not asked about builds', async () => {
 })
 
 test('init: another directory is on another disk, and its size is proposed for that one', async () => {
-  const { result } = await asked(['', '', '', '', '/srv/mesh'])
+  const { result } = await asked(['', '', '', '', '/srv/mesh', ''])
   assert(result !== undefined)
   assert.deepEqual(tomlOf(result)['store'], { free: 'auto', quota: '8 GiB' })
 })
 
 test('init: whoever ends it early gets nothing', async () => {
-  for (let count = 0; count < 5; count += 1) {
+  for (let count = 0; count < 6; count += 1) {
     const { result } = await asked(Array.from({ length: count }, () => ''))
     assert.equal(result, undefined)
   }
@@ -216,11 +220,12 @@ test('init: the command it prints gives the same configuration', async () => {
     jobs: fc.constantFrom('', 'c', 'java'),
     builds: fc.constantFrom('', 'when-idle', 'proportional 3', 'disabled', '5'),
     store: fc.oneof(fc.constantFrom('', 'none', '7 GiB'), path),
+    vms: fc.constantFrom('', 'no', 'yes', 'only'),
   })
   await fc.assert(
-    fc.asyncProperty(one, async ({ place, roles, jobs, builds, store }) => {
+    fc.asyncProperty(one, async ({ place, roles, jobs, builds, store, vms }) => {
       const isBuilding = roles === '' || roles.includes('worker')
-      const answers = isBuilding ? [place, roles, jobs, builds, store] : [place, roles, store]
+      const answers = isBuilding ? [place, roles, jobs, builds, store, vms] : [place, roles, store]
       const { result, refused } = await asked(answers)
       assert.equal(refused, 0)
       assert(result !== undefined)
