@@ -464,7 +464,7 @@ test('graph-file: hints name the nearest known word', () => {
   // The only name that is near is its own.
   assert.equal(hintOf(one('inputs.x = { output = "b" }')), undefined)
   assert.match(hintOf(one('zzzzzz = 1')) ?? '', /^known are builder, args/)
-  assert.match(hintOf(one('run.zzzzzz = 1')) ?? '', /^known are timeout, .*, cache$/)
+  assert.match(hintOf(one('run.zzzzzz = 1')) ?? '', /^known are timeout, .*, cache, root$/)
 })
 
 test('graph-file: a key that belongs to another table is named with that table', () => {
