@@ -327,7 +327,8 @@ test('vm: as any other job', { timeout, skip: lacksGuests || lacks('script') }, 
     const shows = (what: RegExp) =>
       until(`${what.source} in ${text}`, async () => what.test(text) || undefined)
     await shows(/mesh opened\$ /)
-    child.stdin.write('tty; sleep 100\n')
+    // One process prints and sleeps, so that ^C cannot arrive between two commands of the shell.
+    child.stdin.write(`sh -c 'tty; exec sleep 100'\n`)
     await shows(/\/dev\/pts\/0/)
     child.stdin.write('\u0003')
     await shows(/\^C[^]*mesh opened\$ /)
