@@ -1,7 +1,7 @@
 /** A cluster of Debian's etcd on loopback, whose members can be killed and started again. */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { closeSync, openSync } from 'node:fs'
+import { closeSync, openSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { run, until, type Finished } from '../../scripts/cluster.ts'
 import { freePort } from '../e2e/meshes.ts'
@@ -23,9 +23,19 @@ export interface Etcd extends AsyncDisposable {
   leader(): Promise<number>
 }
 
-export async function startEtcd(
+/** Another test may take a port before etcd listens on it, so a cluster that does not form starts again on other ports. */
+export async function startEtcd(directory: string, options: EtcdOptions = {}): Promise<Etcd> {
+  try {
+    return await startCluster(directory, options)
+  } catch (error) {
+    console.warn(error)
+    return startCluster(directory, options)
+  }
+}
+
+async function startCluster(
   directory: string,
-  { count = 3, tls, flags = [] }: EtcdOptions = {},
+  { count = 3, tls, flags = [] }: EtcdOptions,
 ): Promise<Etcd> {
   const urlsOf = (scheme: string) =>
     Array.fromAsync({ length: count }, async () => `${scheme}://127.0.0.1:${await freePort()}`)
@@ -75,15 +85,26 @@ export async function startEtcd(
       const { stdout } = await controlAt(alive(), [
         'endpoint',
         'status',
-        '--command-timeout=1s',
-        '--dial-timeout=1s',
+        '--command-timeout=5s',
+        '--dial-timeout=5s',
       ])
       const rows = stdout.split('\n').map((line) => line.split(', '))
       const at = urls.indexOf(rows.find((row) => row[4] === 'true')?.[0] ?? '')
       return at === -1 ? undefined : at
     })
   for (let at = 0; at < count; at++) start(at)
-  await leader()
+  try {
+    await leader()
+  } catch (cause) {
+    const members = [...children.keys()]
+    await Promise.all(members.map(kill))
+    for (const at of members)
+      rmSync(join(directory, `etcd-${at}`), { recursive: true, force: true })
+    const logs = members.map((at) =>
+      readFileSync(join(directory, `etcd-${at}.log`), 'utf8').slice(-1000),
+    )
+    throw new Error(`etcd did not start; its logs end with:\n${logs.join('\n')}`, { cause })
+  }
   return {
     ...{ urls, kill, start, leader },
     control: (...args) => controlAt(alive(), args),
