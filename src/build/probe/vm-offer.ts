@@ -8,7 +8,7 @@ export interface VmOffer {
   readonly system: string
   /** Left out where none run. */
   readonly vm?: Environment['vm']
-  /** What was tried, or what is missing. */
+  /** The reason for the offer: the trial that was made, or the part that is missing. */
   readonly why: string
   /** A trial has failed, though a slower way may have worked. */
   readonly hasFailed?: boolean

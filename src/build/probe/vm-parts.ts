@@ -23,7 +23,7 @@ export interface VmParts {
   readonly stamp: string
 }
 
-/** One for each system of guests, the machine's own first. The kernels are in `kernelRoots`, or in `/` where that is empty. */
+/** Finds the parts for each guest system, the machine's own first. Kernels come from `kernelRoots`, or from `/` if that is empty. */
 export async function findVmParts(kernelRoots: readonly string[]): Promise<VmParts[]> {
   const kernels: OwnKernel[] = []
   const problems: string[] = []

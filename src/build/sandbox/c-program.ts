@@ -23,7 +23,7 @@ export interface CProgram {
   readonly name: string
   /** Below `src/build`. The first one includes the others. */
   readonly sources: readonly [string, ...string[]]
-  /** It runs where there is no C library. */
+  /** The program runs where there is no C library. */
   readonly mustBeStatic?: boolean
 }
 

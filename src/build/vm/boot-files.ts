@@ -9,7 +9,7 @@ import { Hasher, type Digest } from '../../wire/digest.ts'
 import { BadKernel, type KernelFiles } from './kernel-files.ts'
 import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modules.ts'
 
-/** Of all modules that are loaded at boot. */
+/** These limits apply to the modules that a guest loads at boot. */
 const BOOT_MODULES_MAX = 64
 const BOOT_MODULE_BYTES_MAX = 64 * 1024 * 1024
 /** A kernel may have any of them built in. ext4 asks for crc32c only when it mounts, so no list names that dependency. */

@@ -1,5 +1,5 @@
 /*
- * What host/mesh-vm.c and guest/mesh-init.c say to each other. They talk through files at the top of the shared file
+ * The protocol between host/mesh-vm.c and guest/mesh-init.c. They talk through files at the top of the shared file
  * system, which exist only in its server. Hosts and guests are all little-endian.
  */
 #include <stdint.h>

@@ -8,7 +8,7 @@ const CPUS_MAX = 255
 /** For a build that declares no memory; less where its worker has less for each CPU. */
 const MEMORY_PER_CPU_BYTES = 2 * GIB
 const MEMORY_BYTES_MIN = 512 * MIB
-/** What the kernel of a guest takes for itself: a fixed part, some for each CPU, and a share for the tables of its pages. */
+/** A guest's kernel takes memory for itself: a fixed part, some for each CPU, and a share for its page tables. */
 const KERNEL_BYTES = 160 * MIB
 const KERNEL_BYTES_PER_CPU = 2 * MIB
 const KERNEL_SHARE = 1 / 32

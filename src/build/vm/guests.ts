@@ -58,7 +58,7 @@ export interface GuestHost extends Hypervisor {
 export interface GuestsDeps {
   readonly sandbox: Isolator
   readonly layout: HostLayout
-  /** What the worker has for all its builds. */
+  /** The resources that the worker has for all its builds. */
   readonly capacity: () => Shape
 }
 

@@ -428,7 +428,7 @@ export class Registrar {
     await proclaim([this.#sign({ ...this.#head(), type: 'policy', atWallMs, ...policy })])
   }
 
-  /** A mesh that has never had one gets none, since older members cannot keep it. */
+  /** A mesh that has never had a VM policy gets no empty one, since older members cannot keep it. */
   async #setVmPolicy({ members, tags }: Pick<VmPolicy, 'members' | 'tags'>): Promise<void> {
     const { book, clock, proclaim } = this.#deps
     const before = book.vmPolicy

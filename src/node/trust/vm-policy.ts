@@ -38,7 +38,7 @@ export function certifiedTags(
   return [name, `${name}/local`, `${name}/shared`].includes(user) ? tags : undefined
 }
 
-/** A download runs no program. */
+/** Confines each derivation of the request, except downloads, which run no program. */
 export function inVirtualMachines(request: RequestWire): RequestWire {
   const derivations = request.graph.derivations.map((derivation) =>
     derivation.builder === BUILTIN_FETCH

@@ -129,7 +129,7 @@ export function fingerprintFor(
   return (isFetch ? undefined : fingerprintOf(environment, tools)) ?? FETCH_FINGERPRINT
 }
 
-/** The same for the userland of an attempt or a result. */
+/** The fingerprint of the userland of an attempt or a result. */
 export function fingerprintOfUserland(system: string, userland: Userland | null): Digest {
   if (userland === null) return FETCH_FINGERPRINT
   return fingerprintFor(false, { system, ...userland }, Object.keys(userland.tools).toSorted())

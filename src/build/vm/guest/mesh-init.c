@@ -1,7 +1,7 @@
 /*
  * mesh-init: process 1 of a guest, and the only program that mesh brings into it.
  *
- * It loads the drivers and waits. The host may take a snapshot then, and start any number of guests from it. Each of them
+ * The init loads the drivers and waits. The host may take a snapshot then, and start any number of guests from it. Each of them
  * gets its disk and the shared file system (../host/file-server.c) by hot plug, and runs one build. In the share, `job` is
  * the specification of ../../sandbox/mesh-sandbox.c with the paths of the guest, and `limits` has the rest.
  *
