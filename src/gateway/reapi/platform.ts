@@ -107,6 +107,13 @@ const RULES: Readonly<Record<string, Rule>> = {
   [IMAGE]: (wanted) => wanted,
 }
 
+/** Hints for servers that keep processes between actions. Each action's command line also works in a new process. */
+const isReuseHint = (name: string): boolean =>
+  name.startsWith('persistentWorker') ||
+  ['persistent-workers', 'recycle-runner', 'preserve-workspace', 'clean-workspace-inputs'].includes(
+    name,
+  )
+
 /** A message that names keys of derivations, in the words of clients that have platforms. */
 export const asProperties = (message: string): string =>
   message
@@ -132,6 +139,7 @@ export function wantedBy(platform: Message | undefined, system: string): Wanted 
   let wanted: Wanted = { system, needs: DEFAULT_NEEDS, network: false, env: {} }
   for (const property of platform?.get(PLATFORM.properties) ?? []) {
     const [name, value] = [property.get(PAIR.name), property.get(PAIR.value)]
+    if (isReuseHint(name)) continue
     const rule = Object.hasOwn(RULES, name) ? RULES[name] : undefined
     const next = rule?.(wanted, value)
     if (next === undefined)

@@ -42,3 +42,12 @@ test('reapi: root and a kernel each ask for a virtual machine, in any order', ()
   assert.deepEqual(wanted({ isolation: 'namespace', root: 'false' }), wanted({}))
   assert.throws(() => wanted({ isolation: 'host' }), { code: 'MESH0210' })
 })
+
+test('reapi: hints about persistent workers change nothing', () => {
+  const hints = {
+    persistentWorkerKey: 'b0a6',
+    persistentWorkerProtocol: 'json',
+    'recycle-runner': 'true',
+  }
+  assert.deepEqual(wanted({ ...hints, cpus: '2' }), wanted({ cpus: '2' }))
+})
