@@ -429,6 +429,7 @@ async function openPorts(
     chunks,
     actions,
     recheck: (digest) => store.recheck(digest),
+    repair: (ref, signal) => blobs.obtainBlob(ref.digest, ref, signal),
     presignerFor: ({ socket }) =>
       bucket?.isLocal === true && !isOfThisMachine(socket) ? undefined : bucket?.presigner,
     log: log.child({ component: 'http' }),

@@ -14,6 +14,14 @@ export interface BlobRange {
   readonly lengthBytes?: number
 }
 
+export interface ReadOptions extends BlobRange {
+  /**
+   * For a consumer that does not hash the blob itself. The store then verifies the bytes of this read, and a damaged blob
+   * is absent or its reader throws MESH0502 before the end.
+   */
+  readonly isVerified?: boolean
+}
+
 /**
  * An open blob. Iterate it once, to the end or not: leaving the loop releases it. Dispose one that is not
  * iterated. Throws MESH0502 when the stored bytes end early.
@@ -45,8 +53,8 @@ export interface BlobStore extends AsyncDisposable {
   sizeOf(digest: Digest): Promise<number | undefined>
   /** Those of `refs` that are not here, without duplicates. */
   missing(refs: readonly BlobRef[]): Promise<BlobRef[]>
-  open(digest: Digest, range?: BlobRange): Promise<BlobReader | undefined>
-  /** The whole blob in memory. Throws MESH0211 when it has more than `bytesMax` bytes. */
+  open(digest: Digest, options?: ReadOptions): Promise<BlobReader | undefined>
+  /** The whole blob in memory, verified. Throws MESH0211 when it has more than `bytesMax` bytes. */
   read(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined>
   /**
    * A real file with these bytes, read-only (0444, or 0555 for executables, which are inodes of their

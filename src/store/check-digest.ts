@@ -12,6 +12,13 @@ export function checkDigest(got: BlobRef, expected: BlobRef | undefined): void {
   )
 }
 
+/** A verified read has met damage, and all bytes before it were right: the read can go on from another copy. */
+export class DamagedPiece extends MeshError {
+  constructor(path: string, offsetBytes: number) {
+    super('MESH0502', `${path} is damaged after byte ${offsetBytes}`)
+  }
+}
+
 /** Counts a stream; throws MESH0502 as soon as it is longer than it may be. */
 export class SizeGuard {
   readonly #expected: BlobRef | undefined

@@ -8,18 +8,17 @@
  */
 import { closeSync, constants, fstatSync, openSync, rmSync, statSync, type Stats } from 'node:fs'
 import { isDiskFull, MeshError } from '../base/errors.ts'
-import { collectBytes } from '../io/async/collect-bytes.ts'
 import { nextTurn } from '../io/async/map-limited.ts'
-import { sha256, type BlobRef, type Digest } from '../wire/digest.ts'
+import type { BlobRef, Digest } from '../wire/digest.ts'
 import type { Entry } from '../wire/tree.ts'
 import type { BlobRecord } from './blob-record.ts'
-import type { BlobRange, BlobReader, BlobStore, StoredBlob, StoreStats } from './blob-store.ts'
+import type { BlobReader, BlobStore, ReadOptions, StoredBlob, StoreStats } from './blob-store.ts'
 import { diskError } from './disk.ts'
 import { releaseSource } from './check-digest.ts'
 import type { BlobFiles, Gone } from './fs/blob-files.ts'
 import { LINKS_MAX } from './fs/copy-file.ts'
 import { FileReader } from './fs/file-reader.ts'
-import { openToRead, readSmall } from './fs/file-reads.ts'
+import { openToRead } from './fs/file-reads.ts'
 import {
   FILE_TIME_SECONDS,
   UNTHREADED_BYTES_MAX,
@@ -34,6 +33,7 @@ import {
   type StoreOptions,
   type StoreParts,
 } from './fs/store-parts.ts'
+import { VerifiedReads } from './fs/verified-reads.ts'
 import type { GcReport, GcRequest } from './retention/collector.ts'
 import type { Amount, BlobClass } from './retention/gc-plan.ts'
 import type { KeptEntry } from './retention/kept.ts'
@@ -42,8 +42,6 @@ import { Listeners } from './retention/listeners.ts'
 import type { Pins } from './retention/pins.ts'
 import type { Reservation, Space } from './retention/space.ts'
 
-/** Up to this size a blob is written and read with calls that block: they are over before a thread has begun. */
-const SMALL_BYTES = 64 * 1024
 /** A blob over this size is sent while it is hashed: its last bytes are held back until the result is known. */
 const CHECKED_FIRST_BYTES = 4 * 1024 * 1024
 const LOOKUPS_PER_TURN = 1_000
@@ -119,11 +117,13 @@ class FileStore implements FsBlobStore {
   readonly #parts: StoreParts
   readonly #files: BlobFiles
   readonly #intake: Intake
+  readonly #verified: VerifiedReads
   readonly #stored = new Listeners<BlobRef>()
 
   constructor(parts: StoreParts) {
     this.#parts = parts
     this.#files = parts.files
+    this.#verified = new VerifiedReads(parts)
     const { workers, layout, keeper } = parts
     this.#intake = new Intake({
       workers,
@@ -182,13 +182,14 @@ class FileStore implements FsBlobStore {
     return [...missing.values()]
   }
 
-  async open(digest: Digest, range: BlobRange = {}): Promise<BlobReader | undefined> {
+  async open(digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> {
     const { layout, checks, clock } = this.#parts
     const path = layout.blob(digest)
     for (let isChecked = false; ; isChecked = true) {
       const record = this.#files.find(digest)
       if (record === undefined) return undefined
       const { sizeBytes } = record
+      if (range.isVerified === true) return this.#verified.open({ digest, size: sizeBytes }, range)
       const file = await openToRead(path)
       const stat = file === undefined ? undefined : fstatSync(file)
       if (file !== undefined && (isChecked || this.#isSound(record, stat))) {
@@ -216,18 +217,7 @@ class FileStore implements FsBlobStore {
         'MESH0211',
         `blob ${digest} has ${sizeBytes} bytes, at most ${bytesMax} are read at once`,
       )
-    const { layout, checks } = this.#parts
-    if (sizeBytes <= SMALL_BYTES) {
-      const bytes = readSmall(layout.blob(digest), sizeBytes)
-      if (bytes !== undefined && sha256(bytes) === digest) {
-        this.#files.use(digest, record, { isHashed: !checks.isBelieved(record) })
-        return bytes
-      }
-      await checks.check(digest)
-    }
-    const reader = await this.open(digest)
-    if (reader === undefined) return undefined
-    return collectBytes(reader, sizeBytes)
+    return this.#verified.read({ digest, size: sizeBytes })
   }
 
   async pathOf(digest: Digest, executable: boolean): Promise<string | undefined> {

@@ -7,8 +7,10 @@
  */
 import { once } from 'node:events'
 import type { IncomingMessage, ServerResponse } from 'node:http'
+import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
-import { MeshError, type ErrorCode } from '../base/errors.ts'
+import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
+import { whenClientLeaves } from '../io/async/client-left.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { sent } from '../io/async/drained.ts'
 import { batchHead } from '../wire/blob-batch.ts'
@@ -16,14 +18,16 @@ import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
 import { encodeObject } from '../wire/codec/cbor.ts'
 import { CHUNKED_BYTES_MIN } from '../wire/chunk-list.ts'
 import { BATCH_REQUEST_BYTES_MAX, decodeBatchRequest } from '../wire/cas-messages.ts'
-import { isDigest, type Digest } from '../wire/digest.ts'
+import { isDigest, VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/digest.ts'
 import { encodeSignedResult } from '../wire/result.ts'
 import type { ActionCache } from './action-cache.ts'
 import { SMALL_BLOB_BYTES_MAX } from './blob-source.ts'
+import type { BlobRange, BlobReader } from './blob-store.ts'
 import type { Presigner } from './bucket/presigner.ts'
 import type { ChunkIndex } from './chunks/chunk-index.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
 import { BlobPacker, zstd } from './packing.ts'
+import { openVerified } from './verified-blob.ts'
 
 /** What is sent of a batch in one write. */
 const BATCH_WRITE_BYTES = 256 * 1024
@@ -45,6 +49,8 @@ interface Deps {
   readonly chunks?: Pick<ChunkIndex, 'encodedListOf'> | undefined
   /** Hashes a blob of this store after a client has reported wrong bytes. */
   readonly recheck?: ((digest: Digest) => Promise<void>) | undefined
+  /** Fetches an intact copy of a blob that this store has dropped as damaged. */
+  readonly repair?: ((ref: BlobRef, signal: AbortSignal) => Promise<unknown>) | undefined
   /** On a node with a bucket: the presigner, if this reader may be able to reach the bucket. */
   readonly presignerFor?: ((request: IncomingMessage) => Presigner | undefined) | undefined
   readonly log: Logger
@@ -194,7 +200,12 @@ async function sendBlob(
     response.writeHead(status, { ...headers, ...lengths }).end(whole)
     return
   }
-  await using reader = await store.open(digest, { offsetBytes: start, lengthBytes: end - start })
+  await using reader = await openFor(
+    deps,
+    response,
+    { digest, size: sizeBytes },
+    { offsetBytes: start, lengthBytes: end - start },
+  )
   if (reader?.sizeBytes !== sizeBytes) {
     refuse(response, 404, 'not here')
     return
@@ -204,6 +215,25 @@ async function sendBlob(
   else await reader.pour((bytes) => sent(response, bytes))
   response.end()
 }
+
+function openFor(
+  { store, repair }: Deps,
+  response: ServerResponse,
+  ref: BlobRef,
+  range: BlobRange,
+): Promise<BlobReader | undefined> {
+  if (verifies(response.req)) return store.open(ref.digest, range)
+  const fetch = async (): Promise<unknown> =>
+    repair?.(ref, whenClientLeaves(response)).catch((error: unknown) => {
+      if (!hasCode(error, 'MESH0501')) throw error
+    })
+  return openVerified({ store, fetch }, ref, range)
+}
+
+/** Older nodes do not send the header, but only nodes have a client certificate. */
+const verifies = ({ headers, socket }: IncomingMessage): boolean =>
+  headers[VERIFIES_HEADER] !== undefined ||
+  (socket instanceof TLSSocket && socket.getPeerX509Certificate() !== undefined)
 
 const presignerOf = (deps: Deps, request: IncomingMessage): Presigner | undefined =>
   request.headers[DIRECT_HEADER] === undefined ? undefined : deps.presignerFor?.(request)

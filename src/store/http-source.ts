@@ -14,7 +14,7 @@ import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
 import { encodeBatchRequest } from '../wire/cas-messages.ts'
 import { decodeObject, OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { ChunkList } from '../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../wire/digest.ts'
+import { VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/digest.ts'
 import {
   BATCH_ITEMS_MAX,
   CONNECT_MS,
@@ -358,7 +358,7 @@ class Http implements HttpSource {
     signal.throwIfAborted()
     const controller = new AbortController()
     const { limitMs = CONNECT_MS + STALL_MS, ...request } = options
-    const headers = { 'accept-encoding': 'identity', ...options.headers }
+    const headers = { 'accept-encoding': 'identity', [VERIFIES_HEADER]: '1', ...options.headers }
     if (this.#isClosed) throw new SourceError('failed', 'it is not used any more')
     try {
       this.#dispatcher ??= this.#open()

@@ -25,7 +25,14 @@ export async function pourBlob(
   ref: BlobRef,
   take: (bytes: Uint8Array) => Promise<void>,
 ): Promise<void> {
-  const reader = await openBlob(store, ref)
+  await pourFrom(await openBlob(store, ref), take)
+}
+
+/** `BlobReader.pour` for any reader. */
+export async function pourFrom(
+  reader: BlobReader,
+  take: (bytes: Uint8Array) => Promise<void>,
+): Promise<void> {
   if (reader.pour === undefined) for await (const bytes of reader) await take(bytes)
   else await reader.pour(take)
 }

@@ -49,6 +49,9 @@ export function sha256(bytes: Uint8Array | string): Digest {
   return asDigest(hash('sha256', bytes, 'hex'))
 }
 
+/** A client that hashes the blobs that it downloads sends this HTTP header, and the node then does not verify them too. */
+export const VERIFIES_HEADER = 'mesh-verifies'
+
 /** sha256 of a stream. */
 export class Hasher {
   readonly #hash = createHash('sha256')

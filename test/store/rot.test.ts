@@ -1,14 +1,6 @@
 /** Bits that change on the disk: what is damaged is given to nobody, and comes again from those who have it. */
 import assert from 'node:assert/strict'
-import {
-  chmodSync,
-  closeSync,
-  openSync,
-  readFileSync,
-  readSync,
-  utimesSync,
-  writeSync,
-} from 'node:fs'
+import { readFileSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
@@ -19,24 +11,14 @@ import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import type { BlobRef, Digest } from '../../src/wire/digest.ts'
+import { rangeOfWhole } from '../../src/store/verified-blob.ts'
+import { VERIFIES_HEADER, type BlobRef, type Digest } from '../../src/wire/digest.ts'
 import { encodeTree } from '../../src/wire/tree.ts'
 import { bytesOf, readAll, refOf, text } from '../contract/blob-store.ts'
 import { log, never, random, serve, StepClock, temporaryDirectory } from './support.ts'
+import { rot } from '../support/rot.ts'
 
 const DAY_MS = 24 * 60 * 60_000
-
-/** Flips a bit as a disk does: nothing but the bytes tells of it. */
-function rot(path: string): void {
-  chmodSync(path, 0o644)
-  const file = openSync(path, 'r+')
-  const byte = Buffer.alloc(1)
-  readSync(file, byte, 0, 1, 0)
-  writeSync(file, Buffer.of((byte[0] ?? 0) ^ 1), 0, 1, 0)
-  closeSync(file)
-  utimesSync(path, 1, 1)
-  chmodSync(path, 0o444)
-}
 
 const pathIn = (directory: string, { digest }: BlobRef): string =>
   join(directory, 'blob', digest.slice(0, 2), digest)
@@ -183,7 +165,7 @@ test('rot: nobody gets a big damaged blob to its end', async (context) => {
   const routes = casRoutes({ store, actions: { find: async () => undefined }, log })
   const url = await serve(context, (request, response) => void routes(request, response))
   await assert.rejects(async () => {
-    const answer = await fetch(`${url}/cas/${ref.digest}`)
+    const answer = await fetch(`${url}/cas/${ref.digest}`, { headers: { [VERIFIES_HEADER]: '1' } })
     await answer.arrayBuffer()
   })
   assert.equal(await store.has(ref.digest), false)
@@ -194,7 +176,7 @@ test('rot: a reader who complains has a blob hashed that is still believed', asy
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(directory.path, clock)
-  const ref = await store.put(bytesOf(100_000))
+  const ref = await store.put(bytesOf(5_000_000))
   rot(pathIn(directory.path, ref))
   const routes = casRoutes({
     store,
@@ -268,4 +250,44 @@ test('rot: trees that were laid out before the damage was found are not given to
   const nextDay = await trees.acquire(entry)
   assert.notEqual(nextDay.path, after.path)
   nextDay.release()
+})
+
+test('rot: a verified read returns each range, and no byte of a damaged piece', async () => {
+  using directory = temporaryDirectory()
+  const workers = countingWorkers()
+  await using store = await open(directory.path, new StepClock(), workers)
+  const bytes = bytesOf(2_000_000)
+  const ref = await store.put(bytes)
+  for (const offsetBytes of [0, 1, 524_287, 524_288, 1_999_999, 2_000_000])
+    for (const lengthBytes of [0, 1, 524_288, 3_000_000])
+      assert.deepEqual(
+        await readAll(await store.open(ref.digest, { offsetBytes, lengthBytes, isVerified: true })),
+        bytes.subarray(offsetBytes, offsetBytes + lengthBytes),
+      )
+  assert.equal(workers.checked, 1)
+  rot(pathIn(directory.path, ref), 1_100_000)
+  const got: Uint8Array[] = []
+  const reader = (await store.open(ref.digest, { isVerified: true })) ?? assert.fail()
+  await assert.rejects(
+    Array.fromAsync(reader, (piece) => got.push(piece)),
+    { code: 'MESH0502' },
+  )
+  assert.deepEqual(Buffer.concat(got), bytes.subarray(0, 1_048_576))
+  assert.equal(await store.has(ref.digest), false)
+})
+
+test('rot: a range of a stream ends only if the stream does', async () => {
+  const got: string[] = []
+  async function* whole(error?: Error): AsyncGenerator<Uint8Array> {
+    yield* ['abc', 'def', 'ghi', 'jkl'].map(text)
+    if (error !== undefined) throw error
+  }
+  const read = (error?: Error): Promise<unknown> =>
+    Array.fromAsync(rangeOfWhole(whole(error), { offsetBytes: 4, lengthBytes: 3 }), (piece) =>
+      got.push(Buffer.from(piece).toString()),
+    )
+  await read()
+  assert.deepEqual(got.splice(0), ['ef', 'g'])
+  await assert.rejects(read(new Error('damaged')), /damaged/)
+  assert.deepEqual(got, ['ef'])
 })

@@ -11,7 +11,7 @@ import type { z } from 'zod'
 import { backoffMs } from '../../base/backoff.ts'
 import { silenceLimit, sleep } from '../../base/clock.ts'
 import { EXIT, hasCode, isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
-import type { Digest } from '../../wire/digest.ts'
+import { VERIFIES_HEADER, type Digest } from '../../wire/digest.ts'
 import { Event, PART_HEADER, PREFER_BRIEF, Problem } from '../../wire/api.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printLines, type Context } from '../invocation/context.ts'
@@ -275,6 +275,7 @@ export class Client implements Disposable {
         ...(contentRange === undefined ? {} : { 'content-range': contentRange }),
         ...(length === undefined ? {} : { 'content-length': length }),
         ...(options.isBrief === true ? { prefer: PREFER_BRIEF } : {}),
+        ...(path.startsWith('/cas/') ? { [VERIFIES_HEADER]: '1' } : {}),
         ...(options.isFresh === true ? { 'cache-control': 'no-cache' } : {}),
       },
       signal,

@@ -1,5 +1,6 @@
 /** A job of the file workers that checks whether files still have the bytes that they were stored with. */
 import { closeSync, constants, fstatSync, futimesSync, lstatSync, openSync } from 'node:fs'
+import { crc32 } from 'node:zlib'
 import { hasCode } from '../../base/errors.ts'
 import type { Digest } from '../../wire/digest.ts'
 import { hashPieces } from './read-jobs.ts'
@@ -12,6 +13,7 @@ export interface FileToCheck {
   readonly digest: Digest
   /** The modification time of an untouched file; a file with the right bytes gets this time again. */
   readonly timeSeconds: number
+  readonly wantsChecksums?: boolean
 }
 
 export interface CheckedFile {
@@ -19,6 +21,8 @@ export interface CheckedFile {
   readonly sizeBytes: number
   /** The inode of the checked file: another file may have taken its place since. */
   readonly inode: number
+  /** The CRC-32 of each PIECE_BYTES of an intact file, if they were wanted. */
+  readonly checksums?: Uint32Array
 }
 
 /** Gives the results in the order of the files. Symbolic links are not followed. */
@@ -43,10 +47,11 @@ function* check(input: FileToCheck): Generator<undefined, CheckedFile> {
     try {
       const { size, ino, mtimeMs } = fstatSync(file)
       found = { sizeBytes: size, inode: ino }
-      const digest = yield* hashPieces(file, size)
+      const sums: number[] | undefined = input.wantsChecksums === true ? [] : undefined
+      const digest = yield* hashPieces(file, size, (bytes) => sums?.push(crc32(bytes)))
       if (digest !== input.digest) return { verdict: 'damaged', ...found }
       if (mtimeMs !== input.timeSeconds * 1000) restoreTime(file, input.timeSeconds)
-      return { verdict: 'whole', ...found }
+      return { verdict: 'whole', ...found, ...(sums && { checksums: Uint32Array.from(sums) }) }
     } finally {
       closeSync(file)
     }

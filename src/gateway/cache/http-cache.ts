@@ -9,6 +9,8 @@ import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import { sent } from '../../io/async/drained.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
+import { pourFrom } from '../../store/read-blob.ts'
+import { openVerified } from '../../store/verified-blob.ts'
 import type { CacheValue } from '../../wire/cache-messages.ts'
 import { CACHE_PATH, type Tool } from '../../wire/caches.ts'
 import type { BlobRef } from '../../wire/digest.ts'
@@ -128,7 +130,7 @@ export class HttpCache {
         (bazel?.kind !== 'ac' ||
           tool === 'ccache' ||
           (await this.#isWholeResult(cache, value.blob, bazel.prefix))) &&
-        (await this.#sendValue(value, exchange))
+        (await this.#sendValue(cache, value, exchange))
       if (!isHit) send(response, 404, 'text/plain', 'not in the cache\n')
       else if (request.method === 'GET') cache.count(tool, { readBytes: value?.blob.size ?? 0 })
     } finally {
@@ -146,8 +148,12 @@ export class HttpCache {
     }
   }
 
-  /** False, with nothing sent, if the store has lost the blob. */
-  async #sendValue(value: CacheValue, { request, response }: Exchange): Promise<boolean> {
+  /** False, with nothing sent, if no node has an intact copy. */
+  async #sendValue(
+    cache: OpenCache,
+    value: CacheValue,
+    { request, response, key }: Exchange,
+  ): Promise<boolean> {
     const { digest, size } = value.blob
     const headers = {
       ...sentHeadersOf(value),
@@ -159,18 +165,21 @@ export class HttpCache {
       response.writeHead(200, headers).end()
       return true
     }
-    if (size <= WHOLE_BYTES_MAX) {
-      const bytes = this.#hot.get(digest) ?? (await this.#store.read(digest, size))
-      if (bytes === undefined) return false
-      this.#hot.offer(digest, bytes)
-      response.writeHead(200, headers).end(bytes)
+    const store = this.#store
+    const whole =
+      size <= WHOLE_BYTES_MAX
+        ? (this.#hot.get(digest) ?? (await store.read(digest, size)))
+        : undefined
+    if (whole !== undefined) {
+      this.#hot.offer(digest, whole)
+      response.writeHead(200, headers).end(whole)
       return true
     }
-    await using reader = await this.#store.open(digest)
-    if (reader?.sizeBytes !== size) return false
+    const fetch = (): Promise<unknown> => cache.find([key], { isRead: true })
+    await using reader = await openVerified({ store, fetch }, value.blob)
+    if (reader === undefined) return false
     response.writeHead(200, headers)
-    if (reader.pour === undefined) for await (const bytes of reader) await sent(response, bytes)
-    else await reader.pour((bytes) => sent(response, bytes))
+    await pourFrom(reader, (bytes) => sent(response, bytes))
     response.end()
     return true
   }

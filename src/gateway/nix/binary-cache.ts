@@ -10,7 +10,6 @@ import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { StoreObject } from '../../nix/closure.ts'
-import { pourNar } from '../../nix/nar.ts'
 import { cacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
 import { baseOf, hashIn, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/digest.ts'
@@ -97,7 +96,9 @@ async function answer(
   const [, infoHash, kind] = /^([0-9a-z]{32})\.(narinfo|ls)$/.exec(name) ?? []
   const [, narHash, sum] = /^nar\/([0-9a-z]{32})-([0-9a-z]{52})\.nar$/.exec(name) ?? []
   const hash = infoHash ?? narHash
-  const here = hash === undefined ? undefined : await deps.objects.find(hash, signal)
+  const known = hash === undefined ? undefined : await deps.objects.find(hash, signal)
+  // Nix uploads an object only if its narinfo is missing.
+  const here = known && (await deps.objects.isLost(known, signal)) ? undefined : known
   const upstream =
     hash === undefined || here !== undefined ? undefined : await deps.objects.upstream(hash)
   const found = here ?? upstream
@@ -124,7 +125,7 @@ async function answer(
   await sendArchive(response, request, {
     sizeBytes: object.nar.sizeBytes,
     tag: nixHash(object.nar),
-    pour: (take) => pourNar(object.entry, deps.objects.pour, take),
+    pour: (take) => deps.objects.pourArchive(object, take, signal),
   })
 }
 
@@ -179,6 +180,6 @@ async function sendUploaded(
     await sendArchive(response, request, {
       sizeBytes: size,
       tag: digest,
-      pour: (take) => objects.pour({ digest, size }, take),
+      pour: (take) => objects.pourer(whenClientLeaves(response))({ digest, size }, take),
     })
 }

@@ -16,7 +16,7 @@ import {
   EMPTY_ROOT,
 } from '../../nix/mesh-derivation.ts'
 import { ObjectPlan } from '../../nix/object-plan.ts'
-import { narNumber, narString, pourNar } from '../../nix/nar.ts'
+import { narNumber, narString } from '../../nix/nar.ts'
 import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
 import { nixHash } from '../../nix/narinfo.ts'
 import { parseHash } from '../../nix/hash-text.ts'
@@ -161,7 +161,7 @@ class Session {
     if (object === undefined) throw new MeshError('MESH0501', `no node has ${path}`)
     const { objects } = this.#deps
     await objects.obtain(object, this.#client.signal)
-    await pourNar(object.entry, objects.pour, this.#client.write)
+    await objects.pourArchive(object, this.#client.write, this.#client.signal)
   }
 
   async #addToStoreNar(): Promise<void> {

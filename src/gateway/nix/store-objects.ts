@@ -4,12 +4,13 @@ import { remember } from '../../base/oldest.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
 import { listingOf, type Listing } from '../../nix/listing.ts'
-import type { PourBlob } from '../../nix/nar.ts'
+import { pourNar, type PourBlob, type Take } from '../../nix/nar.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import type { FoundObject } from '../../nix/object-plan.ts'
 import { isDerivation, hashIn, hashOf, parseStorePath } from '../../nix/store-path.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
-import { pourBlob, readerOf } from '../../store/read-blob.ts'
+import type { BlobReader, BlobStore } from '../../store/blob-store.ts'
+import { pourFrom } from '../../store/read-blob.ts'
+import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import { printedIn } from '../../wire/log-record.ts'
 import { OBJECTS_ASKED_MAX } from '../../wire/store-objects.ts'
@@ -60,11 +61,9 @@ export class StoreObjects {
   readonly #bringing = new Map<string, Promise<StoreObject>>()
   readonly #loading = new Map<string, Promise<Place | undefined>>()
   #question: Question | undefined
-  readonly pour: PourBlob
 
   constructor(deps: StoreObjectsDeps) {
     this.#deps = deps
-    this.pour = (ref, take) => pourBlob(deps.store, ref, take)
   }
 
   /** By the hash in its name. Undefined for what no node has. */
@@ -86,7 +85,49 @@ export class StoreObjects {
   /** What a builder printed. Throws MESH0501. */
   async log(log: BlobRef, signal: AbortSignal): Promise<AsyncIterable<Uint8Array>> {
     await this.#deps.obtainBlob(log, signal)
-    return printedIn(readerOf(this.#deps.store)(log))
+    const open = (): Promise<BlobReader> => this.#open(log, signal)
+    // The blob is opened only if the log is read.
+    return printedIn({
+      async *[Symbol.asyncIterator]() {
+        yield* await open()
+      },
+    })
+  }
+
+  async #open(ref: BlobRef, signal: AbortSignal): Promise<BlobReader> {
+    const { store, obtainBlob } = this.#deps
+    const reader = await openVerified({ store, fetch: () => obtainBlob(ref, signal) }, ref)
+    if (reader === undefined) throw new MeshError('MESH0501', `${ref.digest} is gone`)
+    return reader
+  }
+
+  /** Reads verified blobs, and fetches those that are missing or damaged here. */
+  pourer(signal: AbortSignal): PourBlob {
+    return async (ref, take) => pourFrom(await this.#open(ref, signal), take)
+  }
+
+  /** Sends the verified archive of an object that was obtained. Throws MESH0501 and MESH0502. */
+  pourArchive(object: StoreObject, take: Take, signal: AbortSignal): Promise<void> {
+    // Nodes announce trees and not their small files, so a damaged file is fetched as a part of its object.
+    const source = { store: this.#deps.store, fetch: () => this.obtain(object, signal) }
+    const pour: PourBlob = async (ref, give) =>
+      pourFrom((await openVerified(source, ref)) ?? (await this.#open(ref, signal)), give)
+    return pourNar(object.entry, pour, take)
+  }
+
+  /** Whether the content of an object was found missing, and still is. */
+  async isLost(object: StoreObject, signal: AbortSignal): Promise<boolean> {
+    return this.#lost.has(hashIn(object.path)) && !(await this.#canObtain(object, signal))
+  }
+
+  async #canObtain(object: StoreObject, signal: AbortSignal): Promise<boolean> {
+    try {
+      await this.obtain(object, signal)
+      return true
+    } catch (error) {
+      if (hasCode(error, 'MESH0501')) return false
+      throw error
+    }
   }
 
   /** Where each of the paths is, if anywhere: in the mesh first. */
@@ -236,10 +277,7 @@ export class StoreObjects {
 
   /** The files of an object. Its directories alone are brought here. Throws MESH0501. */
   listing({ entry }: StoreObject, signal: AbortSignal): Promise<Listing> {
-    return listingOf(entry, async (ref, take) => {
-      await this.#deps.obtainBlob(ref, signal)
-      await this.pour(ref, take)
-    })
+    return listingOf(entry, this.pourer(signal))
   }
 
   /** Brings the content of an object here. Throws MESH0501. */

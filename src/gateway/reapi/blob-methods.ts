@@ -4,6 +4,7 @@ import { hasCode } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
+import { openVerified } from '../../store/verified-blob.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { around, encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
@@ -230,12 +231,20 @@ async function openBlob(
   range: { readonly offsetBytes?: number; readonly lengthBytes?: number },
   signal: AbortSignal,
 ): Promise<AsyncIterable<Uint8Array>> {
-  if (!(await isStored(blobs.store, { digest, size })))
-    await blobs.obtain(digest, { size, isTree: false }, signal)
-  const reader = await blobs.store.open(digest, range)
-  if (reader !== undefined && reader.sizeBytes === size) return reader
-  await reader?.[Symbol.asyncDispose]()
+  const fetch = (): Promise<boolean> => blobs.obtain(digest, { size, isTree: false }, signal)
+  const reader = await openVerified({ store: blobs.store, fetch }, { digest, size }, range)
+  if (reader !== undefined) return damageAsAbsence(reader)
   throw new GrpcError(STATUS.notFound, `no node has ${digest}/${size}`)
+}
+
+/** The store has dropped a damaged blob, and NOT_FOUND makes a client build or upload it again. */
+async function* damageAsAbsence(reader: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  try {
+    yield* reader
+  } catch (error) {
+    if (!hasCode(error, 'MESH0502')) throw error
+    throw new GrpcError(STATUS.notFound, grpcErrorOf(error).message)
+  }
 }
 
 /** All directories below one, each once, in pages. A page token is the number of directories before that page. */

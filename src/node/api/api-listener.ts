@@ -171,6 +171,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       chunks: parts.chunks,
       actions: parts.actions,
       recheck: (digest) => store.recheck(digest),
+      repair: (ref, signal) => obtain(ref.digest, ref, signal),
       log,
     }),
     async admit({ request, by }) {

@@ -1,6 +1,6 @@
 /** A store that counts the bytes read through it: what is served to other nodes goes through one. */
 import type {
-  BlobRange,
+  ReadOptions,
   BlobReader,
   BlobStore,
   StoredBlob,
@@ -18,7 +18,7 @@ export class ReadMeter implements BlobStore {
     this.#store = store
   }
 
-  async open(digest: Digest, range?: BlobRange): Promise<BlobReader | undefined> {
+  async open(digest: Digest, range?: ReadOptions): Promise<BlobReader | undefined> {
     const reader = await this.#store.open(digest, range)
     return reader === undefined
       ? undefined

@@ -90,7 +90,7 @@ export class LocalLogs {
       return Buffer.concat(pieces)
     }
     const offsetBytes = await tailStart(readAt, { ...options, sizeBytes: ref.size })
-    const bytes = await store.open(ref.digest, { offsetBytes })
+    const bytes = await store.open(ref.digest, { offsetBytes, isVerified: true })
     if (bytes === undefined) return undefined
     return this.#viewed(bytes, { offsetBytes, view, reader }, ref.size)
   }

@@ -2,19 +2,22 @@
 import { MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { cidOf, type Digest } from '../../wire/digest.ts'
-import type { BlobRange, BlobReader, BlobStore } from '../blob-store.ts'
+import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
 import type { BucketReader } from './bucket-reader.ts'
 import { bytesInBucket } from './bucket-source.ts'
+import { rangeOfWhole } from '../verified-blob.ts'
 
 export function withBucket(store: BlobStore, reader: BucketReader, signal: AbortSignal): BlobStore {
   const sizeOf = async (digest: Digest): Promise<number | undefined> =>
     (await store.sizeOf(digest)) ?? reader.sizeOf(digest)
-  const open = async (digest: Digest, range: BlobRange = {}): Promise<BlobReader | undefined> => {
+  const open = async (digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> => {
     const size = reader.sizeOf(digest)
     if (size === undefined) return undefined
-    const bytes = await bytesInBucket(reader, { digest, size }, range, signal)
+    // The bucket's reader verifies only whole blobs.
+    const isCut = range.isVerified === true
+    const bytes = await bytesInBucket(reader, { digest, size }, isCut ? {} : range, signal)
     if (bytes === undefined) return undefined
-    const iterator = bytes[Symbol.asyncIterator]()
+    const iterator = (isCut ? rangeOfWhole(bytes, range) : bytes)[Symbol.asyncIterator]()
     return {
       sizeBytes: size,
       [Symbol.asyncIterator]: () => iterator,

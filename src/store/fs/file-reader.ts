@@ -1,9 +1,12 @@
 /** One open file as a blob reader: holds the descriptor until it is read, left or disposed. */
 import { close } from 'node:fs'
+import { crc32 } from 'node:zlib'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
+import { DamagedPiece } from '../check-digest.ts'
+import { fill } from './file-reads.ts'
 
 /**
  * While the reader waits for the proof, it emits a byte this often, so that its consumer does not take the silence for
@@ -20,6 +23,8 @@ export interface FileReaderOptions {
   readonly range: BlobRange
   /** The last bytes are emitted when `proof` says that the file is undamaged; otherwise the reader throws MESH0502. */
   readonly held?: { readonly clock: Clock; readonly proof: Promise<boolean> }
+  /** No piece is emitted unless it has its CRC-32; otherwise the reader awaits `onDamage` and throws DamagedPiece. */
+  readonly pieces?: { readonly checksums: Uint32Array; readonly onDamage: () => Promise<void> }
 }
 
 export class FileReader implements BlobReader {
@@ -28,16 +33,18 @@ export class FileReader implements BlobReader {
   readonly #startBytes: number
   readonly #endBytes: number
   readonly #held: FileReaderOptions['held']
+  readonly #expected: FileReaderOptions['pieces']
   #file: number | undefined
 
   /** Takes the descriptor over. */
-  constructor(file: number, { path, sizeBytes, range, held }: FileReaderOptions) {
+  constructor(file: number, { path, sizeBytes, range, held, pieces }: FileReaderOptions) {
     this.#file = file
     this.#path = path
     this.sizeBytes = sizeBytes
     this.#startBytes = Math.min(range.offsetBytes ?? 0, sizeBytes)
     this.#endBytes = Math.min(this.#startBytes + (range.lengthBytes ?? Infinity), sizeBytes)
     this.#held = held
+    this.#expected = pieces
     // A consumer that reads to the end gets the rejection; without such a consumer it must not remain unhandled.
     held?.proof.catch(() => undefined)
   }
@@ -71,6 +78,8 @@ export class FileReader implements BlobReader {
     const file = this.#file
     if (file === undefined) throw new Error('a blob reader is iterated once')
     try {
+      if (this.#expected !== undefined)
+        return yield* this.#verified(file, this.#expected, nextBuffer)
       for (let at = this.#startBytes; at < this.#endBytes;) {
         const buffer = await nextBuffer(Math.min(PIECE_BYTES, this.#endBytes - at))
         const count = await readAt(file, buffer, at)
@@ -83,6 +92,24 @@ export class FileReader implements BlobReader {
       }
     } finally {
       await this[Symbol.asyncDispose]()
+    }
+  }
+
+  /** Reads the whole pieces that the range touches. */
+  async *#verified(
+    file: number,
+    { checksums, onDamage }: NonNullable<FileReaderOptions['pieces']>,
+    nextBuffer: (byteCount: number) => Buffer | Promise<Buffer>,
+  ): AsyncGenerator<Uint8Array> {
+    for (let at = this.#startBytes; at < this.#endBytes;) {
+      const from = at - (at % PIECE_BYTES)
+      const piece = await nextBuffer(Math.min(PIECE_BYTES, this.sizeBytes - from))
+      if (!(await fill(file, piece, from)) || crc32(piece) !== checksums[from / PIECE_BYTES]) {
+        await onDamage()
+        throw new DamagedPiece(this.#path, from)
+      }
+      yield piece.subarray(at - from, this.#endBytes - from)
+      at = from + piece.byteLength
     }
   }
 

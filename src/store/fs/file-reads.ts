@@ -37,6 +37,21 @@ export function readSmall(path: string, sizeBytes: number): Uint8Array | undefin
   }
 }
 
+/** Fills the buffer from a position of the file. False if the file ends early or has a bad sector. */
+export async function fill(file: number, buffer: Buffer, positionBytes: number): Promise<boolean> {
+  try {
+    for (let at = 0; at < buffer.byteLength;) {
+      const count = await readAt(file, buffer.subarray(at), positionBytes + at)
+      if (count === 0) return false
+      at += count
+    }
+    return true
+  } catch (error) {
+    if (hasCode(error, 'EIO', 'EISDIR', 'EUCLEAN')) return false
+    throw error
+  }
+}
+
 export async function* readWhole(path: string): AsyncGenerator<Uint8Array> {
   const file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
   try {

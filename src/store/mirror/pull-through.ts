@@ -14,7 +14,7 @@ import { remember } from '../../base/oldest.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { SIZE_MS, SMALL_BLOB_BYTES_MAX, type BlobSource } from '../blob-source.ts'
-import type { BlobRange, BlobReader, BlobStore } from '../blob-store.ts'
+import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
 import { ByteWindow } from '../byte-window.ts'
 import { diskError } from '../disk.ts'
 import { firstAnswer } from '../fetch/hedge.ts'
@@ -117,7 +117,7 @@ class StorePullThrough implements PullThrough {
     return (await this.#deps.store.sizeOf(digest)) ?? (await this.#find(digest))?.sizeBytes
   }
 
-  async open(digest: Digest, range: BlobRange = {}): Promise<BlobReader | undefined> {
+  async open(digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> {
     const own = await this.#deps.store.open(digest, range)
     if (own !== undefined) {
       this.#stats.hits++

@@ -148,7 +148,7 @@ export class BootImages {
   }
 
   async #open({ digest }: File): Promise<AsyncIterable<Uint8Array>> {
-    const reader = await this.#store.open(digest)
+    const reader = await this.#store.open(digest, { isVerified: true })
     if (reader !== undefined) return reader
     throw new MeshError('MESH0501', `${digest} of the image is not here any more`)
   }

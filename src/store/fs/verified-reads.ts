@@ -1,0 +1,130 @@
+/**
+ * Reads that verify the bytes that they return, however recently the blob was checked.
+ *
+ * A small blob is hashed in memory. A large one is hashed once by a file worker, which also takes a CRC-32 of each piece;
+ * every read then compares each piece before it leaves. So a range costs only its own pieces, and a client that resumes
+ * a broken download has no wrong byte in its first part.
+ */
+import { closeSync, fstatSync } from 'node:fs'
+import { remember } from '../../base/oldest.ts'
+import { runJob } from '../../files/threads/file-workers.ts'
+import type { CheckedFile } from '../../files/threads/check-job.ts'
+import { PIECE_BYTES } from '../../io/fs/file-io.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import type { BlobRange, BlobReader } from '../blob-store.ts'
+import { FileReader } from './file-reader.ts'
+import { fill, openToRead, readSmall } from './file-reads.ts'
+import { FILE_TIME_SECONDS } from './file-writer.ts'
+import type { StoreParts } from './store-parts.ts'
+
+/** Up to this size a blob is read with calls that block: they are over before a thread has begun. */
+const SMALL_BYTES = 64 * 1024
+/** A streaming reader holds as much memory. */
+const IN_MEMORY_BYTES = 2 * PIECE_BYTES
+/** The first read of a larger blob could time out while it is hashed, so only its last bytes wait for the result. */
+const HASHED_FIRST_BYTES = 1024 ** 3
+/** Blobs whose checksums are kept, at 8 KiB for each GiB; the least recently read one is hashed again. */
+const CHECKSUMMED_BLOBS_MAX = 10_000
+
+type Parts = Pick<StoreParts, 'clock' | 'layout' | 'files' | 'checks' | 'workers'>
+
+export class VerifiedReads {
+  readonly #parts: Parts
+  /** Checksums follow from the digest, so they outlast the file. */
+  readonly #checksums = new Map<Digest, Uint32Array>()
+  readonly #hashing = new Map<Digest, Promise<CheckedFile | undefined>>()
+
+  constructor(parts: Parts) {
+    this.#parts = parts
+  }
+
+  /** Undefined if the blob is damaged, which drops it. */
+  async read({ digest, size }: BlobRef): Promise<Uint8Array | undefined> {
+    const { layout, files, checks } = this.#parts
+    const path = layout.blob(digest)
+    // An upload may have replaced the file between the first try and the check.
+    for (let tries = 0; tries < 2; tries++) {
+      const isSmall = size <= SMALL_BYTES
+      const bytes = isSmall ? readSmall(path, size) : await readLarge(path, size)
+      const record = files.find(digest)
+      if (record === undefined) break
+      if (bytes !== undefined && sha256(bytes) === digest) {
+        files.use(digest, record, { isHashed: isSmall && !checks.isBelieved(record) })
+        return bytes
+      }
+      await checks.check(digest)
+    }
+    return undefined
+  }
+
+  async open(ref: BlobRef, range: BlobRange): Promise<BlobReader | undefined> {
+    const { clock, layout, files, checks } = this.#parts
+    const { digest, size: sizeBytes } = ref
+    if (sizeBytes <= IN_MEMORY_BYTES) {
+      const bytes = await this.read(ref)
+      return bytes && readerOfBytes(bytes, range)
+    }
+    let checksums = this.#checksums.get(digest)
+    if (checksums === undefined && sizeBytes <= HASHED_FIRST_BYTES) {
+      checksums = (await this.#hashOnce(ref))?.checksums
+      if (checksums === undefined) return undefined
+    }
+    const path = layout.blob(digest)
+    const onDamage = (): Promise<void> => checks.check(digest)
+    const file = await openToRead(path)
+    if (file === undefined) return onDamage().then(() => undefined)
+    const record = files.find(digest)
+    if (record !== undefined) files.use(digest, record)
+    if (checksums === undefined) {
+      const { ino } = fstatSync(file)
+      const proof = this.#hashOnce(ref).then((intact) => intact?.inode === ino)
+      return new FileReader(file, { path, sizeBytes, range, held: { clock, proof } })
+    }
+    remember(this.#checksums, digest, checksums, CHECKSUMMED_BLOBS_MAX)
+    return new FileReader(file, { path, sizeBytes, range, pieces: { checksums, onDamage } })
+  }
+
+  #hashOnce(ref: BlobRef): Promise<CheckedFile | undefined> {
+    const hashing =
+      this.#hashing.get(ref.digest) ??
+      this.#hash(ref).finally(() => this.#hashing.delete(ref.digest))
+    this.#hashing.set(ref.digest, hashing)
+    return hashing
+  }
+
+  /** Undefined if the blob is damaged, which drops it. */
+  async #hash({ digest, size }: BlobRef): Promise<CheckedFile | undefined> {
+    const { layout, workers, checks } = this.#parts
+    const path = layout.blob(digest)
+    const file = { path, digest, timeSeconds: FILE_TIME_SECONDS, wantsChecksums: true }
+    const [checked] = await runJob(workers, 'check-files', [file], size)
+    if (checked?.checksums === undefined) return checks.check(digest).then(() => undefined)
+    remember(this.#checksums, digest, checked.checksums, CHECKSUMMED_BLOBS_MAX)
+    return checked
+  }
+}
+
+async function readLarge(path: string, sizeBytes: number): Promise<Uint8Array | undefined> {
+  const file = await openToRead(path)
+  if (file === undefined) return undefined
+  try {
+    const bytes = Buffer.allocUnsafe(sizeBytes)
+    return (await fill(file, bytes, 0)) ? bytes : undefined
+  } finally {
+    closeSync(file)
+  }
+}
+
+function readerOfBytes(
+  bytes: Uint8Array,
+  { offsetBytes = 0, lengthBytes = Infinity }: BlobRange,
+): BlobReader {
+  const part = bytes.subarray(offsetBytes, offsetBytes + lengthBytes)
+  return {
+    sizeBytes: bytes.byteLength,
+    async *[Symbol.asyncIterator]() {
+      if (part.byteLength > 0) yield part
+    },
+    [Symbol.asyncDispose]: async () => undefined,
+  }
+}
