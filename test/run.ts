@@ -6,12 +6,14 @@
  */
 import { spawnSync } from 'node:child_process'
 import { globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { availableParallelism, tmpdir } from 'node:os'
+import { availableParallelism, cpus, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { run } from 'node:test'
 import { spec, type TestEvent } from 'node:test/reporters'
+import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
+import { crc32 } from 'node:zlib'
 import { quoted } from '../src/base/quote.ts'
 import { eventsOf } from './support/events-of-runs.ts'
 import { installCommand } from './support/needs.ts'
@@ -22,47 +24,56 @@ const CACHE = join(ROOT, 'node_modules/.cache')
 const batches = mkdtempSync(join(tmpdir(), 'mesh-tests-'))
 process.on('exit', () => rmSync(batches, { recursive: true, force: true }))
 
-/** Of files in one process: a folder with more is shared out among several. */
-const TOGETHER_MAX = 40
+/** A test without a timeout of its own fails after this time; so does a subtest, whatever its parent's timeout is. */
+const TEST_MS_MAX = 10 * 60_000
+/** Ends a process that spins, or that a failed test keeps alive. */
+const PROCESS_MS_MAX = 40 * 60_000
+/** Many tests wait for daemons. So this many processes may run beyond one per CPU, if they find idle CPU time. */
+const EXTRA_PROCESSES = 2
+const IDLE = { cpusMin: 0.25, windowMs: 1_000 }
+
 /**
- * The order in which files start, by the beginnings of their paths, and how many of them share a process. What is not
- * here comes last, with up to TOGETHER_MAX files of a folder in a process.
+ * The order in which files start, by path prefix, and the number of processes that they share. Other files come last,
+ * in one process for each folder.
  */
-const ORDER: readonly (readonly [start: string, together: number])[] = [
+const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] = [
   // They wait for leases and time limits, or build and install the most.
-  ['test/e2e/storage', 1],
-  ['test/e2e/roots/failover', 1],
-  ['test/e2e/vm/vm', 1],
-  ['test/e2e/partition', 1],
-  ['test/e2e/tree-network', 1],
-  ['test/e2e/install', 1],
-  ['test/e2e/packages', 1],
-  ['test/e2e/provision', 1],
-  ['test/e2e/tutorial', 1],
-  ['test/e2e/cross', 1],
-  ['test/e2e/images', 1],
-  ['test/e2e/registry', 1],
-  ['test/e2e/bucket/', 1],
-  ['test/e2e/malice', 1],
-  ['test/e2e/init', 1],
-  ['test/e2e/shutdown', 1],
-  ['test/e2e/survive-worker', 1],
-  ['test/e2e/tree', 1],
-  ['test/compat/', 1],
-  ['test/web/dashboard', 1],
-  ['test/web/big-mesh', 1],
+  ['test/e2e/storage', 'each'],
+  ['test/e2e/roots/failover', 'each'],
+  ['test/e2e/vm/vm', 'each'],
+  ['test/e2e/partition', 'each'],
+  ['test/e2e/tree-network', 'each'],
+  ['test/e2e/install', 'each'],
+  ['test/e2e/packages', 'each'],
+  ['test/e2e/provision', 'each'],
+  ['test/e2e/tutorial', 'each'],
+  ['test/e2e/cross', 'each'],
+  ['test/e2e/images', 'each'],
+  ['test/e2e/registry', 'each'],
+  ['test/e2e/bucket/', 'each'],
+  ['test/e2e/malice', 'each'],
+  ['test/e2e/init', 'each'],
+  ['test/e2e/shutdown', 'each'],
+  ['test/e2e/survive-worker', 'each'],
+  ['test/e2e/tree', 'each'],
+  ['test/compat/', 'each'],
+  ['test/web/dashboard', 'each'],
+  ['test/web/big-mesh', 'each'],
   ['test/sim/', 3],
-  ['test/e2e/', 6],
-  ['test/node/', TOGETHER_MAX],
-  ['test/build/sealed', 1],
-  ['test/build/job-control', 1],
-  ['test/build/', 6],
+  ['test/e2e/', 12],
+  ['test/node/', 4],
+  ['test/build/sealed', 'each'],
+  ['test/build/job-control', 'each'],
+  ['test/build/', 8],
   ['test/examples/', 2],
-  ['test/cli/commands', 1],
-  ['test/cli/jobserver', 1],
+  ['test/cli/commands', 'each'],
+  ['test/cli/jobserver', 'each'],
   // They change the environment of their process.
-  ['test/store/outward', 1],
-  ['test/cli/moment', 1],
+  ['test/store/outward', 'each'],
+  ['test/cli/moment', 'each'],
+  ['test/cli/', 3],
+  ['test/scheduler/', 2],
+  ['test/store/', 2],
 ]
 /** Modules by which a test file starts programs of mesh or builds. */
 const STARTS_PROGRAMS = new Set([
@@ -73,12 +84,6 @@ const STARTS_PROGRAMS = new Set([
 ])
 /** Their tests compute all the time, where those of the others mostly wait for daemons, builds and their limits. */
 const COMPUTING = /^test\/(?:base|files|fuzz|gossip|nix|scheduler|sim|store|views|wire)\//
-/** Of the processes with tests. */
-const EXEC_ARGV = [
-  ...V8_FLAGS,
-  '--import',
-  pathToFileURL(join(ROOT, 'test/support/untracked-promises.ts')).href,
-]
 /** What `--quick` leaves out besides files that start programs. */
 const SLOW = ['test/sim/', 'test/build/', 'test/examples/', 'test/fuzz/']
 
@@ -125,39 +130,72 @@ function quick(files: readonly string[]): string[] {
   return [...new Set(changed.flatMap((path) => testsOf(path, importsOf)))]
 }
 
-/** A module that holds all tests of some files, so that the test runner gives them one process. */
-function together(name: string, files: readonly string[]): string {
-  const path = join(batches, `${name}.mjs`)
-  const imports = files.map((file) => `import ${JSON.stringify(pathToFileURL(join(ROOT, file)))}\n`)
+/** The files of one process. */
+type Group = readonly string[]
+
+/** Returns the groups in the order of their start. A file's group depends on its path alone, so a new file moves no other. */
+function groupsOf(files: readonly string[]): Group[] {
+  const left = new Set(files)
+  const ordered = ORDER.flatMap(([start, processes]) => {
+    const own = [...left].filter((file) => file.startsWith(start))
+    for (const file of own) left.delete(file)
+    return [
+      ...Map.groupBy(own, (file) =>
+        processes === 'each' ? file : crc32(file) % processes,
+      ).values(),
+    ]
+  })
+  return [...ordered, ...Map.groupBy(left, (file) => dirname(file).split('/')[1]).values()]
+}
+
+/** Returns a module with all tests of the group, since the test runner starts a process for each module. */
+function moduleOf(group: Group): string {
+  const [first = ''] = group
+  if (group.length === 1) return join(ROOT, first)
+  const path = join(batches, `with-${first.replaceAll('/', '-')}.mjs`)
+  const imports = group.map((file) => `import ${JSON.stringify(pathToFileURL(join(ROOT, file)))}\n`)
   writeFileSync(path, imports.join(''))
   return path
 }
 
-/** Shares the files out among as few processes as `most` files in each allow. */
-function shared(name: string, files: readonly string[], most: number): string[] {
-  if (most === 1) return files.map((file) => join(ROOT, file))
-  const count = Math.ceil(files.length / most)
-  return Array.from({ length: count }, (_, at) =>
-    together(
-      `${name}-${at + 1}`,
-      files.filter((_file, index) => index % count === at),
-    ),
-  )
+const failedGroups = new Set<Group>()
+
+async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
+  const events: AsyncIterable<TestEvent> = run({
+    files: [moduleOf(group)],
+    execArgv: V8_FLAGS,
+    timeout: TEST_MS_MAX,
+    signal: AbortSignal.timeout(PROCESS_MS_MAX),
+  })
+  for await (const event of events) {
+    if (event.type === 'test:fail') failedGroups.add(group)
+    yield event
+  }
 }
 
-/** What the test runner gives a process each, in the order in which they start. */
-function unitsOf(files: readonly string[]): string[] {
-  const left = new Set(files)
-  const ordered = ORDER.flatMap(([start, most]) => {
-    const own = [...left].filter((file) => file.startsWith(start))
-    for (const file of own) left.delete(file)
-    return shared(start.split('/')[1] ?? '', own, most)
+/** Runs one group after the other, from the first queue that has any. All lanes share the queues. */
+async function* lane(
+  queues: readonly Group[][],
+  mayStart = async (): Promise<boolean> => true,
+): AsyncGenerator<TestEvent> {
+  for (const queue of queues)
+    while (queue.length > 0) {
+      const group = (await mayStart()) ? queue.shift() : undefined
+      if (group !== undefined) yield* runGroup(group)
+    }
+}
+
+const idleMs = (): number => cpus().reduce((sum, { times }) => sum + times.idle, 0)
+let measuring = Promise.resolve(false)
+
+/** Callers take turns, so that each sees the load of the process that the previous one has started. */
+function hasIdleCpu(): Promise<boolean> {
+  measuring = measuring.then(async () => {
+    const beforeMs = idleMs()
+    await delay(IDLE.windowMs)
+    return idleMs() - beforeMs >= IDLE.cpusMin * IDLE.windowMs
   })
-  const folders = Object.groupBy(left, (file) => file.split('/').slice(1, -1)[0] ?? 'top')
-  const others = Object.entries(folders).flatMap(([name, own = []]) =>
-    shared(name, own, TOGETHER_MAX),
-  )
-  return [...ordered, ...others]
+  return measuring
 }
 
 /** Why tests were skipped, once for each. */
@@ -194,18 +232,16 @@ else {
   process.env['NODE_COMPILE_CACHE'] ??= join(CACHE, 'compiled')
   // Each of the first files would bundle the programs otherwise.
   if (chosen.some((file) => startsPrograms(importsIn(file)))) await import('./support/programs.ts')
-  const { computing = [], waiting = [] } = Object.groupBy(chosen, (file) =>
-    COMPUTING.test(file) ? 'computing' : 'waiting',
-  )
-  // One process computes all the time beside the others, which leave their processors to it now and then.
+  const computing = groupsOf(chosen.filter((file) => COMPUTING.test(file)))
+  const waiting = groupsOf(chosen.filter((file) => !COMPUTING.test(file)))
+  // Daemons have real deadlines, so only one process computes beside them.
   const runs = [
-    run({
-      files: unitsOf(waiting),
-      concurrency: availableParallelism() + 2,
-      execArgv: EXEC_ARGV,
-    }),
-    run({ files: unitsOf(computing), concurrency: 1, execArgv: EXEC_ARGV }),
+    lane([computing, waiting]),
+    ...Array.from({ length: availableParallelism() - 1 }, () => lane([waiting, computing])),
+    ...Array.from({ length: EXTRA_PROCESSES }, () => lane([waiting], hasIdleCpu)),
   ]
+  // Each running group has its own listeners on the process.
+  process.setMaxListeners(0)
   // The test runner would swallow an error that nobody handles, and with it all later failures.
   await pipeline(eventsOf(runs), noteSkipped, new spec(), process.stdout, { end: false }).catch(
     (error: unknown) => {
@@ -213,5 +249,7 @@ else {
       process.exitCode = 1
     },
   )
+  for (const group of failedGroups)
+    console.log(`\nTo repeat a process that failed: npm test -- ${group.join(' ')}`)
   sayWhatIsLacking()
 }

@@ -409,7 +409,7 @@ async function openWork(
       stack,
     ))
   const room = stack.use(new StoreRoom(store, config.data))
-  return { worker, ownNode: new OwnNode({ clock, worker, room }), room, copies, storeNodes }
+  return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room, copies, storeNodes }
 }
 
 // ---- how others reach this node

@@ -1,12 +1,14 @@
 /** A build that stands still where there is no freezer: by signals, and with its limits of time standing still, too. */
 import assert from 'node:assert/strict'
+import { readFileSync } from 'node:fs'
 import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { setTimeout as delay } from 'node:timers/promises'
+import { until } from '../../scripts/cluster.ts'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { RunningBuild } from '../../src/build/running/running-build.ts'
+import { allProcesses, readProcess } from '../../src/proc/process-stat.ts'
 import { placeHelper } from '../support/programs.ts'
 import { openWalls, readRun } from './builds.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
@@ -15,7 +17,7 @@ import { lacks } from '../support/needs.ts'
 /** What an ended build has left is found by its attempt, which no other test at work may have. */
 const ATTEMPT = `a-${process.pid}`
 const MINUTES_10 = 600_000
-const ROUNDS = 'until [ -e go ]; do echo round; sleep 0.02; done'
+const ROUNDS = `until [ -e go ]; do echo round of ${ATTEMPT}; sleep 0.02; done`
 
 /** The system's, moved on by a test. */
 class MovedClock implements Clock {
@@ -75,25 +77,28 @@ async function trial(
   }
 }
 
-/** Throws where the build has ended instead. */
+/** Throws if the build ends instead. */
 async function untilGrown(one: Trial): Promise<void> {
   const before = one.logged
   let end: unknown
   void one.build.outcome.then((outcome) => (end = outcome))
-  while (one.logged === before) {
-    assert.equal(end, undefined, `it ended: ${JSON.stringify(end)}`)
-    await delay(2)
-  }
+  await until('the log to grow', async () => {
+    assert.equal(end, undefined, `the build ended: ${JSON.stringify(end)}`)
+    return one.logged > before || undefined
+  })
 }
 
-/** It may have written something before it was stopped. */
-async function untilStill(one: Trial): Promise<void> {
-  for (let same = 0, before = one.logged; same < 10; same += 1, await delay(20))
-    if (one.logged !== before) {
-      before = one.logged
-      same = 0
-    }
-}
+/** A shell that is stopped between `vfork` and its child's `exec` stays in state D, and the child is in state T. */
+const untilStopped = (): Promise<true> =>
+  until('the shell of the build to be stopped', async () => {
+    const states = allProcesses()
+      .filter(({ name, pid }) => name === 'sh' && commandOf(pid)?.includes(ROUNDS) === true)
+      .map(({ state }) => state)
+    return (states.includes('T') && !states.includes('R')) || undefined
+  })
+
+const commandOf = (pid: number): string | undefined =>
+  readProcess(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))
 
 for (const isolation of ['host', 'namespace'] as const)
   test(
@@ -104,7 +109,7 @@ for (const isolation of ['host', 'namespace'] as const)
         const { build, clock, directory } = one
         await untilGrown(one)
         build.freeze(true)
-        await untilStill(one)
+        await untilStopped()
         clock.aheadMs += 10 * MINUTES_10
         build.freeze(false)
         await untilGrown(one)

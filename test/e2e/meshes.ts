@@ -1,11 +1,8 @@
 /** Whole meshes of real processes for the end-to-end tests, and people who sit at their nodes. */
 import assert from 'node:assert/strict'
 import { spawnSync, type ChildProcess } from 'node:child_process'
-import { randomInt } from 'node:crypto'
-import { once } from 'node:events'
 import { mkdirSync, readFileSync } from 'node:fs'
 import { get } from 'node:http'
-import { createServer } from 'node:net'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
 import { z } from 'zod'
@@ -20,7 +17,7 @@ import {
   type DaemonOptions,
   type Finished,
 } from '../../scripts/cluster.ts'
-import { hasCode } from '../../src/base/errors.ts'
+import { freePort } from '../../scripts/free-port.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import {
   Bytes,
@@ -34,7 +31,7 @@ import { Workplace, type Ended } from '../cli/mesh-process.ts'
 import { startNode, stopNode } from '../support/hosted-programs.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
-export { until, type Daemon }
+export { freePort, until, type Daemon }
 
 /** What `mesh submit --json` prints. Strict: scripts rely on each of its keys. */
 const Submitted = z.strictObject({
@@ -213,25 +210,6 @@ export function mountTmpfs(directory: string, options: string): Disposable | und
 /** The error that a command told with `--json`. */
 export function problem(ended: Finished): z.infer<typeof Problem>['error'] {
   return Problem.parse(lastJson(ended)).error
-}
-
-/** Linux gives ports from here on to whoever does not care: none of them stays free for long. */
-const EPHEMERAL_PORTS_FROM = 32_768
-
-/** A port of 127.0.0.1 that nobody listens on: for a daemon that is to come back at the same one. */
-export async function freePort(): Promise<number> {
-  for (;;) {
-    const port = randomInt(20_000, EPHEMERAL_PORTS_FROM)
-    const server = createServer().listen(port, '127.0.0.1')
-    try {
-      await once(server, 'listening')
-    } catch (error) {
-      if (!hasCode(error, 'EADDRINUSE')) throw error
-      continue
-    }
-    server.close()
-    return port
-  }
 }
 
 /** A multiaddr of this machine. */

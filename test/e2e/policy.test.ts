@@ -33,9 +33,6 @@ policy = "when-idle"
 cpus = 1
 `
 
-/** How long the owner waits for their processors. */
-const HOME_MS = 2000
-
 interface Round {
   readonly atWallMs: number
   readonly jobs: number
@@ -112,17 +109,9 @@ test(
     )
     await untilJobs(place, 'one', 2)
 
-    // Another test may have the processors for a moment; not three times.
-    let tookMs = Infinity
-    for (let tries = 0; tries < 3 && tookMs > HOME_MS; tries++) {
-      if (tries > 0) {
-        leaves()
-        await untilJobs(place, 'one', 2)
-      }
-      const homeMs = comesHome()
-      tookMs = (await untilJobs(place, 'one', 1)).atWallMs - homeMs
-    }
-    assert.ok(tookMs <= HOME_MS, `it took ${tookMs} ms`)
+    // test/node/policy/keeper.test.ts checks the delay, with a manual clock.
+    const homeMs = comesHome()
+    const tookMs = (await untilJobs(place, 'one', 1)).atWallMs - homeMs
     t.diagnostic(`from the key to fewer jobs: ${tookMs} ms`)
     await until('the offer to be less', async () => {
       const nodes = (await desk.ask(z.array(NodeView), '/api/nodes')) ?? []

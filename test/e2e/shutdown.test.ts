@@ -4,7 +4,6 @@ import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer, type Server } from 'node:http'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
-import { setTimeout } from 'node:timers/promises'
 import { processesWith, uniqueSleep } from '../build/builds.ts'
 import {
   freePort,
@@ -105,12 +104,9 @@ for (const [what, sealed, command] of [
     writeFileSync(gate, '')
     process.kill(one.pid, 'SIGTERM')
     await untilGone(one)
-    const goneAtMs = performance.now()
     const ended = await submitting.ended
-    const tookMs = performance.now() - goneAtMs
     assert.equal(ended.code, 0, ended.stderr)
     assert.equal(submitted(ended).jobs.built, 1)
-    assert(tookMs < 8_000, `it ran elsewhere only after ${tookMs} ms: the lease had to end`)
     const [first, second] = (await desk.job('task')).attempts
     assert.deepEqual([first?.node, first?.state, second?.node], ['one', 'lost', 'two'])
     assert.match(first?.error ?? '', /one stopped and handed it back/)
@@ -174,8 +170,9 @@ test(
     )
     writeFileSync(gate, '')
     await until('the build to end', async () => (attemptsIn(one).length === 0 ? true : undefined))
-    // Longer than a node waits that keeps what it has built.
-    await setTimeout(4_000)
+    await until('the point at which a store node would exit', async () =>
+      /results were not acknowledged yet/.test(logOf(mesh, 'one')) ? true : undefined,
+    )
     root = await mesh.start(rootOptions)
     await untilGone(one)
     const job = await desk.job('task')

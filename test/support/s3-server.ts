@@ -12,6 +12,7 @@ import { systemClock } from '../../src/base/clock.ts'
 import type { ObjectStore } from '../../src/store/bucket/object-store.ts'
 import { S3Store, type S3Credentials } from '../../src/store/bucket/s3-store.ts'
 import { until } from '../../scripts/cluster.ts'
+import { freePort } from '../../scripts/free-port.ts'
 import { serve, type TestServer } from './http-server.ts'
 import { S3_SERVER } from './needs.ts'
 
@@ -49,8 +50,8 @@ export function openObjects(origin: string, name: string, key: S3Credentials = K
 
 export async function startS3Server(): Promise<S3Server> {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-s3-'))
-  const { host, origin, [Symbol.dispose]: freePort } = await serve(() => undefined)
-  freePort()
+  const host = `127.0.0.1:${await freePort()}`
+  const origin = `http://${host}`
   const env = {
     HOME: directory,
     MINIO_ROOT_USER: KEY.accessKeyId,

@@ -2,6 +2,7 @@
  * This node as a node of its own scheduler, which grants it leases in the same way as to its children: `sync` messages
  * say what is here, `desired` messages what should be. A node without a worker says only that it is there.
  */
+import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { OncePerTurn } from '../../io/async/once-per-turn.ts'
 import type { DesiredMessage, Lease, SyncMessage } from '../../wire/work-messages.ts'
@@ -22,6 +23,7 @@ const NO_WORKER = {
 
 export interface OwnNodeDeps {
   readonly clock: Clock
+  readonly log: Logger
   readonly worker: NodeWorker | undefined
   readonly room: StoreRoom
 }
@@ -110,5 +112,6 @@ export class OwnNode {
     const late = (): Error => new Error('outcomes were not taken in time')
     using limit = deadline(this.#deps.clock, HAND_IN_MS, late)
     await this.untilTaken(limit.signal)
+    if (limit.signal.aborted) this.#deps.log.warn('results were not acknowledged yet')
   }
 }

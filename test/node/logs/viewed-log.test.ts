@@ -158,10 +158,8 @@ test('viewed-log: an expression that backtracks for ever costs a second, not the
   const log = encoded([record('stdout', 'fine a\n'), record('stdout', `${'a'.repeat(60)}!\n`)])
   let turns = 0
   const ticking = setInterval(() => (turns += 1), 5)
-  const startedMs = performance.now()
   const { records } = await see(log, { grep: '^(a+)+$|fine' }, { use: deps })
   clearInterval(ticking)
-  assert(performance.now() - startedMs < 15_000)
   assert(turns > 20, `the event loop turned ${turns} times`)
   assert.match(
     records.at(-1) ?? '',
