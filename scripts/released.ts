@@ -3,7 +3,8 @@
  *
  * `test/compat` lets both work with the version of the checkout. The keys and the secret in the data are test keys:
  * no machine trusts them. After a release, change `released-commit.ts` and run `node scripts/released.ts` in a checkout
- * with history. It replaces the program and adds the data; the data of earlier releases stays, since it must still open.
+ * with history, etcd and MESH_TEST_S3. The data of earlier releases stays, since it must still open. Delete the program of
+ * an earlier release unless a test needs it.
  */
 import { spawnSync, type SpawnSyncOptions } from 'node:child_process'
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -13,13 +14,15 @@ import { brotliCompressSync, constants } from 'node:zlib'
 import { z } from 'zod'
 import { lastJson, openCluster, run, type Cluster, type Daemon, type Finished } from './cluster.ts'
 import { RELEASED_COMMIT } from './released-commit.ts'
+import { leaveServices } from './released-services.ts'
 
 const ROOT = join(import.meta.dirname, '..')
 const FIXTURES = join(ROOT, 'test/fixtures/released')
 /** A certificate that ended would shut the worker of the data directories out. The longest life there is. */
 const ROOT_ARGS = ['--certificate-life', '3650d']
+const RELEASE = RELEASED_COMMIT.slice(0, 7)
 const PACKED = ['bin', 'dist', 'package.json']
-const LEFT_OUT = ['*.sock', 'node.json', 'spare', 'lock', 'LOCK', 'w1/sandbox']
+const LEFT_OUT = ['*.sock', 'node.json', 'spare', 'lock', 'LOCK', 'sandbox', 'before-etcd']
 
 const GRAPH = `mesh = 1
 [derivation.good]
@@ -92,7 +95,7 @@ try {
       recursive: true,
       filter: (file) => !file.endsWith('.d.ts'),
     })
-  pack(program, 'program', PACKED)
+  pack(program, `program-${RELEASE}`, PACKED)
   // The packages that are not in the bundle.
   symlinkSync(join(source, 'node_modules'), join(program, 'node_modules'))
   await using cluster = await openCluster('mesh-released', { programs: join(program, 'bin') })
@@ -100,10 +103,13 @@ try {
   // The rest is of running daemons, or compiled for this machine.
   pack(
     cluster.directory,
-    `data-${RELEASED_COMMIT.slice(0, 7)}`,
+    `data-${RELEASE}`,
     ['told.json', 'graph.mesh.toml', 'root', 'w1'],
     LEFT_OUT,
   )
+  await using other = await openCluster('mesh-released', { programs: join(program, 'bin') })
+  const paths = await leaveServices(other, join(program, 'bin'))
+  pack(other.directory, `services-${RELEASE}`, paths, LEFT_OUT)
 } finally {
   rmSync(scratch, { recursive: true, force: true })
 }

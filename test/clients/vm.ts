@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'
 import { descendantsOf } from '../../src/proc/process-tree.ts'
-import { releasedPrograms } from '../compat/released.ts'
+import { olderPrograms } from '../compat/released.ts'
 import { Bazel } from '../e2e/bazel/bazel.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from '../e2e/meshes.ts'
 import { openNix } from '../e2e/nix/nix.ts'
@@ -46,7 +46,7 @@ function qemusOf({ pid }: Daemon): number[] {
   return descendantsOf(pid).filter(isQemu)
 }
 
-/** A relay and a released root pass on no facts of virtual machines. */
+/** A relay and an older root pass on no facts of virtual machines. */
 const untilTried = ({ directory }: Daemon) =>
   until(
     'the trial boot',
@@ -453,11 +453,11 @@ test(
 )
 
 test(
-  'vm: released nodes never run such a job outside of one',
+  'vm: older nodes never run such a job outside of one',
   { timeout, skip: lacksGuests },
   async (t) => {
     await using mesh = await openMesh(t)
-    const programs = await releasedPrograms()
+    const programs = await olderPrograms()
     const old = await mesh.start({ name: 'old', role: 'root,worker,store', programs })
     await untilTried(
       await mesh.start({

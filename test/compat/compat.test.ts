@@ -4,12 +4,17 @@ import { readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson, run, type Finished } from '../../scripts/cluster.ts'
-import { RELEASED_COMMIT } from '../../scripts/released-commit.ts'
 import { openMesh, submitted, type Daemon } from '../e2e/meshes.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { checkActions, SMALL_LOGS } from '../gateway/reapi/action-cases.ts'
 import { invocationHeaders, RemoteClient } from '../gateway/reapi/remote-client.ts'
-import { releasedPrograms, RELEASES, unpackData } from './released.ts'
+import {
+  LAST_RELEASE,
+  OLDER_RELEASE,
+  releasedPrograms,
+  releasesWith,
+  unpackData,
+} from './released.ts'
 
 const GRAPH = `mesh = 1
 [derivation.fresh]
@@ -20,15 +25,16 @@ sealed = false
 `
 
 const released = await releasedPrograms()
-
-const last = RELEASED_COMMIT.slice(0, 7)
+const older = await releasedPrograms(OLDER_RELEASE)
 
 for (const [title, release, rootPrograms, workerPrograms] of [
-  ...RELEASES.map(
+  ...releasesWith('data').map(
     (of) => [`this version goes on with the data of ${of}`, of, PROGRAMS, PROGRAMS] as const,
   ),
-  ['a released worker builds for a root of this version', last, PROGRAMS, released],
-  ['a worker of this version builds for a released root', last, released, PROGRAMS],
+  ['a released worker builds for a root of this version', LAST_RELEASE, PROGRAMS, released],
+  ['a worker of this version builds for a released root', LAST_RELEASE, released, PROGRAMS],
+  ['an older worker builds for a root of this version', OLDER_RELEASE, PROGRAMS, older],
+  ['a worker of this version builds for an older root', OLDER_RELEASE, older, PROGRAMS],
 ] as const)
   test(`compat: ${title}`, { timeout: 120_000 }, async (t) => {
     await using mesh = await openMesh(t)
@@ -46,19 +52,20 @@ for (const [title, release, rootPrograms, workerPrograms] of [
       args: ['--isolation', 'host', '--feature', 'gate'],
       programs: workerPrograms,
     })
-    const oldHome = realpathSync(dirname(released))
+    const ofRelease = release === LAST_RELEASE ? released : older
+    const oldHome = realpathSync(dirname(ofRelease))
     for (const [{ pid }, programs] of [
       [root, rootPrograms],
       [worker, workerPrograms],
     ] as const) {
       const isOld = readFileSync(`/proc/${pid}/cmdline`, 'utf8').includes(oldHome)
-      assert.equal(isOld, programs === released)
+      assert.equal(isOld, programs === ofRelease)
     }
     const desk = mesh.desk(root)
     /** The released client asks where both nodes are of this version; elsewhere that of this version does. */
     const client = (daemon: Daemon, ...args: readonly string[]): Promise<Finished> =>
       rootPrograms === PROGRAMS && workerPrograms === PROGRAMS
-        ? run(join(released, 'mesh'), args, {
+        ? run(join(ofRelease, 'mesh'), args, {
             env: { MESH_SOCKET: daemon.file.socket },
             cwd: desk.directory,
           })
@@ -93,36 +100,37 @@ for (const [title, release, rootPrograms, workerPrograms] of [
     assert.partialDeepStrictEqual(await ask(root, 'status'), { v: 1, name: 'root', problems: [] })
   })
 
-test(
-  'compat: a released worker runs the actions of this version',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    await mesh.start({
-      name: 'w1',
-      role: 'worker',
-      parents: [root],
-      args: SMALL_LOGS,
-      programs: released,
-    })
-    await using client = new RemoteClient(root.file.http ?? '')
-    await checkActions(client)
-  },
-)
-
-for (const older of ['root', 'relay'])
+for (const release of [OLDER_RELEASE, LAST_RELEASE])
   test(
-    `compat: a released ${older} makes a request of each action of an invocation`,
+    `compat: a worker of ${release} runs the actions of this version`,
     { timeout: 120_000 },
     async (t) => {
       await using mesh = await openMesh(t)
-      const versionOf = (name: string) => (name === older ? { programs: released } : {})
+      const root = await mesh.start({ name: 'root', role: 'root,store' })
+      await mesh.start({
+        name: 'w1',
+        role: 'worker',
+        parents: [root],
+        args: SMALL_LOGS,
+        programs: await releasedPrograms(release),
+      })
+      await using client = new RemoteClient(root.file.http ?? '')
+      await checkActions(client)
+    },
+  )
+
+for (const old of ['root', 'relay'])
+  test(
+    `compat: an older ${old} makes a request of each action of an invocation`,
+    { timeout: 120_000 },
+    async (t) => {
+      await using mesh = await openMesh(t)
+      const versionOf = (name: string) => (name === old ? { programs: older } : {})
       const root = await mesh.start({ name: 'root', role: 'root,store', ...versionOf('root') })
       const parent =
-        older === 'root'
+        old === 'root'
           ? root
-          : await mesh.start({ name: 'relay', role: 'relay', parents: [root], programs: released })
+          : await mesh.start({ name: 'relay', role: 'relay', parents: [root], programs: older })
       const [dev] = await Promise.all([
         mesh.start({ name: 'dev', role: 'client', parents: [parent] }),
         mesh.start({ name: 'w1', role: 'worker', parents: [root] }),

@@ -1,10 +1,11 @@
-/** What `scripts/released.ts` kept: the programs of the last release, and data directories that each release left behind. */
+/** What `scripts/released.ts` kept: the programs of two releases, and data directories that each release left behind. */
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { brotliDecompressSync } from 'node:zlib'
 import { z } from 'zod'
+import { RELEASED_COMMIT } from '../../scripts/released-commit.ts'
 import { installation } from '../support/programs.ts'
 
 const Row = z.looseObject({})
@@ -34,9 +35,15 @@ function unpack(packed: Buffer, directory: string): void {
   if (status !== 0) throw new Error(`tar ended with ${status}: ${stderr}`)
 }
 
-/** The directory of its `mesh` and `mesh-node`. */
-export async function releasedPrograms(): Promise<string> {
-  const packed = readFileSync(join(FIXTURES, 'program.tar.br'))
+export const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
+/** This release has no open requests, named caches, registries, buckets, virtual machines or standby roots. */
+export const OLDER_RELEASE = '2ed2e75'
+
+export const olderPrograms = (): Promise<string> => releasedPrograms(OLDER_RELEASE)
+
+/** Returns the directory of a release's `mesh` and `mesh-node`. */
+export async function releasedPrograms(release = LAST_RELEASE): Promise<string> {
+  const packed = readFileSync(join(FIXTURES, `program-${release}.tar.br`))
   const digest = createHash('sha256').update(packed).digest('hex').slice(0, 16)
   const home = await installation(`released-${digest}`, (directory) => {
     unpack(packed, directory)
@@ -48,13 +55,25 @@ export async function releasedPrograms(): Promise<string> {
   return join(home, 'bin')
 }
 
-/** The short commits of all releases whose data directories are kept. */
-export const RELEASES: readonly string[] = readdirSync(FIXTURES).flatMap(
-  (name) => /^data-(\w+)\.tar\.br$/.exec(name)?.[1] ?? [],
-)
+/** The short commits of the releases that have this kind of fixture. */
+export const releasesWith = (kind: 'data' | 'services'): string[] =>
+  readdirSync(FIXTURES).flatMap((name) => new RegExp(`^${kind}-(\\w+)`).exec(name)?.[1] ?? [])
 
 /** Lays the data directories `root` and `w1` of a release out below `directory`; gives what its client said of them. */
 export function unpackData(release: string, directory: string): z.infer<typeof Told> {
   unpack(readFileSync(join(FIXTURES, `data-${release}.tar.br`)), directory)
   return Told.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))
+}
+
+const Services = z.object({
+  token: z.string(),
+  built: z.object({ request: z.string() }),
+  pinned: z.string(),
+  image: z.string(),
+})
+
+/** Unpacks the files of `scripts/released-services.ts`, and returns the cache token and the ids of the stored objects. */
+export function unpackServices(release: string, directory: string): z.infer<typeof Services> {
+  unpack(readFileSync(join(FIXTURES, `services-${release}.tar.br`)), directory)
+  return Services.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))
 }

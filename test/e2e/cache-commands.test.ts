@@ -8,7 +8,7 @@ import { lastJson, run } from '../../scripts/cluster.ts'
 import { CacheDetail, CacheTokenView, CacheView } from '../../src/wire/caches.ts'
 import { TokenView } from '../../src/wire/trust/members.ts'
 import { GoCommand } from '../cli/go-command.ts'
-import { releasedPrograms } from '../compat/released.ts'
+import { olderPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { joinRoot } from './join-root.ts'
 import { openMesh, problem, until, type Desk } from './meshes.ts'
@@ -201,12 +201,12 @@ test(
 )
 
 test(
-  'cache commands: a released root has to be upgraded, and still lists its join tokens',
+  'cache commands: an older root has to be upgraded, and still lists its join tokens',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const desk = mesh.desk(
-      await mesh.start({ name: 'root', role: 'root', programs: await releasedPrograms() }),
+      await mesh.start({ name: 'root', role: 'root', programs: await olderPrograms() }),
     )
     for (const line of [
       'cache ls',

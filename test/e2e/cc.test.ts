@@ -8,7 +8,7 @@ import { test, type TestContext } from 'node:test'
 import { z } from 'zod'
 import { RequestView } from '../../src/wire/api.ts'
 import { until } from '../../scripts/cluster.ts'
-import { releasedPrograms } from '../compat/released.ts'
+import { LAST_RELEASE, OLDER_RELEASE, releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH, PROGRAMS } from '../support/programs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
@@ -183,14 +183,19 @@ test(
   },
 )
 
-for (const released of ['root', 'worker'] as const)
+for (const [released, release] of [
+  ['root', OLDER_RELEASE],
+  ['worker', OLDER_RELEASE],
+  ['root', LAST_RELEASE],
+  ['worker', LAST_RELEASE],
+] as const)
   test(
-    `cc: a ${released} of the released version takes part`,
+    `cc: a ${released} of the release ${release} takes part`,
     { skip, timeout: 180_000 },
     async (t) => {
       await using mesh = await openMesh(t)
       const programsOf = async (role: string) =>
-        role === released ? await releasedPrograms() : PROGRAMS
+        role === released ? await releasedPrograms(release) : PROGRAMS
       const root = await mesh.start({
         name: 'root',
         role: 'root',

@@ -1,4 +1,4 @@
-/** Images as buildah, podman, skopeo and umoci write them, put into a mesh whose worker is of the released version. */
+/** Images as buildah, podman, skopeo and umoci write them, put into a mesh whose worker is of an older release. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { copyFileSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs'
@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson } from '../../scripts/cluster.ts'
 import { ImageView } from '../../src/wire/images.ts'
-import { releasedPrograms } from '../compat/released.ts'
+import { olderPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { openMesh, problem } from './meshes.ts'
 
@@ -22,7 +22,7 @@ const skip =
 test('container images: what the tools write is taken', { timeout: 180_000, skip }, async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
-  const programs = await releasedPrograms()
+  const programs = await olderPrograms()
   await mesh.start({ name: 'w1', role: 'worker,store', parents: [root], programs })
   const desk = mesh.desk(root)
   const at = (path: string): string => join(desk.directory, path)

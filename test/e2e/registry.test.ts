@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { lastJson, run } from '../../scripts/cluster.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import { ImageView } from '../../src/wire/images.ts'
-import { releasedPrograms } from '../compat/released.ts'
+import { olderPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH, MESH_NODE } from '../support/programs.ts'
 import { Bazel } from './bazel/bazel.ts'
@@ -46,7 +46,7 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
     shelf.withPasswords(),
     shelf.withTokens(),
     shelf.withRedirects(),
-    releasedPrograms(),
+    olderPrograms(),
   ])
   using unlisted = await shelf.front()
   const config = join(mesh.directory, 'root.toml')
@@ -208,7 +208,7 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
   })
 
   await t.test(
-    'registry: Bazel needs only a daemon, also one of the released version',
+    'registry: Bazel needs only a daemon, also one of an older release',
     { skip: lacks('bazel') },
     async () => {
       await shelf.push('bazel:1', 'bazel')
@@ -273,9 +273,9 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
   })
 })
 
-test('registry: a root of the released version says that it cannot pull', options, async (t) => {
+test('registry: a root of an older release says that it cannot pull', options, async (t) => {
   await using mesh = await openMesh(t)
-  const programs = await releasedPrograms()
+  const programs = await olderPrograms()
   const root = await mesh.start({ name: 'root', role: 'root,store', programs })
   const desk = mesh.desk(await mesh.start({ name: 'dev', role: 'client', parents: [root] }))
   await desk.untilReady('root')

@@ -7,7 +7,7 @@ import { z } from 'zod'
 import { run } from '../../scripts/cluster.ts'
 import { Status } from '../../src/wire/api.ts'
 import { MemberView, TokenView } from '../../src/wire/trust/members.ts'
-import { releasedPrograms } from '../compat/released.ts'
+import { olderPrograms } from '../compat/released.ts'
 import { copyDirectory } from '../support/copy-directory.ts'
 import { MESH_NODE, PROGRAMS } from '../support/programs.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon, type Desk } from './meshes.ts'
@@ -37,11 +37,11 @@ function backUp({ directory }: Daemon): () => void {
   }
 }
 
-const released = await releasedPrograms()
+const released = await olderPrograms()
 
 for (const [title, rootPrograms, workerPrograms] of [
-  ['a root gets its running worker of the released version back', PROGRAMS, released],
-  ['a root of the released version gets its running worker back', released, PROGRAMS],
+  ['a root gets its running worker of an older release back', PROGRAMS, released],
+  ['a root of an older release gets its running worker back', released, PROGRAMS],
 ] as const)
   test(`restore: ${title}`, { timeout: 120_000 }, async (t) => {
     await using mesh = await openMesh(t)

@@ -5,7 +5,7 @@ import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { cidOf, sha256 } from '../../../src/wire/digest.ts'
-import { releasedPrograms } from '../../compat/released.ts'
+import { olderPrograms } from '../../compat/released.ts'
 import { lacks } from '../../support/needs.ts'
 import { isPresigned, keysIn, startS3Server } from '../../support/s3-server.ts'
 import { CacheClient, makeToken, order, untilReplicas } from '../caches/cache-client.ts'
@@ -121,8 +121,8 @@ test(
       bucket.fault = undefined
     })
 
-    await t.test('a released node reads through the store node', async () => {
-      assert.equal(await download('released', { programs: await releasedPrograms() }), 0)
+    await t.test('an older node reads through the store node', async () => {
+      assert.equal(await download('released', { programs: await olderPrograms() }), 0)
     })
 
     await t.test('results are cache hits, whose outputs download and are inputs', async () => {

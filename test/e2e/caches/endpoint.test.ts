@@ -11,7 +11,7 @@ import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
 import { PassMade } from '../../../src/wire/trust/members.ts'
-import { releasedPrograms } from '../../compat/released.ts'
+import { olderPrograms } from '../../compat/released.ts'
 import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
 import { certify } from '../../support/test-authority.ts'
@@ -140,9 +140,9 @@ test(
     )
 
     await t.test(
-      'a worker of the released version fetches inputs by its pinned certificate',
+      'a worker of an older release fetches inputs by its pinned certificate',
       async () => {
-        const programs = await releasedPrograms()
+        const programs = await olderPrograms()
         await mesh.start({
           name: 'old',
           role: 'worker',

@@ -1,11 +1,11 @@
-/** Entries of named caches across nodes that are killed, replaced, full, or of the released version. */
+/** Entries of named caches across nodes that are killed, replaced, full, or of an older release. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { CacheChanged } from '../../../src/wire/caches.ts'
-import { releasedPrograms } from '../../compat/released.ts'
+import { olderPrograms } from '../../compat/released.ts'
 import { joinRoot } from '../join-root.ts'
 import { freePort, mountTmpfs, openMesh, tcp, until } from '../meshes.ts'
 import { CacheClient, makeToken, order, untilCache, untilReplicas } from './cache-client.ts'
@@ -195,11 +195,11 @@ test(
 )
 
 test(
-  'caches: they work through a released relay, and are misses below a released root',
+  'caches: they work through an older relay, and are misses below an older root',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-    const programs = await releasedPrograms()
+    const programs = await olderPrograms()
     const [root, oldRoot] = await Promise.all([
       mesh.start({ name: 'root', role: 'root' }),
       mesh.start({ name: 'old-root', role: 'root', programs }),

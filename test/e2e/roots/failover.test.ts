@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { lastJson, run } from '../../../scripts/cluster.ts'
 import { Status } from '../../../src/wire/api.ts'
 import { Workplace } from '../../cli/mesh-process.ts'
-import { releasedPrograms } from '../../compat/released.ts'
+import { olderPrograms } from '../../compat/released.ts'
 import { startEtcd } from '../../support/etcd.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
@@ -177,7 +177,7 @@ test('roots: a mesh outlives its leader', options, async (t) => {
   )
 
   await step(
-    'a rotated CA key reaches the next leader, which a released worker finds too',
+    'a rotated CA key reaches the next leader, which an older worker finds too',
     async () => {
       const leader = await roots.leader()
       await joinRoot(mesh, leader, { name: 'old', role: 'worker' })
@@ -185,7 +185,7 @@ test('roots: a mesh outlives its leader', options, async (t) => {
         name: 'old',
         cpus: 1,
         listen: 'none',
-        programs: await releasedPrograms(),
+        programs: await olderPrograms(),
       })
       assert.equal(
         (await run(MESH_NODE, ['authority', 'rotate', '--data', leader.directory])).code,
