@@ -66,3 +66,37 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is sent wrong bytes'
           description: 'A disk or a mirror is damaged; its log names the source.'
+
+      - alert: MeshEtcdUnusable
+        expr: mesh_etcd_usable == 0
+        for: 1m
+        annotations:
+          summary: '{{ $labels.instance }} cannot use etcd'
+          description: 'mesh root ls on that machine says why.'
+
+      - alert: MeshNoLeader
+        expr: max by (job) (mesh_root_leader) == 0
+        for: 1m
+        annotations:
+          summary: 'no root leads, so no job is accepted'
+          description: 'mesh root ls on a standby says why.'
+
+      - alert: MeshNoStandby
+        expr: max by (job) (mesh_roots{state="standby"}) == 0
+        for: 15m
+        annotations:
+          summary: 'no standby can take over from the leader'
+          description: 'Start the offline roots, or add one: mesh token create --role root.'
+
+      - alert: MeshEtcdNotCompacted
+        expr: mesh_etcd_compaction_refused == 1
+        for: 5m
+        annotations:
+          summary: 'the history of etcd grows until etcd is full'
+          description: 'Start etcd with --auto-compaction-retention, and the roots with --etcd-compact=false.'
+
+      - alert: MeshEtcdWentBack
+        expr: increase(mesh_etcd_repairs_total[1h]) > 0
+        annotations:
+          summary: 'etcd lost changes, and {{ $labels.instance }} wrote them again'
+          description: 'If nobody has restored a snapshot, check the disks of etcd.'

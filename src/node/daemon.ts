@@ -30,6 +30,7 @@ import type { Daemon, DaemonDeps } from './program/node-system.ts'
 import { hasMarker } from './roots/etcd-marker.ts'
 import { localState } from './roots/local-state.ts'
 import { rootBackup } from './roots/root-backup.ts'
+import { rootMetrics } from './roots/root-metrics.ts'
 import { TakeBack } from './worker/take-back.ts'
 
 /** The spare room for the next start is reserved after this time, so that a short-lived node does not write it. */
@@ -135,7 +136,7 @@ async function openSaver(
 
 /** Answers users, and what other nodes ask of blobs and logs. */
 async function openApi(
-  { clock, random, log, config, state }: Ground,
+  { clock, random, log, config, state, roots }: Ground,
   parts: NodeParts & { readonly caches: LateCaches; readonly saver: BucketSaver | undefined },
   { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
@@ -165,6 +166,7 @@ async function openApi(
     caches: () => cachesApi?.list() ?? [],
     cacheTraffic: async () => (await parts.caches.ifOpen())?.reporter.totals ?? new Map(),
   }
+  const metrics = onlyWhenAsked(source)
   async function* backup(): AsyncGenerator<Uint8Array> {
     await members.audit.add({ by: members.principals.local.user, did: 'backup', to: config.name })
     yield* rootBackup(clock, { seed: parts.seed, peerId: parts.signer.peerId }, () =>
@@ -195,7 +197,8 @@ async function openApi(
       room: parts.room,
       principals: members.principals,
       signal,
-      metrics: onlyWhenAsked(source),
+      metrics: async () => (await metrics()) + (roots ? rootMetrics(roots.health()) : ''),
+      etcdProblem: () => roots?.health().problem,
       caches: parts.caches,
       backup: members.trust.registrar && backup,
       bucket: parts.saver,

@@ -11,11 +11,11 @@ import { identityDirectory } from './process/identity.ts'
 import { openNodeDirectory } from './process/node-directory.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
 import { openCandidate, type Candidate } from './roots/candidate.ts'
-import type { Term } from './roots/etcd-log.ts'
 import { openEtcdState } from './roots/etcd-state.ts'
 import { Leadership } from './roots/leadership.ts'
 import { storeIdentity, takeIdentity } from './roots/shared-identity.ts'
 import { openStandby } from './roots/standby.ts'
+import type { Term } from './roots/term.ts'
 import type { Roots } from './coordinator/fleet/roots.ts'
 import type { DurableState } from './state/durable-state.ts'
 import { makeAuthority, readAuthority } from './trust/authority-key.ts'
@@ -75,6 +75,7 @@ export async function startElectedRoot(
     isStopping = true
     log.warn('this root is no longer the leader, and starts again as a standby')
     await Promise.race([stopLeader(), sleep(clock, DEPOSED_STOP_MS)]).catch(() => undefined)
+    await candidate.prepareRestart()
     deps.restart?.()
   }
   const failed = Promise.race([
@@ -127,7 +128,7 @@ export async function startElectedRoot(
       isStopping = true
       // Without etcd the daemon cannot end its last writes.
       await Promise.race([
-        stopLeader(),
+        stopLeader().then(async () => leader && (await election.won).check()),
         election.changed.until(() => election.problem !== undefined, RESIGN_MS),
       ])
       await closing.disposeAsync()
@@ -145,7 +146,11 @@ async function leadWith(
   }: { readonly candidate: Candidate; readonly term: Term; readonly lead: Lead },
 ): Promise<Daemon> {
   const { data } = config
-  const state = await openEtcdState(deps.clock, candidate.space, term)
+  const { space, election } = candidate
+  const state = openEtcdState(
+    { clock: deps.clock, space, removed: () => election.state.removed },
+    term,
+  )
   await takeIdentity(data, state.files)
   if ((await readAuthority(identityDirectory(data))) === undefined)
     await makeAuthority(deps, identityDirectory(data))

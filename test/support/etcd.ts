@@ -1,7 +1,16 @@
-/** A cluster of Debian's etcd on loopback, whose members can be killed and started again. */
+/** A cluster of etcd on loopback, whose members can be killed and started again. */
+import assert from 'node:assert/strict'
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { closeSync, openSync, readFileSync, rmSync } from 'node:fs'
+import {
+  closeSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  openSync,
+  readFileSync,
+  rmSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { run, until, type Finished } from '../../scripts/cluster.ts'
 import { freePort } from '../e2e/meshes.ts'
@@ -10,6 +19,8 @@ interface EtcdOptions {
   readonly count?: number
   /** Paths. Clients then need a certificate of this authority. */
   readonly tls?: { readonly authority: string; readonly certificate: string; readonly key: string }
+  /** The directory of etcd and etcdctl, if they are not those on PATH. */
+  readonly programs?: string
   readonly flags?: readonly string[]
 }
 
@@ -19,23 +30,15 @@ export interface Etcd extends AsyncDisposable {
   control(...args: readonly string[]): Promise<Finished>
   kill(member: number): Promise<void>
   start(member: number): void
+  /** Saves a snapshot. The result kills all members, and starts them from it with these flags of the restore. */
+  snapshot(): Promise<(...flags: readonly string[]) => Promise<void>>
   /** Waits until it has a quorum, and returns the member that leads. */
   leader(): Promise<number>
 }
 
-/** Another test may take a port before etcd listens on it, so a cluster that does not form starts again on other ports. */
-export async function startEtcd(directory: string, options: EtcdOptions = {}): Promise<Etcd> {
-  try {
-    return await startCluster(directory, options)
-  } catch (error) {
-    console.warn(error)
-    return startCluster(directory, options)
-  }
-}
-
-async function startCluster(
+export async function startEtcd(
   directory: string,
-  { count = 3, tls, flags = [] }: EtcdOptions,
+  { count = 3, tls, flags = [], programs = '' }: EtcdOptions = {},
 ): Promise<Etcd> {
   const urlsOf = (scheme: string) =>
     Array.fromAsync({ length: count }, async () => `${scheme}://127.0.0.1:${await freePort()}`)
@@ -59,10 +62,12 @@ async function startCluster(
             `--key-file=${tls.key}`,
           ]
         : []),
+      // A single member has nobody to wait for.
+      ...(count === 1 ? ['--heartbeat-interval=10', '--election-timeout=100'] : []),
       ...flags,
     ]
     const log = openSync(join(directory, `etcd-${at}.log`), 'a')
-    const child = spawn('etcd', args, { stdio: ['ignore', log, log] })
+    const child = spawn(join(programs, 'etcd'), args, { stdio: ['ignore', log, log] })
     closeSync(log)
     children.set(at, { child, exited: once(child, 'exit') })
   }
@@ -72,7 +77,7 @@ async function startCluster(
     children.delete(at)
   }
   const controlAt = (endpoints: readonly string[], args: readonly string[]) =>
-    run('etcdctl', [
+    run(join(programs, 'etcdctl'), [
       `--endpoints=${endpoints.join()}`,
       ...(tls
         ? [`--cacert=${tls.authority}`, `--cert=${tls.certificate}`, `--key=${tls.key}`]
@@ -82,6 +87,8 @@ async function startCluster(
   const alive = (): string[] => urls.filter((_, at) => children.has(at))
   const leader = () =>
     until('a leader of etcd', async () => {
+      for (const [at, { child }] of children)
+        assert.equal(child.exitCode, null, `member ${at} of etcd has exited`)
       const { stdout } = await controlAt(alive(), [
         'endpoint',
         'status',
@@ -92,21 +99,49 @@ async function startCluster(
       const at = urls.indexOf(rows.find((row) => row[4] === 'true')?.[0] ?? '')
       return at === -1 ? undefined : at
     })
+  const snapshot: Etcd['snapshot'] = async () => {
+    const file = join(mkdtempSync(join(directory, 'snapshot-')), 'db')
+    const saved = await controlAt(alive().slice(0, 1), ['snapshot', 'save', file])
+    assert.equal(saved.code, 0, saved.stderr)
+    const tool = join(programs, existsSync(join(programs, 'etcdutl')) ? 'etcdutl' : 'etcdctl')
+    return async (...more) => {
+      await Promise.all([...children.keys()].map(kill))
+      for (const [at, peer] of peers.entries()) {
+        const data = join(directory, `etcd-${at}`)
+        rmSync(data, { recursive: true })
+        const member = [
+          `--name=m${at}`,
+          `--initial-cluster=${cluster}`,
+          `--initial-advertise-peer-urls=${peer}`,
+        ]
+        const restored = await run(tool, [
+          'snapshot',
+          'restore',
+          file,
+          `--data-dir=${data}`,
+          ...member,
+          ...more,
+        ])
+        assert.equal(restored.code, 0, restored.stderr)
+        start(at)
+      }
+      await leader()
+    }
+  }
+  mkdirSync(directory, { recursive: true })
   for (let at = 0; at < count; at++) start(at)
   try {
     await leader()
   } catch (cause) {
     const members = [...children.keys()]
     await Promise.all(members.map(kill))
-    for (const at of members)
-      rmSync(join(directory, `etcd-${at}`), { recursive: true, force: true })
     const logs = members.map((at) =>
       readFileSync(join(directory, `etcd-${at}.log`), 'utf8').slice(-1000),
     )
     throw new Error(`etcd did not start; its logs end with:\n${logs.join('\n')}`, { cause })
   }
   return {
-    ...{ urls, kill, start, leader },
+    ...{ urls, kill, start, leader, snapshot },
     control: (...args) => controlAt(alive(), args),
     async [Symbol.asyncDispose]() {
       await Promise.all([...children.keys()].map(kill))

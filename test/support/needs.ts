@@ -81,6 +81,7 @@ export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
 export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
 export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
+export const NEWER_ETCD = join(placeOf('MESH_NEWER_ETCD', 'etcd'), 'bin')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
 export const S3_SERVER = join(placeOf('MESH_TEST_S3', 's3'), 'bin/minio')
 
@@ -136,6 +137,11 @@ const MADE = {
   'a newer make and ninja': {
     isThere: () => has(join(NEWER_TOOLS, 'bin/make')),
     command: `scripts/newer-tools.sh ${NEWER_TOOLS}`,
+    after: ['mmdebstrap'],
+  },
+  'a newer etcd': {
+    isThere: () => has(join(NEWER_ETCD, 'etcd')),
+    command: `scripts/newer-etcd.sh ${join(NEWER_ETCD, '..')}`,
     after: ['mmdebstrap'],
   },
   // These come last, since Debian has no package of the micromamba that their scripts need.

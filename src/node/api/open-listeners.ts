@@ -47,6 +47,7 @@ interface ListenerParts extends Omit<
   'web' | 'sessions' | 'http' | 'config' | 'listenerProblems'
 > {
   readonly metrics: () => Promise<string>
+  readonly etcdProblem: () => string | undefined
   readonly caches: LateCaches
 }
 
@@ -207,6 +208,12 @@ function endpointUrlsOf(
 }
 
 /** Why the node can do less than it should. */
-function failingOf({ coordinator, room }: ListenerParts): string[] {
-  return [...coordinator.problems(), ...(room.now.state === 'full' ? [room.now.note] : [])]
+function failingOf({ coordinator, room, etcdProblem }: ListenerParts): string[] {
+  // The details have addresses, and this answer is open to anybody.
+  const ofEtcd = etcdProblem() === undefined ? [] : ['etcd stores no changes: see mesh status']
+  return [
+    ...coordinator.problems(),
+    ...ofEtcd,
+    ...(room.now.state === 'full' ? [room.now.note] : []),
+  ]
 }

@@ -1,5 +1,6 @@
 /** Makes a root a candidate in the election of its mesh, and moves its state to etcd at the first start there. */
 import { join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -19,19 +20,22 @@ import {
 } from '../process/identity.ts'
 import { packageVersion } from '../process/version.ts'
 import { readAuthority } from '../trust/authority-key.ts'
-import { Election, FOUNDER, readRoots, UNREAD_ROOTS, type RootsState } from './election.ts'
+import { Election, removedRoot } from './election.ts'
 import { EtcdClient, readSetting } from './etcd-client.ts'
-import type { Term } from './etcd-log.ts'
-import { readMarker, writeMarker, type EtcdMarker } from './etcd-marker.ts'
+import { markerFile, readMarker, removeMarker, type EtcdMarker } from './etcd-marker.ts'
 import { EtcdSpace } from './etcd-space.ts'
 import { writeSnapshot } from './etcd-state.ts'
 import { hasLocalState, moveLocalState, withLocalSnapshot } from './local-state.ts'
 import { placesOf } from './own-places.ts'
+import { FOUNDER, readRoots, UNREAD_ROOTS, type RootsState } from './roots-state.ts'
 import { sharedFiles } from './shared-identity.ts'
+import type { Term } from './term.ts'
 
 /** The first start waits this long for etcd. Later ones wait for as long as it takes. */
 const FIRST_READ_MS = 10_000
 const RETRY_MS = 200
+/** The position is written to the data directory at most this often within a term. */
+const REMEMBER_MS = 5_000
 const KEY_CHARS_MIN = 32
 
 interface CandidateDeps {
@@ -47,6 +51,10 @@ export interface Candidate extends AsyncDisposable {
   readonly election: Election
   /** To be called with a term that was won. Afterwards the state is in etcd, and only there. */
   settle(term: Term): Promise<void>
+  /** Makes the data directory that of a root without etcd. */
+  leave(): Promise<void>
+  /** To be called before the process replaces itself. Never rejects. */
+  prepareRestart(): Promise<void>
 }
 
 /** The caller holds the data directory. Throws MESH0104, MESH0112, MESH0117, MESH0211 and MESH0604. */
@@ -55,6 +63,7 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
   const { data, ha } = config
   const places = placesOf(clock, config)
   const before = readMarker(data)
+  if (before?.isRemoved === true) throw removedRoot(config.name)
   const urls = [...(ha.urls.length > 0 ? ha.urls : (before?.urls ?? []))]
   const place = { urls, prefix: ha.prefix ?? before?.prefix ?? PREFIX_DEFAULT }
   const identity = await identityFor(random, config)
@@ -63,7 +72,16 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
   const space = new EtcdSpace({ client, random }, { prefix: place.prefix, seed: identity.seed })
   const state = await firstRead(clock, space, { isNeeded: before?.mayFound !== false })
   const instance = before?.instance ?? randomId(random, 'i')
-  const marker: EtcdMarker = { v: 1, ...place, instance, mayFound: before?.mayFound ?? true }
+  const marker: EtcdMarker = {
+    ...before,
+    v: 1,
+    ...place,
+    instance,
+    mayFound: before?.mayFound ?? true,
+    isRestarting: false,
+  }
+  const file = markerFile(data)
+  const store = (): Promise<void> => file.write(marker)
   const checkFounder = ({ founder }: RootsState): void => {
     if (!marker.mayFound || (founder ?? instance) === instance || !hasLocalState(data)) return
     throw new MeshError(
@@ -93,23 +111,49 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
       log.info({ aside }, 'the state is in etcd now; the old copy can be deleted')
     }
     marker.mayFound = false
-    await writeMarker(data, marker)
+    await store()
   }
-  await (state.founder === undefined ? writeMarker(data, marker) : finishMove())
+  await (state.founder === undefined ? store() : finishMove())
   const self = { name: config.name, places, version: packageVersion(), instance }
   const election = stack.use(
     new Election(
       { ...deps, space },
-      { self, leaseSeconds: ha.leaseSeconds, mayFound: marker.mayFound },
+      {
+        self,
+        leaseSeconds: ha.leaseSeconds,
+        mayFound: marker.mayFound,
+        seen: marker.seen,
+        mayGoBack: before?.isRestarting !== true,
+      },
       state,
     ),
   )
+  const remember = async (change: Partial<EtcdMarker> = {}): Promise<void> => {
+    const next = {
+      ...marker,
+      ...change,
+      seen: election.seen,
+      isRemoved: election.state.removed.includes(instance),
+    }
+    if (isDeepStrictEqual(next, marker)) return
+    Object.assign(marker, next)
+    await store().catch((error: unknown) =>
+      log.warn({ err: error }, 'the position of the state was not stored'),
+    )
+  }
+  const following = stack.use(follow(election, remember))
   const closing = stack.move()
   return {
     ...{ identity, place, space, election },
+    async leave() {
+      await following[Symbol.asyncDispose]()
+      await removeMarker(data)
+    },
+    prepareRestart: () => remember({ isRestarting: true }),
     async settle(term) {
       checkFounder(election.state)
-      if (election.state.founder === undefined) {
+      await term.begin()
+      if (!term.rows.has(FOUNDER)) {
         if (hasLocalState(data))
           await withLocalSnapshot(data, (local) =>
             writeSnapshot(term, { ...local, files: sharedFiles(local.files) }),
@@ -119,6 +163,26 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
       if (marker.mayFound) await finishMove()
     },
     [Symbol.asyncDispose]: () => closing.disposeAsync(),
+  }
+}
+
+/** Calls `remember` at each new term, every few seconds, and at the end. */
+function follow(election: Election, remember: () => Promise<void>): AsyncDisposable {
+  const ending = new AbortController()
+  const run = async (): Promise<void> => {
+    while (!ending.signal.aborted) {
+      const { term } = election.seen
+      await remember()
+      await election.changed.until(() => election.seen.term !== term, REMEMBER_MS, ending.signal)
+    }
+    await remember()
+  }
+  const running = run()
+  return {
+    async [Symbol.asyncDispose]() {
+      ending.abort()
+      await running
+    },
   }
 }
 

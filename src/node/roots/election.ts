@@ -1,101 +1,45 @@
 /**
- * Elects the leader among the roots of a mesh. Each root renews a lease and reads these keys, several times a second:
- *
- * | key | value |
- * |---|---|
- * | `roots/leader` | the name of the leader, under its lease; the revision of its creation is the term |
- * | `roots/next` | the root that alone may win, for a few seconds |
- * | `roots/live/NAME` | nothing, under the lease of that root; or `restarting`, for a while after it has handed over |
- * | `roots/known/NAME` | its addresses and version |
- * | `roots/founder` | the instance that has brought the state in; absent while etcd has none |
- *
- * Every write of a leader is conditional on its term, so safety depends on no clock.
+ * Elects the leader among the roots of a mesh. Each root renews a lease and reads the keys of roots-state.ts. Every write
+ * of a leader is conditional on its term, so safety depends on no clock. A root does not stand for election on a state
+ * that is older than one that it has seen.
  */
 import type { Logger } from 'pino'
-import * as z from 'zod'
-import type { Clock } from '../../base/clock.ts'
+import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
 import { Alarm } from '../../io/async/alarm.ts'
-import { RootInfo } from '../../wire/roots.ts'
-import type { Term } from './etcd-log.ts'
 import * as m from './etcd-messages.ts'
-import type { Change, Condition, EtcdSpace, Row } from './etcd-space.ts'
+import type { Change, EtcdSpace } from './etcd-space.ts'
 import { LeaseGuard } from './lease-guard.ts'
+import { isBehind, NO_POSITION, type Position } from './position.ts'
+import {
+  CALL_MS,
+  knownChange,
+  LEADER,
+  NEXT,
+  POSITION,
+  readRoots,
+  RESTARTING,
+  ROOTS,
+  type KnownRoot,
+  type RootsState,
+} from './roots-state.ts'
+import { Term } from './term.ts'
 
-export const ROOTS = 'roots'
-export const FOUNDER = `${ROOTS}/founder`
-const LEADER = `${ROOTS}/leader`
-const NEXT = `${ROOTS}/next`
-const RESTARTING = 'restarting'
 /** A standby looks more often, since a planned move waits for it. */
 const TICK_MS = 200
 const LEADER_TICK_MS = 400
-/** A member of etcd that is slower is given up, so that the next one can renew the lease in time. */
-const CALL_MS = 1_000
-const WRITE_MS = 5_000
+const HAND_OVER_MS = 5_000
 /** So long the other roots leave the election to the one that was named. */
 const NEXT_SECONDS = 3
 /** A root that has handed over counts as restarting for this long. On a busy machine that outlasts its own lease. */
 const RESTART_SECONDS = 20
 /** Shorter failures are the normal course of an election in etcd. */
 const UNTOLD_MS = 2_000
-
-const Known = RootInfo.extend({
-  version: z.string(),
-  /** This id tells two data directories with one name apart. */
-  instance: z.string(),
-  isRemoved: z.boolean().optional(),
-})
-export type KnownRoot = z.infer<typeof Known>
-
-export interface RootsState {
-  readonly revision: number
-  readonly leader: (Row & { readonly name: string }) | undefined
-  readonly next: string | undefined
-  readonly founder: string | undefined
-  readonly known: readonly KnownRoot[]
-  readonly live: ReadonlySet<string>
-  /** The live roots that have handed over. They cannot win before they have started again. */
-  readonly restarting: ReadonlySet<string>
-}
-
-/** The state before the first read. */
-export const UNREAD_ROOTS: RootsState = {
-  revision: 0,
-  leader: undefined,
-  next: undefined,
-  founder: undefined,
-  known: [],
-  live: new Set(),
-  restarting: new Set(),
-}
-
-/** Throws what `EtcdSpace.read` throws. */
-export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<RootsState> {
-  const { rows, revision } = await space.read(`${ROOTS}/`, { limitMs })
-  const at = (key: string): Row | undefined => rows.find((row) => row.key === key)
-  const below = (kind: string): Row[] =>
-    rows.filter(({ key }) => key.startsWith(`${ROOTS}/${kind}/`))
-  const namesOf = (some: readonly Row[]): Set<string> =>
-    new Set(some.map(({ key }) => key.slice(key.lastIndexOf('/') + 1)))
-  const leader = at(LEADER)
-  return {
-    revision,
-    leader: leader && { ...leader, name: String(leader.value) },
-    next: at(NEXT)?.value.toString(),
-    founder: at(FOUNDER)?.value.toString(),
-    known: below('known').map(({ value }) => Known.parse(JSON.parse(String(value)))),
-    live: namesOf(below('live')),
-    restarting: namesOf(below('live').filter(({ value }) => String(value) === RESTARTING)),
-  }
-}
-
-export const knownChange = (root: KnownRoot): Change => ({
-  put: `${ROOTS}/known/${root.name}`,
-  value: Buffer.from(JSON.stringify(root)),
-})
+/** A root that is started on an older state leaves a running leader this many leases to write the current one back. */
+export const REPAIR_LEASES = 2
 
 interface ElectionDeps {
   readonly clock: Clock
@@ -109,6 +53,10 @@ interface ElectionOptions {
   readonly leaseSeconds: number
   /** This root may win although etcd has no state, which it then brings in. */
   readonly mayFound: boolean
+  /** The latest position that an earlier process of this root has seen. */
+  readonly seen?: Position | undefined
+  /** A person or a service manager has started this process, which accepts an older state that it finds at first. */
+  readonly mayGoBack?: boolean
 }
 
 export class Election implements AsyncDisposable {
@@ -120,14 +68,19 @@ export class Election implements AsyncDisposable {
   readonly won: Promise<Term>
   /** Resolves with the reason why this root cannot go on. */
   readonly failed: Promise<unknown>
+  /** The older state on which this root has won, if it has. */
+  wentBackTo: Position | undefined
   readonly #deps: ElectionDeps
   readonly #options: ElectionOptions
   readonly #winning = Promise.withResolvers<Term>()
-  readonly #lost = new AbortController()
   readonly #lifetime = new AbortController()
   readonly #running: Promise<unknown>
-  /** The revision that created the leader's key, while that is this root's. */
-  #term: number | undefined
+  #term: Term | undefined
+  #seen: Position
+  /** The roots at that position. */
+  #known: readonly KnownRoot[] = []
+  #mayGoBack: boolean
+  #behindSinceMs: number | undefined
   #lease: number | undefined
   #guard: LeaseGuard | undefined
   #isLive = false
@@ -138,10 +91,23 @@ export class Election implements AsyncDisposable {
     this.#deps = deps
     this.#options = options
     this.state = state
+    this.#seen = options.seen ?? NO_POSITION
+    this.#mayGoBack = options.mayGoBack ?? false
     this.changed = new Alarm(deps.clock)
     this.won = this.#winning.promise
     this.#running = this.#run().catch((error: unknown) => error)
     this.failed = this.#running.then((error) => error ?? new Promise(() => undefined))
+  }
+
+  /** The latest position that this root has read or written. */
+  get seen(): Position {
+    const written = this.#term?.position
+    return written !== undefined && isBehind(this.#seen, written) ? written : this.#seen
+  }
+
+  /** The last read found an older state than this root had seen. */
+  get isBehind(): boolean {
+    return this.#behindSinceMs !== undefined
   }
 
   /** Why etcd cannot be used now. */
@@ -149,7 +115,14 @@ export class Election implements AsyncDisposable {
     const nowMs = this.#deps.clock.nowMs()
     const { error } =
       this.#failures.values().find(({ sinceMs }) => nowMs - sinceMs >= UNTOLD_MS) ?? {}
-    return error instanceof MeshError ? [error.message, ...error.hints].join('; ') : undefined
+    if (error instanceof MeshError) return [error.message, ...error.hints].join('; ')
+    const { position, leader } = this.state
+    if (this.#term !== undefined) return undefined
+    if (this.isBehind && position.founder !== '')
+      return `etcd has gone back to its state of ${new Date(position.atWallMs).toISOString()}, and lacks confirmed changes up to ${new Date(this.seen.atWallMs).toISOString()}; unless a running leader writes them back, restore a later snapshot, or restart a root to go on without them`
+    if (leader?.lease === 0)
+      return `this etcd was copied from another one while ${leader.name} was the leader there; start that root on this etcd, or stop it and run etcdctl del ${this.#deps.space.prefix}${LEADER}`
+    return undefined
   }
 
   async #run(): Promise<void> {
@@ -185,33 +158,78 @@ export class Election implements AsyncDisposable {
 
   async #tick(): Promise<void> {
     const { space } = this.#deps
-    const { self, mayFound } = this.#options
+    const { self } = this.#options
     await this.#renew()
-    const { leader, next, founder, known, live } = (this.state = await readRoots(space))
-    const own = known.find(({ name }) => name === self.name)
-    checkListed(self, own, live.has(self.name))
-    const isLeader = leader !== undefined && leader.lease === this.#lease
-    if (this.#term !== undefined && leader?.createdAt !== this.#term) this.#lose()
-    else if (isLeader && this.#term === undefined) this.#win(leader)
+    // A write that ends during the read must not make the answer look old.
+    const before = this.#term?.position ?? this.#seen
+    const state = await readRoots(space)
+    this.#observe(state, before)
+    const { leader } = state
+    if (
+      this.#term === undefined &&
+      leader !== undefined &&
+      leader.lease === this.#lease &&
+      this.#acceptsState()
+    )
+      this.#win(leader.lease)
     this.changed.ring()
-    if (this.#term !== undefined) return
+    const term = this.#term
+    if (term !== undefined) {
+      if (this.isBehind || !term.holdsKeyIn(state)) void term.check()
+      if (term.isActive && (this.isBehind || term.holdsKeyIn(state))) await this.#register()
+      return
+    }
     // This process holds the data directory, so an earlier one of this root has ended.
-    if (leader?.name === self.name) await this.#revoke(leader.lease)
-    const lease = await this.#register()
-    const mayWin =
-      leader === undefined &&
-      (next ?? self.name) === self.name &&
-      (mayFound || founder !== undefined)
-    if (!mayWin || this.#lifetime.signal.aborted) return
-    const conditions: Condition[] =
-      next === undefined
-        ? [
-            [LEADER, 0],
-            [NEXT, 0],
-          ]
-        : [[LEADER, 0]]
-    const changes = [{ put: LEADER, value: Buffer.from(self.name), lease }, { delete: NEXT }]
-    if (await space.write(conditions, changes, CALL_MS)) await this.#tick()
+    if (leader?.name === self.name)
+      await space.write([[LEADER, 'createdAt', leader.createdAt]], [{ delete: LEADER }], CALL_MS)
+    if (await this.#stand(await this.#register())) await this.#tick()
+  }
+
+  #observe(state: RootsState, before: Position): void {
+    const { clock, log } = this.#deps
+    const { self } = this.#options
+    this.state = state
+    if (state.removed.includes(self.instance)) throw removedRoot(self.name)
+    if (!state.live.has(self.name)) this.#isLive = false
+    if (isBehind(state.position, before)) {
+      if (!this.isBehind)
+        log.warn({ found: state.position, seen: before }, 'etcd has gone back to an older state')
+      this.#behindSinceMs ??= clock.nowMs()
+      return
+    }
+    checkName(self, state)
+    this.#behindSinceMs = undefined
+    this.#mayGoBack = false
+    this.#seen = state.position
+    this.#known = state.known
+  }
+
+  #acceptsState(): boolean {
+    const { mayFound, leaseSeconds } = this.#options
+    const hasState = this.state.founder !== undefined
+    if (this.#behindSinceMs === undefined) return hasState || mayFound
+    const waitedMs = this.#deps.clock.nowMs() - this.#behindSinceMs
+    return hasState && this.#mayGoBack && waitedMs >= REPAIR_LEASES * leaseSeconds * 1000
+  }
+
+  /** Returns true if this root has created the leader's key. */
+  async #stand(lease: number): Promise<boolean> {
+    const { name } = this.#options.self
+    const { leader, next = name, nextAt, positionAt } = this.state
+    if (
+      leader !== undefined ||
+      next !== name ||
+      !this.#acceptsState() ||
+      this.#lifetime.signal.aborted
+    )
+      return false
+    const conditions: m.Condition[] = [
+      [LEADER, 'createdAt', 0],
+      [NEXT, 'createdAt', nextAt],
+      [POSITION, 'modifiedAt', positionAt],
+    ]
+    const changes = [{ put: LEADER, value: Buffer.from(name), lease }, { delete: NEXT }]
+    return (await this.#deps.space.write(conditions, changes, CALL_MS)) !== undefined
   }
 
   async #renew(): Promise<void> {
@@ -236,9 +254,11 @@ export class Election implements AsyncDisposable {
   async #register(): Promise<number> {
     const { self, leaseSeconds } = this.#options
     const lease = (this.#lease ??= await this.#grant(leaseSeconds))
+    this.#guard?.follow(lease)
     if (this.#isLive) return lease
     const live = { put: `${ROOTS}/live/${self.name}`, value: new Uint8Array(), lease }
-    this.#isLive = await this.#deps.space.write([], [knownChange(self), live], CALL_MS)
+    await this.#deps.space.write([], [knownChange(self), live], CALL_MS)
+    this.#isLive = true
     return lease
   }
 
@@ -258,69 +278,57 @@ export class Election implements AsyncDisposable {
       .catch(() => undefined)
   }
 
-  #win({ createdAt: number, lease }: Row): void {
-    this.#guard = new LeaseGuard(this.#deps.log, this.#deps.space.client, lease)
-    this.#term = number
-    this.#winning.resolve({
-      number,
-      lost: this.#lost.signal,
-      write: (changes) => this.#write(number, changes),
-    })
-  }
-
-  #lose(): void {
-    this.#lost.abort(
-      new MeshError('MESH0116', `${this.#options.self.name} is no longer the leader`),
+  #win(lease: number): void {
+    const { log, space } = this.#deps
+    this.#guard = new LeaseGuard(log, space.client, lease)
+    if (this.isBehind) this.wentBackTo = this.state.position
+    this.#term = new Term(
+      {
+        ...this.#deps,
+        lease: () => this.#lease,
+        known: () => this.#known,
+        onTry: (error) => this.#note('write', error),
+      },
+      this.state,
+      { name: this.#options.self.name, seen: this.#seen },
     )
-  }
-
-  async #write(term: number, changes: readonly Change[]): Promise<void> {
-    const { signal } = this.#lost
-    for (;;) {
-      signal.throwIfAborted()
-      try {
-        const isWritten = await this.#deps.space.write([[LEADER, term]], changes, WRITE_MS)
-        this.#note('write', undefined)
-        if (isWritten) return
-        this.#lose()
-      } catch (error) {
-        if (!hasCode(error, 'MESH0117')) throw error
-        this.#note('write', error)
-        await this.changed.wait(TICK_MS, signal)
-      }
-    }
+    this.#winning.resolve(this.#term)
   }
 
   /** Ends the term, and lets only that root win the next one. Throws MESH0117, and MESH0116 if it has ended already. */
   async handOver(name: string): Promise<void> {
-    const restarting = {
-      put: `${ROOTS}/live/${this.#options.self.name}`,
-      value: Buffer.from(RESTARTING),
-      lease: await this.#grant(RESTART_SECONDS),
-    }
-    const next = { put: NEXT, value: Buffer.from(name), lease: await this.#grant(NEXT_SECONDS) }
-    const changes = [next, restarting, { delete: LEADER }]
-    if (await this.#deps.space.write([[LEADER, this.#term ?? -1]], changes, WRITE_MS)) return
-    this.#lose()
-    this.#lost.signal.throwIfAborted()
+    const changes = async (): Promise<Change[]> => [
+      {
+        put: `${ROOTS}/live/${this.#options.self.name}`,
+        value: Buffer.from(RESTARTING),
+        lease: await this.#grant(RESTART_SECONDS),
+      },
+      { put: NEXT, value: Buffer.from(name), lease: await this.#grant(NEXT_SECONDS) },
+    ]
+    const late = (): Error =>
+      new MeshError('MESH0117', this.problem ?? 'etcd has not stored the hand-over in time')
+    using limit = deadline(this.#deps.clock, HAND_OVER_MS, late)
+    await orAborted((await this.won).resign(changes, limit.signal), limit.signal)
   }
 
   /** Leaves the election. Another root can win at once. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort()
-    this.#lose()
+    this.#term?.lose()
     await Promise.all([this.#running, this.#guard?.[Symbol.asyncDispose]()])
     if (this.#lease !== undefined) await this.#revoke(this.#lease)
     this.#lease = undefined
   }
 }
 
-function checkListed(self: KnownRoot, listed: KnownRoot | undefined, isLive: boolean): void {
-  if (listed?.instance === self.instance && listed.isRemoved === true)
-    throw new MeshError('MESH0113', `the root ${self.name} was removed from its mesh`, {
-      hints: ['delete its data directory, which has the keys of the mesh'],
-    })
-  if (listed !== undefined && listed.instance !== self.instance && isLive)
+export const removedRoot = (name: string): MeshError =>
+  new MeshError('MESH0113', `the root ${name} was removed from its mesh`, {
+    hints: ['delete its data directory, which has the keys of the mesh'],
+  })
+
+function checkName(self: KnownRoot, { known, live }: RootsState): void {
+  const listed = known.find(({ name }) => name === self.name)
+  if (listed !== undefined && listed.instance !== self.instance && live.has(self.name))
     throw new MeshError('MESH0115', `another root with the name ${self.name} is running`, {
       hints: [
         'give this one another name: --name NAME',

@@ -6,30 +6,20 @@
  * | `NAME/head/GENERATION` | nothing: the highest generation that has a head counts |
  * | `NAME/part/GENERATION/NUMBER` | a flag for the last part of a batch, and up to 1 MiB of the batch |
  *
- * A batch counts once its last part is there. A write that timed out may still take effect, so it is repeated with the
- * same key until it succeeds or the term is lost. A generation begins with the number of its term, so no key is ever
- * written with two contents within a term.
+ * A batch counts once its last part is there. A generation is named after the one before it, and not after a revision of
+ * etcd, which starts low again in a copy.
  */
 import { MeshError } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { endOf, type Change, type EtcdSpace } from './etcd-space.ts'
+import { endOf, type Change } from './etcd-space.ts'
+import type { StateRows, Term } from './term.ts'
 
 /** etcd refuses a request of 1.5 MiB. */
 const PART_BYTES = 1024 * 1024
 const LENGTH_BYTES = 4
-const READ_MS = 30_000
 const JUDGED_PER_TURN = 500
 
-/** The right to write, from an election until another root may have won one. */
-export interface Term {
-  /** The number is higher than that of every earlier term. */
-  readonly number: number
-  readonly lost: AbortSignal
-  /** Repeats the write until it is durable. Throws MESH0116 once the term is lost. */
-  write(changes: readonly Change[]): Promise<void>
-}
-
-export interface LogContent {
+interface LogContent {
   readonly generation: string
   readonly partCount: number
   readonly values: Uint8Array[]
@@ -39,59 +29,84 @@ const hex = (value: number): string => value.toString(16).padStart(14, '0')
 const sizeOf = (values: readonly Uint8Array[]): number =>
   values.reduce((sum, { byteLength }) => sum + byteLength, 0)
 
-/** Throws MESH0109 if parts are missing, and what `EtcdSpace.read` throws. */
-export async function readLog(space: EtcdSpace, name: string, at?: number): Promise<LogContent> {
-  const heads = await space.read(`${name}/head/`, { limitMs: READ_MS, revision: at ?? 0 })
-  const generation = heads.rows.at(-1)?.key.split('/').at(-1) ?? '0'
-  const start = `${name}/part/${generation}/`
-  const { rows } = await space.read(start, { limitMs: READ_MS, revision: heads.revision })
+function generationIn(state: StateRows, name: string): string {
+  const start = `${name}/head/`
+  const heads = state.keys().filter((key) => key.startsWith(start))
+  return heads.toArray().toSorted().at(-1)?.slice(start.length) ?? '0'
+}
+
+/** The first number stays as it is: older roots put their term there, which has to be higher. */
+function successorOf(generation: string): string {
+  const [first = 0, second = 0] = generation.split('-').map((part) => Number.parseInt(part, 16))
+  return `${hex(first)}-${hex(second + 1)}`
+}
+
+/** The values share the memory of their parts, except in a batch of several parts. */
+function valuesIn(parts: readonly Uint8Array[]): Uint8Array[] {
+  const pieces = parts.map(({ buffer, byteOffset, byteLength }) =>
+    Buffer.from(buffer, byteOffset + 1, byteLength - 1),
+  )
+  const batch = (pieces.length === 1 ? pieces[0] : undefined) ?? Buffer.concat(pieces)
   const values: Uint8Array[] = []
-  let partCount = 0
-  for (const [number, { key, value }] of rows.entries()) {
-    if (key !== start + hex(number))
+  for (let from = 0; from < batch.byteLength;) {
+    const end = from + LENGTH_BYTES + batch.readUInt32BE(from)
+    values.push(batch.subarray(from + LENGTH_BYTES, end))
+    from = end
+  }
+  return values
+}
+
+/** Throws MESH0109 if parts are missing. */
+export function logIn(state: StateRows, name: string): LogContent {
+  const generation = generationIn(state, name)
+  const start = `${name}/part/${generation}/`
+  const total = state.keys().reduce((sum, key) => sum + Number(key.startsWith(start)), 0)
+  const values: Uint8Array[] = []
+  const parts: Uint8Array[] = []
+  for (let number = 0; number < total; number++) {
+    const part = state.get(start + hex(number))
+    if (part === undefined)
       throw new MeshError('MESH0109', `part ${number} of the ${name} is missing in etcd`, {
-        where: space.prefix + start,
+        where: start,
         hints: ['restore a backup under another prefix: mesh-node restore FILE'],
       })
-    if (value[0] === 0) continue
-    const batch = Buffer.concat(
-      rows.slice(partCount, number + 1).map((row) => row.value.subarray(1)),
-    )
-    for (let from = 0; from < batch.byteLength;) {
-      const end = from + LENGTH_BYTES + batch.readUInt32BE(from)
-      values.push(batch.subarray(from + LENGTH_BYTES, end))
-      from = end
-    }
-    partCount = number + 1
+    parts.push(part)
+    if (part[0] !== 0) for (const value of valuesIn(parts.splice(0))) values.push(value)
   }
-  return { generation, partCount, values }
+  return { generation, partCount: total - parts.length, values }
 }
 
 export class EtcdLog {
-  /** All durable values. A compaction needs them, and so reads nothing back. */
-  values: Uint8Array[]
+  /** The number and the size of the durable values. */
+  length: number
   sizeBytes: number
   readonly #term: Term
   readonly #name: string
   #generation: string
   #partCount: number
-  #rewrites = 0
   #last: Promise<unknown> = Promise.resolve()
 
-  constructor(term: Term, name: string, { generation, partCount, values }: LogContent) {
+  /** Throws MESH0109. */
+  constructor(term: Term, name: string) {
+    const { generation, partCount, values } = logIn(term.rows, name)
     this.#term = term
     this.#name = name
     this.#generation = generation
     this.#partCount = partCount
-    this.values = values
+    this.length = values.length
     this.sizeBytes = sizeOf(values)
+  }
+
+  /** All durable values, from the term's copy of the state. */
+  values(): Uint8Array[] {
+    return logIn(this.#term.rows, this.#name).values.slice(0, this.length)
   }
 
   /** All of the values become durable, or none. Throws MESH0116. */
   append(values: readonly Uint8Array[]): Promise<void> {
     return this.#inTurn(async () => {
       this.#partCount = await this.#writeBatch(this.#generation, this.#partCount, values)
-      for (const value of values) this.values.push(value)
+      this.length += values.length
       this.sizeBytes += sizeOf(values)
     })
   }
@@ -102,23 +117,25 @@ export class EtcdLog {
     more: readonly Uint8Array[],
   ): Promise<void> {
     const name = this.#name
-    const generation = `${hex(this.#term.number)}-${hex(++this.#rewrites)}`
-    const judged = this.values.slice()
+    const generation = successorOf(this.#generation)
+    const judged = this.values()
     const kept: Uint8Array[] = []
     for (const [at, value] of judged.entries()) {
       if (at % JUDGED_PER_TURN === JUDGED_PER_TURN - 1) await nextTurn()
       if (isKept(value)) kept.push(value)
     }
     const first = kept.concat(more)
+    // An earlier leader may have left parts of an unfinished generation.
+    await this.#term.write([{ delete: `${name}/part/${generation}`, end: endOf(`${name}/part/`) }])
     const written = await this.#writeBatch(generation, 0, first)
     await this.#inTurn(async () => {
-      const later = this.values.slice(judged.length)
+      const later = this.values().slice(judged.length)
       const partCount = await this.#writeBatch(generation, written, later)
       await this.#term.write([{ put: `${name}/head/${generation}`, value: new Uint8Array() }])
       this.#generation = generation
       this.#partCount = partCount
-      this.values = first.concat(later)
-      this.sizeBytes = sizeOf(this.values)
+      this.length = first.length + later.length
+      this.sizeBytes = sizeOf(first) + sizeOf(later)
     })
     await this.#term.write(
       ['head', 'part'].map((kind) => ({

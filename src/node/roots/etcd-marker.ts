@@ -3,10 +3,12 @@ import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as z from 'zod'
-import { readPrivateObject, writePrivate } from '../../io/fs/private-file.ts'
+import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import { EtcdPlace } from '../../wire/roots.ts'
 import { identityDirectory } from '../process/identity.ts'
+import { fileDocument } from '../state/documents.ts'
+import { Position } from './position.ts'
 
 const FILE = 'etcd'
 
@@ -15,6 +17,12 @@ const Marker = EtcdPlace.extend({
   instance: z.string(),
   /** This root has not seen its state in etcd yet, and may bring it in. */
   mayFound: z.boolean(),
+  /** The latest position of the state that this root has seen, up to a few seconds ago. */
+  seen: Position.optional(),
+  /** The process has replaced itself after its term, so nobody has chosen the state that it finds. */
+  isRestarting: z.boolean().optional(),
+  /** The root has learnt of its removal, which an older state does not undo. */
+  isRemoved: z.boolean().optional(),
 })
 export type EtcdMarker = z.infer<typeof Marker>
 
@@ -26,8 +34,11 @@ export const readMarker = (data: string): EtcdMarker | undefined =>
     without: 'then start the root with --etcd',
   })
 
-export const writeMarker = (data: string, marker: EtcdMarker): Promise<void> =>
-  writePrivate(identityDirectory(data), FILE, encodeObject(Marker, marker))
+/** Writes take effect in the order of their calls. */
+export function markerFile(data: string): { write(marker: EtcdMarker): Promise<void> } {
+  const document = fileDocument(identityDirectory(data), FILE)
+  return { write: (marker) => document.write(() => encodeObject(Marker, marker)) }
+}
 
 export const removeMarker = (data: string): Promise<void> =>
   rm(join(identityDirectory(data), FILE), { force: true })

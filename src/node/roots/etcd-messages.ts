@@ -14,7 +14,13 @@ import {
 
 export const RANGE = { key: text(1), end: text(2), limit: int(3), revision: int(4) }
 export const RANGE_ANSWER = { rows: parts(2), hasMore: bool(3) }
-export const ROW = { key: text(1), createdAt: int(2), value: bytes(5), lease: int(6) }
+export const ROW = {
+  key: text(1),
+  createdAt: int(2),
+  modifiedAt: int(3),
+  value: bytes(5),
+  lease: int(6),
+}
 export const TXN = { conditions: parts(1), changes: parts(2) }
 export const TXN_ANSWER = { succeeded: bool(2) }
 export const COMPACTION = { revision: int(1) }
@@ -26,18 +32,20 @@ export const LOGIN_ANSWER = { token: text(2) }
 
 const HEADER = bytes(1)
 const HEADER_REVISION = 3
-const COMPARE = { target: int(2), key: text(3), createdAt: int(5) }
-const TARGET_CREATE = 1
+const COMPARE = { target: int(2), key: text(3), createdAt: int(5), modifiedAt: int(6) }
+const TARGETS = { createdAt: 1, modifiedAt: 2 }
 const PUT = { key: text(1), value: bytes(2), lease: int(3) }
 const DELETE = { key: text(1), end: text(2) }
 const OPERATION = { put: part(2), delete: part(3) }
 
-/** The condition that a key was created at this revision; 0 means that it is absent. */
-export const isCreatedAt = (key: string, revision: number): Uint8Array =>
+/** The key was created, or last modified, at this revision; 0 means that it is absent. */
+export type Condition = readonly [key: string, field: keyof typeof TARGETS, revision: number]
+
+export const compareOf = (prefix: string, [key, field, revision]: Condition): Uint8Array =>
   encode(
-    set(COMPARE.target, TARGET_CREATE),
-    set(COMPARE.key, key),
-    set(COMPARE.createdAt, revision),
+    set(COMPARE.target, TARGETS[field]),
+    set(COMPARE.key, prefix + key),
+    set(COMPARE[field], revision),
   )
 
 export const putOf = (key: string, value: Uint8Array, lease: number): Uint8Array =>

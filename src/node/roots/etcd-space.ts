@@ -19,15 +19,13 @@ export interface Row {
   readonly value: Buffer
   /** The revision at which the key was created. */
   readonly createdAt: number
+  readonly modifiedAt: number
   readonly lease: number
 }
 
 export type Change =
   | { readonly put: string; readonly value: Uint8Array; readonly lease?: number }
   | { readonly delete: string; readonly end?: string }
-
-/** The key was created at this revision; 0 means that it is absent. */
-export type Condition = readonly [key: string, createdAt: number]
 
 /** This sorts after every key that begins with `prefix`. */
 export const endOf = (prefix: string): string => `${prefix}\x7f`
@@ -67,27 +65,34 @@ export class EtcdSpace {
       for (const row of answer.get(m.RANGE_ANSWER.rows)) {
         const key = row.get(m.ROW.key).slice(this.prefix.length)
         const value = this.#decrypted(key, row.get(m.ROW.value))
-        rows.push({ key, value, createdAt: row.get(m.ROW.createdAt), lease: row.get(m.ROW.lease) })
+        rows.push({
+          key,
+          value,
+          createdAt: row.get(m.ROW.createdAt),
+          modifiedAt: row.get(m.ROW.modifiedAt),
+          lease: row.get(m.ROW.lease),
+        })
       }
       if (!answer.get(m.RANGE_ANSWER.hasMore)) return { rows, revision }
     }
   }
 
-  /** Makes the changes together if all conditions hold, and returns whether they did. Throws MESH0117. */
+  /** Makes the changes together if all conditions hold, and returns their revision if so. Throws MESH0117. */
   async write(
-    conditions: readonly Condition[],
+    conditions: readonly m.Condition[],
     changes: readonly Change[],
     limitMs: number,
-  ): Promise<boolean> {
+  ): Promise<number | undefined> {
     const { prefix } = this
     const operations = changes.map((change) =>
       'put' in change
         ? m.putOf(prefix + change.put, this.#encrypted(change.put, change.value), change.lease ?? 0)
         : m.deleteOf(prefix + change.delete, change.end === undefined ? '' : prefix + change.end),
     )
-    const compares = conditions.map(([key, createdAt]) => m.isCreatedAt(prefix + key, createdAt))
+    const compares = conditions.map((condition) => m.compareOf(prefix, condition))
     const txn = encode(set(m.TXN.conditions, compares), set(m.TXN.changes, operations))
-    return (await this.client.call('KV/Txn', txn, limitMs)).get(m.TXN_ANSWER.succeeded)
+    const answer = await this.client.call('KV/Txn', txn, limitMs)
+    return answer.get(m.TXN_ANSWER.succeeded) ? m.revisionOf(answer) : undefined
   }
 
   #encrypted(key: string, value: Uint8Array): Uint8Array {

@@ -5,36 +5,40 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { decodeObject, encodeEach } from '../../wire/codec/cbor.ts'
 import { Fact, unknownFactType } from '../../wire/facts.ts'
 import type { DurableState, Journal, Snapshot, Table } from '../state/durable-state.ts'
-import { EtcdLog, readLog, type Term } from './etcd-log.ts'
+import { EtcdLog, logIn, removalOf } from './etcd-log.ts'
 import type { EtcdSpace } from './etcd-space.ts'
 import { changeOf, EtcdTable, rowsOf } from './etcd-table.ts'
+import { readRoots, REMOVED, removedValue } from './roots-state.ts'
+import { LOGS, readState, type StateRows, type Term } from './term.ts'
 
-export const LOGS = ['journal', 'members', 'files'] as const
 /** The journal is compacted when it has this size, and three times that after its last compaction. */
 const JOURNAL_BYTES_MIN = 16 * 1024 ** 2
 /** The lease of the leader is renewed in between. */
 const REPLAYED_PER_TURN = 500
 const READ_MS = 5_000
+const REMOVED_FILE = 'removed-roots'
 
 export interface EtcdState extends DurableState {
   readonly members: Table
   readonly files: Table
 }
 
-/** Reads all of the state. Throws what `readLog` throws. */
-export async function openEtcdState(
-  clock: Clock,
-  space: EtcdSpace,
+/** The term has begun. `removed` lists the instances of removed roots. Throws MESH0109. */
+export function openEtcdState(
+  {
+    clock,
+    space,
+    removed,
+  }: {
+    readonly clock: Clock
+    readonly space: EtcdSpace
+    readonly removed: () => readonly string[]
+  },
   term: Term,
-): Promise<EtcdState> {
-  const open = async (name: (typeof LOGS)[number]): Promise<EtcdLog> =>
-    new EtcdLog(term, name, await readLog(space, name))
-  const [journal, ofMembers, ofFiles] = await Promise.all([
-    open('journal'),
-    open('members'),
-    open('files'),
-  ])
-  const [members, files] = [new EtcdTable(clock, ofMembers), new EtcdTable(clock, ofFiles)]
+): EtcdState {
+  const journal = new EtcdLog(term, 'journal')
+  const members = new EtcdTable(clock, new EtcdLog(term, 'members'))
+  const files = new EtcdTable(clock, new EtcdLog(term, 'files'))
   return {
     members,
     files,
@@ -45,17 +49,24 @@ export async function openEtcdState(
     }),
     openMembers: async () => members,
     openJournal: async () => new EtcdJournal(journal),
-    snapshot: () => snapshotOf(space),
+    snapshot: async () => snapshotIn(term.rows, removed()),
   }
 }
 
 /** The state at one revision, without the key that it is encrypted with. Any root can read it. */
 export async function snapshotOf(space: EtcdSpace): Promise<Snapshot> {
-  const { revision } = await space.read('journal/head/', { limitMs: READ_MS })
-  const [facts = [], members = [], files = []] = await Promise.all(
-    LOGS.map(async (name) => (await readLog(space, name, revision)).values),
-  )
-  return { files: rowsOf(files), members: rowsOf(members), facts }
+  const { revision, removed } = await readRoots(space, READ_MS)
+  return snapshotIn(await readState(space, revision), removed)
+}
+
+export function snapshotIn(state: StateRows, removed: readonly string[]): Snapshot {
+  const files = rowsOf(logIn(state, 'files').values)
+  if (removed.length > 0) files.set(REMOVED_FILE, removedValue(removed))
+  return {
+    files,
+    members: rowsOf(logIn(state, 'members').values),
+    facts: logIn(state, 'journal').values,
+  }
 }
 
 /** Replaces the state. */
@@ -70,11 +81,10 @@ export async function writeSnapshot(
     members: changesOf(members),
     files: changesOf(files),
   }
-  for (const name of LOGS)
-    await new EtcdLog(term, name, { generation: '0', partCount: 0, values: [] }).rewrite(
-      () => false,
-      contents[name],
-    )
+  await term.write(LOGS.map(removalOf))
+  for (const name of LOGS) await new EtcdLog(term, name).append(contents[name])
+  const removed = files.get(REMOVED_FILE)
+  if (removed !== undefined) await term.write([{ put: REMOVED, value: removed }])
 }
 
 class EtcdJournal implements Journal {
@@ -89,7 +99,7 @@ class EtcdJournal implements Journal {
   }
 
   get length(): number {
-    return this.#log.values.length
+    return this.#log.length
   }
 
   get isLarge(): boolean {
@@ -97,7 +107,7 @@ class EtcdJournal implements Journal {
   }
 
   async *replay(): AsyncIterable<Fact> {
-    for (const [at, value] of this.#log.values.entries()) {
+    for (const [at, value] of this.#log.values().entries()) {
       if (at % REPLAYED_PER_TURN === REPLAYED_PER_TURN - 1) await nextTurn()
       yield factOf(value)
     }

@@ -40,7 +40,7 @@ export class EtcdTable implements Table {
   constructor(clock: Clock, log: EtcdLog) {
     this.#clock = clock
     this.#log = log
-    this.rows = rowsOf(log.values)
+    this.rows = rowsOf(log.values())
   }
 
   /** Throws MESH0116 and MESH0117. */

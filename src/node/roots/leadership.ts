@@ -6,11 +6,18 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
 import type { RootList, RootsView } from '../../wire/roots.ts'
-import type { Roots } from '../coordinator/fleet/roots.ts'
+import type { Roots, RootsHealth } from '../coordinator/fleet/roots.ts'
 import type { Candidate } from './candidate.ts'
-import { knownChange, type Election, type KnownRoot, type RootsState } from './election.ts'
-import type { Term } from './etcd-log.ts'
+import type { Election } from './election.ts'
 import { COMPACTION } from './etcd-messages.ts'
+import {
+  knownChange,
+  REMOVED,
+  removedValue,
+  type KnownRoot,
+  type RootsState,
+} from './roots-state.ts'
+import type { Term } from './term.ts'
 
 /** etcd keeps every old value until its history is compacted. The leader does so up to the revision of this time ago. */
 const HISTORY_MS = 60_000
@@ -19,7 +26,7 @@ const CALL_MS = 5_000
 const RESTART_MS = 10_000
 
 const listed = ({ state }: Election): KnownRoot[] =>
-  state.known.filter(({ isRemoved }) => isRemoved !== true)
+  state.known.filter(({ instance }) => !state.removed.includes(instance))
 
 export function rootsView(election: Election): RootsView {
   const { leader, live, founder, revision } = election.state
@@ -43,12 +50,23 @@ export function rootsView(election: Election): RootsView {
   return { engine: 'etcd', roots, problems }
 }
 
+/** The health as a standby sees it. */
+export const healthOf = (election: Election): RootsHealth => ({
+  states: rootsView(election).roots.map(({ state }) => state),
+  problem: election.problem,
+  isLeader: false,
+  repairCount: 0,
+  isCompactionRefused: false,
+})
+
 export class Leadership implements Roots {
   readonly standby: Roots['standby']
   readonly #deps: { readonly clock: Clock; readonly log: Logger }
   readonly #candidate: Candidate
   readonly #term: Term
   readonly #name: string
+  /** Why etcd refuses to compact its history. */
+  #uncompacted: string | undefined
   #listed: { readonly of: RootsState; readonly list: RootList } | undefined
 
   constructor(
@@ -77,7 +95,19 @@ export class Leadership implements Roots {
   }
 
   view(): RootsView {
-    return rootsView(this.#candidate.election)
+    const view = rootsView(this.#candidate.election)
+    return this.#uncompacted === undefined
+      ? view
+      : { ...view, problems: [...view.problems, this.#uncompacted] }
+  }
+
+  health(): RootsHealth {
+    return {
+      ...healthOf(this.#candidate.election),
+      isLeader: true,
+      repairCount: this.#term.repairCount,
+      isCompactionRefused: this.#uncompacted !== undefined,
+    }
   }
 
   async move(name: string): Promise<RootsView> {
@@ -109,7 +139,15 @@ export class Leadership implements Roots {
       CALL_MS,
       () => new MeshError('MESH0117', 'etcd has not stored the removal yet'),
     )
-    await orAborted(this.#term.write([knownChange({ ...root, isRemoved: true })]), limit.signal)
+    // Older roots read the flag. The list outlives the name, which a new root may take.
+    const removal = {
+      put: REMOVED,
+      value: removedValue([...election.state.removed, root.instance]),
+    }
+    await orAborted(
+      this.#term.write([knownChange({ ...root, isRemoved: true }), removal]),
+      limit.signal,
+    )
     await election.changed.until(() => !listed(election).some((one) => one.name === name), CALL_MS)
     return this.view()
   }
@@ -125,21 +163,28 @@ export class Leadership implements Roots {
 
   /** Runs until the term is lost. Never rejects. */
   async compactHistory(): Promise<void> {
-    const { election, space } = this.#candidate
+    const { election } = this.#candidate
     const { lost } = this.#term
-    while (!lost.aborted) {
-      const request = encode(set(COMPACTION.revision, election.state.revision))
+    // The first call removes nothing, and shows at once whether etcd allows it.
+    for (let revision = 1; !lost.aborted;) {
+      await this.#compact(revision)
+      revision = election.state.revision
       await election.changed.until(() => false, HISTORY_MS, lost)
-      if (lost.aborted) return
-      // The call also fails where another client has compacted further.
-      await space.client
-        .call('KV/Compact', request, CALL_MS)
-        .catch((error: unknown) =>
-          this.#deps.log.debug(
-            { reason: messageOf(error) },
-            'the history of etcd was not compacted',
-          ),
-        )
+    }
+  }
+
+  async #compact(revision: number): Promise<void> {
+    const { log } = this.#deps
+    const reason = await this.#candidate.space.client
+      .call('KV/Compact', encode(set(COMPACTION.revision, revision)), CALL_MS)
+      .then(() => undefined, messageOf)
+    // Another client may have compacted further, and an outage is reported by the election.
+    if (reason === undefined || reason.includes('has been compacted')) this.#uncompacted = undefined
+    else if (!reason.includes('permission denied'))
+      log.warn({ reason }, 'the history of etcd was not compacted')
+    else if (this.#uncompacted === undefined) {
+      log.error({ reason }, 'etcd does not let this user compact its history')
+      this.#uncompacted = `etcd does not let this user compact its history, which grows until etcd is full (${reason}); start etcd with --auto-compaction-retention=5m, and the roots with --etcd-compact=false`
     }
   }
 }

@@ -11,7 +11,8 @@ import type { EtcdClient } from './etcd-client.ts'
 const LEADER_STALL_MS_MAX = 60_000
 
 export interface GuardData extends Pick<EtcdClient, 'urls' | 'access'> {
-  readonly lease: number
+  /** The id of the lease is in its first element. */
+  readonly lease: BigInt64Array
   /** The main thread counts up in its first element. */
   readonly beats: Int32Array
   readonly stallMsMax: number
@@ -19,13 +20,15 @@ export interface GuardData extends Pick<EtcdClient, 'urls' | 'access'> {
 
 export class LeaseGuard implements AsyncDisposable {
   readonly #beats = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT))
+  readonly #lease = new BigInt64Array(new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT))
   readonly #thread: Worker
 
   constructor(log: Logger, { urls, access }: EtcdClient, lease: number) {
+    this.follow(lease)
     const workerData: GuardData = {
       urls,
       access,
-      lease,
+      lease: this.#lease,
       beats: this.#beats,
       stallMsMax: LEADER_STALL_MS_MAX,
     }
@@ -34,6 +37,11 @@ export class LeaseGuard implements AsyncDisposable {
     this.#thread
       .on('error', (error) => log.warn({ err: error }, 'the thread for the lease failed'))
       .unref()
+  }
+
+  /** A leader gets a new lease if etcd has lost the old one. */
+  follow(lease: number): void {
+    Atomics.store(this.#lease, 0, BigInt(lease))
   }
 
   /** To be called by the main thread whenever it could renew the lease itself. */

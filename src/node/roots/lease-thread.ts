@@ -20,6 +20,6 @@ for (let seen = 0, seenAtMs = clock.nowMs(); ; await sleep(clock, LOOK_MS)) {
   else if (clock.nowMs() - seenAtMs < stallMsMax)
     // The main thread learns the outcome by its own next call.
     await client
-      .call('Lease/LeaseKeepAlive', encode(set(LEASE.id, lease)), RENEW_MS)
+      .call('Lease/LeaseKeepAlive', encode(set(LEASE.id, Number(Atomics.load(lease, 0)))), RENEW_MS)
       .catch(() => undefined)
 }

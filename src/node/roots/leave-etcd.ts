@@ -9,11 +9,13 @@ import type { Config } from '../config/config.ts'
 import { openNodeDirectory } from '../process/node-directory.ts'
 import { nameIn } from '../trust/register.ts'
 import { openCandidate } from './candidate.ts'
-import { FOUNDER, ROOTS } from './election.ts'
+import { REPAIR_LEASES } from './election.ts'
 import { removalOf } from './etcd-log.ts'
-import { readMarker, removeMarker } from './etcd-marker.ts'
-import { LOGS, snapshotOf } from './etcd-state.ts'
+import { readMarker } from './etcd-marker.ts'
+import { snapshotIn } from './etcd-state.ts'
 import { writeLocalState } from './local-state.ts'
+import { FOUNDER, POSITION, REMOVED, ROOTS } from './roots-state.ts'
+import { LOGS } from './term.ts'
 
 /** Roots that were killed are listed until their leases expire. */
 const ALONE_MS = 2_000
@@ -33,11 +35,14 @@ export async function leaveEtcd(
   if (readMarker(held.path)?.mayFound !== false)
     throw new MeshError('MESH0604', 'this root does not keep its state in etcd', { where: data })
   await using candidate = await openCandidate(deps, config)
-  const { election, space, identity } = candidate
+  const { election, identity } = candidate
   const others = (): string[] => [...election.state.live].filter((other) => other !== name)
   const isAlone = (): boolean =>
     election.state.leader?.name === name && election.state.live.has(name) && others().length === 0
-  if (!(await election.changed.until(isAlone, ha.leaseSeconds * 1000 + ALONE_MS))) {
+  const leaseMs = ha.leaseSeconds * 1000
+  await election.changed.until(isAlone, leaseMs + ALONE_MS)
+  if (election.isBehind) await election.changed.until(isAlone, REPAIR_LEASES * leaseMs)
+  if (!isAlone()) {
     if (election.problem !== undefined) throw new MeshError('MESH0117', election.problem)
     const why =
       others().length > 0
@@ -46,9 +51,14 @@ export async function leaveEtcd(
     throw new MeshError('MESH0604', why, { hints: ['stop all roots first'] })
   }
   const term = await election.won
-  const snapshot = await snapshotOf(space)
+  await term.begin()
+  const snapshot = snapshotIn(term.rows, election.state.removed)
   await writeLocalState(data, snapshot)
-  await removeMarker(data)
-  await term.write([...LOGS.map(removalOf), { delete: FOUNDER }, removalOf(`${ROOTS}/known`)])
+  await candidate.leave()
+  const removals = [
+    ...[...LOGS, `${ROOTS}/known`].map(removalOf),
+    ...[FOUNDER, POSITION, REMOVED].map((key) => ({ delete: key })),
+  ]
+  await term.resign(async () => removals, term.lost)
   return nameIn(snapshot.members, identity.peerId)
 }

@@ -1,6 +1,6 @@
 /**
  * A root that waits for its election. It keeps its port for nodes closed, which is how members tell it from the leader. Its
- * socket lists the roots and makes backups, and its HTTP port answers health checks.
+ * socket lists the roots and makes backups, and its HTTP port answers health checks and has metrics.
  */
 import { once } from 'node:events'
 import { createServer, type RequestListener, type ServerResponse } from 'node:http'
@@ -17,8 +17,9 @@ import type { NodeDirectory } from '../process/node-directory.ts'
 import { problemOf } from '../process/problem.ts'
 import type { Candidate } from './candidate.ts'
 import { snapshotOf } from './etcd-state.ts'
-import { rootsView } from './leadership.ts'
+import { healthOf, rootsView } from './leadership.ts'
 import { rootBackup } from './root-backup.ts'
+import { rootMetrics } from './root-metrics.ts'
 
 const STANDBY_CONNECTIONS_MAX = 1_024
 
@@ -49,6 +50,7 @@ export async function openStandby(
   }
   const backup = async (response: ServerResponse): Promise<void> => {
     const snapshot = await snapshotOf(space)
+    if (election.isBehind) throw refusal()
     log.info('a backup was asked for')
     await pipeline(
       rootBackup(clock, identity, async () => snapshot),
@@ -64,6 +66,10 @@ export async function openStandby(
   }
   const ofPort: RequestListener = ({ url }, response) => {
     if (url === '/healthz' || url === '/livez') response.end('ok\n')
+    else if (url === '/metrics')
+      response
+        .setHeader('content-type', 'text/plain; charset=utf-8')
+        .end(rootMetrics(healthOf(election)))
     else sendJson(response, 503, { ready: false, failing: ['this root is a standby'] })
   }
   await using stack = new AsyncDisposableStack()

@@ -12,6 +12,7 @@ export const DOCUMENTS = [
   'caches',
   'oidc-tokens',
   'known-nodes',
+  'removed-roots',
 ] as const
 type DocumentName = (typeof DOCUMENTS)[number]
 

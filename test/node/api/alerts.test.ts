@@ -24,6 +24,10 @@ const WELL: Series = {
   'mesh_attempts_finished_total{instance="root",state="lost"}': '0+1x30',
   'mesh_comparisons_total{instance="root",result="different"}': '0x30',
   'mesh_wrong_blobs_total{instance="root"}': '0x30',
+  'mesh_etcd_usable{instance="root"}': '1x30',
+  'mesh_root_leader{instance="root"}': '1x30',
+  'mesh_root_leader{instance="standby"}': '0x30',
+  'mesh_roots{instance="root",state="standby"}': '1x30',
 }
 const IDLE: Series = { 'mesh_jobs{instance="root",state="running"}': '0x30' }
 
@@ -75,6 +79,11 @@ const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[
     'MeshOutputsDiffer',
   ],
   [{ 'mesh_wrong_blobs_total{instance="root"}': '0x5 1x24' }, 10, 'MeshWrongBlobs'],
+  [{ 'mesh_etcd_usable{instance="root"}': '1x5 0x24' }, 10, 'MeshEtcdUnusable'],
+  [{ 'mesh_root_leader{instance="root"}': '1x5 0x24' }, 10, 'MeshNoLeader'],
+  [{ 'mesh_roots{instance="root",state="standby"}': '1x5 0x24' }, 25, 'MeshNoStandby'],
+  [{ 'mesh_etcd_compaction_refused{instance="root"}': '1x30' }, 10, 'MeshEtcdNotCompacted'],
+  [{ 'mesh_etcd_repairs_total{instance="root"}': '0x5 1x24' }, 10, 'MeshEtcdWentBack'],
 ]
 
 test('alerts: each fires once when what it is for happens', { skip: lacks('promtool') }, () => {

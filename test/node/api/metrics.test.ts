@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { JobTally } from '../../../src/node/coordinator/driver/job-tally.ts'
 import type { Fact } from '../../../src/wire/facts.ts'
 import { openMetrics, type MetricsSource } from '../../../src/node/api/metrics.ts'
+import { rootMetrics } from '../../../src/node/roots/root-metrics.ts'
 
 const SOURCE: MetricsSource = {
   version: '1',
@@ -90,7 +91,14 @@ test('metrics: how attempts ended, and how long their phases took', async () => 
 })
 
 test('metrics: the board and the alerts in contrib use what nodes export', async () => {
-  const text = await openMetrics(SOURCE).metrics()
+  const health = {
+    states: [],
+    isLeader: true,
+    problem: undefined,
+    repairCount: 0,
+    isCompactionRefused: false,
+  }
+  const text = (await openMetrics(SOURCE).metrics()) + rootMetrics(health)
   const types = [...text.matchAll(/^# TYPE (\w+) (\w+)$/gm)]
   const exported = new Set(
     types.flatMap(([, name = '', type]) => (type === 'histogram' ? `${name}_bucket` : name)),

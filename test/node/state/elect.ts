@@ -2,17 +2,13 @@
 import { pino } from 'pino'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { Election, UNREAD_ROOTS } from '../../../src/node/roots/election.ts'
+import { Election } from '../../../src/node/roots/election.ts'
 import { EtcdClient } from '../../../src/node/roots/etcd-client.ts'
 import { EtcdSpace } from '../../../src/node/roots/etcd-space.ts'
 import { openEtcdState } from '../../../src/node/roots/etcd-state.ts'
+import { FOUNDER, UNREAD_ROOTS } from '../../../src/node/roots/roots-state.ts'
 
-export async function electOn(
-  urls: readonly string[],
-  prefix: string,
-  name = 'root',
-  leaseSeconds = 60,
-) {
+export function standOn(urls: readonly string[], prefix: string, name = 'root', leaseSeconds = 60) {
   const [clock, random, log] = [systemClock(), systemRandom(), pino({ level: 'silent' })]
   const stack = new AsyncDisposableStack()
   const client = stack.use(new EtcdClient(clock, urls, {}))
@@ -25,7 +21,13 @@ export async function electOn(
       UNREAD_ROOTS,
     ),
   )
-  const term = await election.won
-  const state = await openEtcdState(clock, space, term)
-  return { election, term, state, [Symbol.asyncDispose]: () => stack.disposeAsync() }
+  return { clock, space, election, [Symbol.asyncDispose]: () => stack.disposeAsync() }
+}
+
+export async function electOn(...args: Parameters<typeof standOn>) {
+  const root = standOn(...args)
+  const term = await root.election.won
+  await term.begin()
+  if (!term.rows.has(FOUNDER)) await term.write([{ put: FOUNDER, value: Buffer.from('founder') }])
+  return { ...root, term, state: openEtcdState({ ...root, removed: () => [] }, term) }
 }

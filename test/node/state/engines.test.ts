@@ -200,7 +200,7 @@ suite('durable state', () => {
       if (!former.term.lost.aborted) await once(former.term.lost, 'abort')
       assert(next.term.number > former.term.number)
       await (await next.state.openJournal()).append([epoch(3)])
-      const { facts } = await next.state.snapshot()
+      const { facts } = await snapshotOf(next.space)
       assert.deepEqual(await Array.fromAsync(facts, (value) => decodeObject(Fact, value, 'fact')), [
         epoch(1),
         epoch(3),
@@ -257,9 +257,9 @@ suite('durable state', () => {
       etcd.start(0)
       await appended
       await until('the document', async () =>
-        (await root.state.snapshot().catch(() => undefined))?.files.get('trust-facts'),
+        (await snapshotOf(root.space).catch(() => undefined))?.files.get('trust-facts'),
       )
-      assert.equal((await Array.fromAsync((await root.state.snapshot()).facts)).length, 1)
+      assert.equal((await Array.fromAsync((await snapshotOf(root.space)).facts)).length, 1)
     },
   )
 })

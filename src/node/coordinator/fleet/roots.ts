@@ -10,6 +10,16 @@ import type { PeerLink } from '../../links/peer-link.ts'
 
 const TELL_MS = 10_000
 
+/** The numbers and flags behind the metrics and the readiness of a root on etcd. */
+export interface RootsHealth {
+  readonly states: readonly RootsView['roots'][number]['state'][]
+  readonly isLeader: boolean
+  /** Why this root cannot use etcd now. */
+  readonly problem: string | undefined
+  readonly repairCount: number
+  readonly isCompactionRefused: boolean
+}
+
 /** Roots that share their state in etcd. */
 export interface Roots {
   /** A new root gets this for its join token. */
@@ -17,6 +27,7 @@ export interface Roots {
   /** The same object until the list changes. */
   list(): RootList
   view(): RootsView
+  health(): RootsHealth
   /** Lets that root lead. The answer still lists this one as the leader. */
   move(name: string): Promise<RootsView>
   remove(name: string): Promise<RootsView>

@@ -18,7 +18,7 @@ import {
 } from '../../process/identity.ts'
 import { openNodeDirectory } from '../../process/node-directory.ts'
 import { packageVersion } from '../../process/version.ts'
-import { readMarker, writeMarker } from '../../roots/etcd-marker.ts'
+import { markerFile, readMarker } from '../../roots/etcd-marker.ts'
 import { readAuthority } from '../../trust/authority-key.ts'
 import {
   readMembership,
@@ -74,7 +74,7 @@ export async function joinNode(
         hints: ['make another token, and join with an empty directory: --data DIR'],
       })
     await writeIdentity(config.data, seed)
-    await writeMarker(config.data, {
+    await markerFile(config.data).write({
       v: 1,
       ...place,
       instance: randomId(system.random, 'i'),

@@ -1,0 +1,115 @@
+/**
+ * The keys in etcd that each root reads several times a second.
+ *
+ * | key | value |
+ * |---|---|
+ * | `roots/leader` | the name of the leader, under its lease |
+ * | `roots/next` | the root that alone may win, for a few seconds |
+ * | `roots/live/NAME` | nothing, under the lease of that root; or `restarting`, for a while after it has handed over |
+ * | `roots/known/NAME` | its addresses, version and settings |
+ * | `roots/removed` | the instances that were removed |
+ * | `roots/founder` | the instance that has brought the state in; absent while etcd has none |
+ * | `roots/position` | the position of the state, which each write of a leader advances |
+ */
+import * as z from 'zod'
+import { RootInfo } from '../../wire/roots.ts'
+import type { Change, EtcdSpace, Row } from './etcd-space.ts'
+import { NO_POSITION, Position } from './position.ts'
+
+export const ROOTS = 'roots'
+export const FOUNDER = `${ROOTS}/founder`
+export const LEADER = `${ROOTS}/leader`
+export const NEXT = `${ROOTS}/next`
+export const POSITION = `${ROOTS}/position`
+export const REMOVED = `${ROOTS}/removed`
+export const RESTARTING = 'restarting'
+/** A member of etcd that is slower is given up, so that the next one can renew the lease in time. */
+export const CALL_MS = 1_000
+/** Beyond this number, the oldest removal is forgotten. */
+const REMOVED_ROOTS_MAX = 256
+
+const Known = RootInfo.extend({
+  version: z.string(),
+  /** This id tells two data directories with one name apart. */
+  instance: z.string(),
+  isRemoved: z.boolean().optional(),
+})
+export type KnownRoot = z.infer<typeof Known>
+
+const Instances = z.array(z.string())
+
+export interface RootsState {
+  readonly revision: number
+  readonly leader: (Row & { readonly name: string }) | undefined
+  readonly next: string | undefined
+  /** The revision that created the key `next`; 0 if it is absent. */
+  readonly nextAt: number
+  readonly founder: string | undefined
+  readonly position: Position
+  /** The revision at which the position was written; 0 if no leader has written one. */
+  readonly positionAt: number
+  /** The instances of removed roots. */
+  readonly removed: readonly string[]
+  readonly known: readonly KnownRoot[]
+  readonly live: ReadonlySet<string>
+  /** The live roots that have handed over. They cannot win before they have started again. */
+  readonly restarting: ReadonlySet<string>
+}
+
+/** The state before the first read. */
+export const UNREAD_ROOTS: RootsState = {
+  revision: 0,
+  leader: undefined,
+  next: undefined,
+  nextAt: 0,
+  founder: undefined,
+  position: NO_POSITION,
+  positionAt: 0,
+  removed: [],
+  known: [],
+  live: new Set(),
+  restarting: new Set(),
+}
+
+/** Throws what `EtcdSpace.read` throws. */
+export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<RootsState> {
+  const { rows, revision } = await space.read(`${ROOTS}/`, { limitMs })
+  const at = (key: string): Row | undefined => rows.find((row) => row.key === key)
+  const below = (kind: string): Row[] =>
+    rows.filter(({ key }) => key.startsWith(`${ROOTS}/${kind}/`))
+  const namesOf = (some: readonly Row[]): Set<string> =>
+    new Set(some.map(({ key }) => key.slice(key.lastIndexOf('/') + 1)))
+  const [leader, next, position] = [at(LEADER), at(NEXT), at(POSITION)]
+  const founder = at(FOUNDER)?.value.toString()
+  const known = below('known').map((row) => parsed(Known, row))
+  const removed = new Set([
+    ...rows.flatMap((row) => (row.key === REMOVED ? parsed(Instances, row) : [])),
+    ...known.flatMap(({ instance, isRemoved }) => (isRemoved === true ? instance : [])),
+  ])
+  // A copy of etcd has these keys without their leases, so they would never expire.
+  const live = below('live').filter(({ lease }) => lease !== 0)
+  return {
+    revision,
+    leader: leader && { ...leader, name: String(leader.value) },
+    next: next?.lease === 0 ? undefined : next?.value.toString(),
+    nextAt: next?.createdAt ?? 0,
+    founder,
+    position: { ...(position ? parsed(Position, position) : NO_POSITION), founder: founder ?? '' },
+    positionAt: position?.modifiedAt ?? 0,
+    removed: [...removed],
+    known,
+    live: namesOf(live),
+    restarting: namesOf(live.filter(({ value }) => String(value) === RESTARTING)),
+  }
+}
+
+const parsed = <T>(schema: z.ZodType<T>, { value }: Row): T =>
+  schema.parse(JSON.parse(String(value)))
+
+export const knownChange = (root: KnownRoot): Change => ({
+  put: `${ROOTS}/known/${root.name}`,
+  value: Buffer.from(JSON.stringify(root)),
+})
+
+export const removedValue = (instances: readonly string[]): Uint8Array =>
+  Buffer.from(JSON.stringify(instances.slice(-REMOVED_ROOTS_MAX)))

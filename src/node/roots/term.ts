@@ -1,0 +1,314 @@
+/**
+ * The right to write the state, from an election until another root may have won one.
+ *
+ * Writes take turns. Each is conditional on the leader's key and on the write before it, so it takes effect at most
+ * once, and only on top of all confirmed writes. The term keeps a copy of the keys that it has read and written. If etcd
+ * has gone back, the term takes the leader's key again and writes that copy back before it confirms anything more.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import type { Change, EtcdSpace } from './etcd-space.ts'
+import { isBehind, type Position } from './position.ts'
+import {
+  FOUNDER,
+  knownChange,
+  LEADER,
+  NEXT,
+  POSITION,
+  readRoots,
+  REMOVED,
+  type KnownRoot,
+  type RootsState,
+} from './roots-state.ts'
+
+export const LOGS = ['journal', 'members', 'files'] as const
+export type StateRows = ReadonlyMap<string, Uint8Array>
+
+const WRITE_MS = 5_000
+const READ_MS = 30_000
+const RETRY_MS = 200
+/** By default etcd refuses a transaction of more than 128 changes, or of 1.5 MiB. */
+const TXN_CHANGES = 100
+const TXN_BYTES = 1024 * 1024
+
+/** All keys of the state, at the given revision or the current one. Throws what `EtcdSpace.read` throws. */
+export async function readState(space: EtcdSpace, revision = 0): Promise<Map<string, Uint8Array>> {
+  const starts = [...LOGS.map((name) => `${name}/`), FOUNDER, REMOVED]
+  const ranges = await Promise.all(
+    starts.map((start) => space.read(start, { limitMs: READ_MS, revision })),
+  )
+  return new Map(ranges.flatMap(({ rows }) => rows.map(({ key, value }) => [key, value])))
+}
+
+interface TermDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly space: EtcdSpace
+  /** The current lease of this root. */
+  readonly lease: () => number | undefined
+  /** The roots as they were listed before etcd went back. */
+  readonly known: () => readonly KnownRoot[]
+  /** Called with the error of each try to write, or with undefined after a success. */
+  readonly onTry: (error: unknown) => void
+}
+
+export class Term {
+  /** The number is higher than that of every earlier term. */
+  readonly number: number
+  /** How often the state was written back. */
+  repairCount = 0
+  readonly #deps: TermDeps
+  readonly #name: string
+  readonly #ordinal: number
+  readonly #lost = new AbortController()
+  #rows = new Map<string, Uint8Array>()
+  #position: Position
+  /** The revisions that each write is conditional on. */
+  #positionAt: number
+  #leaderAt: number
+  #hasResigned = false
+  #last: Promise<unknown> = Promise.resolve()
+  #checking: Promise<void> | undefined
+
+  /** `won` has this root as its leader. */
+  constructor(
+    deps: TermDeps,
+    won: RootsState,
+    { name, seen }: { readonly name: string; readonly seen: Position },
+  ) {
+    this.#deps = deps
+    this.#name = name
+    this.#position = won.position
+    this.#positionAt = won.positionAt
+    this.#leaderAt = won.leader?.createdAt ?? 0
+    // Older roots take the revision as their term.
+    this.number = Math.max(this.#leaderAt, won.position.announced + 1, seen.announced + 1)
+    this.#ordinal = Math.max(won.position.term, seen.term) + 1
+  }
+
+  get lost(): AbortSignal {
+    return this.#lost.signal
+  }
+  get isActive(): boolean {
+    return !this.#hasResigned && !this.lost.aborted
+  }
+  /** The state with all confirmed writes. */
+  get rows(): StateRows {
+    return this.#rows
+  }
+  get position(): Position {
+    return this.#position
+  }
+
+  /** Reads the state. To be called once, before any write. Throws MESH0116, and what `readState` throws. */
+  async begin(): Promise<void> {
+    this.#rows = await readState(this.#deps.space)
+    // This write fails if etcd went back during the read.
+    await this.write([])
+  }
+
+  lose(): void {
+    this.#lost.abort(new MeshError('MESH0116', `${this.#name} is no longer the leader`))
+  }
+
+  holdsKeyIn({ leader }: RootsState): boolean {
+    return leader?.createdAt === this.#leaderAt && leader.name === this.#name && leader.lease !== 0
+  }
+
+  /** Repeats the write until it is durable. Throws MESH0116 once the term is lost. */
+  write(changes: readonly Change[]): Promise<void> {
+    return this.#inTurn(async () => {
+      const next = this.#positionAfter(changes)
+      let isFirst = true
+      await this.#repeat(async () => {
+        if (!isFirst && (await this.#reconcile(next))) return true
+        isFirst = false
+        return this.#commit([...changes, positionChange(next)])
+      })
+      this.#position = next
+      for (const change of changes) this.#apply(change)
+    })
+  }
+
+  /**
+   * Gives up the leader's key together with these changes, if etcd has all confirmed writes. Makes one try, unless the
+   * signal aborts before its turn. Throws MESH0116 and MESH0117.
+   */
+  resign(changes: () => Promise<readonly Change[]>, signal: AbortSignal): Promise<void> {
+    return this.#inTurn(async () => {
+      this.lost.throwIfAborted()
+      await this.#reconcile()
+      signal.throwIfAborted()
+      const last = [...(await changes()), { delete: LEADER }]
+      // With the next position, this root recognises every snapshot of its own term as outdated.
+      const next = this.#positionAfter(last)
+      if (!last.some((one) => 'delete' in one && one.delete === POSITION))
+        last.push(positionChange(next))
+      if (!(await this.#commit(last))) throw changedMeanwhile()
+      this.#position = next
+      this.#hasResigned = true
+    })
+  }
+
+  /** Resolves when etcd has all confirmed writes, or the term is lost. */
+  check(): Promise<void> {
+    return (this.#checking ??= this.#inTurn(() =>
+      this.#repeat(() => this.#reconcile().then(() => true)),
+    )
+      .catch((error: unknown) => {
+        if (!this.lost.aborted)
+          this.#deps.log.error({ err: error }, 'the state in etcd cannot be read')
+        this.lose()
+      })
+      .finally(() => (this.#checking = undefined)))
+  }
+
+  #inTurn(run: () => Promise<void>): Promise<void> {
+    const turn = this.#last.then(run)
+    this.#last = turn.catch(() => undefined)
+    return turn
+  }
+
+  async #repeat(attempt: () => Promise<boolean>): Promise<void> {
+    const { clock, onTry } = this.#deps
+    for (;;) {
+      this.lost.throwIfAborted()
+      try {
+        if (await attempt()) return onTry(undefined)
+      } catch (error) {
+        if (!hasCode(error, 'MESH0117')) throw error
+        onTry(error)
+        await new Alarm(clock).wait(RETRY_MS, this.lost)
+      }
+    }
+  }
+
+  #positionAfter(changes: readonly Change[]): Position {
+    const { term, count } = this.#position
+    let { founder } = this.#position
+    for (const change of changes)
+      if ('put' in change && change.put === FOUNDER) founder = Buffer.from(change.value).toString()
+    return {
+      founder,
+      term: this.#ordinal,
+      announced: this.number,
+      count: term === this.#ordinal ? count + 1 : 0,
+      atWallMs: this.#deps.clock.wallMs(),
+    }
+  }
+
+  /** Makes one try, and returns whether its conditions held. */
+  async #commit(changes: readonly Change[]): Promise<boolean> {
+    const revision = await this.#deps.space.write(
+      [
+        [LEADER, 'createdAt', this.#leaderAt],
+        [POSITION, 'modifiedAt', this.#positionAt],
+      ],
+      changes,
+      WRITE_MS,
+    )
+    this.#positionAt = revision ?? this.#positionAt
+    return revision !== undefined
+  }
+
+  #apply(change: Change): void {
+    const rows = this.#rows
+    if ('put' in change) {
+      // Each root writes its own entry too, so the copy could be outdated.
+      if (!change.put.includes('/known/')) rows.set(change.put, change.value)
+    } else if (change.end === undefined) rows.delete(change.delete)
+    else
+      for (const key of rows.keys()) if (key >= change.delete && key < change.end) rows.delete(key)
+  }
+
+  /** Compares etcd with this term, and repairs it. Returns true if the write of `tried` has taken effect. */
+  async #reconcile(tried?: Position): Promise<boolean> {
+    const state = await readRoots(this.#deps.space)
+    const hasBegun = this.#position.term === this.#ordinal
+    if (hasBegun && this.isActive && isBehind(state.position, this.#position)) {
+      await this.#repair(state)
+      return false
+    }
+    const isWritten = isDeepStrictEqual(state.position, tried)
+    if (
+      !this.holdsKeyIn(state) ||
+      !(isWritten || isDeepStrictEqual(state.position, this.#position))
+    )
+      this.lose()
+    this.lost.throwIfAborted()
+    this.#positionAt = state.positionAt
+    return isWritten
+  }
+
+  /** The position is advanced last, so no standby takes over a state that is half repaired. */
+  async #repair(found: RootsState): Promise<void> {
+    const { log, space, known } = this.#deps
+    const lease = this.#deps.lease()
+    if (lease === undefined) throw changedMeanwhile()
+    const step = async (changes: readonly Change[], position = found.position): Promise<void> => {
+      this.lost.throwIfAborted()
+      if (!(await this.#commit([...changes, positionChange(position)]))) throw changedMeanwhile()
+    }
+    const own = { value: Buffer.from(this.#name), lease }
+    this.#leaderAt = found.leader?.createdAt ?? 0
+    this.#positionAt = found.positionAt
+    // The key is created anew, which fences off any root that has won on the older state.
+    await step([{ delete: LEADER }, { put: NEXT, ...own }])
+    this.#leaderAt = 0
+    await step([{ put: LEADER, ...own }, { delete: NEXT }])
+    this.#leaderAt = this.#positionAt
+    const changes = changesBetween(await readState(space), this.#rows)
+    for (const some of transactionsOf([...changes, ...known().map(knownChange)])) await step(some)
+    await step([], this.#position)
+    this.repairCount++
+    log.warn(
+      { found: found.position, position: this.#position, keys: changes.length },
+      'etcd had gone back to an older state, and the current one was written again',
+    )
+  }
+}
+
+const positionChange = (position: Position): Change => ({
+  put: POSITION,
+  value: Buffer.from(JSON.stringify(position)),
+})
+
+const changedMeanwhile = (): MeshError =>
+  new MeshError(
+    'MESH0117',
+    'the state in etcd was replaced, and the leader has not written its own back yet',
+  )
+
+/** Each prefix of these changes leaves logs that can be read: parts come before their head, and the founder comes last. */
+function changesBetween(stored: StateRows, wanted: StateRows): Change[] {
+  const rankOf = (key: string): number => (key === FOUNDER ? 2 : Number(key.includes('/head/')))
+  const puts = [...wanted]
+    .filter(([key, value]) => {
+      const old = stored.get(key)
+      return old === undefined || Buffer.compare(old, value) !== 0
+    })
+    .toSorted(([a], [b]) => rankOf(a) - rankOf(b))
+  const stale = [...stored.keys()]
+    .filter((key) => !wanted.has(key))
+    .toReversed()
+    .toSorted((a, b) => rankOf(b) - rankOf(a))
+  return [...puts.map(([put, value]) => ({ put, value })), ...stale.map((key) => ({ delete: key }))]
+}
+
+function* transactionsOf(changes: readonly Change[]): Generator<Change[]> {
+  const some: Change[] = []
+  let bytes = 0
+  for (const change of changes) {
+    const size = 'put' in change ? change.value.byteLength : 0
+    if (some.length === TXN_CHANGES || (some.length > 0 && bytes + size > TXN_BYTES)) {
+      yield some.splice(0)
+      bytes = 0
+    }
+    some.push(change)
+    bytes += size
+  }
+  yield some
+}
