@@ -5,6 +5,7 @@ import { constants } from 'node:os'
 import { envCommand } from '../../base/env-command.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
+import { DESCRIPTORS_VARIABLE, inheritedDescriptors } from './inherited-descriptors.ts'
 
 /** As `env` and shells have them. */
 const EXIT_NOT_FOUND = 127
@@ -41,11 +42,12 @@ export async function runCommand(
       ? { code: EXIT_NOT_FOUND, problem: `${command}: not found` }
       : { code: EXIT_NOT_EXECUTABLE, problem: `${command}: cannot be executed` }
   }
-  const stdio: (number | 'inherit' | 'ignore')[] = ['inherit', 'inherit', 'inherit']
   const { open } = options
-  if (open !== undefined)
-    for (let fd = stdio.length; fd <= open.at[1]; fd++)
-      stdio.push(open.at.includes(fd) ? openSync(open.path, fileConstants.O_RDWR) : 'ignore')
+  const opened = new Map(open?.at.map((fd) => [fd, openSync(open.path, fileConstants.O_RDWR)]))
+  const passed = new Map([...inheritedDescriptors(env).map((fd) => [fd, fd] as const), ...opened])
+  const stdio = Array.from({ length: Math.max(2, ...passed.keys()) + 1 }, (_, fd) =>
+    fd <= 2 ? 'inherit' : (passed.get(fd) ?? 'ignore'),
+  )
   using forwarding = new DisposableStack()
   for (const signal of [...FORWARDED, ...FROM_TERMINAL]) {
     const isTheirs = options.hasTerminal && FROM_TERMINAL.some((name) => name === signal)
@@ -57,12 +59,12 @@ export async function runCommand(
   }
   // After the listeners: a signal that came between the two would end us and leave the command running.
   const variables = Object.entries(env).flatMap(([name, value]) =>
-    value === undefined ? [] : [`${name}=${value}`],
+    value === undefined || name === DESCRIPTORS_VARIABLE ? [] : [`${name}=${value}`],
   )
   const script = env['MESH_NOHUP'] === '1' ? `trap '' HUP; ${LIMITED}` : LIMITED
   const args = ['-c', script, 'sh', ...variables, ...envCommand(words)]
   const child = spawn('/bin/sh', args, { stdio, env: {}, cwd })
-  for (const fd of stdio) if (typeof fd === 'number') closeSync(fd)
+  for (const fd of opened.values()) closeSync(fd)
   return await new Promise((resolve) => {
     child.once('error', (error) => {
       if (child.pid === undefined)

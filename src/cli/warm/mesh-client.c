@@ -58,9 +58,25 @@ static char **node; /* NODE MAIN ARGUMENT... */
 static char place[108 - 16]; /* of the socket, with room for an ending */
 static int server = -1;
 
+/* Sets the variable of inherited-descriptors.ts. */
+static void list_descriptors(void)
+{
+	char list[4096];
+	int size = snprintf(list, sizeof list, "%d", (int)getpid());
+	DIR *names = opendir("/proc/self/fd");
+	if (names == NULL) return;
+	for (struct dirent *entry; size < (int)sizeof list - 16 && (entry = readdir(names)) != NULL;) {
+		int fd = atoi(entry->d_name);
+		if (fd > 2 && fcntl(fd, F_GETFD) == 0) size += snprintf(list + size, sizeof list - (size_t)size, " %d", fd);
+	}
+	closedir(names);
+	setenv("MESH_DESCRIPTORS", list, 1);
+}
+
 __attribute__((noreturn)) static void run_here(void)
 {
 	if (server >= 0) close(server);
+	list_descriptors();
 	execvp(node[0], node);
 	int error = errno;
 	fprintf(stderr, "mesh: %s: %s\n", node[0], strerror(error));
@@ -115,11 +131,12 @@ static void mix_file(const char *path)
 
 /*
  * Variables that a process reads for itself; the others are those of each command. So are PATH and the language: builds
- * change both from one command to the next, and mesh starts programs with those of the command.
+ * change both from one command to the next, and mesh starts programs with those of the command. FAKE and PSEUDO_ steer
+ * preloaded libraries, such as that of fakeroot.
  */
 static int is_of_process(const char *variable)
 {
-	static const char *const beginnings[] = {"HOME=", "LD_", "NODE_", "OPENSSL_", "SSL_", "TMPDIR=", "TZ=", "UV_"};
+	static const char *const beginnings[] = {"FAKE", "HOME=", "LD_", "NODE_", "OPENSSL_", "PSEUDO_", "SSL_", "TMPDIR=", "TZ=", "UV_"};
 	for (size_t i = 0; i < sizeof beginnings / sizeof *beginnings; i++)
 		if (!strncmp(variable, beginnings[i], strlen(beginnings[i]))) return 1;
 	const char *end = strchr(variable, '=');

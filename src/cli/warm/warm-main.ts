@@ -12,13 +12,16 @@ import { EXIT, messageOf } from '../../base/errors.ts'
 import { Left, running, WarmCommand } from './warm-command.ts'
 
 const IDLE_MS = 5 * 60_000
+/** A process under fakeroot serves only that one session. */
+const FAKEROOT_IDLE_MS = 15_000
 /** More at once have processes of their own. */
 const COMMANDS_MAX = 4_096
 
 const [, , path = ''] = process.argv
 const clock = systemClock()
 const commands = new Set<WarmCommand>()
-let end = clock.setTimer(IDLE_MS, leave)
+const idleMs = process.env['FAKEROOTKEY'] === undefined ? IDLE_MS : FAKEROOT_IDLE_MS
+let end = clock.setTimer(idleMs, leave)
 
 const inodeOf = (file: string): number | undefined => statSync(file, { throwIfNoEntry: false })?.ino
 let inode: number | undefined
@@ -42,7 +45,7 @@ function serve(socket: Socket): void {
   socket.once('close', () => {
     command.abandon()
     commands.delete(command)
-    if (commands.size === 0) end = clock.setTimer(isFaulty ? 0 : IDLE_MS, leave)
+    if (commands.size === 0) end = clock.setTimer(isFaulty ? 0 : idleMs, leave)
   })
 }
 
