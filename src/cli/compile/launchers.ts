@@ -8,10 +8,11 @@ import {
   readFileSync,
   realpathSync,
   renameSync,
+  symlinkSync,
   writeFileSync,
 } from 'node:fs'
-import { basename, join } from 'node:path'
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { basename, dirname, join } from 'node:path'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { quote } from '../../base/quote.ts'
 import { derivedId, randomId } from '../../base/random.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
@@ -27,6 +28,10 @@ const MAIN = join(import.meta.dirname, '../main.js')
 const LAUNCHERS = 'launchers'
 /** Programs that stand in for compilers under their names. */
 const STAND_IN = /^(?:s?ccache|distcc|icecc)/
+/** Tools find the standard library of these compilers wherever their launchers are. */
+const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
+/** The parts of an installation that clang's driver looks for beside `bin`; the last pattern is a target triple. */
+const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
 
 /** The variables of a build whose compilers are launchers. Throws MESH0503. */
 export function makeLaunchers(context: Context, cacheDirectory: string): Record<string, string> {
@@ -42,9 +47,17 @@ export function makeLaunchers(context: Context, cacheDirectory: string): Record<
     }
   // Builds with other compilers in PATH get another directory.
   const directory = join(home, derivedId('path', JSON.stringify([...compilers.values()])))
+  const places = [directory]
   try {
-    mkdirSync(directory, { recursive: true, mode: 0o700 })
-    for (const [name, path] of compilers) write(context, join(directory, name), scriptOf(path))
+    writeLaunchers(context, directory, compilers)
+    for (const [bin, own] of Map.groupBy(compilers, ([, path]) => dirname(path))) {
+      if (SYSTEM_DIRECTORIES.includes(bin)) continue
+      // cmake would look for packages beside a directory of PATH that is named `bin`.
+      const place = join(directory, derivedId('.prefix', bin), 'compilers')
+      writeLaunchers(context, place, own)
+      linkInstallation(bin, place)
+      places.unshift(place)
+    }
   } catch (error) {
     throw new MeshError('MESH0503', `the launchers cannot be written: ${messageOf(error)}`, {
       where: directory,
@@ -52,7 +65,7 @@ export function makeLaunchers(context: Context, cacheDirectory: string): Record<
     })
   }
   // A ccache that the build calls would run the preprocessor here, and take a launcher for the compiler itself.
-  return { PATH: `${directory}:${PATH}`, CCACHE_DISABLE: '1' }
+  return { PATH: [...places, PATH].join(':'), CCACHE_DISABLE: '1' }
 }
 
 /** Whether a command's program is a launcher, which calls `mesh cc` itself. */
@@ -60,6 +73,32 @@ export function isLauncher(program: string, { PATH = '' }: Context['env']): bool
   const marker = `/${LAUNCHERS}/path-`
   if (program.includes('/')) return program.includes(marker)
   return PATH.includes(marker) && findOnPath(program, PATH)?.includes(marker) === true
+}
+
+function writeLaunchers(
+  context: Context,
+  directory: string,
+  compilers: Iterable<readonly [name: string, path: string]>,
+): void {
+  mkdirSync(directory, { recursive: true, mode: 0o700 })
+  for (const [name, path] of compilers) write(context, join(directory, name), scriptOf(path))
+}
+
+/**
+ * clang-scan-deps, clangd and clang-tidy do not run the compiler of a command. They look for its configuration files and
+ * its standard library around its path, so a launcher needs the same surroundings.
+ */
+function linkInstallation(bin: string, place: string): void {
+  for (const [from, to, pattern] of [
+    [bin, place, /\.cfg$/],
+    [dirname(realpathSync(bin)), dirname(place), OF_INSTALLATION],
+  ] as const)
+    for (const name of namesIn(from).filter((one) => pattern.test(one)))
+      try {
+        symlinkSync(join(from, name), join(to, name))
+      } catch (error) {
+        if (!hasCode(error, 'EEXIST')) throw error
+      }
 }
 
 function scriptOf(compiler: string): string {
