@@ -14,7 +14,7 @@ import type { BuildInput, BuildSpec, Executor } from '../src/build/executor/exec
 import { openMaterialized } from '../src/build/inputs/materialized.ts'
 import { systemOfKernel } from '../src/build/probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../src/build/probe/trial-program.ts'
-import { findTool } from '../src/build/host/tool-path.ts'
+import { findTool } from '../src/io/fs/tool-path.ts'
 import { hashingSink, ingest } from '../src/files/ingest.ts'
 import { openFileWorkers } from '../src/files/threads/file-workers.ts'
 import { removeTree } from '../src/files/threads/remove-job.ts'

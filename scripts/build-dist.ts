@@ -1,9 +1,10 @@
 /** Makes `dist/` of a package: the programs in a few files, and those in C for each machine that can be compiled for. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { compileProgram, CROSS_COMPILERS } from '../src/build/sandbox/c-program.ts'
+import { compileProgram, CROSS_COMPILERS } from '../src/install/c-program.ts'
 import { HELPER } from '../src/build/sandbox/helper-program.ts'
 import { GUEST_INIT, LAUNCHER } from '../src/build/vm/vm-programs.ts'
+import { TRACER } from '../src/cli/compile/trace/tracer.ts'
 import { bundle } from './bundle.ts'
 import { compileSmallParts } from './compile-small.ts'
 
@@ -19,7 +20,7 @@ export async function buildDist(root: string): Promise<Disposable & { readonly p
     for (const [arch, compiler] of Object.entries(CROSS_COMPILERS)) {
       compileSmallParts(dist.path, arch, compiler)
       // A compiler that is not there leaves them to the users' machines.
-      for (const program of [HELPER, LAUNCHER, GUEST_INIT])
+      for (const program of [HELPER, LAUNCHER, GUEST_INIT, TRACER])
         await compileProgram(program, join(dist.path, 'build/sandbox'), arch).catch(
           (error: unknown) => console.warn(`no ${program.name} for ${arch}: ${String(error)}`),
         )

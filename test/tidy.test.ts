@@ -38,7 +38,18 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
     packages: ['node:*', '@noble/curves/*'],
   },
   build: {
-    folders: ['nix', 'store', 'files', 'formats', 'io', 'jobserver', 'proc', 'wire', 'base'],
+    folders: [
+      'nix',
+      'store',
+      'install',
+      'files',
+      'formats',
+      'io',
+      'jobserver',
+      'proc',
+      'wire',
+      'base',
+    ],
     packages: ['*'],
   },
   gateway: {
@@ -118,7 +129,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'routes',
     'uplink',
   ],
-  'cli/compile': ['command', 'inputs', 'job', 'build'],
+  'cli/compile': ['command', 'trace', 'inputs', 'job', 'build'],
   io: ['async', 'fs', 'net', 'process'],
   cli: [
     'text',
@@ -135,8 +146,8 @@ const ROOMS: Record<string, readonly string[]> = {
     'store-graph',
     'progress',
     'submit',
-    'run',
     'compile',
+    'run',
     'cache',
     'jobserver',
     'help',

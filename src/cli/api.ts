@@ -8,7 +8,7 @@ import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import { DERIVATIONS_MAX, tooManyDerivations } from '../wire/derivation.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
-import { IncludeScanner, isCSource } from './upload/include-scanner.ts'
+import { ProjectFiles } from './compile/project-files.ts'
 
 export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>
@@ -221,11 +221,9 @@ export function compilerInputs(
     throw new Error(
       `compilerInputs needs an absolute path, not ${JSON.stringify(top)}: begin it with import.meta.dirname`,
     )
-  const scanner = new IncludeScanner(top)
+  const project = new ProjectFiles(top)
   return (words, directory = '.') => {
-    const named = words.filter(isCSource).map((word) => join(directory, word))
-    const sources = named.filter((file) => scanner.isFile(file))
-    const read = scanner.scan(sources, words, directory).filter((file) => !file.startsWith('../'))
+    const read = project.of(words, directory).filter((file) => !file.startsWith('../'))
     if (read.length === 0)
       throw new Error(
         `the command ${JSON.stringify(words.join(' '))} names no source of C or C++ in ${join(top, directory)}`,

@@ -282,7 +282,7 @@ interface Base extends Omit<Stores, 'results'> {
 }
 
 async function openBase(
-  { clock, log, config, stack }: Ground,
+  { clock, log, config, stack, state }: Ground,
   { seed, members, catalog }: Self,
   { workers, store, results }: Stores,
 ): Promise<Base> {
@@ -306,7 +306,11 @@ async function openBase(
   )
   const lifetime = new AbortController()
   stack.defer(() => lifetime.abort(new MeshError('MESH0108', 'the node is stopping')))
-  const actions = new TrustedResults(results, trust.book)
+  const actions = new TrustedResults(
+    results,
+    trust.book,
+    config.parents.length === 0 ? state.documents('withdrawals') : undefined,
+  )
   const objects = stack.use(
     new ObjectIndex(log.child({ component: 'objects' }), {
       directory: join(config.data, 'objects'),

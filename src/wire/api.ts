@@ -712,6 +712,13 @@ export const Problem = z.object({
 })
 export type Problem = z.infer<typeof Problem>
 
-/** Changes whenever a result that was a cache hit may be none any more. */
-export const CacheStamp = z.object({ stamp: z.string() })
+export const CacheStamp = z.object({
+  /** Changes whenever a result that was a cache hit may be none any more. */
+  stamp: z.string(),
+  /**
+   * Changes only when results turn out to be untrustworthy: at a revocation, or after damage to a worker's disk. Null
+   * from a node that coordinates while the root is offline.
+   */
+  invalidations: z.string().nullish(),
+})
 export type CacheStamp = z.infer<typeof CacheStamp>

@@ -1,7 +1,7 @@
 /** Which files of a tree are copies, and not links to the store. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { EqualFiles } from '../../src/build/inputs/equal-files.ts'
+import { EqualFiles } from '../../src/files/equal-files.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 
 const MIB = 1024 * 1024

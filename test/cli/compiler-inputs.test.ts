@@ -1,6 +1,7 @@
 /** The files that a generator gives a compile, held against those that the compiler names. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
+import { symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { compilerInputs } from '../../src/cli/api.ts'
@@ -39,7 +40,14 @@ test(
       const rule = execFileSync(CC, ['-MM', ...words], { cwd: join(top, 'src'), encoding: 'utf8' })
       const read = rule.match(/\S+\.(?:[ch]|def)\b/g)?.map((file) => join('src', file))
       const { files } = inputsOf(['cc', ...words], 'src')
-      assert.deepEqual(new Set(Object.keys(files)), new Set(read), words.join(' '))
+      const extra = new Set(Object.keys(files)).symmetricDifference(new Set(read))
+      // Headers of the same name later in the search path are taken too.
+      const hidden = words[0] === '-I../two' && words[1] === '-I../one' ? ['one/lib.h'] : []
+      assert.deepEqual(
+        [...extra].toSorted(),
+        words.join().includes('../two') ? [...hidden, 'two/util.h'] : [],
+        words.join(' '),
+      )
     }
   },
 )
@@ -49,6 +57,26 @@ test('compiler inputs: a branch that is not taken counts, as far as its files ex
     'src/branches.c': { path: join(top, 'src/branches.c') },
     'src/util.h': { path: join(top, 'src/util.h') },
   })
+})
+
+test('compiler inputs: each candidate is sent, so the compiler chooses as it would here', () => {
+  const project = directoryWith({
+    'a.c': '#include "config.h"\n',
+    'computed.c': '#define S(x) #x\n#if __has_include(S(sub/extra.h))\n#endif\n',
+    'vendor/config.h': '#define N 1\n',
+    'include/config.h': '#define N 2\n',
+    'include/sub/extra.h': '',
+  })
+  symlinkSync('vendor', join(project, 'linked'))
+  const namesOf = (line: string) =>
+    Object.keys(compilerInputs(project)(line.split(' ')).files).toSorted()
+  assert.deepEqual(namesOf('cc -isystem vendor -Iinclude -E a.c'), [
+    'a.c',
+    'include/config.h',
+    'vendor/config.h',
+  ])
+  assert.deepEqual(namesOf('cc -Ilinked a.c'), ['a.c', 'linked/config.h'])
+  assert(namesOf('cc -Iinclude computed.c').includes('include/sub/extra.h'))
 })
 
 test('compiler inputs: a relative top and a command without a source are refused', () => {

@@ -111,7 +111,7 @@ export class FakeDaemon implements AsyncDisposable {
   outlook: DryRun | undefined
   /** What was submitted last. */
   submission: Submission | undefined
-  /** Answers with this problem document, once, to whatever comes next. */
+  /** Answers with this problem document, once, to the next request but the one that `mesh cc` makes on the side. */
   problem: { status: number; body: unknown } | undefined
   /** By routes such as `GET /api/jobs`: what gives or throws the answer in place of this daemon. */
   readonly answers = new Map<string, () => unknown>()
@@ -178,7 +178,7 @@ export class FakeDaemon implements AsyncDisposable {
   }
 
   async #handle(request: IncomingMessage, response: ServerResponse): Promise<void> {
-    if (this.problem !== undefined) {
+    if (this.problem !== undefined && request.url !== '/api/cache-stamp') {
       const { status, body } = this.problem
       this.problem = undefined
       response

@@ -3,13 +3,13 @@
  * It does so again from the cache. Each case also says whether the mesh compiles it.
  */
 import assert from 'node:assert/strict'
-import { readdirSync, readFileSync, rmSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { sha256 } from '../../src/wire/digest.ts'
-import { lacks } from '../support/needs.ts'
+import { lacks, NEWER_COMPILERS } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
-import { lastBuild, succeeds } from './compiles.ts'
+import { lastBuild, projectDirectory, succeeds } from './compiles.ts'
 import { openMesh, type Desk } from './meshes.ts'
 
 type Compiler = 'gcc' | 'clang'
@@ -20,6 +20,8 @@ interface Case {
   readonly only?: Compiler
   /** Only this machine can compile it. */
   readonly isLocal?: true | Compiler
+  /** The case needs gcc 16 or clang 23. */
+  readonly isNewer?: boolean
   /** The text of `a.c`. */
   readonly source: string
   /** For bash. `$WRAP` is `mesh cc` or nothing, and `$CC` the compiler. */
@@ -322,9 +324,104 @@ const CASES: readonly Case[] = [
   },
   {
     name: 'two equal headers with #pragma once',
-    isLocal: true,
+    isLocal: 'gcc',
     source: '#include "b.h"\n#include "c.h"',
     command: `printf '#pragma once\\n#warning read\\n' | tee b.h > c.h; touch -d 2001-01-01 b.h; ${compile()}`,
+  },
+  {
+    name: 'two equal headers with a macro for #pragma once',
+    isLocal: 'gcc',
+    source: '#define ONCE _Pragma("once")\n#include "b.h"\n#include "c.h"',
+    command: `printf 'ONCE\\n#warning read\\n' | tee b.h > c.h; touch -d 2001-01-01 b.h; ${compile()}`,
+  },
+  {
+    name: 'an installed copy of a header with #pragma once',
+    source: '#include <b.h>',
+    command: `mkdir i s; printf '#pragma once\\nint b;\\n' | tee i/b.h > s/b.h; touch -d 2001-01-01 s/b.h; ${compile('-Ii -isystem s')}`,
+  },
+  {
+    name: 'equal headers in the project and in a system directory',
+    source: `#include "app/all.h"\n#include <lib/all.h>\n${IF_X}`,
+    command: `mkdir -p app sdk/lib; echo '#include "config.h"' | tee app/all.h > sdk/lib/all.h
+      echo '#define APP' > app/config.h; echo '#define X' > sdk/lib/config.h; ${compile('-MD -isystem sdk')}`,
+  },
+  {
+    name: 'two headers that are hard links',
+    isLocal: 'clang',
+    source: '#include "b.h"\n#include "c.h"',
+    command: `echo 'extern int b;' > b.h; ln b.h c.h; ${compile('-MD')}`,
+  },
+  {
+    name: 'two empty headers',
+    isLocal: 'clang',
+    source: '#include "b.h"\n#include "c.h"',
+    command: `touch b.h c.h; ${compile('-MD')}`,
+  },
+  {
+    name: 'a test for a header whose name has a predefined macro',
+    source: `#define Q <quirks/__STDC__/q.h>\n#if __has_include(Q)\n#include Q\n#endif\n${IF_X}`,
+    command: `mkdir -p quirks/1; echo '#define X' > quirks/1/q.h; ${compile('-I.')}`,
+  },
+  {
+    name: 'a test that no scanner can see',
+    isLocal: true,
+    source: `#define CAT(a, b) a##b\n#if CAT(__has_, include)("sub/b.h")\n#define X\n#endif\n${IF_X}`,
+    command: `mkdir sub; touch sub/b.h; ${compile()}`,
+  },
+  {
+    name: 'a computed test that is not reached',
+    source: `#define S(x) #x\n#ifdef _WIN32\n#if __has_include(S(b.h))\n#endif\n#endif\n${PLAIN}`,
+    command: compile(),
+  },
+  {
+    name: 'a clock macro that no scanner can see',
+    isLocal: true,
+    source: '#define CAT(a, b) a##b\nchar changed[] = CAT(__TIME, STAMP__);',
+    command: `touch -d 2001-01-01 a.c; ${compile()}`,
+  },
+  {
+    name: 'a redefined __TIME__',
+    source: 'char now[] = "" __TIME__;',
+    command: compile('-w -D__TIME__='),
+  },
+  {
+    name: 'a member named incbin',
+    source: 'struct { int (*incbin)(void); } r;\nint f(void) { return r.incbin(); }',
+    command: compile(),
+  },
+  { name: 'wrapped warnings', source: WARNS, command: compile('-Wall -fmessage-length=60') },
+  {
+    name: 'old coverage counts',
+    source: PLAIN,
+    command: `echo old > a.gcda; ${compile('--coverage -frandom-seed=1')}`,
+  },
+  {
+    name: 'a directory for time traces',
+    only: 'clang',
+    isNewer: true,
+    source: PLAIN,
+    command: `mkdir tr; ${compile('-ftime-trace=tr/')}; rm tr/a.json`,
+  },
+  {
+    name: 'a second output for diagnostics, which has the time',
+    isLocal: true,
+    only: 'gcc',
+    isNewer: true,
+    source: WARNS,
+    command: `mkdir r; ${compile('-Wall -fdiagnostics-add-output=sarif:file=r/a.sarif')}; rm r/a.sarif`,
+  },
+  {
+    name: 'diagrams in the C locale',
+    only: 'gcc',
+    isNewer: true,
+    source: 'void f(void *p) { __builtin_free(p); __builtin_free(p); }',
+    command: `LANG=C ${compile('-fanalyzer')}`,
+  },
+  {
+    name: '#embed, with NO_COLOR',
+    isNewer: true,
+    source: '#define F "blob"\nchar a[] = {\n#embed F suffix(,0)\n};',
+    command: `echo bytes > blob; NO_COLOR=1 ${compile('-MD')}`,
   },
   { name: '__DATE__', isLocal: true, source: 'char date[] = __DATE__;', command: compile() },
   {
@@ -353,16 +450,22 @@ const CASES: readonly Case[] = [
 ]
 
 /** What the command prints, and the digests of the files that it leaves. It runs in the same directory each time. */
-async function leftBy(desk: Desk, { source, command }: Case, env: { CC: Compiler; WRAP: string }) {
-  const cwd = join(desk.directory, 'case')
+async function leftBy(
+  desk: Desk,
+  { source, command, isNewer = false }: Case,
+  env: { CC: Compiler; WRAP: string; TOP: string },
+) {
+  const cwd = join(env.TOP, 'case')
   rmSync(cwd, { recursive: true, force: true })
-  desk.write('case/a.c', `${source}\n`)
-  const said = await succeeds(desk, `set -e; cd case; ${command}`, env)
+  mkdirSync(cwd)
+  writeFileSync(join(cwd, 'a.c'), `${source}\n`)
+  const path = isNewer ? `PATH=${NEWER_COMPILERS}/bin:$PATH;` : ''
+  const said = await succeeds(desk, `set -e; cd ${cwd}; ${path} ${command}`, env)
   const files = readdirSync(cwd, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile())
     .map((entry) => join(entry.parentPath, entry.name))
   assert(files.some((name) => name.endsWith('.o')))
-  return { ...said, ...Object.fromEntries(files.map((path) => [path, sha256(readFileSync(path))])) }
+  return { ...said, ...Object.fromEntries(files.map((file) => [file, sha256(readFileSync(file))])) }
 }
 
 for (const CC of ['gcc', 'clang'] as const)
@@ -374,16 +477,25 @@ for (const CC of ['gcc', 'clang'] as const)
       const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
       await desk.untilReady('one')
       using _ = withWarmProcess(desk)
+      using top = projectDirectory()
       for (const [at, one] of CASES.filter(({ only = CC }) => only === CC).entries())
-        await t.test(`cc: ${CC}, ${one.name}`, async () => {
-          desk.env['MESH_CC_CACHE'] = join(desk.directory, `cache${at}`)
-          const alone = await leftBy(desk, one, { CC, WRAP: '' })
-          for (const run of ['miss', 'hit'])
-            assert.deepEqual(await leftBy(desk, one, { CC, WRAP: 'mesh cc' }), alone, run)
-          const build = await lastBuild(desk)
-          const { remote, remoteHit, localHit } = build.counts
-          if (one.isLocal === true || one.isLocal === CC) assert.equal(remote + remoteHit, 0)
-          else assert.deepEqual([remote + remoteHit, localHit], [1, 1], JSON.stringify(build))
-        })
+        await t.test(
+          `cc: ${CC}, ${one.name}`,
+          { skip: one.isNewer === true && lacks('newer compilers') },
+          async () => {
+            desk.env['MESH_CC_CACHE'] = join(desk.directory, `cache${at}`)
+            const alone = await leftBy(desk, one, { CC, WRAP: '', TOP: top.path })
+            for (const run of ['miss', 'hit'])
+              assert.deepEqual(
+                await leftBy(desk, one, { CC, WRAP: 'mesh cc', TOP: top.path }),
+                alone,
+                run,
+              )
+            const build = await lastBuild(desk)
+            const { remote, remoteHit, localHit } = build.counts
+            if (one.isLocal === true || one.isLocal === CC) assert.equal(remote + remoteHit, 0)
+            else assert.deepEqual([remote + remoteHit, localHit], [1, 1], JSON.stringify(build))
+          },
+        )
     },
   )

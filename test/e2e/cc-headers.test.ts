@@ -1,5 +1,5 @@
 /**
- * Edits, adds, renames and touches headers at random, and compares each result of `mesh cc` with that of the compiler.
+ * Edits, adds, renames and copies headers and embedded files at random, and compares each result of `mesh cc` with that of the compiler.
  * One resident process sees all the changes, many of them within one tick of the file system's clock.
  * `SEED` and `ROUNDS` choose another run.
  */
@@ -11,12 +11,12 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { lacks } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
-import { lastBuild, shell } from './compiles.ts'
+import { lastBuild, projectDirectory, shell } from './compiles.ts'
 import { openMesh } from './meshes.ts'
 
 const SEED = Number(process.env['SEED'] ?? 1)
 const ROUNDS = Number(process.env['ROUNDS'] ?? 40)
-const DIRECTORIES = ['src', 'first', 'second', 'system', 'first/sub', 'second/sub']
+const DIRECTORIES = ['src', 'first', 'second', 'system', 'first/sub', 'second/sub', 'first/hidden']
 const NAMES = ['a.h', 'b.h', 'c.h', 'd.h']
 const OPTIONS =
   '-MD -MP -Wall -iquote first/sub -Ifirst -Isecond -idirafter system -include always.h'
@@ -34,7 +34,20 @@ const FORMS = [
   (one: string) => `#undef N\n#define N "${one}"\n#if __has_include(N)\n#include N\n#endif`,
   (one: string) => `#if __has_include("${one}")\n#include QUOTED(${one})\n#endif`,
   (one: string) => `#if __has_include(<${one}>)\n/**/ # /*\n*/ inc\\\nlude <${one}>\n#endif`,
+  (one: string) => `#if HAS_ANY(<${one}>)\nMARK(8)\n#endif`,
+  (one: string) => `EMBED(${one[0]})`,
+  (one: string) =>
+    `#undef D\n#define D sub\n#undef N\n#define N <D/${one}>\n#if __has_include(N)\n#include N\n#endif`,
 ]
+/** The scanner cannot follow these, so only the trace keeps their results right. No other form names their files. */
+const HIDDEN_FORMS = [
+  (one: string) => `#if JOIN(__has_, include)(<hidden/${one}>)\nMARK(9)\n#endif`,
+  (one: string) => `#if __has_include(QUOTED(hidden/${one}))\nMARK(6)\n#endif`,
+  (one: string) => String.raw`__asm__(".inc" "bin \"hidden-assets/${one[0]}\"");`,
+]
+const ASSETS = ['assets', 'hidden-assets'].flatMap((place) =>
+  NAMES.map((one) => `${place}/${one[0]}`),
+)
 const lines = fc.array(fc.tuple(fc.constantFrom(...FORMS), name), { maxLength: 3 })
 const change = fc.oneof(
   {
@@ -43,7 +56,8 @@ const change = fc.oneof(
   },
   { weight: 2, arbitrary: fc.record({ kind: fc.constant('edit in place'), path }) },
   fc.record({ kind: fc.constantFrom('remove', 'touch'), path }),
-  fc.record({ kind: fc.constantFrom('rename', 'link'), path, to: path }),
+  fc.record({ kind: fc.constantFrom('rename', 'link', 'copy'), path, to: path }),
+  fc.record({ kind: fc.constant('asset'), path: fc.constantFrom(...ASSETS) }),
 )
 type Change = typeof change extends fc.Arbitrary<infer T> ? T : never
 
@@ -52,6 +66,8 @@ const ALWAYS = `#define JOIN2(a, b) a##b
 #define MARK(value) int JOIN(mark, __COUNTER__) = value;
 #define HAS(name) __has_include(name)
 #define QUOTED(name) #name
+#define HAS_ANY(names...) __has_include(names)
+#define EMBED(name) __asm__(".incbin \\"assets/" #name "\\"");
 `
 const SOURCE = NAMES.flatMap((one, at) => [FORMS[at % 2]?.(one), FORMS[5]?.(one)]).join('\n')
 
@@ -61,11 +77,16 @@ function apply(top: string, one: Change, guard: string): void {
     const text = one.lines.map(([form, header]) => form(header)).join('\n')
     rmSync(file, { force: true })
     writeFileSync(file, `#ifndef ${guard}\n#define ${guard}\nMARK(${one.value})\n${text}\n#endif\n`)
-  } else if (one.kind === 'remove') rmSync(file, { force: true })
+  } else if (one.kind === 'asset') writeFileSync(file, guard)
+  else if (one.kind === 'remove') rmSync(file, { force: true })
   else if (!existsSync(file)) return
   else if (one.kind === 'touch') utimesSync(file, new Date(), new Date())
   else if (one.kind === 'rename') renameSync(file, join(top, one.to))
-  else if (one.kind === 'link') {
+  else if (one.kind === 'copy') {
+    const bytes = readFileSync(file)
+    rmSync(join(top, one.to), { force: true })
+    writeFileSync(join(top, one.to), bytes)
+  } else if (one.kind === 'link') {
     if (one.to === one.path) return
     rmSync(join(top, one.to), { force: true })
     symlinkSync('../'.repeat(dirname(one.to).split('/').length) + one.path, join(top, one.to))
@@ -90,14 +111,19 @@ for (const compiler of ['gcc', 'clang'] as const)
       const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
       await desk.untilReady('one')
       using _ = withWarmProcess(desk)
-      const top = join(desk.directory, 'project')
-      for (const directory of DIRECTORIES) mkdirSync(join(top, directory), { recursive: true })
+      using project = projectDirectory()
+      const top = project.path
+      for (const directory of [...DIRECTORIES, ...ASSETS.map((one) => dirname(one))])
+        mkdirSync(join(top, directory), { recursive: true })
+      for (const asset of ASSETS) writeFileSync(join(top, asset), asset)
+      for (const [at, form] of HIDDEN_FORMS.entries())
+        writeFileSync(join(top, `src/hidden${at}.c`), `${NAMES.map(form).join('\n')}\nint last;\n`)
       writeFileSync(join(top, 'always.h'), ALWAYS)
       writeFileSync(join(top, 'src/main.c'), `${SOURCE}\nint last;\n`)
-      const resultOf = (launcher: string) =>
+      const resultOf = (launcher: string, source: string) =>
         shell(
           desk,
-          `cd project; rm -f main.[od]; ${launcher} ${compiler} ${OPTIONS} -c src/main.c; echo $?; cat main.d; cksum main.o`,
+          `cd ${top}; rm -f main.[od]; ${launcher} ${compiler} ${OPTIONS} -c src/${source}.c -o main.o; echo $?; cat main.d; cksum main.o`,
         )
       const rounds = fc.sample(fc.array(change, { minLength: 1, maxLength: 4 }), {
         seed: SEED,
@@ -106,14 +132,23 @@ for (const compiler of ['gcc', 'clang'] as const)
       const objects = new Set<string>()
       for (const [round, changes] of rounds.entries()) {
         for (const [at, one] of changes.entries()) apply(top, one, `GUARD_${round}_${at}`)
-        const onMesh = await resultOf('mesh cc')
-        assert.deepEqual(onMesh, await resultOf(''), `round ${round}`)
-        objects.add(onMesh.stdout)
+        // Every third round fills the cache with results of this machine.
+        const launcher = `MESH_CC_LOCAL=${Number(round % 3 === 2)} mesh cc`
+        for (const source of ['main', `hidden${Math.floor(round / 2) % HIDDEN_FORMS.length}`]) {
+          const onMesh = await resultOf(launcher, source)
+          assert.deepEqual(onMesh, await resultOf('', source), `round ${round}, ${source}`)
+          objects.add(onMesh.stdout)
+        }
       }
       // The changes mattered, and the mesh did the work: a compile that failed there would be right all the same.
       assert(objects.size > ROUNDS / 4, `${objects.size} different results`)
       const { counts, local } = await lastBuild(desk)
       assert(counts.remote > 0)
-      assert.deepEqual(local, [])
+      const fallbacks = local.filter(({ reason }) => reason !== 'MESH_CC_LOCAL is set')
+      assert.deepEqual(
+        fallbacks.filter(({ files }) => files.includes('src/main.c')),
+        [],
+      )
+      assert(fallbacks.some(({ reason }) => reason.includes('did not foresee')))
     },
   )

@@ -164,6 +164,7 @@ test(
     assert.match(strict.stderr, /^mesh cc: exit 1.*mesh logs j-\w+\n$/m)
 
     desk.write('a.c', `int a = N;\n${LONG}`)
+    await succeeds(desk, 'mesh cc gcc -DN=0 -c a.c')
     const jobCount = (await desk.jobs()).length
     const local = await succeeds(desk, 'mesh cc gcc -DN=1 -c a.c', { MESH_CC_LOCAL: '1' })
     assert.deepEqual([local.stderr, (await desk.jobs()).length], ['', jobCount])
@@ -175,6 +176,8 @@ test(
     assert.match(refused.stderr, /MESH0120.*the root cannot be reached/s)
     assert.notEqual(refused.code, 0)
     assert(!existsSync(join(desk.directory, 'a.o')))
+    // A new build still has the results that came from the mesh.
+    await succeeds(desk, 'setsid -w mesh cc gcc -DN=0 -c a.c', { MESH_CC_FALLBACK: '0' })
     // What was compiled locally is cached too.
     assert.equal(
       (await succeeds(desk, 'mesh cc gcc -DN=2 -c a.c', { MESH_CC_FALLBACK: '0' })).stderr,

@@ -1,6 +1,7 @@
 /** What the tests of `mesh cc` share: a shell at a desk, the statistics of the last build, and a mesh to compile on. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
+import { mkdtempDisposableSync } from 'node:fs'
 import { z } from 'zod'
 import { BuildReport } from '../../src/wire/build-report.ts'
 import type { Workplace } from '../cli/mesh-process.ts'
@@ -33,6 +34,9 @@ export async function succeeds(...args: Parameters<typeof shell>): Promise<Said>
   assert.equal(said.code, 0, `${args[1]}\n${said.stderr}`)
   return said
 }
+
+/** A directory outside /tmp. A job copies its files below /tmp, which hides faults in how a worker materializes them. */
+export const projectDirectory = () => mkdtempDisposableSync('/var/tmp/mesh-project-')
 
 const Stats = z.object({ build: BuildReport.extend({ requests: z.array(z.string()) }) })
 

@@ -4,6 +4,7 @@
  */
 import type { Target } from './target.ts'
 import { BLOBS } from './targets/blobs.ts'
+import { COMPILES } from './targets/compiles.ts'
 import { DAEMON } from './targets/daemon.ts'
 import { FILES } from './targets/files.ts'
 import { LINKS } from './targets/links.ts'
@@ -14,6 +15,7 @@ import { WIRE } from './targets/wire.ts'
 
 export const TARGETS: readonly Target[] = [
   ...WIRE,
+  ...COMPILES,
   ...TRUST,
   ...FILES,
   ...LINKS,

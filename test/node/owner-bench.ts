@@ -10,6 +10,7 @@ import { fileDocument } from '../../src/node/state/documents.ts'
 import { AuditLog } from '../../src/node/trust/audit-log.ts'
 import { ImageApi } from '../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
+import { TrustedResults } from '../../src/node/trust/trusted-results.ts'
 import { CoordinatorApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
 import { Driver } from '../../src/node/coordinator/driver/driver.ts'
 import { Survey } from '../../src/node/coordinator/children/survey.ts'
@@ -113,7 +114,7 @@ export class Bench implements AsyncDisposable {
     })
     this.#api = new CoordinatorApi({
       driver: owner,
-      actions,
+      actions: new TrustedResults(actions, undefined),
       self,
       survey,
       images,

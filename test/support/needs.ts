@@ -7,7 +7,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { findTool } from '../../src/build/host/tool-path.ts'
+import { findTool } from '../../src/io/fs/tool-path.ts'
 
 /** Programs on PATH, or files by their absolute paths, with the Debian packages that provide them. */
 const PACKAGES = {
@@ -31,6 +31,7 @@ const PACKAGES = {
   dpkg: 'dpkg',
   etcd: 'etcd-server',
   etcdctl: 'etcd-client',
+  fakeroot: 'fakeroot',
   fence_ipmilan: 'fence-agents',
   fish: 'fish',
   'g++': 'g++',
@@ -80,6 +81,7 @@ export const ARM64 = placeOf('MESH_TEST_ARM64', 'arm64')
 export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
 export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
 export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
+export const NEWER_COMPILERS = placeOf('MESH_NEWER_COMPILERS', 'compilers')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
 export const NEWER_ETCD = join(placeOf('MESH_NEWER_ETCD', 'etcd'), 'bin')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
@@ -145,6 +147,11 @@ const MADE = {
     after: ['mmdebstrap'],
   },
   // These come last, since Debian has no package of the micromamba that their scripts need.
+  'newer compilers': {
+    isThere: () => has(join(NEWER_COMPILERS, 'bin/clang++')),
+    command: `scripts/newer-compilers.sh ${NEWER_COMPILERS}`,
+    after: [],
+  },
   'an S3 server': {
     isThere: () => has(S3_SERVER),
     command: `scripts/s3-server.sh ${join(S3_SERVER, '../..')}`,

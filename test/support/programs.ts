@@ -76,10 +76,12 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   // The bundler is loaded only when there is something to bundle.
   const { bundle } = await import('../../scripts/bundle.ts')
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
-  const { compileProgram } = await import('../../src/build/sandbox/c-program.ts')
+  const { compileProgram } = await import('../../src/install/c-program.ts')
   const { HELPER } = await import('../../src/build/sandbox/helper-program.ts')
+  const { TRACER } = await import('../../src/cli/compile/trace/tracer.ts')
   // Without a compiler each daemon finds out by itself that it has no helper, as on any such machine.
-  await compileProgram(HELPER, join(directory, 'dist/build/sandbox')).catch(() => undefined)
+  for (const program of [HELPER, TRACER])
+    await compileProgram(program, join(directory, 'dist/build/sandbox')).catch(() => undefined)
   compileSmallParts(join(directory, 'dist'), process.arch, 'cc')
   symlinkSync(join(ROOT, 'node_modules'), join(directory, 'node_modules'))
 })

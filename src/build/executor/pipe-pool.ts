@@ -12,7 +12,7 @@ import { Socket } from 'node:net'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import type { Spawner } from '../spawner/spawner.ts'
-import { SEARCH_PATH } from '../host/tool-path.ts'
+import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 const BATCH = 64
 

@@ -28,7 +28,7 @@ import {
 } from './executor-protocol.ts'
 import type { Build, Executor, ExecutorDeps, ExecutorLog } from './executor.ts'
 import { endOrphans } from './orphans.ts'
-import { SEARCH_PATH } from '../host/tool-path.ts'
+import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 const RESTART_FIRST_MS = 100
 const RESTART_MAX_MS = 10_000

@@ -17,7 +17,7 @@ import {
   OPERATOR_OUTPUT_BYTES_MAX,
   runOperatorProgram,
 } from './operator-program.ts'
-import { SEARCH_PATH } from './tool-path.ts'
+import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 /** How long a refusal holds where the check does not say. */
 export const REFUSAL_MS_DEFAULT = 5 * 60_000

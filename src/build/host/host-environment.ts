@@ -13,7 +13,7 @@ import type { SandboxChoice } from '../executor/executor-protocol.ts'
 import { FileHashes } from '../probe/file-hashes.ts'
 import { systemOfKernel } from '../probe/systems.ts'
 import { readUserland } from '../probe/userland.ts'
-import { buildPath, findTool } from './tool-path.ts'
+import { buildPath, findTool } from '../../io/fs/tool-path.ts'
 
 /** Where distributions keep the C library, the architecture's own directory first. */
 const LIBC_NAME = 'libc.so.6'

@@ -26,7 +26,7 @@ import { diskError } from '../../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { decodeTree, entryIn, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
-import { EqualFiles } from './equal-files.ts'
+import { EqualFiles } from '../../files/equal-files.ts'
 import { CopyPool } from './copy-pool.ts'
 import { coresOf, isCoreOf, type Subtree } from './tree-cores.ts'
 

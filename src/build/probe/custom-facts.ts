@@ -17,7 +17,7 @@ import {
   OPERATOR_OUTPUT_BYTES_MAX,
   runOperatorProgram,
 } from '../host/operator-program.ts'
-import { SEARCH_PATH } from '../host/tool-path.ts'
+import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 import { oneLine } from './known.ts'
 
 /** Of all programs together. */

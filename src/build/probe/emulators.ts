@@ -9,7 +9,7 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ifThere } from '../../io/fs/if-there.ts'
-import { findTool } from '../host/tool-path.ts'
+import { findTool } from '../../io/fs/tool-path.ts'
 import { ELF_KINDS, type ElfKind } from './trial-program.ts'
 
 /** How the kernel knows the programs of one system, and what can run them. */

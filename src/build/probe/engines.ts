@@ -1,7 +1,7 @@
 /** Engines of containers that really answer. They are told to people; builds do not use them. */
 import { homedir } from 'node:os'
 import { hasCode } from '../../base/errors.ts'
-import { findTool } from '../host/tool-path.ts'
+import { findTool } from '../../io/fs/tool-path.ts'
 import type { Ability } from './known.ts'
 import { tryProgram } from './try-program.ts'
 

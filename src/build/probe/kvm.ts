@@ -4,7 +4,7 @@
  */
 import { access } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
-import { findTool } from '../host/tool-path.ts'
+import { findTool } from '../../io/fs/tool-path.ts'
 import type { Ability } from './known.ts'
 import { tryProgram, type Tried } from './try-program.ts'
 

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process'
 import { sleep, systemClock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { oneLine } from './known.ts'
-import { SEARCH_PATH } from '../host/tool-path.ts'
+import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 /** How long one trial may take, on a machine that is busy with other things. */
 const TRIAL_MS_MAX = 10_000

@@ -3,7 +3,7 @@ import { statSync } from 'node:fs'
 import { release } from 'node:os'
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
-import { findTool } from '../host/tool-path.ts'
+import { findTool } from '../../io/fs/tool-path.ts'
 import { GUEST_SYSTEMS, type GuestSystem } from '../vm/guest-systems.ts'
 import { findKernel, type KernelFiles } from '../vm/kernel-files.ts'
 

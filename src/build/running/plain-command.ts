@@ -8,7 +8,7 @@ import { plainPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { DIRECTORY_VARIABLE } from '../executor/leftovers.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
-import { buildPath } from '../host/tool-path.ts'
+import { buildPath } from '../../io/fs/tool-path.ts'
 
 const ENV = '/usr/bin/env'
 const SHELL = '/bin/sh'

@@ -10,7 +10,7 @@ import type { BuildEnd, BuildSpec, SandboxChoice } from '../executor/executor-pr
 import type { StartControl } from '../jobserver/build-jobs.ts'
 import { parseReport, sandboxCommand } from '../sandbox/sandbox-command.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
-import { SEARCH_PATH } from '../host/tool-path.ts'
+import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 import { endOf, type BuildProcess } from './build-process.ts'
 
 /** Nothing honest is longer. */

@@ -1,6 +1,6 @@
 /** The sandbox helper as a program in C. */
 import { join } from 'node:path'
-import { findProgram, type CProgram } from './c-program.ts'
+import { findProgram, type CProgram } from '../../install/c-program.ts'
 
 /** The parts of the helper that the init of virtual machines has too. */
 export const COMMON_SOURCES = [

@@ -21,7 +21,7 @@ import { STORES, type StoreDirectory } from '../../nix/store-path.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { settingsOfTools } from '../host/settings-of-tools.ts'
 import { shellFor } from './store-shell.ts'
-import { systemProfile } from '../host/tool-path.ts'
+import { systemProfile } from '../../io/fs/tool-path.ts'
 
 /** In the order in which they are made, links last: then no mount can go through a link. */
 export interface SandboxMount {

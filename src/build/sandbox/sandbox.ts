@@ -20,7 +20,7 @@ import { systemOfKernel } from '../probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../probe/trial-program.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
-import { findTool } from '../host/tool-path.ts'
+import { findTool } from '../../io/fs/tool-path.ts'
 
 const TRIAL_MS = 20_000
 const UNFILTERED_EXIT = 6

@@ -7,7 +7,7 @@ import { constants } from 'node:os'
 import { basename } from 'node:path'
 import { Duplex } from 'node:stream'
 import { getSystemErrorName } from 'node:util'
-import { SEARCH_PATH } from '../host/tool-path.ts'
+import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 const STDERR_CHARS_MAX = 2000
 

@@ -6,7 +6,7 @@ import type { Isolator } from '../executor/executor.ts'
 import type { Ability } from '../probe/known.ts'
 import type { VmOffer } from '../probe/vm-offer.ts'
 import type { VmParts } from '../probe/vm-parts.ts'
-import { findProgram } from '../sandbox/c-program.ts'
+import { findProgram } from '../../install/c-program.ts'
 import { TRIAL_DISK_BYTES, type GuestHost, type Guests } from './guests.ts'
 import {
   LaunchFailed,

@@ -1,5 +1,5 @@
 /** The two programs in C that virtual machines need. */
-import type { CProgram } from '../sandbox/c-program.ts'
+import type { CProgram } from '../../install/c-program.ts'
 import { COMMON_SOURCES } from '../sandbox/helper-program.ts'
 
 export const LAUNCHER: CProgram = {

@@ -88,7 +88,9 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       .map((path) => relativePath('-i', path))
       .filter((path) => !outputs.includes(path) || existsSync(join(context.cwd, path))),
     // An output of an earlier run is no input by itself.
-    ...commandFiles(context.cwd, args.operands).filter((path) => !outputs.includes(path)),
+    ...commandFiles(context.cwd, args.operands, args.all('input')).filter(
+      (path) => !outputs.includes(path),
+    ),
   ]
   const names = args.all('image')
   const system = systemOf(args)

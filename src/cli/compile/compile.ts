@@ -12,18 +12,26 @@ import type { Compile } from './build/build-log.ts'
 import { identityOf, type Identity } from './build/identity.ts'
 import { LocalCpus } from './build/local-cpus.ts'
 import { LocalOnly } from './command/local-only.ts'
-import { runCompiler } from './command/run-compiler.ts'
+import { findResult, OWN_STAMP, storeResult } from './job/cached-results.ts'
 import { deliver, NotRelocatable, print, resultOfLocal } from './job/deliver.ts'
 import { Derivations } from './job/derivation.ts'
 import { LocalCache } from './job/local-cache.ts'
 import { missReason } from './job/miss-reason.ts'
 import { Planner, type Asked, type Plan } from './job/plan.ts'
-import { decodeResult, encodeResult } from './job/result.ts'
+import { decodeResult, encodeResult, type Result } from './job/result.ts'
+import { mismatchOf } from './job/verify.ts'
+import { parseTrace } from './trace/trace.ts'
+import { runTraced } from './trace/tracer.ts'
 import { settingsOf, type Settings } from './command/settings.ts'
 
 const EXIT_INTERRUPTED = 130
 /** Scripts try a compiler with sources of a few lines, and some take whatever it prints for a failure. */
 const TRIAL_BYTES_MAX = 1024
+/** A compile whose inputs change this often while it waits for the mesh runs locally. */
+const ATTEMPTS_MAX = 4
+/** A local cache hit that has waited longer checks its inputs again. The compiler itself would miss an edit for as long. */
+const UNCHECKED_MS_MAX = 20
+const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 /** Variables and options that choose a daemon. */
 const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
 const ROUTE_OPTIONS = ['node', 'socket', 'data']
@@ -87,32 +95,37 @@ interface RunDeps extends Call {
   readonly signal: AbortSignal
 }
 
+/** An input was edited after the compile had been planned. */
+class InputsChanged extends Error {}
+
 class Run {
   readonly #deps: RunDeps
   readonly #cache: LocalCache
+  readonly #planner: Planner
+  #images: Asked['images'] = []
+  #mayRelocate = true
   #miss: string | undefined
 
   constructor(deps: RunDeps) {
     this.#deps = deps
     this.#cache = new LocalCache(deps.context, deps.settings)
+    this.#planner = planner ??= new Planner(deps.context.clock)
   }
 
   async untilDone(imageNames: readonly string[]): Promise<number> {
-    const { context, build, settings, signal } = this.#deps
+    const { build, settings, signal } = this.#deps
     try {
-      const images = settings.isLocal
-        ? []
-        : await Promise.all(imageNames.map((name) => build.image(name)))
-      const asked = { ...this.#deps, images, cache: this.#cache }
-      const planning = (planner ??= new Planner(context.clock))
-      const attempt = async (mayRelocate: boolean): Promise<number> => {
-        const replan = (): Promise<Plan> => planning.plan(asked, { mayRelocate })
-        return await this.#run(await replan(), replan)
+      if (!settings.isLocal)
+        this.#images = await Promise.all(imageNames.map((name) => build.image(name)))
+      for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt += 1) {
+        try {
+          return await this.#run(await this.#plan())
+        } catch (error) {
+          if (error instanceof NotRelocatable) this.#mayRelocate = false
+          else if (!(error instanceof InputsChanged)) throw error
+        }
       }
-      return await attempt(true).catch((error: unknown) => {
-        if (error instanceof NotRelocatable) return attempt(false)
-        throw error
-      })
+      throw new LocalOnly('its inputs keep changing')
     } catch (error) {
       signal.throwIfAborted()
       if (!(error instanceof LocalOnly)) await this.#allowFallback(error)
@@ -120,40 +133,72 @@ class Run {
     }
   }
 
-  async #run(plan: Plan, replan: () => Promise<Plan>): Promise<number> {
+  #plan(): Promise<Plan> {
+    const asked = { ...this.#deps, images: this.#images, cache: this.#cache }
+    return this.#planner.plan(asked, { mayRelocate: this.#mayRelocate })
+  }
+
+  async #run(plan: Plan): Promise<number> {
     const { context, build, settings, signal } = this.#deps
-    const cached = this.#cache.get('result', plan.key)
-    const hit = cached && decodeResult(cached)
+    const plannedAtMs = context.clock.nowMs()
+    const hit = await findResult(this.#cache, plan.key, () => build.stamp.current())
     if (hit !== undefined) {
-      await deliver(context, plan, hit)
-      return this.record({ outcome: 'localHit' })
+      if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await this.#checkUnchanged(plan)
+      if ((await this.#deliverIfValid(plan, hit)) === undefined)
+        return this.record({ outcome: 'localHit' })
     }
     this.#miss ??= missReason(this.#cache, plan)
     const here = async (reason: string, cpu?: Disposable): Promise<number> => {
       using _ = cpu ?? (await cpus.acquire(signal))
-      return await this.#runHere(plan, { reason, replan })
+      return await this.#runHere(plan, reason)
     }
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
     if (reason !== undefined) return await here(reason)
+    // The stamp must not be newer than the result.
+    const stamp = build.stamp.first()
     let placement
     try {
       placement = await build.place(plan, signal)
     } catch (error) {
       signal.throwIfAborted()
+      // The daemon refuses the upload of a file that has changed.
+      if (!hasCode(error, 'MESH0304')) await this.#checkUnchanged(plan)
       await this.#allowFallback(error)
       return await here(reasonOf(error))
     }
     if (placement.where === 'here') return await here('a CPU was idle', placement.cpu)
-    return await this.#take(plan, placement.result)
+    return await this.#take(plan, placement.result, await stamp)
   }
 
-  async #take(plan: Plan, ended: Ended): Promise<number> {
+  /** Throws InputsChanged. An object that is newer than an edit which it lacks would never be built again. */
+  async #checkUnchanged(plan: Plan): Promise<void> {
+    if (await this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
+  }
+
+  /** Resolves to the reason why the result is not valid here, if there is one. */
+  async #deliverIfValid(plan: Plan, result: Result): Promise<string | undefined> {
+    const { context } = this.#deps
+    const trace = parseTrace(result.trace)
+    const mismatch = mismatchOf(
+      plan,
+      { trace, outputs: result.files, isHermetic: true },
+      context.env,
+    )
+    if (mismatch === undefined) await deliver(context, plan, result, trace)
+    return mismatch
+  }
+
+  async #take(plan: Plan, ended: Ended, stamp: string | undefined): Promise<number> {
     const { context, settings } = this.#deps
     const { bytes, failure, cached, node, buildMs, job } = ended
     const result = bytes && decodeResult(bytes)
     if (bytes !== undefined && result !== undefined) {
-      this.#cache.set('result', plan.key, bytes)
-      await deliver(context, plan, result)
+      if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)
+      await this.#checkUnchanged(plan)
+      const mismatch = await this.#deliverIfValid(plan, result)
+      // A header may have appeared meanwhile.
+      if (mismatch !== undefined)
+        throw (await this.#plan()).key === plan.key ? new LocalOnly(mismatch) : new InputsChanged()
       if (cached) this.#miss = undefined
       return this.record({
         outcome: cached ? 'remoteHit' : 'remote',
@@ -170,35 +215,38 @@ class Run {
 
   async #runAgain(plan: Plan, message: string): Promise<number> {
     using _ = await cpus.acquire(this.#deps.signal)
-    return await this.#runHere(plan, { reason: `it failed on the mesh: ${message}` })
+    return await this.#runHere(plan, `it failed on the mesh: ${message}`)
   }
 
-  /** With `replan`, the result is cached if the inputs are still the same afterwards. */
-  async #runHere(
-    plan: Plan,
-    { reason, replan }: { readonly reason: string; readonly replan?: () => Promise<Plan> },
-  ): Promise<number> {
+  /** The result is cached if its trace matches the key, and the inputs have not changed meanwhile. */
+  async #runHere(plan: Plan, reason: string): Promise<number> {
     const { context, signal } = this.#deps
     if (plan.command.colour === 'recorded' && context.stderr.isTty) throw new LocalOnly(reason)
     const startMs = context.clock.nowMs()
     const startWallMs = context.clock.wallMs()
-    const printed = await runCompiler(
+    const printed = await runTraced(
       { cwd: context.cwd, env: context.env, gone: signal },
       plan.localWords,
+      { tracer: plan.toolchain.tracer, source: plan.command.source },
     )
     signal.throwIfAborted()
     if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
     const ms = context.clock.nowMs() - startMs
-    const result =
-      printed.code === 0 && replan !== undefined ? resultOfLocal(plan, printed) : undefined
-    if (result !== undefined) {
-      const after = await replan?.().catch(() => undefined)
-      if (after?.key === plan.key && after.changedAtMs <= startWallMs)
-        this.#cache.set('result', plan.key, encodeResult(result))
+    const trace = parseTrace(printed.trace)
+    // This compiler had neither the caller's standard input nor its other descriptors.
+    const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
+    if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
+    const result = printed.code === 0 ? resultOfLocal(plan, printed) : undefined
+    const after = result && (await this.#plan().catch(() => undefined))
+    let mismatch: string | undefined
+    if (result !== undefined && after?.key === plan.key && after.changedAtMs <= startWallMs) {
+      mismatch = mismatchOf(after, { trace, outputs: result.files, isHermetic: false }, context.env)
+      if (mismatch === undefined)
+        storeResult(this.#cache, plan.key, encodeResult(result), OWN_STAMP)
     }
     await print(context, plan, printed)
     if (printed.code !== 0) return this.record({ outcome: 'failed' }, printed.code)
-    return this.record({ outcome: 'local', ms, local: reason })
+    return this.record({ outcome: 'local', ms, local: mismatch ?? reason })
   }
 
   /** The compiler takes the place of the command, with its streams and descriptors. */

@@ -2,26 +2,36 @@
  * Infers the inputs of a `mesh run` command: the files that it names, and the headers that C sources among them
  * include. After a failure, guesses which input was missing.
  */
-import { readdirSync } from 'node:fs'
+import { readdirSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'
+import { hasCode } from '../../base/errors.ts'
 import { quote } from '../../base/quote.ts'
 import { segmentsOf } from '../upload/compose-tree.ts'
-import { IncludeScanner, isCSource, statOf } from '../upload/include-scanner.ts'
+import { ProjectFiles } from '../compile/project-files.ts'
 
 const BUILD_TOOL = /^(?:make|ninja|cargo|cmake|npm|meson|go|mvn|gradle)$/
 /** What compilers, interpreters and shells say about a file that is not there. */
 const MISSING =
   /No such file or directory|file not found|No module named|Cannot find (?:module|package)|Can't locate |cannot load such file/
 
-/** Relative paths of files below `cwd`, each once. */
-export function commandFiles(cwd: string, words: readonly string[]): string[] {
-  return reachedFiles(cwd, words).filter((path) => !path.startsWith('../'))
+/** Relative paths of files below `cwd`, each once. Throws MESH0002 where the scan for headers fails and no input is `given`. */
+export function commandFiles(
+  cwd: string,
+  words: readonly string[],
+  given: readonly string[] = [],
+): string[] {
+  return reachedFiles(cwd, words, given).filter((path) => !path.startsWith('../'))
 }
 
 /** Also included files that are not below `cwd`. */
-function reachedFiles(cwd: string, words: readonly string[]): string[] {
+function reachedFiles(cwd: string, words: readonly string[], given: readonly string[]): string[] {
   const named = namedFiles(cwd, words)
-  return [...new Set([...named, ...new IncludeScanner(cwd).scan(named.filter(isCSource), words)])]
+  try {
+    return [...new Set([...named, ...new ProjectFiles(cwd).of(words)])]
+  } catch (error) {
+    if (hasCode(error, 'MESH0002') && given.length > 0) return named
+    throw error
+  }
 }
 
 /** Words of the command that name a file below the working directory; the command itself only when it has a slash. */
@@ -34,10 +44,23 @@ function namedFiles(cwd: string, words: readonly string[]): string[] {
 }
 
 /** A file that the command names or includes, and that cannot be sent: it is not below `cwd`. */
-function fileAbove(cwd: string, words: readonly string[]): string | undefined {
-  return [...words.map((word) => normalize(word)), ...reachedFiles(cwd, words)].find(
+function fileAbove(
+  cwd: string,
+  words: readonly string[],
+  given: readonly string[],
+): string | undefined {
+  return [...words.map((word) => normalize(word)), ...reachedFiles(cwd, words, given)].find(
     (path) => path.startsWith('../') && isFile(cwd, path),
   )
+}
+
+/** Undefined after any error. Most words of a command are no paths, and fail in many ways: `s/a/b/` beside a file `s`. */
+function statOf(cwd: string, path: string): Stats | undefined {
+  try {
+    return statSync(join(cwd, path), { throwIfNoEntry: false })
+  } catch {
+    return undefined
+  }
 }
 
 const isFile = (cwd: string, path: string): boolean => statOf(cwd, path)?.isFile() === true
@@ -66,7 +89,7 @@ export function missingInput(
   )
   if (output !== undefined)
     return `${output} is an output, and so was not sent: mesh run -i ${quote(output)} -o ${quote(output)} -- ${program} …`
-  const above = fileAbove(cwd, [program, ...words])
+  const above = fileAbove(cwd, [program, ...words], inputs)
   if (above !== undefined)
     return `${above} was not sent: only files below the working directory are. Run the command from ${/^(?:\.\.\/)+/.exec(above)?.[0]}`
   const beside = namedFiles(cwd, [program, ...words])

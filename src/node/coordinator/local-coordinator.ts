@@ -9,7 +9,7 @@ import { standingView, type StandingView } from '../../scheduler/explain/standin
 import { totals } from '../../scheduler/explain/views.ts'
 import type { ImageFact } from '../../scheduler/state/images.ts'
 import type { Step } from '../../scheduler/state/model.ts'
-import type { ActionCache } from '../../store/action-cache.ts'
+import type { TrustedResults } from '../trust/trusted-results.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Top } from '../../wire/api.ts'
 import type { Digest } from '../../wire/digest.ts'
@@ -84,7 +84,7 @@ export interface LocalDeps {
   readonly random: Random
   readonly log: Logger
   readonly state: DurableState
-  readonly actions: ActionCache
+  readonly actions: TrustedResults
   readonly objects: ObjectIndex
   readonly blobs: Blobs
   readonly store: FsBlobStore

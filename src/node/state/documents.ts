@@ -13,6 +13,7 @@ export const DOCUMENTS = [
   'oidc-tokens',
   'known-nodes',
   'removed-roots',
+  'withdrawals',
 ] as const
 type DocumentName = (typeof DOCUMENTS)[number]
 

@@ -4,10 +4,11 @@
  */
 import { madeUntilWall } from '../../scheduler/state/built-by.ts'
 import type { ActionCache } from '../../store/action-cache.ts'
-import type { Digest } from '../../wire/digest.ts'
+import { sha256, type Digest } from '../../wire/digest.ts'
 import type { Doubt } from '../../wire/doubt.ts'
 import type { ActionResult, SignedResult } from '../../wire/result.ts'
 import type { Revocation } from '../../wire/trust/trust-fact.ts'
+import type { Document } from '../state/documents.ts'
 
 /** What is known of revocations; undefined where there is no mesh. */
 type Book =
@@ -26,15 +27,28 @@ export function isTrusted(book: Book, result: ActionResult): boolean {
 export class TrustedResults implements ActionCache {
   readonly #stored: ActionCache
   readonly #book: Book
+  readonly #document: Document | undefined
+  /** A hash chain of the results that workers have withdrawn. */
+  #withdrawals: string
 
   /** The caller closes `stored`. */
-  constructor(stored: ActionCache, book: Book) {
+  constructor(stored: ActionCache, book: Book, withdrawals?: Document) {
+    this.#document = withdrawals
+    this.#withdrawals = Buffer.from(withdrawals?.read() ?? []).toString()
     this.#stored = stored
     this.#book = book
   }
 
   get count(): number {
     return this.#stored.count
+  }
+
+  /** Changes at each revocation and withdrawal. Clients then drop the results that they have cached. */
+  get invalidations(): Digest {
+    const revoked = (this.#book?.revocations ?? []).map(
+      ({ holder, sinceWallMs }) => `${holder} ${sinceWallMs}`,
+    )
+    return sha256([this.#withdrawals, ...revoked.toSorted()].join())
   }
 
   async find(action: Digest): ReturnType<ActionCache['find']> {
@@ -60,8 +74,11 @@ export class TrustedResults implements ActionCache {
   forgetOutputs(digests: readonly Digest[]): Promise<number> {
     return this.#stored.forgetOutputs(digests)
   }
-  forgetBuilt(builder: string, during: Doubt): Promise<number> {
-    return this.#stored.forgetBuilt(builder, during)
+  async forgetBuilt(builder: string, during: Doubt): Promise<number> {
+    const count = await this.#stored.forgetBuilt(builder, during)
+    this.#withdrawals = sha256(JSON.stringify([this.#withdrawals, builder, during]))
+    await this.#document?.write(() => Buffer.from(this.#withdrawals))
+    return count
   }
   [Symbol.asyncDispose](): PromiseLike<void> {
     return this.#stored[Symbol.asyncDispose]()

@@ -9,7 +9,7 @@ import { CONTROLLERS, probeCgroups } from '../../../src/build/probe/cgroups.ts'
 import { probeEngines } from '../../../src/build/probe/engines.ts'
 import { readDisk, readProcessor } from '../../../src/build/probe/hardware.ts'
 import { probeKvm } from '../../../src/build/probe/kvm.ts'
-import { findTool } from '../../../src/build/host/tool-path.ts'
+import { findTool } from '../../../src/io/fs/tool-path.ts'
 import { lacks } from '../../support/needs.ts'
 import { makeRoot, put } from './roots.ts'
 

@@ -5,7 +5,7 @@ import { chmod, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { promisify } from 'node:util'
-import { findTool } from '../../../src/build/host/tool-path.ts'
+import { findTool } from '../../../src/io/fs/tool-path.ts'
 import { parseElf } from '../../../src/formats/elf.ts'
 import {
   probeAllSystems,

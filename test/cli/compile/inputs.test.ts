@@ -1,4 +1,4 @@
-/** The header scanner may name too many files, but never too few; where it cannot know, it says so. */
+/** The header scanner finds the usual spellings of includes, and says where it cannot work a name out. */
 import assert from 'node:assert/strict'
 import { mkdirSync, realpathSync, statSync, utimesSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
@@ -9,6 +9,7 @@ import { FileIndex } from '../../../src/cli/compile/inputs/file-index.ts'
 import { findInputs } from '../../../src/cli/compile/inputs/find-inputs.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { askToolchain } from '../../../src/cli/compile/inputs/toolchain.ts'
+import { findTracer } from '../../../src/cli/compile/trace/tracer.ts'
 import { findProgram } from '../../../src/io/fs/find-program.ts'
 import { lacks } from '../../support/needs.ts'
 
@@ -19,6 +20,7 @@ function scan(index: FileIndex, cwd: string, options = '') {
   assert(command !== undefined)
   const search = {
     command,
+    sources: [command.source],
     builtIns: BUILT_INS,
     cwd,
     data: [],
@@ -45,12 +47,15 @@ for (const [name, source, options = ''] of [
   ['a byte order mark', '\uFEFF#include "b.h"'],
   ['carriage returns alone', 'int a;\r#include "b.h"\r'],
   ['comments in the directive', '/* a\n */ # /* b\n */ include /**/ "b.h" // c'],
+  ['a row of comments without a directive', `# ${'/**/ '.repeat(200)}\n#include "b.h"`],
   ['a line splice', '#inc\\\r\nlude \\\n"b.h"'],
   ['a comment opener in a string', '#define A "/*"\n#include "b.h"\n/* */'],
   ['a comment opener in a comment', '#define A // /*\n#include "b.h"\n/* */'],
   ['prose in a comment', '/* Only some\n#include\'s protect themselves. */\n#include "b.h"'],
   ['a dead branch', '#if 0\n#include "b.h"\n#endif'],
   ['#embed', '#embed "b.h" limit(1)'],
+  ['#embed of a macro', '#define F "b.h"\n#embed F suffix(,0)'],
+  ['a variadic wrapper', '#define HAS(a...) __has_include(a)\n#if HAS("b.h")\n#endif'],
   ['a chain of macros', '#define A B\n#define B "b.h"\n#include A'],
   ['a macro of the command line', '#include A', '-DA="b.h"'],
   ['a macro for the preprocessor', '#include A', '-Wp,-DA="b.h"'],
@@ -79,7 +84,7 @@ test('cc inputs: names that take a preprocessor are never guessed', () => {
     String.raw`asm(".incbin \"" NAME "\"");`,
   ])
     assert(scanned(source).isUnsure, source)
-  assert.throws(() => scanned('#define A(x) __has_include(#x)'), /__has_include\(#x\) is computed/)
+  assert(scanned('#define A(x) __has_include(#x)').hasComputedTest)
   assert.throws(() => scanned('#include "/proc/self/cmdline"'), /it reads \/proc\/self/)
 })
 
@@ -129,9 +134,13 @@ for (const compiler of ['g++', 'clang'] as const)
       const command = readCommand([compiler, '-c', 'a.cc'], cwd)
       assert(command !== undefined)
       const found = findProgram(compiler, { path: process.env['PATH'] ?? '', cwd })
-      const builtIns = await askToolchain({ cwd, env: process.env }, command, found)
+      const builtIns = await askToolchain({ cwd, env: process.env }, command, {
+        found,
+        tracer: await findTracer(cwd),
+      })
       const search = {
         command,
+        sources: [command.source],
         builtIns,
         cwd,
         data: [],

@@ -1,6 +1,7 @@
 /** Stored results of revoked members: hidden from everybody who looks, and replaced by those of others. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { fileDocument } from '../../../src/node/state/documents.ts'
 import { TrustedResults } from '../../../src/node/trust/trusted-results.ts'
 import { openActionCache } from '../../../src/store/action-cache.ts'
 import { casRoutes } from '../../../src/store/http-routes.ts'
@@ -36,6 +37,18 @@ function revocationOf({ peerId }: Signer, sinceWallMs: number): Revocation {
     sinceWallMs,
   }
 }
+
+test('trusted-results: a withdrawal changes the invalidation stamp, also across a restart', async () => {
+  using directory = temporaryDirectory()
+  await using stored = await openActionCache({ log }, { directory: `${directory.path}/actions` })
+  const open = () =>
+    new TrustedResults(stored, undefined, fileDocument(directory.path, 'withdrawals'))
+  const results = open()
+  const before = results.invalidations
+  await results.forgetBuilt('w1', { sinceWallMs: 0, untilWallMs: 1 })
+  assert.notEqual(results.invalidations, before)
+  assert.equal(open().invalidations, results.invalidations)
+})
 
 test('trusted-results: what a revoked member made since then is in no answer, until somebody else makes it', async (context) => {
   using directory = temporaryDirectory()

@@ -14,12 +14,14 @@ import type { Context } from '../../invocation/context.ts'
 import { thisSystem } from '../../submit/submission.ts'
 import { commandLinesOf } from '../inputs/toolchain.ts'
 import type { Derivations } from '../job/derivation.ts'
+import { LocalCache } from '../job/local-cache.ts'
 import type { Plan } from '../job/plan.ts'
 import { decodeResult } from '../job/result.ts'
 import type { Settings } from '../command/settings.ts'
 import { BuildLog } from './build-log.ts'
 import { Dispatcher, type Placement } from './dispatcher.ts'
 import { isOver, type Identity } from './identity.ts'
+import { InvalidationStamp } from './invalidation-stamp.ts'
 import type { LocalCpus } from './local-cpus.ts'
 import { OpenRequest } from './open-request.ts'
 
@@ -61,6 +63,7 @@ interface Connection {
 
 export class Build {
   readonly log: BuildLog
+  readonly stamp: InvalidationStamp
   readonly #deps: Deps
   readonly #identity: Identity
   readonly #dispatcher: Dispatcher<Ended>
@@ -85,6 +88,13 @@ export class Build {
     this.#identity = identity
     this.log = new BuildLog(settings.directory, identity.id)
     this.log.begin(identity.name)
+    this.stamp = new InvalidationStamp({
+      clock: context.clock,
+      cache: new LocalCache(context, settings),
+      connect: settings.isLocal
+        ? undefined
+        : () => openClient(context, deps.args, { patienceMs: 0 }),
+    })
     this.#dispatcher = new Dispatcher(
       cpus,
       () => {
@@ -150,6 +160,7 @@ export class Build {
   /** Ends this process's part in the build. The request is closed unless other processes may still add to it. */
   async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
     this.#timer.cancel()
+    this.stamp[Symbol.dispose]()
     this.#deps.onEnd()
     const connection = await this.#connected.ifOpen()
     if (connection === undefined) return

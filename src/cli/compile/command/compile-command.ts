@@ -2,23 +2,18 @@
 import { basename } from 'node:path'
 import {
   FIXES_COLOUR,
+  FORBIDS_COLOUR,
   JOINED,
   LOCAL,
   OF_TOOLCHAIN,
   PLAIN,
-  RECORDS_COMMAND,
   SENDABLE,
   WITH_VALUE,
 } from './options.ts'
 
 type Language = 'c' | 'c++' | 'assembler-with-cpp'
 
-export interface CompileCommand {
-  readonly program: string
-  readonly language: Language
-  readonly source: string
-  readonly object: string
-  readonly dependencyFile: string | undefined
+export interface HeaderOptions {
   /** The arguments of `-I` and `-iquote`. */
   readonly includeDirectories: readonly string[]
   /** The arguments of `-isystem` and `-idirafter`. */
@@ -27,6 +22,14 @@ export interface CompileCommand {
   readonly forced: readonly string[]
   /** `NAME` or `NAME=VALUE`, of `-D`. */
   readonly defines: readonly string[]
+}
+
+export interface CompileCommand extends HeaderOptions {
+  readonly program: string
+  readonly language: Language
+  readonly source: string
+  readonly object: string
+  readonly dependencyFile: string | undefined
   /** Values of other options that may be paths: `list` of `-fsanitize-ignorelist=list`. */
   readonly values: readonly string[]
   /** All options but those above, without the values that are words of their own. */
@@ -39,8 +42,8 @@ export interface CompileCommand {
   readonly hasDebugInfo: boolean
   /** Whether colours depend on the terminal, and whether an option for them may be added without changing the object. */
   readonly colour: 'fixed' | 'addable' | 'recorded'
-  /** The first option that keeps the compile on this machine. */
-  readonly localOption: string | undefined
+  /** Why the command line keeps the compile on this machine. */
+  readonly localReason: string | undefined
 }
 
 const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
@@ -61,30 +64,48 @@ interface Option {
   readonly words: readonly string[]
 }
 
-/** Undefined for anything but the compile of one source into one object: links, trials of `configure`, `-E`. */
+const valuesIn = (all: readonly Option[], ...names: readonly string[]): string[] =>
+  all.flatMap(({ name, value }) => (value !== undefined && names.includes(name) ? [value] : []))
+
+const headerOptionsIn = (all: readonly Option[]): HeaderOptions => ({
+  includeDirectories: valuesIn(all, '-I', '-iquote'),
+  systemDirectories: valuesIn(all, '-isystem', '-idirafter'),
+  forced: valuesIn(all, '-include', '-imacros'),
+  defines: valuesIn(all, '-D'),
+})
+
+/** For any command that takes the options of a compiler. */
+export const readHeaderOptions = (words: readonly string[]): HeaderOptions =>
+  headerOptionsIn(optionsOf(words))
+
+/** Undefined for anything but a compile to an object: links, trials of `configure`, `-E`. */
 export function readCommand(words: readonly string[], cwd: string): CompileCommand | undefined {
   const [program = '', ...rest] = words
   if (!isCompiler(program)) return undefined
   const all = optionsOf(rest)
-  const valuesOf = (...names: readonly string[]): string[] =>
-    all.flatMap(({ name, value }) => (value !== undefined && names.includes(name) ? [value] : []))
+  const valuesOf = (name: string): string[] => valuesIn(all, name)
   const has = (pattern: RegExp): boolean => all.some(({ name }) => pattern.test(name))
-  const [source, ...more] = valuesOf('')
-  if (source === undefined || more.length > 0 || !has(/^-c$/) || has(STOPS_EARLY)) return undefined
-  const before = all.slice(
-    0,
-    all.findIndex(({ name }) => name === ''),
-  )
-  const language = languageOf(before.findLast(({ name }) => name === '-x')?.value, source, program)
+  if (!has(/^-c$/) || has(STOPS_EARLY)) return undefined
+  // An operand that is no source may be the value of an option that mesh does not know.
+  let given: string | undefined
+  const operands = all.flatMap(({ name, value = '' }) => {
+    if (name === '-x') given = value
+    if (name !== '') return []
+    return [{ word: value, language: languageOf(given, value, program) }]
+  })
+  const main = operands.findLast((one) => one.language !== undefined)
+  if (main?.language === undefined) return undefined
+  const { word: source, language } = main
+  const extra = operands.find((one) => one !== main)
   const object = valuesOf('-o').at(-1) ?? `${basename(source).replace(/\.[^.]*$/, '')}.o`
-  if (language === undefined || TRIAL.test(`${cwd}/${source}`)) return undefined
+  if (TRIAL.test(`${cwd}/${source}`)) return undefined
   if ([source, object].some((path) => /^(?:-?$|\/dev\/null$)/.test(path))) return undefined
 
   const others = all.filter(({ name }) => !PARSED.has(name))
   const special = others.filter(({ name }) => !PLAIN.test(name) && !OF_TOOLCHAIN.test(name))
   const dependencyFiles = valuesOf('-MF')
-  const includeDirectories = valuesOf('-I', '-iquote')
-  const systemDirectories = valuesOf('-isystem', '-idirafter')
+  const headerOptions = headerOptionsIn(all)
+  const { includeDirectories, systemDirectories } = headerOptions
   const refused =
     others.find(({ name }) => LOCAL.test(name))?.name ??
     special.find(({ name }) => !SENDABLE.test(name))?.name ??
@@ -101,20 +122,24 @@ export function readCommand(words: readonly string[], cwd: string): CompileComma
     dependencyFile: has(/^-MM?D$/)
       ? (dependencyFiles[0] ?? `${object.replace(/\.[^./]*$/, '')}.d`)
       : undefined,
-    includeDirectories,
-    systemDirectories,
-    forced: valuesOf('-include', '-imacros'),
-    defines: valuesOf('-D'),
-    values: special.flatMap(({ name, value = name }) => /=(.+)$/s.exec(value)?.[1] ?? []),
+    ...headerOptions,
+    values: special.flatMap(({ name, value = name }) => pathsIn(value)),
     options: others.map(({ name }) => name),
     toolchainOptions: others.flatMap((one) => (OF_TOOLCHAIN.test(one.name) ? one.words : [])),
-    preprocessWords: all.flatMap((one) => (/^-(?:[co]$|M)/.test(one.name) ? [] : one.words)),
+    preprocessWords: all.flatMap((one) => (/^-(?:[co]$|M|fdeps-)/.test(one.name) ? [] : one.words)),
     isPlain: special.length === 0,
     hasDebugInfo: has(/^-g(?!0$)|^-Wa,.*-g/),
-    colour: has(FIXES_COLOUR) ? 'fixed' : has(RECORDS_COMMAND) ? 'recorded' : 'addable',
-    localOption: refused,
+    colour: has(FIXES_COLOUR) ? 'fixed' : has(FORBIDS_COLOUR) ? 'recorded' : 'addable',
+    localReason:
+      refused === undefined
+        ? extra && `it has the further operand ${extra.word}`
+        : `it has the option ${refused}`,
   }
 }
+
+/** The value of an option, and the file in a list of settings such as `sarif:version=2,file=PATH`. */
+const pathsIn = (option: string): string[] =>
+  [/=(.+)$/s, /[:,]file=([^,]+)/].flatMap((pattern) => pattern.exec(option)?.[1] ?? [])
 
 const PARSED: ReadonlySet<string> = new Set([
   ...['', '-c', '-o', '-x', '-D', '-U', '-I', '-iquote', '-isystem', '-idirafter'],

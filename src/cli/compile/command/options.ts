@@ -5,7 +5,8 @@ const anyOf = (patterns: string): RegExp =>
 
 /** Options whose value may be the next word. */
 export const WITH_VALUE = anyOf(`
-  -[oxDUIA] -M[FTQ] -i(?:system|quote|dirafter|nclude|macros|sysroot) --sysroot --param -target -mllvm
+  -[oxDUIALl] -M[FTQ] -i(?:system|quote|dirafter|nclude|macros|sysroot) --sysroot --param -target -mllvm
+  -Xassembler -Xlinker
 `)
 /** The same options with the value in the same word. */
 export const JOINED =
@@ -46,7 +47,7 @@ export const PLAIN = anyOf(String.raw`
   -O(?:[0-9gsz]|fast)? -g(?:[0-3]|gdb[0-3]?|dwarf(?:-[2-5])?|line-tables-only|(?:no-)?(?:column-info|strict-dwarf))?
   -W(?![ap],).* -w --?pedantic(?:-errors)? -Qunused-arguments --?std=.+ -ansi -pthread -pipe -undef -MM?D -MP -A --param
   -m(?!llvm)[\w+.,=-]+ -Wa(?:,--noexecstack|,--gdwarf-?\d|,--defsym[,=]\w+=\w+|,-m[\w+.=-]+)+
-  -[lL].+ -(?:shared|static|rdynamic|pie|no-pie|static-lib\S+|s)
+  -[lL].* -(?:shared|static|rdynamic|pie|no-pie|static-lib\S+|s)
   -f(?:no-)?(?:${PLAIN_FEATURES.trim().split(/\s+/).join('|')})
 `)
 
@@ -68,10 +69,11 @@ export const LOCAL = anyOf(String.raw`
   -fdiagnostics-absolute-paths -fcrash-diagnostics.* -gen-.* -gmodules -framework
 `)
 
-/** Options that copy the command line into the object, so that nothing may be added to it. */
-export const RECORDS_COMMAND = anyOf(
-  `-[fg]record-(?:command-line|gcc-switches) -fembed-bitcode.* -gcodeview.* -fplugin=.*`,
-)
+/** Options that forbid adding colours: they copy the command line into the object, or wrap lines by their bytes. */
+export const FORBIDS_COLOUR = anyOf(`
+  -[fg]record-(?:command-line|gcc-switches) -fembed-bitcode.* -gcodeview.* -fplugin=.* -fmessage-length=0*[1-9].*
+  -fdiagnostics-(?:add|set)-output=.*
+`)
 /** Options that turn colours on or off regardless of the terminal. */
 export const FIXES_COLOUR = anyOf(`
   -fdiagnostics-color(?:=always|=never)? -f(?:no-)?color-diagnostics -fno-diagnostics-color -fdiagnostics-plain-output

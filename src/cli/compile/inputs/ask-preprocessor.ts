@@ -25,11 +25,16 @@ const ADJACENT_STRINGS = /(?<!\\)"\s*(?:^#.*\s*)*"/gm
 
 /** Throws LocalOnly. */
 export async function askPreprocessor(context: Context, command: CompileCommand): Promise<Answer> {
+  // A macro that the command defines itself does not read the clock.
+  const macros = CLOCK_MACROS.filter(
+    (macro) => !command.defines.some((one) => one.split('=')[0] === macro),
+  )
   const printed = await runCompiler(context, [
     command.program,
     ...command.preprocessWords,
-    ...['-E', '-dI', '-w'],
-    ...CLOCK_MACROS.map((macro) => `-D${macro}="${markerOf(macro)}"`),
+    // With `-g3` the output would have the definitions of the markers.
+    ...['-E', '-dI', '-w', '-g0'],
+    ...macros.map((macro) => `-D${macro}="${markerOf(macro)}"`),
   ])
   if (printed?.code !== 0) throw new LocalOnly('the preprocessor failed')
   const text = printed.stdout.toString('latin1')
@@ -40,6 +45,6 @@ export async function askPreprocessor(context: Context, command: CompileCommand)
   return {
     headers: [...new Set([...text.matchAll(INCLUDE)].map(([, name = '']) => name))],
     assemblerInputs: inputs.filter((name) => name !== undefined),
-    clockMacros: CLOCK_MACROS.filter((macro) => text.includes(markerOf(macro))),
+    clockMacros: macros.filter((macro) => text.includes(markerOf(macro))),
   }
 }

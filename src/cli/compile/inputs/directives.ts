@@ -1,6 +1,6 @@
 /**
  * Reads the preprocessor directives of a source without evaluating them. Conditions and comments are ignored, so the result
- * may name more files than the compiler opens, but never fewer. Pure.
+ * usually names more files than the compiler opens. Pure.
  */
 
 /** A file name with its delimiters: `"a.h"` or `<b.h>`. */
@@ -20,7 +20,8 @@ export interface Test {
   readonly within: (Macro & { readonly name: string }) | undefined
 }
 
-const GAP = String.raw`(?:[ \t\f\v\0]|/\*[^]*?\*/)*`
+/** A comment here cannot reach past its first end: otherwise a row of comments would take exponential time. */
+const GAP = String.raw`(?:[ \t\f\v\0]|/\*[^*]*\*+(?:[^/*][^*]*\*+)*/)*`
 /** The rest of the line is only looked at: what seems to open a comment there may be part of a string. */
 const DIRECTIVE = new RegExp(
   String.raw`(?:^|\*/)[ \t\f\v\0]*(?:#|%:)${GAP}(include_next|include|import|embed|define|if|elif)\b${GAP}(?=((?:"[^"\r\n]*"|/\*[^]*?\*/|[^\r\n])*))`,
@@ -31,9 +32,13 @@ const COMMENT = /("[^"\r\n]*"|<[^>\s*]*>)|\/\*[^]*?\*\/|\/\/.*/g
 const LITERAL = /^(?:"[^"]+"|<[^>]+>)/
 const DEFINITION = /^([\w$]+)(?:\(([^)]*)\))?(.*)$/
 /** `.incbin` and `.include` of the assembler, also within a string of C. */
-const ASSEMBLER_INPUT = /\.inc(?:bin\b|lude(?=\s*\\?"))(?:(?:\s|\\t)*\\?"([^"\\\s]+)\\?")?/gi
+const ASSEMBLER_INPUT =
+  /\.inc(?:bin\b(?!\s*[(;,=)])|lude(?=\s*\\?"))(?:(?:\s|\\t)*(\\?")([^"\\\s]+)\1)?/gi
 /** Generated sources name their origin, whose lines gcc quotes in its messages. */
 const LINE_MARKER = /^[ \t]*#[ \t]*(?:line[ \t]+)?\d+[ \t]+("[^"\r\n]+")/gm
+const EMBED_PARAMETERS = /(?<=^\w+)\s+\w[^]*/
+/** The word alone in a string, an argument or the rest of a line, and not as a part of a sentence or an expression. */
+const ONCE = /\bonce[ \t]*(?:[\\"),/]|$)/m
 const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
 /** Trigraphs for `#` and `\`, which only some language standards have. */
 const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
@@ -42,7 +47,7 @@ export const literalIn = (text: string): HeaderName | undefined => LITERAL.exec(
 
 /** The names of the files that the assembler reads; undefined stands for one that is not a plain string. */
 export const assemblerInputsIn = (text: string): (string | undefined)[] =>
-  [...text.matchAll(ASSEMBLER_INPUT)].map(([, name]) => name)
+  [...text.matchAll(ASSEMBLER_INPUT)].map((match) => match[2])
 
 export class Directives {
   readonly includes: HeaderName[] = []
@@ -56,9 +61,10 @@ export class Directives {
   readonly mentionsClock: boolean
   /** The compiler compares modification times for this file. */
   readonly dependsOnTimes: boolean
-  /** The compiler skips this file if it has included one that it takes for the same. */
-  readonly isOnce: boolean
-  readonly hasImport: boolean = false
+  /** The file may have `#pragma once` in some spelling. */
+  readonly mayBeOnce: boolean
+  /** The file has `#import`, or a macro that may expand to `#pragma once` in another file. */
+  readonly marksOthersOnce: boolean = false
   /** A condition or a macro mentions `__has_include` or `__has_embed`. */
   readonly testsFiles: boolean
   /** One line for each `#define`, and for each condition after `?`. */
@@ -72,9 +78,11 @@ export class Directives {
     const lines = ['']
     for (const [, directive, rest = ''] of text.matchAll(DIRECTIVE)) {
       const literal = literalIn(rest)
-      if (directive === 'import') this.hasImport = true
+      if (directive === 'import') this.marksOthersOnce = true
       if (directive === 'define') lines.push(withoutComments(rest))
       else if (directive === 'if' || directive === 'elif') lines.push(`? ${withoutComments(rest)}`)
+      else if (literal === undefined && directive === 'embed')
+        this.computed.push(copyOf(withoutComments(rest).replace(EMBED_PARAMETERS, '')))
       else if (literal === undefined) this.computed.push(copyOf(withoutComments(rest)))
       else this.includes.push(copyOf(literal))
     }
@@ -86,7 +94,8 @@ export class Directives {
     this.mentionsClock = CLOCK_MACRO.test(text)
     this.needsPreprocessor = inputs.includes(undefined) || TRIGRAPH.test(text)
     this.dependsOnTimes = /\bGCC\s+dependency\s+\\?["<]/.test(text)
-    this.isOnce = /pragma[\s("]+once\b/i.test(text)
+    this.mayBeOnce = ONCE.test(text) && ONCE.test(withoutComments(text))
+    this.marksOthersOnce ||= ONCE.test(this.#lines)
   }
 
   /** All definitions of a macro in this file. */
@@ -130,10 +139,13 @@ const withoutComments = (text: string): string =>
 /** A part of a string keeps the whole string in memory; a copy does not. */
 const copyOf = (text: string): string => Buffer.from(text, 'latin1').toString('latin1')
 
+const parameterName = (text: string): string =>
+  text.trim() === '...' ? '__VA_ARGS__' : text.replace('...', '').trim()
+
 function macroOf(line: string): Test['within'] {
   const [, name, parameters, body = ''] = DEFINITION.exec(line) ?? []
   if (name === undefined) return undefined
-  return { name, parameters: parameters?.split(',').map((one) => one.trim()), body: body.trim() }
+  return { name, parameters: parameters?.split(',').map(parameterName), body: body.trim() }
 }
 
 function testsIn(line: string, name: string): Test[] {

@@ -2,7 +2,7 @@
  * What this process remembers of the file system: for each file its identity, digest and directives, and for each directory
  * the names that it lacks. After `refresh`, each entry is compared with the disk again before its first use.
  */
-import { lstatSync, readFileSync, readlinkSync, type Stats } from 'node:fs'
+import { lstatSync, readFileSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
@@ -72,6 +72,7 @@ const STORED_BYTES_MIN = 512 * 1024
 
 export class FileIndex {
   readonly #clock: Clock
+  readonly #stat: typeof statSync
   #root = new FileNode(undefined, '')
   #epoch = 1
   #entryCount = 0
@@ -79,7 +80,9 @@ export class FileIndex {
   #linkCount = 0
   #refreshing: Promise<void> | undefined
 
-  constructor(clock: Clock) {
+  /** An index that follows links shows each as the file or directory that it leads to, under the link's path. */
+  constructor(clock: Clock, { followsLinks } = { followsLinks: false }) {
+    this.#stat = followsLinks ? statSync : lstatSync
     this.#clock = clock
   }
 
@@ -119,12 +122,24 @@ export class FileIndex {
       if (next.kind === 'link') {
         if ((this.#linkCount += 1) > LINKS_MAX) return undefined
         passed?.push(next)
-        const target = this.#walk(node, splitPath((next.target ??= targetOf(next))), passed)
+        const target = this.#walk(node, splitPath(this.targetOf(next)), passed)
         if (target === undefined) return undefined
         node = target.node
       } else node = next
     }
     return { node, directory }
+  }
+
+  /** Compares an entry and the directories above it with the disk. Throws LocalOnly. */
+  stillExists(node: FileNode): boolean {
+    const { parent, name } = node
+    if (parent === node || node.epoch === this.#epoch) return true
+    return this.stillExists(parent) && parent.kind === 'dir' && this.#child(parent, name) === node
+  }
+
+  /** Throws LocalOnly. */
+  targetOf(link: FileNode): string {
+    return (link.target ??= readTarget(link))
   }
 
   #child(directory: FileNode, name: string): FileNode | undefined {
@@ -135,7 +150,7 @@ export class FileIndex {
     if (node?.epoch === this.#epoch) return node
     const path = node?.path ?? `${directory.path}/${name}`
     if (node === undefined && OF_PROCESS.test(path)) throw new LocalOnly(`it reads ${path}`)
-    const stat = statOf(path)
+    const stat = statOf(path, this.#stat)
     if (stat === undefined) {
       directory.children?.delete(name)
       ;(directory.absent ??= new Set()).add(name)
@@ -209,16 +224,17 @@ function kindOf(stat: Stats): FileNode['kind'] {
   return stat.isSymbolicLink() ? 'link' : 'other'
 }
 
-function statOf(path: string): Stats | undefined {
+function statOf(path: string, stat: typeof statSync): Stats | undefined {
   try {
-    return lstatSync(path, { throwIfNoEntry: false })
+    return stat(path, { throwIfNoEntry: false })
   } catch (error) {
-    if (hasCode(error, 'ENOTDIR', 'ENAMETOOLONG', 'ERR_INVALID_ARG_VALUE')) return undefined
+    if (hasCode(error, 'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'ERR_INVALID_ARG_VALUE'))
+      return undefined
     throw new LocalOnly(`${path} cannot be read`, { cause: error })
   }
 }
 
-function targetOf({ path }: FileNode): string {
+function readTarget({ path }: FileNode): string {
   const target = readlinkSync(path)
   if (target.includes('\uFFFD')) throw new LocalOnly(`the target of ${path} is not UTF-8`)
   return target

@@ -1,12 +1,12 @@
 /**
- * Finds everything that a compile can read, without running the preprocessor.
+ * Predicts what a compile can read, without running the preprocessor. job/verify.ts checks the prediction.
  *
  * Each header name is looked up in every directory of the search path, not only up to the first match. So the order of the
  * directories, `#include_next` and the compiler's rules for duplicates need no model here: the other machine gets all
  * candidates, and its compiler chooses among them as the local one would.
  */
 import { namesIn } from '../../../io/fs/names-in.ts'
-import type { CompileCommand } from '../command/compile-command.ts'
+import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../command/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
 import type { FileIndex, FileNode, Reached } from './file-index.ts'
@@ -42,11 +42,17 @@ export interface Inputs {
   readonly hasAbsoluteName: boolean
   /** Only the preprocessor knows some of the names. */
   readonly isUnsure: boolean
+  /** The argument of a `__has_include` could not be worked out. */
+  readonly hasComputedTest: boolean
   readonly mentionsClock: boolean
+  readonly dependsOnTimes: boolean
+  /** `#import` or a macro may mark any file as one that is included only once. */
+  readonly marksOthersOnce: boolean
 }
 
 export interface Search {
-  readonly command: CompileCommand
+  readonly command: HeaderOptions
+  readonly sources: readonly string[]
   readonly builtIns: BuiltIns
   /** The working directory as the compiler would name it. */
   readonly cwd: string
@@ -75,6 +81,7 @@ class Finder {
   readonly #sources: { readonly directory: FileNode; readonly directives: Directives }[] = []
   readonly #seen = new Map<FileNode, FileNode[]>()
   #isUnsure = false
+  #hasComputedTest = false
   #hasAbsoluteName = false
 
   constructor(index: FileIndex, search: Search) {
@@ -86,13 +93,13 @@ class Finder {
   }
 
   inputs(): Inputs {
-    const { command, builtIns, data, outputDirectories } = this.#search
+    const { command, sources, builtIns, data, outputDirectories } = this.#search
     const system = [...command.systemDirectories, ...builtIns.searchDirectories]
     const systemDirectories = system.flatMap((path) => this.#addDirectory(path) ?? [])
     for (const path of command.includeDirectories) this.#addDirectory(path)
     for (const path of outputDirectories) this.#take(this.#cwd, path)
     for (const path of data) this.#take(this.#cwd, path)
-    if (!this.#include(this.#cwd, splitPath(command.source)))
+    if (!sources.every((source) => this.#include(this.#cwd, splitPath(source))))
       throw new LocalOnly('the source does not exist')
     const definitions = [...builtIns.defines, ...command.defines].map(
       (define) => `#define ${define.replace('=', ' ')}\n`,
@@ -100,9 +107,6 @@ class Finder {
     const directives = new Directives(Buffer.from(definitions.join('')).toString('latin1'))
     this.#sources.push({ directory: this.#cwd, directives })
     for (const path of [...builtIns.forced, ...command.forced]) {
-      const precompiled = builtIns.isClang && ['.pch', '.gch'].map((ending) => path + ending)
-      if (precompiled && precompiled.some((one) => this.#index.walk(this.#cwd, one) !== undefined))
-        throw new LocalOnly('clang checks the modification times of precompiled headers')
       this.#include(this.#cwd, splitPath(path))
       this.#includeFromSearchPath(splitPath(path))
     }
@@ -111,10 +115,7 @@ class Finder {
       for (; done < this.#sources.length; done += 1) this.#followLiterals(done)
       this.#followMacros()
     }
-    this.#checkIdentities()
     const all = this.#sources.map((source) => source.directives)
-    if (all.some(({ dependsOnTimes }) => dependsOnTimes))
-      throw new LocalOnly('#pragma GCC dependency compares modification times')
     return {
       nodes: this.#nodes,
       cwd: this.#cwd,
@@ -122,6 +123,9 @@ class Finder {
       escapes: this.#escapes,
       hasAbsoluteName: this.#hasAbsoluteName,
       isUnsure: this.#isUnsure || all.some(({ needsPreprocessor }) => needsPreprocessor),
+      hasComputedTest: this.#hasComputedTest,
+      dependsOnTimes: all.some(({ dependsOnTimes }) => dependsOnTimes),
+      marksOthersOnce: all.some(({ marksOthersOnce }) => marksOthersOnce),
       mentionsClock: all.some(({ mentionsClock }) => mentionsClock),
     }
   }
@@ -153,8 +157,8 @@ class Finder {
         this.#isUnsure ||= names === undefined
         for (const name of names ?? []) this.#follow(name, [directory])
       }
-    const tested = testedNames(files)
-    if (typeof tested === 'string') throw new LocalOnly(`the argument of ${tested} is computed`)
+    const { tested, isComplete } = testedNames(files)
+    this.#hasComputedTest = !isComplete
     for (const { file, name } of tested) {
       const directory = file === undefined ? undefined : sources[file]?.directory
       this.#follow(name, directory === undefined ? everywhere() : [directory])
@@ -192,6 +196,7 @@ class Finder {
   #include(from: FileNode, path: SplitPath): boolean {
     if (!this.#search.builtIns.isClang) this.#takePrecompiled(from, path.precompiled)
     const reached = this.#take(from, path)
+    if (reached === undefined) this.#takeLastDirectory(from, path)
     if (reached === undefined || reached.node.kind === 'dir') return false
     const { node, directory } = reached
     const seenIn = this.#seen.get(node)
@@ -201,6 +206,16 @@ class Finder {
     if (this.#sources.push({ directory, directives: this.#index.directivesOf(node) }) > FILES_MAX)
       throw new LocalOnly(`it may include more than ${FILES_MAX} files`)
     return true
+  }
+
+  /** A trace names the first part of a path that is missing, so the job needs the directories before that part. */
+  #takeLastDirectory(from: FileNode, path: SplitPath): void {
+    let last: SplitPath | undefined
+    for (const directory of path.directories) {
+      if (this.#index.walk(from, directory)?.node.kind !== 'dir') break
+      last = directory
+    }
+    if (last !== undefined) this.#take(from, last)
   }
 
   /** gcc takes `NAME.gch` in place of a header, or any file of a directory of that name. */
@@ -219,21 +234,5 @@ class Finder {
     this.#nodes.add(reached.node)
     if (path.escapes) this.#escapes.push([from, path.text])
     return reached
-  }
-
-  /**
-   * For `#pragma once` and `#import`, gcc takes two equal files for the same if their modification times are equal, and
-   * clang if they are hard links. Neither survives the way to another machine.
-   */
-  #checkIdentities(): void {
-    const hasImport = this.#sources.some(({ directives }) => directives.hasImport)
-    const byDigest = new Map<string | undefined, FileNode>()
-    for (const node of this.#seen.keys()) {
-      if (!hasImport && node.parsed?.directives.isOnce !== true) continue
-      const other = byDigest.get(node.digest)
-      if (other !== undefined)
-        throw new LocalOnly(`${other.path} and ${node.path} are equal and are included only once`)
-      byDigest.set(node.digest, node)
-    }
   }
 }

@@ -5,6 +5,7 @@
 import { literalIn, type Directives, type HeaderName } from './directives.ts'
 
 const BUILT_IN_TESTS = ['__has_include', '__has_include_next', '__has_embed']
+const BUILT_IN = /^__\w+__$/
 const IDENTIFIER = /^[A-Za-z_$][\w$]*$/
 
 /** The names that `text` may expand to; undefined where that takes a real preprocessor. */
@@ -19,13 +20,15 @@ export function namesOf(
   if (literal !== undefined) {
     // Between angle brackets that come from a macro, other macros are expanded.
     const words = literal.startsWith('<') ? (literal.match(/[A-Za-z_$][\w$]*/g) ?? []) : []
-    return words.some((word) => macrosOf(word).length > 0) ? undefined : [literal]
+    return words.some((word) => BUILT_IN.test(word) || macrosOf(word).length > 0)
+      ? undefined
+      : [literal]
   }
   // Only a macro or an opening delimiter can begin a name. Anything else is prose in a comment, as in glibc's limits.h.
   if (!/^[\w$<"\\\u0080-\u00FF]/.test(text) || seen.has(text)) return []
   // A macro that no file defines leaves no file name: the line is not reached, or is an error.
   const [first = ''] = /^[\w$]*/.exec(text) ?? []
-  const isBuiltIn = /^__\w+__$/.test(first)
+  const isBuiltIn = BUILT_IN.test(first)
   if (first !== '' && !isBuiltIn && macrosOf(first).length === 0) return []
   if (!IDENTIFIER.test(text) || isBuiltIn) return undefined
   seen.add(text)
@@ -44,8 +47,12 @@ export interface Tested {
   readonly name: HeaderName
 }
 
-/** The files whose existence is tested. A string is an argument that cannot be worked out. */
-export function testedNames(files: readonly Directives[]): Tested[] | string {
+/** The files whose existence is tested. The list is incomplete where an argument cannot be worked out. */
+export function testedNames(files: readonly Directives[]): {
+  readonly tested: Tested[]
+  readonly isComplete: boolean
+} {
+  let isComplete = true
   const tested: Tested[] = []
   // The set grows while it is read: a macro may wrap another wrapper.
   const tests = new Set(BUILT_IN_TESTS)
@@ -64,8 +71,9 @@ export function testedNames(files: readonly Directives[]): Tested[] | string {
         const isDirect =
           literal !== undefined && within === undefined && BUILT_IN_TESTS.includes(test)
         const names = isDirect ? [literal] : usesParameter ? undefined : namesOf(argument, files)
-        if (names === undefined) return `${test}(${argument})`
-        for (const name of names) tested.push({ file: within === undefined ? at : undefined, name })
+        isComplete &&= names !== undefined
+        for (const name of names ?? [])
+          tested.push({ file: within === undefined ? at : undefined, name })
       }
-  return tested
+  return { tested, isComplete }
 }

@@ -15,12 +15,25 @@ export class SplitPath {
   /** It is absolute or has `..`. */
   readonly escapes: boolean
   #precompiled: SplitPath | undefined
+  #directories: readonly SplitPath[] | undefined
 
   constructor(text: string) {
     this.text = text
     this.names = text.split('/').filter((name) => name !== '' && name !== '.')
     this.isAbsolute = text.startsWith('/')
     this.escapes = this.isAbsolute || this.names.includes('..')
+  }
+
+  /** The directories that the path enters by name, the outermost first. */
+  get directories(): readonly SplitPath[] {
+    const { names, isAbsolute } = this
+    return (this.#directories ??= names
+      .slice(0, -1)
+      .flatMap((name, at) =>
+        name === '..'
+          ? []
+          : [splitPath((isAbsolute ? '/' : '') + names.slice(0, at + 1).join('/'))],
+      ))
   }
 
   /** Where gcc looks for the precompiled form of this header. */

@@ -10,14 +10,14 @@ import { namesIn } from '../../../io/fs/names-in.ts'
 import type { Context } from '../../invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../command/local-only.ts'
-import { runCompiler } from '../command/run-compiler.ts'
+import { runCompiler, type Printed } from '../command/run-compiler.ts'
+import { parseTrace, steeringVariables } from '../trace/trace.ts'
+import { runTraced } from '../trace/tracer.ts'
 import type { BuiltIns } from './find-inputs.ts'
 import { programFiles } from './program-files.ts'
 
-/** The variables that add directories to the search path, which the compiler then lists among its own. */
-export const SEARCH_VARIABLES = ['CPATH', 'C_INCLUDE_PATH', 'CPLUS_INCLUDE_PATH']
 /** What the script of a job runs besides the compiler. */
-const SCRIPT_PROGRAMS = ['cat', 'cp', 'wc']
+const SCRIPT_PROGRAMS = ['cat', 'cp', 'sort', 'wc']
 const SCRIPT_PATH = '/usr/bin:/bin'
 const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
 /** Its error shows the language and the quotation marks of messages. */
@@ -28,6 +28,10 @@ export interface Toolchain extends BuiltIns {
   readonly paths: readonly string[]
   /** Directories whose entries decide what the driver does. */
   readonly watched: readonly string[]
+  /** The library that traces the compiler. */
+  readonly tracer: string
+  /** The names of the variables that the compiler reads. */
+  readonly variables: readonly string[]
   /** The variables of a job. */
   readonly env: Readonly<Record<string, string>>
   /** The program or one of its passes runs another one, and may read files or variables that nobody knows of. */
@@ -45,22 +49,28 @@ type Where = Pick<Context, 'cwd' | 'env'>
 export async function askToolchain(
   { cwd, env }: Where,
   command: CompileCommand,
-  found: string,
+  { found, tracer }: { readonly found: string; readonly tracer: string },
 ): Promise<Toolchain> {
   const { program, toolchainOptions, language } = command
   const driver = [program, ...toolchainOptions]
-  const ask = async (words: readonly string[]): Promise<string> => {
-    const printed = await runCompiler({ cwd, env: { ...env, LC_ALL: 'C' } }, words)
+  // A job has no NO_COLOR, which changes the commands that clang plans.
+  const plain = { cwd, env: { ...env, LC_ALL: 'C', NO_COLOR: undefined } }
+  const textOf = (printed: Printed | undefined): string => {
     if (printed?.code !== 0) throw new LocalOnly(`${program} does not say what it consists of`)
     return `${printed.stdout.toString()}${printed.stderr.toString()}`
   }
+  const ask = async (words: readonly string[]): Promise<string> =>
+    textOf(await runCompiler(plain, words))
   const empty = ['-x', language, '/dev/null', '-o', '/dev/null']
   const checkWords = [...driver, '-###', '-S', ...empty]
-  const [verbose, planned, faulty] = await Promise.all([
-    ask([...driver, '-v', '-c', ...empty]),
+  const [traced, planned, faulty] = await Promise.all([
+    runTraced(plain, [...driver, '-v', '-c', ...empty], { tracer, source: '/dev/null' }),
     ask(checkWords),
     runCompiler({ cwd, env }, [...driver, '-fsyntax-only', '-x', 'c', '-'], FAULTY_SOURCE),
   ])
+  const verbose = textOf(traced)
+  const trace = parseTrace(traced?.trace ?? Buffer.alloc(0))
+  const variables = steeringVariables(trace).toSorted()
   const isClang = /clang version \d/.test(verbose)
   const major = Number(/^(?:gcc|.*clang) version (\d+)/m.exec(verbose)?.[1])
   const [, searchList] =
@@ -81,6 +91,13 @@ export async function askToolchain(
     passes.push((await ask([...driver, '-print-prog-name=objcopy'])).trim())
   const [realDriver = program] = isClang ? passes : matches(/^COLLECT_GCC=(.*)$/gm)
   const compilers = [found, ...[realDriver, ...passes].map(locate)]
+  const untraceable = trace.read.includes('/dev/null')
+    ? compilers.find((one) => !loads(one, tracer))
+    : program
+  if (untraceable !== undefined)
+    throw new LocalOnly(
+      `${untraceable} cannot be traced: it is linked statically, or for another system`,
+    )
   const tools = SCRIPT_PROGRAMS.map((name) => findOnPath(name, SCRIPT_PATH) ?? `/bin/${name}`)
   const programs = programFiles(
     [...compilers, '/bin/sh', ...tools, ...pluginsOf(command, cwd)],
@@ -107,6 +124,10 @@ export async function askToolchain(
     defines: ['linux=1', 'unix=1', 'i386=1', ...matches(/ "?-D"? ?"?([^\s"]+)/g, expected)],
     paths: [
       ...programs.paths,
+      // The tracer needs this part of the C library.
+      ...programs.paths.flatMap((one) =>
+        one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
+      ),
       ...matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
       // clang recognises an installation of gcc by this file, and has the ignore lists of its sanitizers in `share`.
       ...(installation === undefined ? [] : [`${installation}/crtbegin.o`]),
@@ -115,6 +136,8 @@ export async function askToolchain(
       ...(hasLocale ? localeFiles() : []),
     ],
     watched: installation === undefined ? [] : [`${installation}/..`],
+    tracer,
+    variables,
     env: {
       PATH: [
         ...new Set([
@@ -123,9 +146,11 @@ export async function askToolchain(
         ]),
       ].join(':'),
       LC_ALL: hasLocale ? 'C.UTF-8' : 'C',
+      // With this value, gcc 14 and newer draw their diagrams in ASCII.
+      ...(env['LANG'] === 'C' && trace.variables.includes('LANG') ? { LANG: 'C' } : {}),
       ...programs.env,
       ...Object.fromEntries(
-        SEARCH_VARIABLES.flatMap((name) => (env[name] === undefined ? [] : [[name, env[name]]])),
+        variables.flatMap((name) => (env[name] === undefined ? [] : [[name, env[name]]])),
       ),
     },
     isWrapper:
@@ -135,6 +160,14 @@ export async function askToolchain(
     knowsSourceDateEpoch: major >= (isClang ? 16 : 7),
     check: { words: checkWords, expected },
   }
+}
+
+/** Whether a program, or the interpreter of a script, loads a preloaded library. */
+function loads(program: string, library: string): boolean {
+  const elf = readElf(program)
+  return (
+    elf === undefined || (elf.interpreter !== undefined && elf.system === readElf(library)?.system)
+  )
 }
 
 export const splitsDwarf = ({ options }: CompileCommand): boolean =>

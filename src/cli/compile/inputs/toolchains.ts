@@ -6,21 +6,16 @@ import { findProgram } from '../../../io/fs/find-program.ts'
 import type { Context } from '../../invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../command/local-only.ts'
+import { findTracer } from '../trace/tracer.ts'
 import type { FileIndex, FileNode } from './file-index.ts'
-import {
-  askToolchain,
-  pluginsOf,
-  SEARCH_VARIABLES,
-  splitsDwarf,
-  type Toolchain,
-} from './toolchain.ts'
+import { askToolchain, pluginsOf, splitsDwarf, type Toolchain } from './toolchain.ts'
 
 const KNOWN_MAX = 64
 /** A driver also reacts to files that do not exist yet, such as a new `specs`, so it is asked again after this time. */
 const FRESH_MS = 60_000
 const VARIABLES = [
   ...['PATH', 'LD_LIBRARY_PATH', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
-  ...SEARCH_VARIABLES,
+  ...['CPATH', 'C_INCLUDE_PATH', 'CPLUS_INCLUDE_PATH'],
 ]
 
 interface Known {
@@ -40,7 +35,11 @@ export class Toolchains {
   }
 
   /** Throws LocalOnly. */
-  async of(context: Pick<Context, 'cwd' | 'env'>, command: CompileCommand): Promise<Toolchain> {
+  async of(
+    context: Pick<Context, 'cwd' | 'env'>,
+    command: CompileCommand,
+    cacheDirectory: string,
+  ): Promise<Toolchain> {
     const { cwd, env } = context
     const { program, language, toolchainOptions } = command
     const path = env['PATH'] ?? '/usr/bin:/bin'
@@ -51,9 +50,15 @@ export class Toolchains {
     let known = this.#known.get(key)
     if (known !== undefined && this.#clock.nowMs() - known.atMs < FRESH_MS) {
       const { toolchain, watched, stamp } = await known.asked
-      if (this.#stampOf(watched) === stamp) return toolchain
+      const hasSameVariables = toolchain.variables.every(
+        (name) => env[name] === toolchain.env[name],
+      )
+      if (hasSameVariables && this.#stampOf(watched) === stamp) return toolchain
     }
-    const asking = askToolchain({ cwd, env }, command, locate(program, { path, cwd }))
+    const found = locate(program, { path, cwd })
+    const asking = findTracer(cacheDirectory).then((tracer) =>
+      askToolchain({ cwd, env }, command, { found, tracer }),
+    )
     const asked = asking.then((toolchain) => {
       const watched = watchedPathsOf(toolchain, { cwd, path })
       return { toolchain, watched, stamp: this.#stampOf(watched) }
@@ -94,13 +99,13 @@ const absolute = (path: string, cwd: string): string =>
 
 /** Includes the programs of the same names in all directories of PATH: a new one may hide the one that was found. */
 function watchedPathsOf(
-  { paths, watched }: Toolchain,
+  { paths, watched, tracer }: Toolchain,
   { cwd, path }: { cwd: string; path: string },
 ): string[] {
   const directories = path.split(':').map((one) => resolve(cwd, one))
   const names = paths.flatMap((one) => (directories.includes(dirname(one)) ? [basename(one)] : []))
   const rivals = names.flatMap((name) => directories.map((directory) => `${directory}/${name}`))
-  return [...new Set([...paths, ...watched, ...rivals].map((one) => absolute(one, cwd)))]
+  return [...new Set([...paths, ...watched, tracer, ...rivals].map((one) => absolute(one, cwd)))]
 }
 
 function locate(program: string, where: { readonly path: string; readonly cwd: string }): string {

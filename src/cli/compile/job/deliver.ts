@@ -1,13 +1,14 @@
 /** Puts the result of a job where the local compiler would have put it, and turns a local compile into such a result. */
-import { lstatSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, lstatSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { basename, dirname, resolve } from 'node:path'
 import { randomId } from '../../../base/random.ts'
 import type { Context } from '../../invocation/context.ts'
 import { LocalOnly } from '../command/local-only.ts'
-import type { Printed } from '../command/run-compiler.ts'
+import type { Trace } from '../trace/trace.ts'
+import type { Traced } from '../trace/tracer.ts'
 import { moveDependencies } from './dependency-file.ts'
 import type { Plan } from './plan.ts'
-import { isInside, relocated, SHARED_BASE } from './relocation.ts'
+import { isInside, relocated, SHARED_BASE, unrelocated } from './relocation.ts'
 import type { Result } from './result.ts'
 
 /** Colours, and the "erase to the end of the line" with which gcc follows each. */
@@ -18,19 +19,30 @@ const COLOURS = /\u001B\[[\d;]*m(?:\u001B\[K)?/g
 export class NotRelocatable extends Error {}
 
 /** Throws LocalOnly before anything is printed, and NotRelocatable before anything is written. */
-export async function deliver(context: Context, plan: Plan, shared: Result): Promise<void> {
+export async function deliver(
+  context: Context,
+  plan: Plan,
+  shared: Result,
+  trace: Trace,
+): Promise<void> {
   const result = plan.relocation === undefined ? shared : moved(plan, shared, 'here')
   if (result === undefined) throw new NotRelocatable()
   const { stdout, stderr, files } = result
   if (stderr.byteLength > 0 && !plan.toolchain.hasSameMessages)
     throw new LocalOnly('its messages are translated')
   if (stderr.byteLength > 0 && plan.command.colour === 'recorded' && showsColour(context))
-    throw new LocalOnly('its messages need colours, and the object records the options')
+    throw new LocalOnly('its messages need colours, which cannot be added to this command')
   const object = files.get(plan.object)
   if (object === undefined) throw new LocalOnly('the mesh returned no object')
   const others = [...files].filter(([path]) => path !== plan.object)
-  const foreign = others.find(([path]) => !mayWrite(plan, path))
-  if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign[0]}`)
+  const removed = trace.removed
+    .map((path) => resolve(plan.cwd, unrelocated(path, plan.relocation)))
+    .filter((path) => !files.has(path) && existsSync(path))
+  const foreign = [...others.map(([path]) => path), ...removed].find(
+    (path) => !mayWrite(plan, path),
+  )
+  if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
+  for (const path of removed) rmSync(path, { force: true })
   // The object comes last: make takes a compile whose object is there for complete.
   for (const [path, bytes] of [...others, [plan.object, object] as const])
     write(context, path, bytes)
@@ -49,10 +61,15 @@ export async function print(
 }
 
 /** The result of a successful local compile in the form of the job's; undefined where its outputs are not all known. */
-export function resultOfLocal(plan: Plan, { stdout, stderr }: Printed): Result | undefined {
+export function resultOfLocal(plan: Plan, { stdout, stderr, trace }: Traced): Result | undefined {
   if (!plan.command.isPlain || !plan.toolchain.hasSameMessages) return undefined
   const paths = [plan.object, ...(plan.dependencyFile === undefined ? [] : [plan.dependencyFile])]
-  const result = { stdout, stderr, files: new Map(paths.map((path) => [path, readFileSync(path)])) }
+  const result = {
+    stdout,
+    stderr,
+    trace,
+    files: new Map(paths.map((path) => [path, readFileSync(path)])),
+  }
   return plan.relocation === undefined ? result : moved(plan, result, 'shared')
 }
 
@@ -80,7 +97,13 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
   }
   if (result.stdout.includes(from) || (!isAbsolute && result.stderr.includes(from)))
     return undefined
-  return { stdout: result.stdout, stderr: replaced(result.stderr, from, to), files }
+  // Unless the command has absolute paths, a source has named an input that is read by one, and that input does not move.
+  const movable = new RegExp(
+    `(?<=^${isAbsolute ? '.' : '[^r]'})${from.replaceAll(/[.+]/g, '[$&]')}(?=/|$)`,
+    'gm',
+  )
+  const trace = place === 'shared' ? replaced(result.trace, movable, to) : result.trace
+  return { stdout: result.stdout, stderr: replaced(result.stderr, from, to), trace, files }
 }
 
 /** A worker names the files of a result, so only those are written that a compiler would name so. */

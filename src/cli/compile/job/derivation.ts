@@ -15,24 +15,28 @@ import type { Entry } from '../../../wire/tree.ts'
 import { thisSystem } from '../../submit/submission.ts'
 import { encodeFolder, type Folder } from '../../../files/folder.ts'
 import { Upload } from '../../upload/upload.ts'
-import { STDERR, STDOUT } from './result.ts'
+import { STDERR, STDOUT, TRACE } from './result.ts'
 
 /** A sandbox mounts its own /tmp over that of the image, so the script copies these files there. */
 const TMP_IN_IMAGE = '/.mesh-tmp'
+export const TRACER_IN_IMAGE = '/.mesh-trace.so'
 const LAYERS_KNOWN_MAX = 256
 
 /**
  * The arguments are the command. `$mesh_outputs` has a directory on each line. All files of an image have the same old
- * modification time, so the newer files of those directories are what the compiler wrote.
+ * modification time, so the newer files of those directories are what the compiler wrote. The trace is sorted, because
+ * passes that run at once must not make two results of one job differ.
  */
 const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
 cd "$mesh_cwd" || exit 125
-"$@" >${STDOUT} 2>${STDERR} || { code=$?; cat ${STDOUT}; cat ${STDERR} >&2; exit $code; }
+: >${TRACE}.log
+LD_PRELOAD=${TRACER_IN_IMAGE} MESH_TRACE=${TRACE}.log "$@" >${STDOUT} 2>${STDERR} || { code=$?; cat ${STDOUT}; cat ${STDERR} >&2; exit $code; }
+LC_ALL=C sort -u ${TRACE}.log >${TRACE} || exit 125
 IFS='
 '
 set -f -- $mesh_outputs
 count=$#
-set +f -- "$@" ${STDOUT} ${STDERR}
+set +f -- "$@" ${STDOUT} ${STDERR} ${TRACE}
 for place; do
   for file in "$place"/* "$place"/.*; do
     [ -f "$file" ] && [ "$file" -nt /bin/sh ] && set -- "$@" "$file"

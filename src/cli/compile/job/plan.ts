@@ -8,12 +8,14 @@ import type { Context } from '../../invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../command/local-only.ts'
 import { textOf } from '../command/response-files.ts'
+import type { Settings } from '../command/settings.ts'
 import { Answer, askPreprocessor } from '../inputs/ask-preprocessor.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
 import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
 import { Toolchains, usesCwd } from '../inputs/toolchains.ts'
-import { layerOf, type Job, type Layer, type Placed } from './derivation.ts'
+import { traceVariables } from '../trace/trace.ts'
+import { layerOf, TRACER_IN_IMAGE, type Job, type Placed } from './derivation.ts'
 import type { LocalCache } from './local-cache.ts'
 import { isInside, relocated, relocationOf, SHARED_BASE, type Relocation } from './relocation.ts'
 
@@ -36,12 +38,19 @@ export interface Asked {
   readonly responseFiles: readonly string[]
   readonly images: readonly Entry[]
   readonly cache: LocalCache
+  readonly settings: Settings
 }
 
 export interface Plan {
   readonly command: CompileCommand
   readonly toolchain: Toolchain
   readonly job: Job
+  readonly index: FileIndex
+  readonly inputs: Inputs
+  /** All that the key covers, as it was when the key was computed. */
+  readonly placed: ReadonlyMap<FileNode, Placed>
+  /** The key has the date that the compiler will use. */
+  readonly usesDate: boolean
   /** Makes the driver print what it would run, on a worker. */
   readonly checkJob: Job
   /** The command for this machine that prints what the job prints. */
@@ -76,53 +85,66 @@ export class Planner {
     const { context, command, cache } = asked
     checkCommand(asked)
     await this.#index.refresh()
-    const toolchain = await this.#toolchains.of(context, command)
+    const toolchain = await this.#toolchains.of(context, command, asked.settings.directory)
     if (toolchain.isWrapper && asked.images.length === 0)
       throw new LocalOnly(
         `${command.program} is or runs a wrapper, which may add options: name the compiler itself`,
       )
     if (toolchain.isClang && command.language === 'assembler-with-cpp' && command.hasDebugInfo)
       throw new LocalOnly('clang records its temporary directory in assembled debug information')
-    const planWith = (answer?: Answer): { plan: Plan; inputs: Inputs } =>
+    const planWith = (answer?: Answer): Plan =>
       this.#planWith(asked, { toolchain, answer, mayRelocate })
-    const { plan, inputs } = planWith()
-    if (!inputs.isUnsure && !inputs.mentionsClock) return plan
+    const plan = planWith()
+    if (!plan.inputs.isUnsure && !plan.inputs.mentionsClock) return plan
 
     // An earlier answer holds as long as it leads to the same files.
     const answerKey = sha256(`${plan.key} ${context.cwd}`)
     const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
     const earlier = Answer.safeParse(JSON.parse(text)).data
-    const again = earlier && planWith(earlier).plan
+    const again = earlier && planWith(earlier)
     if (again !== undefined && again.key === keyThen) return again
     const askedAtMs = this.#clock.wallMs()
     const answer = await askPreprocessor(context, command)
     await this.#index.refresh()
-    const sure = planWith(answer).plan
+    const sure = planWith(answer)
     if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
     cache.set('answer', answerKey, Buffer.from(`${sure.key}\n${JSON.stringify(answer)}`))
     return sure
   }
 
+  /** Whether a file or link in the key of a plan has changed since. Throws LocalOnly. */
+  async isOutdated({ placed }: Plan, cache: LocalCache): Promise<boolean> {
+    const index = this.#index
+    await index.refresh()
+    return placed.entries().some(([node, then]) => {
+      if (!index.stillExists(node) || node.kind !== then.kind) return true
+      if (then.kind === 'link') return index.targetOf(node) !== then.target
+      return then.kind === 'file' && index.digestOf(node, cache.digests) !== then.digest
+    })
+  }
+
   #planWith(
     asked: Asked,
     how: { toolchain: Toolchain; answer: Answer | undefined; mayRelocate: boolean },
-  ): { plan: Plan; inputs: Inputs } {
+  ): Plan {
     const { context, command, words, responseFiles, images, cache } = asked
     const { toolchain, answer } = how
     const cwd = command.hasDebugInfo || !command.isPlain ? this.#spelledCwd(context) : context.cwd
     const written = [command.object, command.dependencyFile ?? command.object]
     const outputDirectories = [
       ...written.map((path) => dirname(path)),
-      ...(command.isPlain ? [] : ['.', ...command.values.map((path) => dirname(path))]),
+      ...(command.isPlain ? [] : ['.', ...command.values.flatMap((path) => [dirname(path), path])]),
     ]
     const inputs = findInputs(this.#index, {
       command,
+      sources: [command.source],
       builtIns: toolchain,
       cwd,
       data: [...responseFiles, ...command.values],
       outputDirectories,
       reported: answer,
     })
+    checkInputs(this.#index, inputs, { command, toolchain })
     const realOf = (path: string): string | undefined => {
       const node = this.#index.walk(inputs.cwd, path)?.node
       return node?.kind === 'dir' ? node.path : undefined
@@ -141,41 +163,53 @@ export class Planner {
       how.mayRelocate && !isTied && responseFiles.length === 0
         ? relocationOf({ command, words, inputs, toolchainNodes, isClang: toolchain.isClang })
         : undefined
-    const layer = (nodes: Iterable<FileNode>): Layer =>
-      layerOf([...nodes].map((node) => this.#place(node, { relocation, cache })))
-    const { system = [], project = [] } = Object.groupBy(inputs.nodes, ({ path }) =>
-      isOfSystem(path, inputs, relocation) ? 'system' : 'project',
-    )
-    const toolchainLayer = layer(toolchainNodes)
+    const placed = new Map<FileNode, Placed>()
+    const place = (node: FileNode): Placed => {
+      const one = this.#place(node, { relocation, cache })
+      placed.set(node, one)
+      return one
+    }
+    const { system, project } = splitInputs(inputs, { relocation, isClang: toolchain.isClang })
+    const tracer = this.#index.walk(this.#index.root, toolchain.tracer)?.node
+    if (tracer === undefined) throw new LocalOnly(`${toolchain.tracer} is gone`)
+    const toolchainLayer = layerOf([
+      ...toolchainNodes.values().map(place),
+      { ...place(tracer), path: TRACER_IN_IMAGE },
+    ])
     const addsColour = command.colour === 'addable'
     const localWords = addsColour ? [...words, '-fdiagnostics-color=always'] : words
     const clock = clockOf(context, toolchain, answer, this.#clock)
     const colours = context.env['GCC_COLORS']
+    const inJob = (word: string): string =>
+      relocation === undefined ? word : word.replace(relocation.base, SHARED_BASE)
     const job: Job = {
-      words: localWords.map((word) =>
-        relocation === undefined ? word : word.replace(relocation.base, SHARED_BASE),
-      ),
+      words: localWords.map(inJob),
       cwd: relocated(cwd, relocation),
       env: {
         ...toolchain.env,
         ...clock.env,
+        ...traceVariables(words, inJob(command.source)),
         ...(colours === undefined ? {} : { GCC_COLORS: colours }),
       },
       outputDirectories: [...new Set(outputDirectories.flatMap((path) => realOf(path) ?? []))].map(
         (path) => relocated(path, relocation) || '/',
       ),
-      layers: [layer(project), layer(system), toolchainLayer],
+      layers: [layerOf(project.map(place)), layerOf(system.map(place)), toolchainLayer],
       images,
     }
     const described = JSON.stringify({ ...job, layers: [clock.date, toolchain.check.expected] })
-    const plan: Plan = {
+    return {
       command,
       toolchain,
       job,
+      index: this.#index,
+      inputs,
+      placed,
+      usesDate: (clock.date ?? clock.env) !== undefined,
       checkJob: {
         words: toolchain.check.words,
         cwd: isTied ? context.cwd : '/',
-        env: { ...toolchain.env, LC_ALL: 'C' },
+        env: { ...toolchain.env, LC_ALL: 'C', MESH_TRACE_DRIVER: '-###', MESH_TRACE_SOURCE: '' },
         outputDirectories: [],
         layers: [layerOf(isTied ? [{ path: context.cwd, kind: 'dir' }] : []), toolchainLayer],
         images,
@@ -193,7 +227,6 @@ export class Planner {
       ),
       key: sha256([described, ...job.layers.map(({ text }) => text)].join('\n')),
     }
-    return { plan, inputs }
   }
 
   /** A compiler records `$PWD` where that is a name of its working directory. */
@@ -212,7 +245,7 @@ export class Planner {
   ): Placed {
     const path = relocated(node.path, relocation)
     if (node.kind === 'dir') return { path, kind: 'dir' }
-    if (node.kind === 'link') return { path, kind: 'link', target: node.target ?? '' }
+    if (node.kind === 'link') return { path, kind: 'link', target: this.#index.targetOf(node) }
     const digest = this.#index.digestOf(node, cache.digests)
     return {
       path,
@@ -227,8 +260,8 @@ export class Planner {
 
 /** Throws LocalOnly. */
 function checkCommand({ context: { cwd, env }, command }: Asked): void {
-  const { localOption, options, object, dependencyFile = object } = command
-  if (localOption !== undefined) throw new LocalOnly(`it has the option ${localOption}`)
+  const { localReason, options, object, dependencyFile = object } = command
+  if (localReason !== undefined) throw new LocalOnly(localReason)
   const variable = STEERING.find((name) => (env[name] ?? '') !== '')
   if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
   if (options.includes('-fmodules-ts')) {
@@ -244,9 +277,42 @@ function checkCommand({ context: { cwd, env }, command }: Asked): void {
     throw new LocalOnly('a path has a line break or is not UTF-8')
 }
 
-const isOfSystem = (path: string, inputs: Inputs, relocation: Relocation | undefined): boolean =>
-  (relocation === undefined || !isInside(path, relocation.base)) &&
-  inputs.systemDirectories.some((directory) => isInside(path, directory.path))
+/** Refuses inputs whose modification times the compiler compares. Throws LocalOnly. */
+function checkInputs(
+  index: FileIndex,
+  { cwd, dependsOnTimes }: Inputs,
+  { command, toolchain }: Pick<Plan, 'command' | 'toolchain'>,
+): void {
+  if (dependsOnTimes) throw new LocalOnly('#pragma GCC dependency compares modification times')
+  const forced = toolchain.isClang ? [...toolchain.forced, ...command.forced] : []
+  if (forced.some((path) => index.walk(cwd, `${path}.pch`) ?? index.walk(cwd, `${path}.gch`)))
+    throw new LocalOnly('clang checks the modification times of precompiled headers')
+}
+
+/**
+ * A worker gives equal files separate inodes only within one layer, and clang knows a file by its inode. So a system header
+ * that equals a file of the project joins the project's layer.
+ */
+function splitInputs(
+  { nodes, systemDirectories }: Inputs,
+  {
+    relocation,
+    isClang,
+  }: { readonly relocation: Relocation | undefined; readonly isClang: boolean },
+): { readonly system: FileNode[]; readonly project: FileNode[] } {
+  const isOfSystem = (path: string): boolean =>
+    (relocation === undefined || !isInside(path, relocation.base)) &&
+    systemDirectories.some((directory) => isInside(path, directory.path))
+  const { system = [], project = [] } = Object.groupBy(nodes, ({ path }) =>
+    isOfSystem(path) ? 'system' : 'project',
+  )
+  if (!isClang) return { system, project }
+  const digests = new Set(project.map(({ parsed }) => parsed?.digest))
+  const { equal = [], other = [] } = Object.groupBy(system, ({ parsed }) =>
+    parsed !== undefined && digests.has(parsed.digest) ? 'equal' : 'other',
+  )
+  return { system: other, project: [...project, ...equal] }
+}
 
 function sandboxClashOf({ layers }: Job): string | undefined {
   for (const { entries } of layers) {

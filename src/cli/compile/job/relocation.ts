@@ -25,6 +25,11 @@ export const relocated = (path: string, relocation: Relocation | undefined): str
     ? SHARED_BASE + path.slice(relocation.base.length)
     : path
 
+export const unrelocated = (path: string, relocation: Relocation | undefined): string =>
+  relocation !== undefined && isInside(path, SHARED_BASE)
+    ? relocation.base + path.slice(SHARED_BASE.length)
+    : path
+
 interface Compile {
   readonly command: CompileCommand
   readonly words: readonly string[]

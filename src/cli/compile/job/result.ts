@@ -6,15 +6,18 @@
 export interface Result {
   readonly stdout: Buffer
   readonly stderr: Buffer
+  /** The log of the tracer. */
+  readonly trace: Buffer
   /** By their paths as the job named them. */
   readonly files: ReadonlyMap<string, Buffer>
 }
 
 export const STDOUT = '/build/work/stdout'
 export const STDERR = '/build/work/stderr'
+export const TRACE = '/build/work/trace'
 
-export function encodeResult({ stdout, stderr, files }: Result): Buffer {
-  const all = [[STDOUT, stdout] as const, [STDERR, stderr] as const, ...files]
+export function encodeResult({ stdout, stderr, trace, files }: Result): Buffer {
+  const all = [[STDOUT, stdout], [STDERR, stderr], [TRACE, trace], ...files] as const
   const total = all.reduce((sum, [, bytes]) => sum + bytes.byteLength, 0)
   const lines = [...all.map(([path, bytes]) => `${bytes.byteLength} ${path}`), `${total} total`]
   return Buffer.concat([Buffer.from(`${lines.join('\n')}\n\n`), ...all.map(([, bytes]) => bytes)])
@@ -31,9 +34,12 @@ export function decodeResult(bytes: Buffer): Result | undefined {
     if (path === undefined) return undefined
     files.set(path, bytes.subarray(at, (at += Number(size))))
   }
-  const [stdout, stderr] = [files.get(STDOUT), files.get(STDERR)]
-  if (at !== bytes.byteLength || stdout === undefined || stderr === undefined) return undefined
-  files.delete(STDOUT)
-  files.delete(STDERR)
-  return { stdout, stderr, files }
+  const [stdout, stderr, trace] = [STDOUT, STDERR, TRACE].map((path) => {
+    const part = files.get(path)
+    files.delete(path)
+    return part
+  })
+  return at === bytes.byteLength
+    ? stdout && stderr && trace && { stdout, stderr, trace, files }
+    : undefined
 }

@@ -8,7 +8,8 @@ import type { Request } from '../../../scheduler/state/model.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'
 import { jobView, outputsOf, requestView, totals } from '../../../scheduler/explain/views.ts'
 import { type CacheStamp, Submission, type JobView, type RequestView } from '../../../wire/api.ts'
-import type { ActionCache } from '../../../store/action-cache.ts'
+import { sha256 } from '../../../wire/digest.ts'
+import type { TrustedResults } from '../../trust/trusted-results.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
 import { BringOrder, BucketTurn } from '../../../wire/bucket.ts'
@@ -51,7 +52,7 @@ export interface CoordinatorApiDeps extends Pick<
   'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
 > {
   readonly driver: Driver
-  readonly actions: ActionCache
+  readonly actions: TrustedResults
   readonly self: () => PeerRecord
   /** For what only nodes further below can say. */
   readonly survey: Survey
@@ -361,7 +362,11 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET cache-stamp',
     needs: 'look',
-    answer: ({ driver }): CacheStamp => ({ stamp: driver.scheduler.freshness.stamp }),
+    answer: ({ driver, actions, self, secrets }): CacheStamp => ({
+      stamp: driver.scheduler.freshness.stamp,
+      invalidations:
+        secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
+    }),
   },
   {
     name: 'POST objects',

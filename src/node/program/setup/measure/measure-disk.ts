@@ -7,7 +7,7 @@ import { mkdir, open, rename, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import type { Clock } from '../../../../base/clock.ts'
-import { findTool } from '../../../../build/host/tool-path.ts'
+import { findTool } from '../../../../io/fs/tool-path.ts'
 import type { DiskSpeed } from '../machine.ts'
 
 const PIECE_BYTES = 4 * 1024 ** 2

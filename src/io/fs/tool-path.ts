@@ -1,6 +1,6 @@
 /** Fixed search paths for programs of the host, so that the daemon's own PATH never affects builds. */
 import { existsSync } from 'node:fs'
-import { findOnPath } from '../../io/fs/find-program.ts'
+import { findOnPath } from './find-program.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
 
 /** NixOS and Guix System have their programs here, and in /bin and /usr/bin nothing but `sh` and `env`. */

@@ -2,7 +2,7 @@
  * Detects identical files within a tree. As hard links to the store they would share an inode: after `cp -a` changing
  * one changes all, and `tar` writes links. So all but the first are copied, as long as that is cheap.
  */
-import type { FileEntry } from '../../files/threads/lay-job.ts'
+import type { FileEntry } from './threads/lay-job.ts'
 
 /** Larger files are programs and archives, which nobody edits, and which images have under a hundred names. */
 const TWIN_BYTES_MAX = 1024 * 1024
@@ -10,6 +10,12 @@ const TWIN_BYTES_MAX = 1024 * 1024
 const TWINS_BYTES_MAX = 64 * 1024 * 1024
 /** A copy takes at least one block of the disk. */
 const BLOCK_BYTES = 4096
+
+/** Whether each of some equal files in one tree gets an inode of its own. */
+export const areAllCopied = (files: readonly Pick<FileEntry, 'size'>[]): boolean =>
+  files.every(
+    ({ size }) => size > 0 && size <= TWIN_BYTES_MAX && size * files.length < TWINS_BYTES_MAX,
+  )
 
 export class EqualFiles {
   readonly #seen = new Set<string>()

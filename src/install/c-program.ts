@@ -1,12 +1,11 @@
 /** Programs in C: packages ship them for some architectures; otherwise they are compiled at their first use. */
 import { execFile } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
-import { chmod, copyFile, mkdir, mkdtemp, rename } from 'node:fs/promises'
+import { chmod, mkdir, mkdtemp, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
-import { removeTree } from '../../files/threads/remove-job.ts'
-import { sha256 } from '../../wire/digest.ts'
-import { findTool, SEARCH_PATH } from '../host/tool-path.ts'
+import { sha256 } from '../wire/digest.ts'
+import { findTool, SEARCH_PATH } from '../io/fs/tool-path.ts'
 
 const COMPILE_MS = 60_000
 const OWN_COMPILERS = ['cc', 'gcc', 'clang'] as const
@@ -16,15 +15,17 @@ export const CROSS_COMPILERS: Readonly<Record<string, string>> = {
   arm64: 'aarch64-linux-gnu-gcc',
 }
 /** A package has the compiled programs here. */
-const SHIPPED = import.meta.dirname
-const SOURCES = join(import.meta.dirname, '..')
+const SHIPPED = join(import.meta.dirname, '../build/sandbox')
+const SOURCES = join(import.meta.dirname, '../build')
 
 export interface CProgram {
   readonly name: string
-  /** Below `src/build`. The first one includes the others. */
+  /** Relative to `src/build`. The first one includes the others. */
   readonly sources: readonly [string, ...string[]]
   /** The program runs where there is no C library. */
   readonly mustBeStatic?: boolean
+  /** A library for LD_PRELOAD, which loads with any version of the C library. */
+  readonly isPreloaded?: boolean
 }
 
 /** The program for `arch`: from the package, or from `directory`, where it is compiled if need be. */
@@ -59,24 +60,22 @@ export async function compileProgram(
   // Two at once compile in two directories; the last rename wins, with the same program.
   const temporary = await mkdtemp(join(directory, 'compile-'))
   try {
-    for (const source of sources) {
-      await mkdir(dirname(join(temporary, source)), { recursive: true })
-      await copyFile(join(SOURCES, source), join(temporary, source))
-    }
     const compile = (...options: readonly string[]): Promise<unknown> =>
-      promisify(execFile)(compiler, ['-O2', ...options, '-o', name, sources[0]], {
+      promisify(execFile)(compiler, ['-O2', ...options, '-o', name, join(SOURCES, sources[0])], {
         cwd: temporary,
         env: { PATH: SEARCH_PATH, LC_ALL: 'C' },
         timeout: COMPILE_MS,
       })
     // Without a dynamic linker each build starts a fifth faster; not every system has a static C library.
-    await (mustBeStatic ? compile('-static', '-s') : compile('-static').catch(() => compile()))
+    if (program.isPreloaded === true)
+      await compile('-shared', '-fPIC', '-s', '-nostdlib', '-Wl,--no-as-needed', '-l:libdl.so.2')
+    else await (mustBeStatic ? compile('-static', '-s') : compile('-static').catch(() => compile()))
     // Builds run some of these programs as another user, whatever the umask is.
     await chmod(join(temporary, name), 0o755)
     await mkdir(dirname(path), { recursive: true })
     await rename(join(temporary, name), path)
   } finally {
-    await removeTree(temporary)
+    await rm(temporary, { recursive: true, force: true })
   }
   return path
 }

@@ -1,0 +1,227 @@
+/*
+ * A library that is preloaded into a compiler and its passes, and logs what they ask of the machine. trace.ts reads the
+ * log. Each line is a letter and a text:
+ *
+ *   r PATH  was opened for reading       w DIRECTORY  got a file
+ *   + PATH  exists                       x PATH       was to be removed, and did not exist
+ *   - PATH  does not exist               v NAME       was looked up in the environment
+ *   d PATH  was listed                   t            a time was turned into a date
+ *   ! CALL  cannot be described by these lines
+ *
+ * MESH_TRACE names the log, which must exist. A process that cannot write the log removes it, so no log is incomplete.
+ * Temporary files are left out, since their names are random.
+ *
+ * A driver surveys the machine for linkers, SDKs and other compilers; toolchain.ts checks what comes of that. So a process
+ * with the argument MESH_TRACE_DRIVER logs no path until it opens MESH_TRACE_SOURCE, as clang does.
+ *
+ * The library is linked without a C library, and so loads with any version of it.
+ */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdarg.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+/* Above the descriptors that shell scripts and make's jobserver refer to by number. */
+#define LOG_FD_MIN 200
+
+static long log_fd = -1;
+static const char *log_path, *source, *temporary;
+static char last_temporary[PATH_MAX];
+static int is_surveying;
+
+static char *variable(const char *name)
+{
+	size_t size = strlen(name);
+	for (char **entry = environ; entry != NULL && *entry != NULL; entry++)
+		if (!strncmp(*entry, name, size) && (*entry)[size] == '=') return *entry + size + 1;
+	return NULL;
+}
+
+static int has_argument(const char *wanted)
+{
+	char bytes[4096];
+	const char *rest = wanted; /* NULL within an argument that differs */
+	int is_found = 0;
+	long fd = syscall(SYS_openat, AT_FDCWD, "/proc/self/cmdline", O_RDONLY | O_CLOEXEC);
+	for (long size; !is_found && (size = syscall(SYS_read, fd, bytes, sizeof bytes)) > 0;)
+		for (long at = 0; at < size; at++) {
+			int matches = rest != NULL && *rest == bytes[at];
+			is_found |= matches && bytes[at] == 0;
+			rest = bytes[at] == 0 ? wanted : matches ? rest + 1 : NULL;
+		}
+	syscall(SYS_close, fd);
+	return is_found;
+}
+
+static void discard_log(void)
+{
+	syscall(SYS_unlinkat, AT_FDCWD, log_path, 0);
+	log_fd = -1;
+}
+
+__attribute__((constructor)) static void start(void)
+{
+	const char *driver = variable("MESH_TRACE_DRIVER");
+	log_path = variable("MESH_TRACE");
+	source = variable("MESH_TRACE_SOURCE");
+	temporary = variable("TMPDIR");
+	if (log_path == NULL) return;
+	long fd = syscall(SYS_openat, AT_FDCWD, log_path, O_WRONLY | O_APPEND | O_CLOEXEC);
+	log_fd = syscall(SYS_fcntl, fd, F_DUPFD_CLOEXEC, LOG_FD_MIN);
+	syscall(SYS_close, fd);
+	if (log_fd < 0 || driver == NULL || source == NULL || temporary == NULL) discard_log();
+	else is_surveying = has_argument(driver);
+}
+
+/* ---- lines ---- */
+
+static void log_part(char kind, const char *text, size_t size)
+{
+	static const char refused[] = "a name with a line break";
+	if (log_fd < 0) return;
+	if (memchr(text, '\n', size) != NULL) kind = '!', text = refused, size = sizeof refused - 1;
+	const struct iovec line[] = {{&kind, 1}, {(void *)text, size}, {(void *)"\n", 1}};
+	if (syscall(SYS_writev, log_fd, line, 3) != (long)size + 2) discard_log();
+}
+
+static void log_line(char kind, const char *text)
+{
+	log_part(kind, text, strlen(text));
+}
+
+static int is_logged(int base, const char *path)
+{
+	if (log_fd < 0 || is_surveying || path == NULL || *path == 0 || !strcmp(path, last_temporary)) return 0;
+	if (base != AT_FDCWD && *path != '/') {
+		log_line('!', "a path that is relative to a descriptor");
+		return 0;
+	}
+	size_t size = strlen(temporary);
+	return strncmp(path, temporary, size) != 0 || (path[size] != '/' && path[size] != 0);
+}
+
+static void log_lookup(char kind, int base, const char *path, int is_found)
+{
+	if (is_logged(base, path)) log_line(is_found ? kind : '-', path);
+}
+
+/* Most headers are looked for in directories that do not exist. One line for `DIRECTORY/` stands for all of them. */
+static void log_first_missing(const char *path)
+{
+	char parent[PATH_MAX];
+	size_t size = strlen(path);
+	if (size < sizeof parent) {
+		memcpy(parent, path, size + 1);
+		for (char *slash; (slash = strrchr(parent, '/')) != NULL && slash != parent; size = (size_t)(slash - parent) + 1) {
+			*slash = 0;
+			if (syscall(SYS_faccessat, AT_FDCWD, parent, F_OK) == 0) break;
+		}
+	}
+	log_part('-', path, size);
+}
+
+static void log_write(const char *path)
+{
+	const char *slash = strrchr(path, '/');
+	if (slash == NULL) log_line('w', ".");
+	else log_part('w', path, (size_t)(slash - path) + 1);
+}
+
+static void log_open(int base, const char *path, int flags, int is_open)
+{
+	if (is_surveying && is_open && !strcmp(path, source)) is_surveying = 0;
+	if (!is_logged(base, path)) return;
+	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
+	else if (is_open) log_line('r', path);
+	else log_first_missing(path);
+}
+
+static void log_stream(const char *path, const char *mode, int is_open)
+{
+	if (*mode == 'r') log_lookup('r', AT_FDCWD, path, is_open);
+	else if (*mode == 'a' && is_logged(AT_FDCWD, path)) log_line('!', "a file to append to");
+	else log_open(AT_FDCWD, path, O_WRONLY, is_open);
+}
+
+static void log_removal(const char *path, int is_removed)
+{
+	if (!is_removed && is_logged(AT_FDCWD, path)) log_line('x', path);
+}
+
+/* ---- the functions of the C library ---- */
+
+/* The assembler name keeps a definition apart from the declarations and inline wrappers of the system's headers. */
+#define DEFINE(type, name, parameters) \
+	type traced_##name parameters __asm__(#name); \
+	type traced_##name parameters
+
+/* Calls the real function, and then `logging`, which can use its `result`. */
+#define FORWARD(name, arguments, logging) \
+	static __typeof__(traced_##name) *real; \
+	if (real == NULL) real = (__typeof__(real))dlsym(RTLD_NEXT, #name); \
+	__auto_type result = real arguments; \
+	int error = errno; \
+	logging; \
+	errno = error; \
+	return result;
+
+#define WRAP(type, name, parameters, arguments, logging) DEFINE(type, name, parameters) { FORWARD(name, arguments, logging) }
+
+#define WRAP_OPEN(name, parameters, arguments, base) \
+	DEFINE(int, name, parameters) \
+	{ \
+		va_list rest; \
+		va_start(rest, flags); \
+		int mode = (flags & O_CREAT) != 0 || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, int) : 0; \
+		va_end(rest); \
+		FORWARD(name, arguments, log_open(base, path, flags, result >= 0)) \
+	}
+
+#define WRAP_TEST(name, parameters, arguments, base) WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0))
+
+/* These functions have a second name for large files. Programs that were built before glibc 2.33 call `__xstat`. */
+#define WRAP_FILES(bits) \
+	WRAP_OPEN(open##bits, (const char *path, int flags, ...), (path, flags, mode), AT_FDCWD) \
+	WRAP_OPEN(openat##bits, (int base, const char *path, int flags, ...), (base, path, flags, mode), base) \
+	WRAP(int, __open##bits##_2, (const char *path, int flags), (path, flags), log_open(AT_FDCWD, path, flags, result >= 0)) \
+	WRAP(int, __openat##bits##_2, (int base, const char *path, int flags), (base, path, flags), log_open(base, path, flags, result >= 0)) \
+	WRAP(void *, fopen##bits, (const char *path, const char *mode), (path, mode), log_stream(path, mode, result != NULL)) \
+	WRAP(void *, freopen##bits, (const char *path, const char *mode, void *old), (path, mode, old), log_stream(path, mode, result != NULL)) \
+	WRAP(int, mkstemp##bits, (char *path), (path), strncpy(last_temporary, path, sizeof last_temporary - 1)) \
+	WRAP_TEST(stat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
+	WRAP_TEST(lstat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
+	WRAP_TEST(fstatat##bits, (int base, const char *path, void *status, int flags), (base, path, status, flags), base) \
+	WRAP_TEST(__xstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
+	WRAP_TEST(__lxstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
+	WRAP_TEST(__fxstatat##bits, (int version, int base, const char *path, void *status, int flags), (version, base, path, status, flags), base)
+
+WRAP_FILES()
+WRAP_FILES(64)
+WRAP_TEST(statx, (int base, const char *path, int flags, unsigned mask, void *status), (base, path, flags, mask, status), base)
+WRAP_TEST(access, (const char *path, int mode), (path, mode), AT_FDCWD)
+WRAP_TEST(faccessat, (int base, const char *path, int mode, int flags), (base, path, mode, flags), base)
+WRAP(void *, opendir, (const char *path), (path), log_lookup('d', AT_FDCWD, path, result != NULL))
+WRAP(int, unlink, (const char *path), (path), log_removal(path, result == 0))
+WRAP(int, chdir, (const char *path), (path), if (!is_surveying) log_line('!', "another working directory"))
+WRAP(void *, localtime, (const void *time), (time), log_line('t', ""))
+WRAP(void *, gmtime, (const void *time), (time), log_line('t', ""))
+WRAP(void *, localtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
+WRAP(void *, gmtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
+
+/* Allocators call these while `dlsym` allocates, so they are not forwarded. */
+DEFINE(char *, getenv, (const char *name))
+{
+	log_line('v', name);
+	return variable(name);
+}
+
+DEFINE(char *, secure_getenv, (const char *name))
+{
+	return traced_getenv(name);
+}

@@ -1,0 +1,70 @@
+/** The log of mesh-trace.c: what a compile has asked of its machine. Pure. */
+
+/** Paths are as the compiler spelled them. */
+export interface Trace {
+  readonly read: string[]
+  readonly found: string[]
+  readonly missing: string[]
+  readonly listed: string[]
+  readonly writtenDirectories: string[]
+  /** Files that the compiler would have removed if they had existed. */
+  readonly removed: string[]
+  readonly variables: string[]
+  readonly dates: string[]
+  readonly untraceable: string[]
+}
+
+const FIELDS: Readonly<Record<string, keyof Trace>> = {
+  r: 'read',
+  '+': 'found',
+  '-': 'missing',
+  d: 'listed',
+  w: 'writtenDirectories',
+  x: 'removed',
+  v: 'variables',
+  t: 'dates',
+}
+
+export function parseTrace(log: Buffer): Trace {
+  const text = log.toString()
+  const trace: Trace = {
+    read: [],
+    found: [],
+    missing: [],
+    listed: [],
+    writtenDirectories: [],
+    removed: [],
+    variables: [],
+    dates: [],
+    untraceable: text.includes('\uFFFD') ? ['a name that is not UTF-8'] : [],
+  }
+  for (const line of text.split('\n'))
+    if (line !== '') trace[FIELDS[line.charAt(0)] ?? 'untraceable'].push(line.slice(1))
+  return trace
+}
+
+/** The variables that tell the tracer which process is the driver, and where its compile begins. */
+export function traceVariables(words: readonly string[], source: string): Record<string, string> {
+  const responseFile = words.includes('-c') ? undefined : words.find((word) => word.startsWith('@'))
+  return { MESH_TRACE_DRIVER: responseFile ?? '-c', MESH_TRACE_SOURCE: source }
+}
+
+/** Variables that compilers read, and that may differ between this machine and a job. */
+const NOT_IN_KEY: ReadonlySet<string> = new Set([
+  // The key has their effect: the programs, the working directory, the language of messages and the date.
+  ...['PATH', 'LD_LIBRARY_PATH', 'PWD', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
+  ...['SOURCE_DATE_EPOCH', 'TZ'],
+  // These describe the terminal.
+  ...['TERM', 'TERMINFO', 'TERMINFO_DIRS', 'COLORTERM', 'COLUMNS', 'LINES', 'NO_COLOR'],
+  ...['GCC_URLS', 'TERM_URLS'],
+  // These concern temporary files, links and other languages. Files that are found through HOME are traced.
+  ...['TMPDIR', 'TMP', 'TEMP', 'TEMPDIR', 'HOME', 'XDG_CACHE_HOME', 'CLANG_CRASH_DIAGNOSTICS_DIR'],
+  ...['MAKEFLAGS', 'LIBRARY_PATH', 'LPATH', 'ROCM_PATH', 'HIP_PATH'],
+  ...['OBJC_INCLUDE_PATH', 'OBJCPLUS_INCLUDE_PATH'],
+  // fakeroot reads these within the compiler's process.
+  ...['FAKEROOTKEY', 'FAKED_MODE', 'FAKEROOTDONTTRYCHOWN', 'FAKEROOT_FD_BASE'],
+])
+
+/** The variables of a trace whose values must be in the key. */
+export const steeringVariables = ({ variables }: Trace): string[] =>
+  variables.filter((name) => !NOT_IN_KEY.has(name))
