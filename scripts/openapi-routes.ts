@@ -444,7 +444,7 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     }),
     'GET /api/cache-stamp': get('Get a stamp that changes with invalidations', 'CacheStamp'),
     'POST /api/objects': post('Look up store objects by hash', 'ObjectsQuery', 'ObjectPlaces'),
-    'POST /api/object-places': post('Report uploaded store objects', 'NewObjects', 'Empty'),
+    'POST /api/object-places': post('Report uploaded store objects', 'NewObjects', 'ObjectsTaken'),
     'POST /api/cache-sync': post('Wait for the catalog of caches', 'SyncOrder', 'Synced'),
     'POST /api/bucket-turn': post(
       'Report a bucket, and wait for outputs to save',

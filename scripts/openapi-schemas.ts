@@ -85,6 +85,7 @@ const SCHEMAS = {
   PathsQuery: objects.PathsQuery,
   ObjectPlaces: objects.ObjectPlaces,
   NewObjects: objects.NewObjects,
+  ObjectsTaken: objects.ObjectsTaken,
   FoundObjects: objects.FoundObjects,
   TokenOrder: members.TokenOrder,
   TokenView: members.TokenView,

@@ -2,7 +2,7 @@
 import { Event } from '../wire/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { ApiAnswer } from '../wire/work-messages.ts'
-import type { IndexedObject } from './nix/object-index.ts'
+import type { Announce } from './nix/store-objects.ts'
 
 /** The requests of one user. */
 export interface Requests {
@@ -17,7 +17,7 @@ export interface Requests {
   events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
   /** Lets all nodes find what was uploaded here. */
-  announce(objects: readonly IndexedObject[]): Promise<unknown>
+  readonly announce: Announce
 }
 
 /** Each text has lines of JSON. */

@@ -35,6 +35,12 @@ export const CACHE_TOKEN_PREFIX = 'meshcache1_'
 /** Clients find the cache NAME below this path, at `NAME/`. */
 export const CACHE_PATH = '/cache/'
 
+/**
+ * Tokens and OIDC rules that read this name read the binary cache of Nix and Guix, unless an older version has created a
+ * named cache with it. Older nodes store and pass on such tokens, and give them no rights.
+ */
+export const BINARY_CACHE = 'mesh.nix'
+
 const label = (what: string): z.ZodString =>
   z
     .string()

@@ -32,8 +32,17 @@ export const ObjectPlaces = z.object({
 export type ObjectPlaces = z.infer<typeof ObjectPlaces>
 
 /** What a client has put into the store of a node. */
-export const NewObjects = ObjectPlaces.pick({ objects: true }).extend({ node: PeerId })
+export const NewObjects = ObjectPlaces.pick({ objects: true }).extend({
+  node: PeerId,
+  /** Uploads that the node has discarded, because the mesh has other contents for these paths. */
+  discarded: PathsQuery.shape.paths.optional(),
+})
 export type NewObjects = z.infer<typeof NewObjects>
+export type UploadReport = Omit<NewObjects, 'node'>
+
+/** The paths for which the mesh keeps the object that it had. An older coordinator names none. */
+export const ObjectsTaken = z.object({ discarded: PathsQuery.shape.paths.default([]) })
+export type ObjectsTaken = z.infer<typeof ObjectsTaken>
 
 /** What a node tells its users: where in the mesh an object is, or what a binary cache says of it. */
 export const FoundObjects = z.object({

@@ -124,7 +124,8 @@ export class Bench implements AsyncDisposable {
         bring: () => assert.fail('this mesh has no bucket'),
         summary: () => undefined,
       },
-      objects: { find: async () => ({ objects: [] }), take: async () => undefined },
+      objects: { find: async () => ({ objects: [] }) },
+      uploads: { take: async () => ({ discarded: [] }) },
       members: (this.#members ??= await this.#openMembers()),
       machines: new MachineBook(
         { clock, random: systemRandom() },

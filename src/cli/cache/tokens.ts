@@ -1,8 +1,9 @@
 /** The part of `mesh token` that is about the tokens of named caches. */
 import * as z from 'zod'
-import { MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import { formatLimit, parseDuration } from '../../base/units.ts'
 import {
+  BINARY_CACHE,
   CACHE_TOKEN_MS_DEFAULT,
   CACHE_TOKEN_MS_MAX,
   CACHE_TOKEN_PREFIX,
@@ -56,7 +57,12 @@ export async function makeCacheToken(
   using client = await openClient(context, args)
   const { token, unconfirmed } = await orTooOld(
     client,
-    client.send(CacheTokenChanged, 'POST', PATH, order),
+    client.send(CacheTokenChanged, 'POST', PATH, order).catch((error: unknown) => {
+      if (cache !== BINARY_CACHE || order.mayWrite || !hasCode(error, 'MESH0601')) throw error
+      throw new MeshError('MESH0604', 'the root is too old to make tokens for the Nix cache', {
+        hints: ['upgrade the root and the endpoints'],
+      })
+    }),
   )
   if (args.flag('json')) await printJson(context.stdout, { v: 1, pass, ...token, unconfirmed })
   else {
@@ -85,7 +91,7 @@ export async function listCacheTokens(
   const all = await orTooOld(client, fetchCacheTokens(client))
   const tokens = all.filter((token) => token.cache === name)
   // A misspelt name is an error, and not a cache without tokens.
-  if (tokens.length === 0) await fetchCache(client, name, SPAN_DEFAULT)
+  if (tokens.length === 0 && name !== BINARY_CACHE) await fetchCache(client, name, SPAN_DEFAULT)
   return printList(context, args, tokens, {
     empty: `you can see no token of the cache ${name}: mesh token pass --cache ${name}`,
     columns: cacheTokenColumns(viewOptions(context)),

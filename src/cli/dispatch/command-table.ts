@@ -829,6 +829,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         completes: 'CACHE',
         text: 'pass: a token that can only read this cache; ls: its tokens',
       },
+      { name: 'nix', text: 'as --cache, for the binary cache of Nix and Guix' },
       { name: 'write', text: 'with --cache: it also writes (operators only)' },
       {
         name: 'name',

@@ -96,9 +96,8 @@ async function answer(
   const [, infoHash, kind] = /^([0-9a-z]{32})\.(narinfo|ls)$/.exec(name) ?? []
   const [, narHash, sum] = /^nar\/([0-9a-z]{32})-([0-9a-z]{52})\.nar$/.exec(name) ?? []
   const hash = infoHash ?? narHash
-  const known = hash === undefined ? undefined : await deps.objects.find(hash, signal)
-  // Nix uploads an object only if its narinfo is missing.
-  const here = known && (await deps.objects.isLost(known, signal)) ? undefined : known
+  // Nix uploads a lost object again only if its narinfo is missing.
+  const here = hash === undefined ? undefined : await deps.objects.findServed(hash, signal)
   const upstream =
     hash === undefined || here !== undefined ? undefined : await deps.objects.upstream(hash)
   const found = here ?? upstream

@@ -25,8 +25,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { RequestView } from '../../wire/api.ts'
 import type { Derivation, Graph } from '../../wire/derivation.ts'
 import { isDigest, refOfBytes } from '../../wire/digest.ts'
-import type { IndexedObject } from './object-index.ts'
-import type { PlacedObject, StoreObjects } from './store-objects.ts'
+import type { Announce, PlacedObject, StoreObjects } from './store-objects.ts'
 
 const CLIENT_MAGIC = 0x390c9deb
 const SERVER_MAGIC = 0x5452eecb
@@ -60,7 +59,7 @@ export interface ServeDeps {
     signal: AbortSignal,
   ) => Promise<RequestView>
   /** Tells all nodes of an object. */
-  readonly announce: (object: IndexedObject) => Promise<unknown>
+  readonly announce: Announce
 }
 
 export interface Client {
@@ -180,8 +179,8 @@ class Session {
     const nar = { sha256: digest, sizeBytes }
     const content = this.#reader.content(sizeBytes)
     const entry = await readKnownNar(content, sinkInto(store), { nar, where: path })
-    const added = await objects.add({ path, entry, nar, references: references.toSorted() })
-    if (added !== undefined) await this.#deps.announce(added)
+    const object = { path, entry, nar, references: references.toSorted() }
+    await objects.upload(object, this.#deps.announce, this.#client.signal)
     await this.#send(narNumber(1))
   }
 

@@ -1,6 +1,7 @@
 /** The objects of Nix and Guix stores that the mesh has, wherever it has them. */
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { remember } from '../../base/oldest.ts'
+import { sameLists } from '../../base/same-lists.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
 import { listingOf, type Listing } from '../../nix/listing.ts'
@@ -13,7 +14,11 @@ import { pourFrom } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import { printedIn } from '../../wire/log-record.ts'
-import { OBJECTS_ASKED_MAX } from '../../wire/store-objects.ts'
+import {
+  OBJECTS_ASKED_MAX,
+  type ObjectsTaken,
+  type UploadReport,
+} from '../../wire/store-objects.ts'
 import { blobOf, type Entry } from '../../wire/tree.ts'
 import type { IndexedObject, ObjectIndex } from './object-index.ts'
 import type { Upstreams } from './upstreams.ts'
@@ -37,6 +42,9 @@ export interface StoreObjectsDeps {
   /** The same with all that is in it. */
   readonly obtain: (entry: Entry, signal: AbortSignal) => Promise<unknown>
 }
+
+/** Reports uploads to the coordinator in the name of their client. */
+export type Announce = (uploads: UploadReport) => Promise<ObjectsTaken>
 
 /** Objects that lie together. */
 export interface Place {
@@ -115,9 +123,20 @@ export class StoreObjects {
     return pourNar(object.entry, pour, take)
   }
 
-  /** Whether the content of an object was found missing, and still is. */
-  async isLost(object: StoreObject, signal: AbortSignal): Promise<boolean> {
-    return this.#lost.has(hashIn(object.path)) && !(await this.#canObtain(object, signal))
+  /** Like `find`, but an object whose content was found missing counts only if that can be fetched now. */
+  findServed(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
+    return this.#lost.has(hash) ? this.findWhole(hash, signal) : this.find(hash, signal)
+  }
+
+  /** Like `find`, and fetches the content. Undefined if no node sends it. */
+  async findWhole(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
+    const known = await this.find(hash, signal)
+    if (known === undefined || (await this.#canObtain(known, signal))) return known
+    // The path may have been built or uploaded again through another node.
+    const told = (await this.#ask(hash)).get(hash)
+    if (!isObject(told) || told.closure.digest === known.place.entry.digest) return undefined
+    const newer = (await this.load(told.closure, signal)) && this.#known.get(hash)
+    return newer && (await this.#canObtain(newer, signal)) ? newer : undefined
   }
 
   async #canObtain(object: StoreObject, signal: AbortSignal): Promise<boolean> {
@@ -227,20 +246,46 @@ export class StoreObjects {
   }
 
   /**
-   * Adds an object whose content is in the store of this node. It lies alone: what it refers to is elsewhere.
-   * Returns what other nodes are to hear; nothing for a derivation.
+   * Adds an object whose content a client has put into this node's store. As in a Nix store, a valid path never changes:
+   * false if the mesh has other contents for it. Throws if the coordinator cannot be asked.
    */
-  async add(object: StoreObject): Promise<IndexedObject | undefined> {
+  async upload(object: StoreObject, announce: Announce, signal: AbortSignal): Promise<boolean> {
+    const { path, nar, references } = object
+    const known = await this.findWhole(hashIn(path), signal)
+    if (known !== undefined) {
+      const isSame =
+        known.path === path &&
+        known.nar.sha256 === nar.sha256 &&
+        sameLists(known.references, references)
+      if (!isSame) {
+        await announce({ objects: [], discarded: [path] })
+        return false
+      }
+    }
+    const place = await this.#store(object)
+    if (!isDerivation(path)) {
+      const { digest, size } = place.entry
+      const { discarded } = await announce({ objects: [{ path, closure: { digest, size } }] })
+      if (discarded.includes(path)) return false
+    }
+    await this.#add(place)
+    return true
+  }
+
+  /** Stores a closure that has only this object, without those that it refers to. */
+  async #store(object: StoreObject): Promise<Place> {
     const objects = new Map([[object.path, object]])
     const { entry, blobs } = encodeClosure(objects)
     for (const [ref, bytes] of blobs) {
       await this.#deps.store.put(bytes, ref)
       this.#deps.announce(ref)
     }
-    await this.#keep({ entry, objects })
-    this.#lost.delete(hashIn(object.path))
-    if (isDerivation(object.path)) return undefined
-    return { path: object.path, closure: { digest: entry.digest, size: entry.size } }
+    return { entry, objects }
+  }
+
+  async #add(place: Place): Promise<void> {
+    await this.#keep(place)
+    for (const path of place.objects.keys()) this.#lost.delete(hashIn(path))
   }
 
   /** Of a blob in the store of this node. */
@@ -262,7 +307,7 @@ export class StoreObjects {
         .fetchNar(info)
         .then(async (entry) => {
           const object = { path, entry, nar, references: references.toSorted() }
-          await this.add(object)
+          await this.#add(await this.#store(object))
           return object
         })
         .catch((error: unknown) => {

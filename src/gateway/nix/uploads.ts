@@ -4,6 +4,7 @@
  */
 import { Readable } from 'node:stream'
 import { MeshError } from '../../base/errors.ts'
+import type { StoreObject } from '../../nix/closure.ts'
 import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
 import { narInfoText, parseNarInfo } from '../../nix/narinfo.ts'
 import { decodeNix32 } from '../../nix/nix32.ts'
@@ -12,8 +13,6 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { readerOf } from '../../store/read-blob.ts'
 import { unpacked } from '../../store/unpacked.ts'
 import { isDigest, type Digest } from '../../wire/digest.ts'
-import type { IndexedObject } from './object-index.ts'
-import type { StoreObjects } from './store-objects.ts'
 
 /** The digest of the file that a name such as `nar/….nar.xz` stands for. */
 export function archiveIn(name: string): Digest | undefined {
@@ -24,9 +23,9 @@ export function archiveIn(name: string): Digest | undefined {
 
 /** Undefined for a file that is no object yet. Throws MESH0210, MESH0501 and MESH0502. */
 export async function takeUpload(
-  { store, objects }: { readonly store: BlobStore; readonly objects: StoreObjects },
+  { store }: { readonly store: BlobStore },
   { name, body }: { readonly name: string; readonly body: Readable },
-): Promise<IndexedObject | undefined> {
+): Promise<StoreObject | undefined> {
   const archive = archiveIn(name)
   if (archive !== undefined) {
     const { digest } = await store.put(body)
@@ -52,5 +51,5 @@ export async function takeUpload(
     nar,
     where: url,
   })
-  return objects.add({ path, entry, nar, references: references.toSorted() })
+  return { path, entry, nar, references: references.toSorted() }
 }

@@ -14,7 +14,8 @@ import { subjectOfRequest } from '../../wire/facts.ts'
 import type { Status } from '../../wire/api.ts'
 import type { MirrorView } from '../../wire/mirrors.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
-import type { NewObjects } from '../../wire/store-objects.ts'
+import { answered } from '../../wire/answered.ts'
+import { ObjectsTaken, type NewObjects } from '../../wire/store-objects.ts'
 import { PassOrder } from '../../wire/trust/members.ts'
 import { PASS_PREFIX, subjectOfCall } from '../../wire/trust/proof.ts'
 import { may } from '../../wire/trust/roles.ts'
@@ -239,13 +240,12 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       await blobs.index.announcer.known()
       return here.map(({ digest }) => digest)
     },
-    // An owner of an earlier version does not know the question: then this node alone finds them.
-    announce(objects, by) {
-      const body = JSON.stringify({
-        objects: [...objects],
-        node: self().peerId,
-      } satisfies NewObjects)
-      return coordinator.answer({ verb: 'POST', path: '/api/object-places', body, by, hops: 0 })
+    async announce(uploads, by) {
+      const body = JSON.stringify({ ...uploads, node: self().peerId } satisfies NewObjects)
+      const path = '/api/object-places'
+      const answer = await coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
+      // A coordinator of an earlier version lacks the route, and then only this node finds the objects.
+      return parseWith(ObjectsTaken, answer.status === 404 ? {} : answered(answer), 'uploads')
     },
     storage: {
       ...storage,

@@ -11,10 +11,11 @@ import { networkOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { HttpCache } from '../../gateway/cache/http-cache.ts'
 import type { OpenCache } from '../../gateway/cache/open-cache.ts'
+import { archiveIn } from '../../gateway/nix/uploads.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { OIDC_TOKEN_CHARS_MAX } from '../../wire/cache-catalog.ts'
 import type { Credential } from '../../wire/cache-messages.ts'
-import { CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches.ts'
+import { BINARY_CACHE, CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches.ts'
 import type { BlobRef } from '../../wire/digest.ts'
 import { isOfThisMachine, isPrivate } from '../blobs/gate.ts'
 import type { LateCaches } from '../caches/late-caches.ts'
@@ -22,6 +23,7 @@ import type { EndpointConfig } from '../config/endpoint-settings.ts'
 import { problemOf } from '../process/problem.ts'
 import { isOwnPeer } from './local-peer.ts'
 import { bearerTokenIn, type WebAccess } from './web/access.ts'
+import { pathOf } from './web/listener.ts'
 
 /** Requests of one user at one node; more are misses, or refused writes. */
 const REQUESTS = { perSecond: 50_000, burst: 200_000 }
@@ -180,22 +182,10 @@ export class Endpoint {
     }
   }
 
-  /** Answers a read of the binary caches for a member, or for an OIDC token that may submit. */
+  /** Answers a read of the binary caches for a member, or for a token that may submit or read them. */
   async serveBinaryCache(request: IncomingMessage, response: ServerResponse): Promise<void> {
-    const { web, cas } = this.#deps
-    const { socket } = request
     try {
-      this.checkReach(socket)
-      const headers = await this.asMember(request.headers, socket)
-      if (headers?.authorization === undefined)
-        throw new MeshError(
-          'MESH0607',
-          'the binary cache needs the token of a member as its password in netrc',
-          {
-            hints: ['make one: mesh token pass'],
-          },
-        )
-      web.admit({ headers })
+      await this.#admitToBinaryCache(request)
     } catch (error) {
       const problem = problemOf(error)
       const challenge = problem.status === 401 ? { 'www-authenticate': 'Basic realm="mesh"' } : {}
@@ -205,7 +195,27 @@ export class Endpoint {
       })
       return void response.end(JSON.stringify(problem))
     }
-    await cas(request, response)
+    await this.#deps.cas(request, response)
+  }
+
+  async #admitToBinaryCache(request: IncomingMessage): Promise<void> {
+    const { web, caches } = this.#deps
+    const { headers, socket } = request
+    this.checkReach(socket)
+    const ofMember = await this.asMember(headers, socket)
+    if (ofMember?.authorization !== undefined) return void web.admit({ headers: ofMember })
+    const credential = this.credentialIn(headers)
+    const identity = credential && (await (await caches.get()).access.identify(credential))
+    if (
+      identity?.mayRead(BINARY_CACHE) !== true ||
+      caches.catalog.current?.byName.has(BINARY_CACHE)
+    )
+      throw new MeshError('MESH0607', 'the binary cache needs a token as the password in netrc', {
+        hints: ['make one that only reads: mesh token pass --nix'],
+      })
+    // The address of an uploaded archive is a digest, which could be that of any blob. No narinfo names it.
+    if (archiveIn(pathOf(request).replace(/^\/\w+\//, '')) !== undefined)
+      throw new MeshError('MESH0601', 'this token reads only the archives that a narinfo names')
   }
 
   /** Fetches those of the blobs that other nodes with caches have. False if it got none. Opens nothing. */

@@ -7,7 +7,7 @@ import type { z } from 'zod'
 import { MeshError, hasCode } from '../../base/errors.ts'
 import { whenClientLeaves } from '../../io/async/client-left.ts'
 import { drained } from '../../io/async/drained.ts'
-import type { IndexedObject } from '../../gateway/nix/object-index.ts'
+import type { ObjectsTaken, UploadReport } from '../../wire/store-objects.ts'
 import type { Requests } from '../../gateway/requests.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {
@@ -93,7 +93,7 @@ export interface ApiBackend {
   /** Has other nodes find blobs by their names, a tree with all that is in it. Gives those that are here. */
   announceBlobs(refs: readonly BlobRef[]): Promise<Digest[]>
   /** Tells the owner of what a client has put into this store. */
-  announce(objects: readonly IndexedObject[], by: Caller): Promise<unknown>
+  announce(uploads: UploadReport, by: Caller): Promise<ObjectsTaken>
   readonly storage: StorageDeps
   nix(): NixEndpoint
   /** Where builds beside the mesh take processors; undefined on a node that runs no builds. */
@@ -136,7 +136,7 @@ export const requestsOf = (backend: ApiBackend, from: Incoming, by: Caller): Req
   events: (id, signal, isBrief) => backend.events(id, by, signal, isBrief),
   log: (job, signal) =>
     backend.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),
-  announce: (objects) => backend.announce(objects, by),
+  announce: (uploads) => backend.announce(uploads, by),
 })
 
 function noCompiler(): never {

@@ -5,7 +5,6 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { whenClientLeaves } from '../../io/async/client-left.ts'
 import { sent } from '../../io/async/drained.ts'
 import { serveNix, type ServeDeps } from '../../gateway/nix/serve-session.ts'
-import type { IndexedObject } from '../../gateway/nix/object-index.ts'
 import { takeUpload } from '../../gateway/nix/uploads.ts'
 import { eventsOf, type Requests } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
@@ -73,7 +72,13 @@ export function addNixRoutes(
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
       try {
         const object = await takeUpload(endpoint(), { name: request.params['*'], body })
-        if (object !== undefined) await requestsOf(request).announce([object])
+        const { announce } = requestsOf(request)
+        // Two jobs may push the same path, and any error would fail `nix copy` of the later one.
+        if (
+          object &&
+          !(await endpoint().objects.upload(object, announce, whenClientLeaves(reply.raw)))
+        )
+          return await reply.send(`the mesh keeps the ${object.path} that it has\n`)
       } catch (error) {
         if (!hasCode(error, 'MESH0502')) throw error
         // Here the wrong bytes are the client's. After a status of 500 Nix would send them again.
@@ -115,7 +120,7 @@ export function addNixRoutes(
     const { clock, random, store, objects } = endpoint()
     const requests = requestsOf(request)
     const build = buildBy({ clock, random }, requests)
-    const announce = (object: IndexedObject): Promise<unknown> => requests.announce([object])
+    const { announce } = requests
     serveNix({ clock, store, objects, build, announce }, client)
       .catch((error: unknown) => {
         if (!gone.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))

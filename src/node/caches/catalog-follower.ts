@@ -168,7 +168,9 @@ export class CatalogFollower implements AsyncDisposable {
     const catalog = indexed(signed, this.openSigned(CATALOG, signed))
     if (catalog.version <= (this.#current?.version ?? 0) || this.#lifetime.signal.aborted) return
     // Most meshes have no cache, and their nodes write no file.
-    const isKept = catalog.byId.size > 0 || (this.#current?.byId.size ?? 0) > 0
+    const isKept = [catalog, this.#current].some(
+      (one) => one && one.byId.size + one.tokens.size > 0,
+    )
     this.#current = catalog
     this.#applied = this.#applied.then(async () => {
       const done = await Promise.allSettled([isKept && this.#write(signed), this.#onChange()])

@@ -59,6 +59,8 @@ import { problemAnswer } from '../process/problem.ts'
 import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
 import { Callers } from './calls/callers.ts'
 import { BuilderRules } from './routes/builder-rules.ts'
+import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
+import { UploadedObjects } from './blobs/uploaded-objects.ts'
 import { BuiltObjects } from './blobs/built-objects.ts'
 import { NodeCalls } from './children/node-calls.ts'
 import { attachOwnNode, type OwnHello } from './children/own-child.ts'
@@ -86,6 +88,7 @@ export interface LocalDeps {
   readonly state: DurableState
   readonly actions: TrustedResults
   readonly objects: ObjectIndex
+  readonly storeObjects: StoreObjects
   readonly blobs: Blobs
   readonly store: FsBlobStore
   /** A directory on the disk of the store, which is emptied at each start. */
@@ -247,11 +250,7 @@ class LocalCoordinator implements Coordinator {
       actions,
       mayBuild: (peerId) => this.#rules.mayBuild(peerId),
     })
-    this.#objects = new BuiltObjects({
-      ...deps,
-      driver: this.driver,
-      recordOf: (peerId) => this.calls.recordOf(peerId),
-    })
+    this.#objects = new BuiltObjects({ objects: deps.objects, driver: this.driver })
     const { registrar } = deps.members.trust
     this.#ephemeral = registrar && new EphemeralMembers({ clock, driver: this.driver, registrar })
     this.#locator = new LocalBlobIndex({
@@ -363,10 +362,13 @@ class LocalCoordinator implements Coordinator {
       images,
       pulls: this.pulls,
       bucket: this.bucket,
-      objects: {
-        find: (hashes, mayRead) => this.#objects.find(hashes, mayRead),
-        take: (objects) => this.#objects.take(objects, this.#lifetime.signal),
-      },
+      objects: this.#objects,
+      uploads: new UploadedObjects({
+        ...this.#deps,
+        audit: this.#deps.members.audit,
+        recordOf: (peerId) => this.calls.recordOf(peerId),
+        signal: this.#lifetime.signal,
+      }),
       members: deps.membersApi,
       secrets,
       onTags: () => deps.ownNode.changed(),

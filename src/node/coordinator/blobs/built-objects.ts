@@ -1,12 +1,9 @@
 /** Looks up the outputs and logs of Nix and Guix builds by the store paths that their derivations name. */
-import type { Logger } from 'pino'
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import { BUILTIN_STORE } from '../../../wire/derivation.ts'
 import type { BlobRef } from '../../../wire/digest.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { ActionResult } from '../../../wire/result.ts'
-import type { NewObjects, ObjectPlaces } from '../../../wire/store-objects.ts'
-import type { Blobs } from '../../blobs/blobs.ts'
+import type { ObjectPlaces } from '../../../wire/store-objects.ts'
 import type { Driver } from '../driver/driver.ts'
 import { isDerivation } from '../../../nix/store-path.ts'
 
@@ -14,12 +11,8 @@ import { isDerivation } from '../../../nix/store-path.ts'
 const USERS_MAX = 16
 
 interface BuiltObjectsDeps {
-  readonly log: Logger
   readonly driver: Driver
   readonly objects: ObjectIndex
-  readonly blobs: Blobs
-  readonly self: () => PeerRecord
-  readonly recordOf: (peerId: string) => PeerRecord | undefined
 }
 
 export class BuiltObjects {
@@ -79,19 +72,5 @@ export class BuiltObjects {
       .some(({ steps }) =>
         steps.values().some(({ derivation, cached }) => cached && derivation.where === path),
       )
-  }
-
-  /** What a client has uploaded at another node is copied to this one: the other may be a laptop, which sleeps soon. */
-  async take({ objects, node }: NewObjects, signal: AbortSignal): Promise<void> {
-    const { blobs, log, self, recordOf } = this.#deps
-    await this.#deps.objects.add(objects)
-    if (!self().roles.includes('store')) return
-    const record = recordOf(node)
-    const options = { peers: record === undefined ? [] : [record], signal }
-    try {
-      for (const { closure } of objects) await blobs.obtain([{ kind: 'dir', ...closure }], options)
-    } catch (error) {
-      log.warn({ err: error, node }, 'uploaded objects are at their first node alone')
-    }
   }
 }

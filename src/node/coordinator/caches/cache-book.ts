@@ -127,9 +127,9 @@ export class CacheBook {
     return done
   }
 
-  /** A mesh that never had a cache has no file. */
+  /** A mesh that never had a cache or a token has no file. */
   async #write(state: CacheState): Promise<void> {
-    if (!this.#hasFile && state.caches.length === 0) return
+    if (!this.#hasFile && state.caches.length + state.tokens.length === 0) return
     await this.#document.write(() => encodeObject(Stored, state))
     this.#hasFile = true
   }

@@ -5,6 +5,7 @@ import { randomId, type Random } from '../../../base/random.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'
 import { CACHE_TOKENS_MAX } from '../../../wire/cache-catalog.ts'
 import {
+  BINARY_CACHE,
   CacheTokenOrder,
   type CacheTokenChanged,
   type CacheTokenView,
@@ -53,7 +54,7 @@ export class CacheTokens {
     const times = { atWallMs, notAfterWallMs: atWallMs + ttlMs }
     const token = { ...order, ...times, id, name: name ?? id, by: byOf(call), isRevoked: false }
     await book.grant((state) => {
-      cacheNamed(state, token.cache)
+      if (token.cache !== BINARY_CACHE || token.mayWrite) cacheNamed(state, token.cache)
       // Every member can read the digests in the catalog, and could otherwise shadow the token of another.
       if (state.tokens.some(({ digest }) => digest === token.digest))
         throw new MeshError('MESH0604', 'a cache token with this digest exists already')

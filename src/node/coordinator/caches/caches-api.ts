@@ -16,6 +16,7 @@ import {
 } from '../../../wire/cache-catalog.ts'
 import {
   AGE_MS_DEFAULT,
+  BINARY_CACHE,
   CacheName,
   CacheOrder,
   CACHES_MAX,
@@ -146,6 +147,10 @@ class CachesApi implements AsyncDisposable {
 
   async create(asked: string, call: UserCall): Promise<CacheChanged> {
     const name = parseWith(CacheName, asked, 'name of a cache')
+    if (name === BINARY_CACHE)
+      throw new MeshError('MESH0604', `the name ${name} stands for the binary cache of Nix`, {
+        hints: ['choose another name'],
+      })
     const order = parseWith(CacheOrder, bodyOf(call), 'cache')
     const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = AGE_MS_DEFAULT } = order
     const made = { by: byOf(call), atWallMs: this.#deps.clock.wallMs() }

@@ -15,6 +15,7 @@ import { parseStorePath } from '../../../nix/store-path.ts'
 import { BringOrder, BucketTurn } from '../../../wire/bucket.ts'
 import type { BucketFeed } from '../blobs/bucket-feed.ts'
 import type { BuiltObjects } from '../blobs/built-objects.ts'
+import type { UploadedObjects } from '../blobs/uploaded-objects.ts'
 import { ReportOrder, type BuildReport } from '../../../wire/build-report.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { DeedQuery } from '../../../wire/deeds.ts'
@@ -45,7 +46,7 @@ import { shellTarget } from '../queries/shell-target.ts'
 import type { SlotsApi } from './slots-api.ts'
 import type { Survey } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
-import { bodyOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
 export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
@@ -59,7 +60,8 @@ export interface CoordinatorApiDeps extends Pick<
   readonly images: ImageApi
   readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'summary'>
   readonly pulls: Pick<ImagePulls, 'answer'>
-  readonly objects: Pick<BuiltObjects, 'find'> & { take(objects: NewObjects): Promise<void> }
+  readonly objects: Pick<BuiltObjects, 'find'>
+  readonly uploads: Pick<UploadedObjects, 'take'>
   readonly members: MembersApi
   /** At the root alone. */
   readonly secrets: SecretStore | undefined
@@ -379,12 +381,11 @@ const ROUTES: readonly Route[] = [
   {
     name: 'POST object-places',
     needs: 'submit',
-    async answer({ objects }, { call }) {
+    answer({ uploads }, { call }) {
       const told = parseWith(NewObjects, bodyOf(call), 'new store objects')
       const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)
       if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
-      await objects.take(told)
-      return {}
+      return uploads.take(told, byOf(call))
     },
   },
 

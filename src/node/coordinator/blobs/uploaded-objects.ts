@@ -1,0 +1,92 @@
+/** Takes the store objects that clients upload at any node, unless the mesh has their paths, and audits each upload. */
+import type { Logger } from 'pino'
+import type { Clock } from '../../../base/clock.ts'
+import { TokenBuckets } from '../../../base/token-bucket.ts'
+import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
+import type { StoreObjects } from '../../../gateway/nix/store-objects.ts'
+import { encodeClosure } from '../../../nix/closure.ts'
+import { hashIn, isDerivation } from '../../../nix/store-path.ts'
+import { memberOf } from '../../../scheduler/state/crowding.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { NewObjects, ObjectsTaken } from '../../../wire/store-objects.ts'
+import type { Blobs } from '../../blobs/blobs.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
+import { checkWait } from '../calls/callers.ts'
+
+/** Uploads of one member. Each is a line of the audit log, whose size is bounded. */
+const UPLOADS = { perSecond: 10, burst: 100_000 }
+
+interface UploadedObjectsDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly audit: Pick<AuditLog, 'add'>
+  readonly objects: ObjectIndex
+  readonly storeObjects: Pick<StoreObjects, 'findWhole'>
+  readonly blobs: Blobs
+  readonly self: () => PeerRecord
+  readonly recordOf: (peerId: string) => PeerRecord | undefined
+  readonly signal: AbortSignal
+}
+
+export class UploadedObjects {
+  readonly #deps: UploadedObjectsDeps
+  readonly #uploads = new TokenBuckets(UPLOADS)
+  /** Uploads of one path are decided one after the other. */
+  readonly #deciding = new Map<string, Promise<boolean>>()
+
+  constructor(deps: UploadedObjectsDeps) {
+    this.#deps = deps
+  }
+
+  /** Throws MESH0605. */
+  async take({ objects, node, discarded = [] }: NewObjects, by: string): Promise<ObjectsTaken> {
+    const { clock, audit } = this.#deps
+    const member = memberOf(by)
+    for (let count = objects.length + discarded.length; count > 0; count--)
+      checkWait(this.#uploads.take(member, clock.nowMs()), `${member} uploads too many objects`)
+    const refused = [...discarded]
+    const entry = { by, did: 'nix upload' }
+    for (const object of objects)
+      if (await this.#inTurn(object, node)) await audit.add({ ...entry, to: object.path })
+      else refused.push(object.path)
+    for (const to of refused)
+      await audit.add({ ...entry, to, denied: 'the mesh has other contents for this path' })
+    return { discarded: refused }
+  }
+
+  async #inTurn(object: IndexedObject, node: string): Promise<boolean> {
+    const hash = hashIn(object.path)
+    while (this.#deciding.has(hash)) await this.#deciding.get(hash)?.catch(() => undefined)
+    const deciding = this.#decide(object, node).finally(() => this.#deciding.delete(hash))
+    this.#deciding.set(hash, deciding)
+    return deciding
+  }
+
+  async #decide(object: IndexedObject, node: string): Promise<boolean> {
+    const { objects, storeObjects, signal } = this.#deps
+    const hash = hashIn(object.path)
+    const [indexed] = await objects.find([hash])
+    // Under the name of a derivation the index has the log of its build.
+    if (isDerivation(object.path) || (indexed && isDerivation(indexed.path))) return false
+    if (indexed !== undefined && indexed.closure.digest !== object.closure.digest) {
+      const known = await storeObjects.findWhole(hash, signal)
+      if (known !== undefined)
+        return encodeClosure(new Map([[known.path, known]])).entry.digest === object.closure.digest
+    }
+    await objects.add([object])
+    await this.#copy(object, node)
+    return true
+  }
+
+  /** The node that took the upload may be a laptop, which sleeps soon. */
+  async #copy({ closure }: IndexedObject, node: string): Promise<void> {
+    const { blobs, log, self, recordOf, signal } = this.#deps
+    if (!self().roles.includes('store')) return
+    const record = recordOf(node)
+    try {
+      await blobs.obtain([{ kind: 'dir', ...closure }], { peers: record ? [record] : [], signal })
+    } catch (error) {
+      log.warn({ err: error, node }, 'uploaded objects are at their first node alone')
+    }
+  }
+}
