@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { CacheName, CACHES_MAX, WriterName } from '../../wire/caches.ts'
 import { isHttpUrl, isLoopback } from './config-values.ts'
+import { missingClaimOf } from './public-issuers.ts'
 
 const RULES_MAX = 256
 const PATTERNS_MAX = 64
@@ -34,7 +35,7 @@ const Rule = z.strictObject({
         Object.values(claims).some((patterns) =>
           [patterns].flat().every((one) => /[^*?]/.test(String(one))),
         ),
-      'expected a claim that only your jobs have, such as { repository = "org/app" }',
+      'expected a claim that only your jobs have, such as { repository_id = "123456" }',
     )
     .describe('claims that must all match; each is a value or a list, with * for any text'),
   read: Caches.describe('caches that the token may read'),
@@ -56,10 +57,32 @@ const Rule = z.strictObject({
     )
     .default('6h')
     .describe('how long a token counts after its first use, even if it expires earlier'),
+  'max-age': z
+    .string()
+    .max(64)
+    .refine((text) => parseDuration(text) !== undefined, 'expected a duration such as "2h"')
+    .optional()
+    .describe('how long a token counts at most after it was issued, even if it expires later'),
+})
+
+const patternsOf = (claims: z.infer<typeof Rule>['claims']): OidcRule['claims'] =>
+  Object.fromEntries(
+    Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
+  )
+
+/** A rule without rights may match everybody, since it can only confine them. */
+const ClosedRule = Rule.superRefine(({ name, issuer, claims, read, write, submit }, context) => {
+  const claim = missingClaimOf(issuer, patternsOf(claims))
+  if (claim === undefined || (!submit && read.length + write.length === 0)) return
+  context.addIssue({
+    code: 'custom',
+    path: ['claims'],
+    message: `the rule ${name} admits any repository at ${issuer}; add the ${claim} of yours`,
+  })
 })
 
 export const OidcSettings = z
-  .array(Rule)
+  .array(ClosedRule)
   .max(RULES_MAX)
   .refine(
     (rules) => new Set(rules.map(({ name }) => name)).size === rules.length,
@@ -79,6 +102,7 @@ export interface OidcRule {
   readonly maySubmit: boolean
   readonly requiresVm: boolean
   readonly validMs: number
+  readonly ageMsMax?: number | undefined
 }
 
 export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
@@ -92,13 +116,13 @@ export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
       write,
       submit,
       'valid-for': validFor,
+      'max-age': maxAge,
       isolation,
     }) => ({
       requiresVm: isolation === 'vm',
       ...{ name, issuer, audience, maySubmit: submit, validMs: parseDuration(validFor) ?? 0 },
-      claims: Object.fromEntries(
-        Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
-      ),
+      claims: patternsOf(claims),
+      ...(maxAge !== undefined && { ageMsMax: parseDuration(maxAge) ?? 0 }),
       read: [read].flat(),
       write: [write].flat(),
     }),

@@ -11,6 +11,8 @@ import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { joinRoot } from '../join-root.ts'
 import { freePort, openMesh, tcp, until } from '../meshes.ts'
 import { CacheClient, order, send, untilCache, untilReplicas } from './cache-client.ts'
+import { OidcIssuer } from '../../../src/node/coordinator/caches/oidc-issuer.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
 
 const AUDIENCE = 'https://mesh.example'
 
@@ -43,6 +45,10 @@ async function startIssuer(port: number) {
       },
     },
   })
+  provider.use(async (context, next) => {
+    await next()
+    context.set('cache-control', 'max-age=60')
+  })
   const server = provider.listen(port, '127.0.0.1')
   await once(server, 'listening')
   return {
@@ -74,11 +80,14 @@ test(
     const config = join(mesh.directory, 'root.toml')
     const rule = (name: string, ref: string, rights: string): string =>
       `[[trust.oidc]]\nname = "${name}"\nissuer = "${issuer.url}/"\naudience = "${AUDIENCE}"\nclaims = { repository = "org/app", ref = "${ref}" }\n${rights}\n`
-    const pulls = rule('pulls', 'refs/pull/*', 'read = "main"')
+    const pulls = rule('pulls', 'refs/pull/*', 'read = ["main", "mesh.nix"]')
     const forks = rule('forks', 'refs/fork/*', 'submit = true\nisolation = "vm"')
     writeFileSync(
       config,
-      rule('main', 'refs/heads/main', 'write = "main"\nsubmit = true') + pulls + forks,
+      rule('main', 'refs/heads/main', 'write = "main"\nsubmit = true') +
+        pulls +
+        forks +
+        rule('brief', 'refs/brief', 'read = "main"\nmax-age = "0s"'),
     )
     const ofRoot = {
       name: 'root',
@@ -104,6 +113,7 @@ test(
       [200, 403],
     )
     assert.equal(await holder(pull).get('k'), 'v')
+    assert.match(String(await holder(pull).get('../../nix/nix-cache-info')), /^StoreDir/)
     await untilCache(root, 'the writer', ({ writers }) => writers[0]?.writer === 'oidc:main/job')
     {
       await using allowed = remote(main)
@@ -126,6 +136,7 @@ test(
     for (const [token, reason] of [
       [await issuer.token('stranger/app', 'refs/heads/main'), /repository is "stranger\/app"/],
       [await issuer.token('org/app', 'refs/heads/main', 'https://other.example'), /aud is/],
+      [await issuer.token('org/app', 'refs/brief'), /has expired/],
       [`${head}.${claims}.${pull.split('.')[2]}`, /signature verification failed/],
       [`${unsigned}.${claims}.`, /not valid/],
     ] as const) {
@@ -160,3 +171,18 @@ test(
     assert.equal(await holder(unseen).get('k'), 404, 'an issuer that is down makes a miss')
   },
 )
+
+test('oidc: a key that is past its max-age counts only while the issuer is down', async () => {
+  const port = await freePort()
+  using issuer = await startIssuer(port)
+  const clock = new ManualClock(Date.now())
+  const verifier = new OidcIssuer(clock, issuer.url)
+  const token = await issuer.token('org/app', 'refs/heads/main')
+  await verifier.verify(token)
+  issuer[Symbol.dispose]()
+  clock.step(61_000)
+  await verifier.verify(token)
+  using _withAnotherKey = await startIssuer(port)
+  clock.step(11_000)
+  await assert.rejects(verifier.verify(token), { code: 'MESH0607', message: /no applicable key/ })
+})

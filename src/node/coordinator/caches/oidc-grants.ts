@@ -1,5 +1,5 @@
 /**
- * Exchanges OIDC tokens for grants at the root. Tokens of CI systems expire within minutes, and clients of a cache cannot
+ * Exchanges OIDC tokens for grants at the root. Tokens of CI systems may expire in minutes, and clients of a cache cannot
  * renew theirs. So the root remembers when it first verified a token, and honours it from then on for as long as its
  * rule says, at any endpoint and across restarts.
  */
@@ -62,18 +62,22 @@ export class OidcGrants {
     const matching = await this.#verified(token, claims, this.#seen.has(digest))
     const nowWallMs = clock.wallMs()
     const firstSeenWallMs = this.#seen.get(digest) ?? (await this.#note(digest, nowWallMs))
-    // No token counts for longer than the longest rule may, whatever its issuer says.
+    // No grant lasts longer than the longest rule may, whatever the issuer says.
     const expiresWallMs = Math.min(
       Math.floor(Number(claims['exp']) * 1000) + CLOCK_TOLERANCE_MS,
       nowWallMs + VALID_MS_MAX,
     )
-    const rights = rightsOf(matching, { expiresWallMs, firstSeenWallMs, nowWallMs })
+    const issuedWallMs = Math.min(
+      Math.floor(Number(claims['iat'] ?? Infinity) * 1000),
+      firstSeenWallMs,
+    )
+    const rights = rightsOf(matching, { issuedWallMs, expiresWallMs, firstSeenWallMs, nowWallMs })
     if (rights === undefined)
       throw new MeshError(
         'MESH0607',
         `the OIDC token has expired; it was first used at ${new Date(firstSeenWallMs).toISOString()}`,
         {
-          hints: ['for longer builds, raise valid-for in the rule'],
+          hints: ['for longer builds, raise valid-for in the rule, and max-age if it has one'],
         },
       )
     const { rule, read, write, maySubmit, requiresVm, notAfterWallMs } = rights

@@ -8,11 +8,14 @@ import { openOutward } from '../../../store/outward.ts'
 import { isIssuerUrl } from '../../config/oidc-settings.ts'
 import { isIssuer } from './oidc-rules.ts'
 
-/** Keys are fetched again after the first time, and used until the second while the issuer is down. */
+/** Keys are fetched again after this time, or earlier if their `max-age` says so. */
 const FRESH_MS = 10 * 60_000
+/** While the issuer is down, its last keys count for this long. */
 const STALE_MS = 24 * 3600_000
 /** The least time between two fetches, however many tokens name an unknown key. */
 const GAP_MS = 1_000
+/** After a failed fetch, tokens do not wait for the issuer for this long. */
+const DOWN_MS = 10_000
 const ANSWER_MS = 4_000
 const DOCUMENT_BYTES_MAX = 1024 * 1024
 /** The clocks of issuer and root may differ by this much. */
@@ -24,6 +27,7 @@ const KeySet = z.object({ keys: z.array(z.looseObject({ kty: z.string() })).max(
 interface Keys {
   readonly find: JWTVerifyGetKey
   readonly atMs: number
+  readonly freshMs: number
 }
 
 export class OidcIssuer {
@@ -32,6 +36,7 @@ export class OidcIssuer {
   #keys: Keys | undefined
   #fetching: Promise<Keys> | undefined
   #fetchedAtMs = -Infinity
+  #failedAtMs = -Infinity
 
   constructor(clock: Clock, url: string) {
     this.#clock = clock
@@ -44,7 +49,9 @@ export class OidcIssuer {
       const known = this.#keys
       const ageMs = this.#clock.nowMs() - (known?.atMs ?? -Infinity)
       if (known === undefined || ageMs > STALE_MS) return (await this.#fetch()).find(...asked)
-      if (ageMs > FRESH_MS) this.#fetch().catch(() => undefined)
+      const isDue = ageMs > known.freshMs && this.#clock.nowMs() - this.#failedAtMs > DOWN_MS
+      const fresh = isDue ? await this.#fetch().catch(() => undefined) : undefined
+      if (fresh !== undefined) return fresh.find(...asked)
       try {
         return await known.find(...asked)
       } catch (error) {
@@ -75,11 +82,14 @@ export class OidcIssuer {
     if (gapMs > 0) await sleep(this.#clock, gapMs)
     this.#fetchedAtMs = this.#clock.nowMs()
     try {
-      const found = Discovery.parse(await readJson(`${this.#url}/.well-known/openid-configuration`))
+      const discovery = await readJson(`${this.#url}/.well-known/openid-configuration`)
+      const found = Discovery.parse(discovery.value)
       if (!isIssuer(found.issuer, this.#url)) throw new Error(`it calls itself ${found.issuer}`)
-      const find = createLocalJWKSet(KeySet.parse(await readJson(found.jwks_uri)))
-      return (this.#keys = { find, atMs: this.#clock.nowMs() })
+      const { value, freshMs } = await readJson(found.jwks_uri)
+      const find = createLocalJWKSet(KeySet.parse(value))
+      return (this.#keys = { find, freshMs, atMs: this.#clock.nowMs() })
     } catch (error) {
+      this.#failedAtMs = this.#clock.nowMs()
       throw new MeshError(
         'MESH0504',
         `the keys of the issuer ${this.#url} cannot be read: ${messageOf(error)}`,
@@ -88,19 +98,21 @@ export class OidcIssuer {
   }
 }
 
-async function readJson(url: string): Promise<unknown> {
+async function readJson(url: string): Promise<{ value: unknown; freshMs: number }> {
   const limits = { connectMs: ANSWER_MS, headersTimeout: ANSWER_MS, bodyTimeout: ANSWER_MS }
   const dispatcher = openOutward(url, limits)
   try {
     const { origin, pathname, search } = new URL(url)
-    const { statusCode, body } = await dispatcher.request({
+    const { statusCode, headers, body } = await dispatcher.request({
       origin,
       path: pathname + search,
       method: 'GET',
     })
     const bytes = await collectBytes(body, DOCUMENT_BYTES_MAX)
     if (statusCode !== 200) throw new Error(`${url} answered ${statusCode}`)
-    return JSON.parse(Buffer.from(bytes).toString())
+    const [, seconds = Infinity] = /\bmax-age=(\d+)/i.exec(String(headers['cache-control'])) ?? []
+    const freshMs = Math.max(GAP_MS, Math.min(FRESH_MS, Number(seconds) * 1000))
+    return { value: JSON.parse(Buffer.from(bytes).toString()), freshMs }
   } finally {
     await dispatcher.destroy()
   }

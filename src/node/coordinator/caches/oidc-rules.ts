@@ -43,13 +43,17 @@ export interface OidcRights {
 export function rightsOf(
   matching: readonly OidcRule[],
   times: {
+    readonly issuedWallMs: number
     readonly expiresWallMs: number
     readonly firstSeenWallMs: number
     readonly nowWallMs: number
   },
 ): OidcRights | undefined {
-  const endOf = ({ validMs }: OidcRule): number =>
-    Math.max(times.expiresWallMs, times.firstSeenWallMs + validMs)
+  const endOf = ({ validMs, ageMsMax = Infinity }: OidcRule): number =>
+    Math.min(
+      Math.max(times.expiresWallMs, times.firstSeenWallMs + validMs),
+      times.issuedWallMs + ageMsMax,
+    )
   const rules = matching.filter((rule) => times.nowWallMs <= endOf(rule))
   const named = rules.find(({ write }) => write.length > 0) ?? rules[0]
   if (named === undefined) return undefined

@@ -1,0 +1,27 @@
+/** Recognises OIDC rules that anybody can satisfy with a repository of their own at a public CI service. */
+
+/** Anybody gets tokens from these issuers, for any audience. Each has the claim that identifies a repository for ever. */
+const ID_CLAIMS: ReadonlyMap<string, string> = new Map([
+  ['https://token.actions.githubusercontent.com', 'repository_id'],
+  ['https://gitlab.com', 'project_id'],
+])
+
+/** Any repository can have any value of these claims. A claim that is not listed counts as a restriction. */
+const CHOSEN =
+  /^(?:iss|aud|(?:base_|head_)?ref|ref_\w+|\w*sha|environment\w*|deployment_tier|event_name|pipeline_source|workflow|run_number|run_attempt|runner_environment|\w+_visibility|user_access_level|repo_property_.*)$/
+/** These claims begin with the name of the repository's owner. */
+const OWNED = /^(?:sub|repository|(?:job_)?workflow_ref|project_path|namespace_path)$/
+const ANY_OWNER = /^(?:repo:|project_path:)?\*(?:[/:*]|$)/
+
+/** The claim that the rule should name, if it matches the repositories of strangers. */
+export function missingClaimOf(
+  issuer: string,
+  claims: Readonly<Record<string, readonly string[]>>,
+): string | undefined {
+  const isOpen = Object.entries(claims).every(
+    ([name, patterns]) =>
+      CHOSEN.test(name) ||
+      patterns.some((one) => !/[^*?]/.test(one) || (OWNED.test(name) && ANY_OWNER.test(one))),
+  )
+  return isOpen ? ID_CLAIMS.get(issuer.replace(/\/+$/, '')) : undefined
+}
