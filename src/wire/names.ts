@@ -63,3 +63,7 @@ export const PeerId = z
 export const RequestId = z.string().regex(/^r-[a-z0-9]{6,32}$/)
 export const JobId = z.string().regex(/^j-[a-z0-9]{6,32}$/)
 export const AttemptId = z.string().regex(/^a-[a-z0-9]{6,32}$/)
+
+/** Bazel and Buck2 identify each build by a UUID. */
+export const isInvocationId = (name: string): boolean =>
+  /^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/.test(name)

@@ -6,7 +6,8 @@ import { pathToFileURL } from 'node:url'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { openPrivateDirectory, writePrivate } from '../../io/fs/private-file.ts'
-import { openClient } from '../client/client.ts'
+import { isInvocationId } from '../../wire/names.ts'
+import { openClient, type Client } from '../client/client.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printJson, printLines, type Context } from '../invocation/context.ts'
 
@@ -22,13 +23,13 @@ const PASS_MS = 12 * 3600_000
 export async function dashboard(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   // Good for whatever its user may do: the pages give orders too.
-  const pass = client.pass(PASS_MS, null)
+  const pass = await client.pass(PASS_MS, null)
   const { code, http, isProxied } = await client.send(Invited, 'POST', '/api/sessions', { pass })
   if (http === '')
     throw new MeshError('MESH0604', 'this node has no dashboard: it serves no HTTP', {
       hints: ['start it without --http none'],
     })
-  const place = placeOf(args.operands[0])
+  const place = await placeOf(client, args.operands[0])
   // The code is behind the #, where no server and no log sees it.
   const url = `${http}/login${place === '/' ? '' : `?to=${encodeURIComponent(place)}`}#${code}`
   if (args.flag('json')) {
@@ -48,9 +49,15 @@ export async function dashboard(context: Context, args: Arguments): Promise<numb
   return 0
 }
 
-/** The page of a request, a job or a node; the overview where nothing is named. */
-function placeOf(name: string | undefined): string {
+/** The page of a request, a Bazel invocation, a job or a node; the overview where nothing is named. */
+async function placeOf(client: Client, name: string | undefined): Promise<string> {
   if (name === undefined) return '/'
+  if (isInvocationId(name)) {
+    // A machine may have a UUID as its name too.
+    const nodes = await client.json(z.array(z.object({ name: z.string() })), '/api/nodes')
+    if (!nodes.some((node) => node.name === name))
+      return `/requests/${(await client.json(z.object({ id: z.string() }), `/api/requests/${name}`)).id}`
+  }
   const page = name.startsWith('r-') ? 'requests' : name.startsWith('j-') ? 'jobs' : 'nodes'
   return `/${page}/${encodeURIComponent(name)}`
 }

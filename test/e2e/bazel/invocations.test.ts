@@ -48,8 +48,11 @@ async function start(t: TestContext, { isProcess = false } = {}) {
 }
 
 test('reapi: an invocation is one request, which closes with a report', options, async (t) => {
-  const { dev, api, requestsOf, untilOnly } = await start(t)
-  await checkActions(clientOf(t, dev, 'cases'))
+  const { mesh, dev, api, requestsOf, untilOnly } = await start(t)
+  const uuid = '3f2b8c1e-7a4d-4e0f-9b6a-5c1d2e3f4a5b'
+  await checkActions(clientOf(t, dev, uuid))
+  const link = new URL((await mesh.desk(dev).mesh('dashboard', uuid)).stdout)
+  assert.equal(link.searchParams.get('to'), `/requests/${(await requestsOf(uuid))[0]?.id}`)
 
   const client = clientOf(t, dev, 'one')
   const actions = await Promise.all(

@@ -2,6 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
+import { isInvocationId } from '../../../wire/names.ts'
 
 /** Candidates that an ambiguous name lists. */
 const CANDIDATES_MAX = 10
@@ -65,7 +66,11 @@ export class NameResolver {
   }
 
   #named(name: string): Request | undefined {
-    return this.requests().find(({ wire }) => wire.graph.name === name)
+    // Bazel prints the id of its invocation, and the request is called `bazel ID`.
+    const isId = isInvocationId(name)
+    return this.requests().find(
+      ({ wire: { graph } }) => graph.name === name || (isId && graph.name.endsWith(` ${name}`)),
+    )
   }
 
   #unknown(text: string, more: { readonly hints: readonly string[] }): MeshError {
