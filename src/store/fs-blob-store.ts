@@ -69,6 +69,8 @@ export interface FsBlobStore extends BlobStore {
   space(): Space
   /** Told when the state of `space` changes. */
   onSpace(listener: (space: Space) => void | Promise<void>): Disposable
+  /** Called when garbage collection has not freed enough; writes that do not fit wait for the listener. */
+  onShortage(listener: () => Promise<void>): Disposable
   /** Told before the files of removed blobs go, and waited for; an error keeps them from being evicted. */
   onGone(listener: (gone: Gone) => void | Promise<void>): Disposable
   /** Told of each blob that was not here before, once a killed process does not lose it. */
@@ -87,8 +89,8 @@ export interface FsBlobStore extends BlobStore {
   leaveToOthers(entries: readonly KeptEntry[]): Promise<Amount>
   /** Like `has`, but it does not verify the blob: for a caller that reads it next. */
   isListed(digest: Digest): boolean
-  /** Removes these blobs ahead of their turn, except those that are pinned, leased, or were used a moment ago. */
-  evict(digests: readonly Digest[]): Promise<Amount>
+  /** Removes these blobs ahead of their turn, except those that are pinned, leased, or (unless `isUrgent`) were just used. */
+  evict(digests: readonly Digest[], how?: { readonly isUrgent: boolean }): Promise<Amount>
   /** Removes the least recently used of what may go. One at a time; a million blobs take seconds. */
   collect(request: GcRequest): Promise<GcReport>
   /** A look at all blobs: seconds for a million. */
@@ -403,6 +405,9 @@ class FileStore implements FsBlobStore {
   onGone(listener: (gone: Gone) => void | Promise<void>): Disposable {
     return this.#files.gone.add(listener)
   }
+  onShortage(listener: () => Promise<void>): Disposable {
+    return this.#parts.keeper.shortage.add(listener)
+  }
   onStored(listener: (ref: BlobRef) => void): Disposable {
     return this.#stored.add(listener)
   }
@@ -426,9 +431,9 @@ class FileStore implements FsBlobStore {
     return this.#parts.keeper.drop(entries, 'moved')
   }
 
-  evict(digests: readonly Digest[]): Promise<Amount> {
+  evict(digests: readonly Digest[], { isUrgent = false } = {}): Promise<Amount> {
     const entries = digests.map((digest) => ({ digest, kind: 'file' as const }))
-    return this.#parts.keeper.drop(entries, 'evicted')
+    return this.#parts.keeper.drop(entries, isUrgent ? 'displaced' : 'evicted')
   }
 
   collect(request: GcRequest): Promise<GcReport> {

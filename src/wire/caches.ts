@@ -67,7 +67,7 @@ export const AgeMs = z.int().min(1000).max(AGE_MS_MAX)
 export const CacheOrder = z.object({ quotaBytes: QuotaBytes.optional(), ageMs: AgeMs.optional() })
 export type CacheOrder = z.infer<typeof CacheOrder>
 
-/** `by` is a writer as `CacheDetail` lists it, a member, or the id or name of a token. Without it all entries go. */
+/** `by` is a writer as `CacheDetail` lists it, a member (`NAME` or `member:NAME`), or the id or name of a token. Without it all entries go. */
 export const ClearOrder = z.object({ by: CacheUser.min(1).optional() })
 export type ClearOrder = z.infer<typeof ClearOrder>
 

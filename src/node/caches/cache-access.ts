@@ -39,7 +39,7 @@ export interface Forwarder {
 
 interface AccessDeps {
   readonly clock: Clock
-  readonly catalog: Pick<CatalogFollower, 'current' | 'refresh' | 'openSigned'>
+  readonly catalog: Pick<CatalogFollower, 'current' | 'confirmed' | 'refresh' | 'openSigned'>
   readonly principals: Pick<Principals, 'identify' | 'local' | 'shared'>
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
@@ -60,6 +60,7 @@ export class CacheAccess {
 
   /** Throws MESH0607 for a credential that is not valid, and MESH0120 if only the root could tell. */
   async identify(credential: Credential, from?: Forwarder): Promise<CacheIdentity> {
+    await this.#deps.catalog.confirmed()
     switch (credential.kind) {
       case 'socket':
         return ofMember(this.#atSocket(credential.isShared, from))

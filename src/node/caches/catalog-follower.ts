@@ -33,6 +33,8 @@ const OLD_ROOT_MS = 10 * 60_000
 /** A client waits at most this long for the root, and the root is asked at most this often for clients. */
 const REFRESH_MS_MAX = 2_000
 const REFRESH_GAP_MS = 200
+/** After a start, clients wait this long for the root before the copy from the disk counts. */
+const FIRST_SYNC_MS = 3_000
 
 /** A catalog, indexed for look-ups. */
 export interface KnownCatalog {
@@ -60,6 +62,8 @@ export class CatalogFollower implements AsyncDisposable {
   readonly #selfId: string
   readonly #lifetime = new AbortController()
   readonly #alarm: Alarm
+  readonly #synced: Alarm
+  #unconfirmedUntilMs = -Infinity
   #current: KnownCatalog | undefined
   #endpoint: () => EndpointUrls | undefined = () => undefined
   #onChange: () => Promise<void> = async () => undefined
@@ -75,6 +79,7 @@ export class CatalogFollower implements AsyncDisposable {
     this.#file = options.file
     this.#selfId = options.selfId
     this.#alarm = new Alarm(deps.clock)
+    this.#synced = new Alarm(deps.clock)
     this.#current = this.#read()
   }
 
@@ -100,7 +105,15 @@ export class CatalogFollower implements AsyncDisposable {
   follow(): void {
     if (this.#isFollowing) return
     this.#isFollowing = true
+    if (this.#current !== undefined)
+      this.#unconfirmedUntilMs = this.#deps.clock.nowMs() + FIRST_SYNC_MS
     void this.#follow()
+  }
+
+  /** Waits briefly for the root's first answer: the copy from the disk may have tokens that were revoked since. */
+  async confirmed(): Promise<void> {
+    const leftMs = this.#unconfirmedUntilMs - this.#deps.clock.nowMs()
+    if (leftMs > 0) await this.#synced.wait(leftMs, this.#lifetime.signal)
   }
 
   /** To be called with each new parent. */
@@ -160,6 +173,8 @@ export class CatalogFollower implements AsyncDisposable {
     const answer = await ask('/api/cache-sync', JSON.stringify(order))
     const { catalog, againMs } = parseWith(Synced, answer, 'catalog of caches')
     if (catalog !== undefined) await this.take(Buffer.from(catalog, 'base64'))
+    this.#unconfirmedUntilMs = -Infinity
+    this.#synced.ring()
     return againMs
   }
 

@@ -18,6 +18,8 @@ import { ValueCopier } from './value-copier.ts'
 /** Writers of one cache among which the largest are looked for. */
 const WRITERS_READ_MAX = 10_000
 const PROBLEM_CHARS_MAX = 1_000
+const STORE_FULL =
+  'its store is full; see mesh du there, and raise store.quota or lower the quotas of the caches'
 
 export interface OpenReplica extends AsyncDisposable {
   readonly table: EntryTable
@@ -61,6 +63,7 @@ export async function openReplica(
   const replication = new Replication({ ...deps, table, replica, copier })
   const sweeper = new CacheSweeper({ ...deps, table, replica })
   const running = [copier.run(lifetime.signal), sweeper.run(lifetime.signal)]
+  const watching = store.onSpace(deps.onChange)
   const followed = new WeakSet<Peer['link']>()
   const holdingOf = async (cache: string): Promise<Holding> => {
     const writers = await table.writersOf(cache, WRITERS_READ_MAX)
@@ -83,10 +86,11 @@ export async function openReplica(
       copier.retry()
     },
     async state() {
-      const problem = replica.problem ?? copier.problem
+      const failure = replica.problem ?? copier.problem
+      const problem = failure ?? (store.space().state === 'full' ? STORE_FULL : undefined)
       return {
         holdings: await Promise.all([...(catalog.current?.byId.keys() ?? [])].map(holdingOf)),
-        copiedFrom: problem === undefined ? replication.copiedFrom : [],
+        copiedFrom: failure === undefined ? replication.copiedFrom : [],
         unreached: peers.unreached.flatMap(({ hasIndex, record }) =>
           hasIndex ? [record.peerId] : [],
         ),
@@ -95,6 +99,7 @@ export async function openReplica(
     },
     async [Symbol.asyncDispose]() {
       lifetime.abort()
+      watching[Symbol.dispose]()
       await Promise.all(running)
       await replica[Symbol.asyncDispose]()
       await table[Symbol.asyncDispose]()

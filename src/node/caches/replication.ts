@@ -99,7 +99,9 @@ export class Replication {
     if (changes.catalog !== undefined) await catalog.take(changes.catalog)
     if (catalog.self?.hasIndex !== true) return
     await replica.merge(changes.entries)
-    if (changes.upTo !== after) await table.setMark(peerId, changes.upTo)
+    // The sweeper may have reset the position during the call.
+    if (changes.upTo !== after && table.markOf(peerId) === after)
+      await table.setMark(peerId, changes.upTo)
     if (changes.hasMore) return
     if (!mayWait) {
       this.#caughtUp.set(peerId, table.head)

@@ -20,7 +20,7 @@ interface SweeperDeps {
   readonly log: Logger
   readonly table: EntryTable
   readonly replica: Pick<Replica, 'trim'>
-  readonly store: Pick<FsBlobStore, 'evict' | 'has'>
+  readonly store: Pick<FsBlobStore, 'evict' | 'has' | 'onShortage'>
   readonly catalog: Pick<CatalogFollower, 'current' | 'self'>
   /** Called when entries were removed. */
   readonly onChange: () => void
@@ -44,16 +44,34 @@ export class CacheSweeper {
 
   /** Runs until the signal aborts. Never rejects. */
   async run(signal: AbortSignal): Promise<void> {
+    const warn = (error: unknown): void => {
+      if (!signal.aborted) this.#deps.log.warn({ err: error }, 'caches were not swept')
+    }
+    // A busy cache evicts values faster than the store would let them go.
+    using _ = this.#deps.store.onShortage(() =>
+      this.#sweepValues(signal, { isUrgent: true }).catch(warn),
+    )
     while (!signal.aborted) {
       this.#isDue = false
       try {
+        await this.#followClock().catch(warn)
         await this.#sweepEntries(signal)
-        await this.#sweepValues(signal)
+        await this.#sweepValues(signal, { isUrgent: false })
       } catch (error) {
-        if (!signal.aborted) this.#deps.log.warn({ err: error }, 'caches were not swept')
+        warn(error)
       }
       await this.#alarm.until(() => this.#isDue, SWEEP_MS, signal)
     }
+  }
+
+  /** A clock that was ahead has expired entries too early, so the logs of the other nodes are read again. */
+  async #followClock(): Promise<void> {
+    const { log, table, catalog } = this.#deps
+    if (table.wasClockAhead) {
+      log.warn('the clock was set back, so the entries of caches are copied again')
+      for (const peerId of catalog.current?.nodes.keys() ?? []) await table.setMark(peerId, 0)
+    }
+    await table.followClock()
   }
 
   async #sweepEntries(signal: AbortSignal): Promise<void> {
@@ -79,13 +97,13 @@ export class CacheSweeper {
     }
   }
 
-  async #sweepValues(signal: AbortSignal): Promise<void> {
+  async #sweepValues(signal: AbortSignal, how: { readonly isUrgent: boolean }): Promise<void> {
     const { table, store } = this.#deps
     for (let after: Digest | undefined; !signal.aborted;) {
       const unused = await table.unusedValues(after, VALUES_BATCH)
       if (unused.length === 0) return
       after = unused.at(-1)
-      await store.evict(unused)
+      await store.evict(unused, how)
       const isHere = await Promise.all(unused.map((digest) => store.has(digest)))
       await table.forgetValues(unused.filter((_, at) => isHere[at] !== true))
     }

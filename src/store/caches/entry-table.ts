@@ -28,6 +28,9 @@ const BATCH = 1_000
 const TRIMMED_SHARE = 0.99
 const NOTHING = new Uint8Array()
 const HEAD = 'mhead'
+const CLOCK = 'clock'
+/** The time by which entries are deleted gains at most this much with each `followClock`. */
+const CLOCK_STEP_MS = 3600_000
 
 const packed = (digest: Digest): string => Buffer.from(digest, 'hex').toString('latin1')
 const digestAtEnd = (row: string): Digest => digestFromBytes(Buffer.from(row.slice(-32), 'latin1'))
@@ -79,6 +82,22 @@ class EntryTable implements AsyncDisposable {
     return numberIn(this.#rows.get(HEAD))
   }
 
+  /** Deletion follows a jump of the wall clock slowly, since the clock may be wrong. Look-ups follow it at once. */
+  get #expiryWallMs(): number {
+    return Math.min(this.#clock.wallMs(), (this.markOf(CLOCK) || Infinity) + CLOCK_STEP_MS)
+  }
+
+  /** Whether entries were expired by a time that is in the future now. */
+  get wasClockAhead(): boolean {
+    return this.#clock.wallMs() < this.markOf(CLOCK)
+  }
+
+  /** To be called regularly. With a steady clock it writes twice an hour. */
+  async followClock(): Promise<void> {
+    if (this.wasClockAhead || this.#clock.wallMs() - this.markOf(CLOCK) > CLOCK_STEP_MS / 2)
+      await this.setMark(CLOCK, this.#expiryWallMs)
+  }
+
   /** The entry as it is stored, which may be expired or cleared. */
   find(cache: string, key: Digest): CacheEntry | undefined {
     const bytes = this.#rows.get(entryRow(cache, key))
@@ -88,7 +107,7 @@ class EntryTable implements AsyncDisposable {
   /** Merges entries of any origin. Those of unknown caches, and those that are expired or cleared, are left out. */
   merge(entries: readonly CacheEntry[], caches: ReadonlyMap<string, CatalogCache>): Promise<void> {
     return this.#rows.transact((rows) => {
-      const nowWallMs = this.#clock.wallMs()
+      const nowWallMs = this.#expiryWallMs
       for (const told of entries) {
         const cache = caches.get(told.cache)
         if (cache === undefined || !isLive(told, cache, nowWallMs)) continue
@@ -164,7 +183,7 @@ class EntryTable implements AsyncDisposable {
     ageMs,
   }: Pick<CatalogCache, 'id' | 'quotaBytes' | 'ageMs'>): Promise<void> {
     const bytesMax = this.usageOf(id).bytes > quotaBytes ? quotaBytes * TRIMMED_SHARE : Infinity
-    const expired = `u${id}${sortable(Math.max(0, this.#clock.wallMs() - ageMs))}`
+    const expired = `u${id}${sortable(Math.max(0, this.#expiryWallMs - ageMs))}`
     for (let after: string | undefined, isDone = false; !isDone;) {
       const oldest = await this.#rows.range({ prefix: `u${id}`, after, countMax: BATCH })
       after = oldest.at(-1)?.[0]

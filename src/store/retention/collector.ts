@@ -40,7 +40,7 @@ export interface GcReport extends GcPlan {
 }
 
 export type Kept = Pick<KeptEntry, 'digest' | 'kind'>
-export type DropReason = 'evicted' | 'moved'
+export type DropReason = 'evicted' | 'moved' | 'displaced'
 
 interface Marking {
   readonly pinned: Marker
@@ -55,7 +55,7 @@ export interface CollectorDeps {
   readonly useTimeMs: () => number
   readonly read: ReadBlob
   /** Takes them out of the index at once, in the turn of the call. */
-  readonly remove: (digests: readonly Digest[], reason: DropReason) => Promise<void>
+  readonly remove: (digests: readonly Digest[], reason: 'evicted' | 'moved') => Promise<void>
 }
 
 export class Collector {
@@ -110,7 +110,8 @@ export class Collector {
 
   /**
    * Removes entries with all their contents, except blobs that are pinned or leased. `moved`: other nodes keep them now.
-   * `evicted` also spares blobs that were used a moment ago. Like `collect`, one call at a time.
+   * `evicted` also spares blobs that were used a moment ago, and `displaced` does not.
+   * Like `collect`, one call at a time.
    */
   async drop(entries: readonly Kept[], reason: DropReason, signal: AbortSignal): Promise<Amount> {
     const { index, read, remove, useTimeMs } = this.#deps
@@ -132,7 +133,7 @@ export class Collector {
           removed.push(digest)
           dropped = { count: dropped.count + 1, bytes: dropped.bytes + record.sizeBytes }
         }
-        await remove(removed, reason)
+        await remove(removed, reason === 'moved' ? reason : 'evicted')
       }
       return dropped
     } finally {

@@ -10,6 +10,7 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { DropReason, GcReport, GcRequest, Kept } from './collector.ts'
 import type { Amount } from './gc-plan.ts'
+import { Listeners } from './listeners.ts'
 import type { Reservation, Space, SpaceMeter } from './space.ts'
 
 const CHECK_MS = 30_000
@@ -37,6 +38,8 @@ export interface KeeperDeps {
 }
 
 export class Keeper implements AsyncDisposable {
+  /** Called and awaited when garbage collection has not freed enough. */
+  readonly shortage = new Listeners<void>()
   readonly #deps: KeeperDeps
   readonly #options: { readonly where: string }
   readonly #lifetime = new AbortController()
@@ -181,6 +184,8 @@ export class Keeper implements AsyncDisposable {
       const isShort = await this.#collectFor(neededBytes)
       if (isShort) this.#notBeforeMs = clock.nowMs() + AGAIN_MS
     }
+    const { quotaBytes, floorBytes } = meter.pressure()
+    if (quotaBytes > 0 || floorBytes > 0) await this.shortage.tell()
     await meter.decide()
   }
 

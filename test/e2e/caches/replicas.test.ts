@@ -75,9 +75,10 @@ test(
     await Promise.all(
       Object.entries(roles).map(([name, role]) => joinRoot(mesh, root, { name, role })),
     )
+    const ofB = { name: 'b', args: ['--endpoint', '--http', `127.0.0.1:${await freePort()}`] }
     const [a, b, laptop] = await Promise.all([
       mesh.start({ name: 'a', args: ['--endpoint'] }),
-      mesh.start({ name: 'b', args: ['--endpoint'] }),
+      mesh.start(ofB),
       mesh.start({ name: 'laptop', listen: 'none' }),
     ])
     await order(root, 'caches/main', {})
@@ -130,6 +131,39 @@ test(
         )
         assert.equal(await at(node, bad).put('poison', 'again'), 401, node.name)
       }
+    })
+
+    await t.test('clear --by refuses a name that a token and a member share', async () => {
+      await at(a, await makeToken(root, { name: 'root', mayWrite: true })).put('of-token', 't')
+      assert.equal(await new CacheClient(root.file.http).put('of-member', 'm'), 200)
+      const clear = (by: string) => order(root, 'caches/main/clear', { by })
+      const both = async () => [
+        await at(a, reader).get('of-token'),
+        await at(a, reader).get('of-member'),
+      ]
+      await at(a, reader).untilHit('of-member')
+      await assert.rejects(clear('root'), /MESH0602.*member:root or token:root/)
+      assert.deepEqual(await both(), ['t', 'm'])
+      await clear('member:root')
+      assert.deepEqual(await both(), ['t', 404])
+      await clear('token:root')
+      assert.deepEqual(await both(), [404, 404])
+    })
+
+    await t.test('a keeper that returns asks the root before it serves', async () => {
+      const stolen = await makeToken(root, { name: 'stolen', mayWrite: true })
+      await at(b, stolen).put('late', 'wrong')
+      await b.stop()
+      await order(root, `cache-tokens/${stolen.id}/revoke`, {})
+      await order(root, 'caches/main/clear', { by: 'stolen' })
+      const first = (token: typeof good) =>
+        until('an answer', () =>
+          at(b, token)
+            .get('late')
+            .catch(() => undefined),
+        )
+      const [, ...answers] = await Promise.all([mesh.start(ofB), first(stolen), first(reader)])
+      assert.deepEqual(answers, [401, 404])
     })
 
     await t.test(

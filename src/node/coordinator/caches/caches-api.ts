@@ -30,6 +30,7 @@ import {
 } from '../../../wire/caches.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { signObject } from '../../../wire/signed-object.ts'
+import { may } from '../../../wire/trust/roles.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { Documents } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'
@@ -219,19 +220,40 @@ class CachesApi implements AsyncDisposable {
     return { ...(await this.#changed(cacheNamed(state, cache.name))), removed }
   }
 
-  /** Throws MESH0601 for a name that is nobody's, since the entries of the writer that was meant would stay. */
+  /**
+   * Throws MESH0601 for a name that is nobody's and MESH0602 for one of several writers, since the entries of the writer
+   * that was meant would stay. The reports of the nodes lag, so a name counts also without known entries.
+   */
   #writerNamed(cache: StoredCache, by: string): string {
     const writers = (this.#views.holdingOf(cache)?.writers ?? []).map(({ writer }) => writer)
     const tokens = this.#book.state.tokens.filter((one) => one.cache === cache.name && one.mayWrite)
-    const token = tokens.find(({ id, name }) => [id, name, `token:${name}`].includes(by))
-    if (writers.some((writer) => isWriter(by, writer))) return by
-    if (token !== undefined) return `token:${token.name}`
     const members = this.#deps.trust.registrar?.members ?? []
+    const entitled = [
+      ...tokens.map(({ name }) => `token:${name}`),
+      ...this.#settings.oidc.flatMap(({ name, write }) =>
+        write.includes(cache.name) ? `oidc:${name}` : [],
+      ),
+      ...members.flatMap(({ name, roles }) => (may(roles, 'writeCaches') ? name : [])),
+    ]
+    const plain = by.replace(/^member:/, '')
+    const meant = new Set([
+      ...[plain, `token:${by}`, `oidc:${by}`].filter(
+        (name) => entitled.includes(name) || writers.some((writer) => isWriter(name, writer)),
+      ),
+      ...tokens.flatMap(({ id, name }) => (id === by ? `token:${name}` : [])),
+    ])
+    if (meant.size > 1) {
+      const exact = [...meant].map((name) => (name === plain ? `member:${name}` : name))
+      throw new MeshError('MESH0602', `${JSON.stringify(by)} can mean ${exact.join(' or ')}`, {
+        hints: exact.map((name) => `mesh cache clear ${cache.name} --by ${name}`),
+      })
+    }
+    for (const name of meant) return name
     const names = [
       ...members.map(({ name }) => name),
       ...this.#settings.oidc.map(({ name }) => `oidc:${name}`),
     ]
-    if (names.some((name) => isWriter(name, by))) return by
+    if (names.some((name) => isWriter(name, plain))) return plain
     throw new MeshError(
       'MESH0601',
       `${JSON.stringify(by)} is no writer of the cache ${cache.name}`,
