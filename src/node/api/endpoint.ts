@@ -51,7 +51,6 @@ export class Endpoint {
   readonly #http: HttpCache
   readonly #requests = new TokenBuckets(REQUESTS)
   readonly #failures = new TokenBuckets(FAILURES)
-  readonly #ownPeers = new WeakMap<Socket, Promise<boolean>>()
 
   constructor(deps: EndpointDeps, config: EndpointConfig | undefined) {
     this.#deps = deps
@@ -76,11 +75,8 @@ export class Endpoint {
     const shown = this.credentialIn(headers)
     if (shown !== undefined) return shown
     if (typeof arrival === 'string') return { kind: 'socket', isShared: arrival === 'shared' }
-    if (arrival.mayBeLocal && this.#config === undefined) {
-      const isOwn = this.#ownPeers.get(socket) ?? isOwnPeer(socket)
-      this.#ownPeers.set(socket, isOwn)
-      if (await isOwn) return { kind: 'socket', isShared: false }
-    }
+    if (arrival.mayBeLocal && this.#config === undefined && (await isOwnPeer(socket)))
+      return { kind: 'socket', isShared: false }
     throw new MeshError('MESH0607', 'a cache needs a token, as bearer token or as password', {
       hints: ['make one: mesh token pass --cache NAME'],
     })

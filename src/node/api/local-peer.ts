@@ -10,8 +10,16 @@ const TABLES = ['/proc/net/tcp', '/proc/net/tcp6']
 
 type Ends = Pick<Socket, 'remoteAddress' | 'remotePort' | 'localPort'>
 
+const known = new WeakMap<Ends, Promise<boolean>>()
+
 /** Whether the program is this user's or root's: it could open the socket that is this user's alone as well. */
-export async function isOwnPeer({ remoteAddress, remotePort, localPort }: Ends): Promise<boolean> {
+export function isOwnPeer(connection: Ends): Promise<boolean> {
+  const isOwn = known.get(connection) ?? lookUp(connection)
+  known.set(connection, isOwn)
+  return isOwn
+}
+
+async function lookUp({ remoteAddress, remotePort, localPort }: Ends): Promise<boolean> {
   const address = (remoteAddress ?? '').replace(/^::ffff:/, '')
   if (!isLoopback(address) || remotePort === undefined || localPort === undefined) return false
   const texts = await Promise.all(TABLES.map(readTable))

@@ -15,8 +15,11 @@ import type { TlsIdentity } from '../blobs/tls-identity.ts'
 import { LISTENER_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
 import { pathOf, type WebListener } from './web/listener.ts'
 import { isBuildLog } from './web/pages.ts'
-import { isForwarded } from './local-peer.ts'
+import { isForwarded, isOwnPeer } from './local-peer.ts'
 import type { ShownCertificate } from './public-certificate.ts'
+
+/** The lines of the metrics that have the name of a cache. */
+const NAMED_SERIES = /^\w+\{(?:.*,)?cache=".*\n/gm
 
 export interface PublicEndpoint {
   readonly clock: Clock
@@ -37,6 +40,8 @@ export interface PublicEndpoint {
   /** Takes connections that speak HTTP/2; left out where nobody does. */
   readonly http2?: (socket: Socket) => void
   readonly metrics: () => Promise<string>
+  /** Whether the request has the valid token of a member. */
+  readonly isMember?: (request: IncomingMessage) => boolean
   /** Names of failing checks; ready when empty. */
   readonly failing: () => readonly string[]
   /** Addresses by which other machines reach this one. */
@@ -115,9 +120,14 @@ async function answer(
   const { gate, web } = endpoint
   const path = pathOf(request)
   const isOpen = request.method === 'GET' && request.headers.origin === undefined
-  // Counts and sizes, no names: load balancers and Prometheus have no token of a mesh, and any name for this machine.
+  const isProxied = comesByProxy(request, endpoint.proxied)
+  // A proxy on this machine connects over loopback: what is open to this machine is not open to whoever reaches the proxy.
+  const isPassedOn = isProxied || isForwarded(request)
+  // Load balancers and Prometheus have no token of a mesh, and any name for this machine.
   if (isOpen && path === '/metrics') {
-    plain(response, 200, await endpoint.metrics())
+    const text = await endpoint.metrics()
+    const hasNames = !isPassedOn || endpoint.isMember?.(request) === true
+    plain(response, 200, hasNames ? text : text.replaceAll(NAMED_SERIES, ''))
     return
   }
   if (isOpen && (path === '/healthz' || path === '/livez')) {
@@ -133,7 +143,6 @@ async function answer(
     )
     return
   }
-  const isProxied = comesByProxy(request, endpoint.proxied)
   if (path.startsWith(CACHE_PATH) && endpoint.cache !== undefined) {
     const { authorization, origin } = request.headers
     const mayBeLocal =
@@ -168,8 +177,6 @@ async function answer(
     else plain(response, 421, 'logins and the API take https on the same port\n')
     return
   }
-  // A proxy on this machine connects over loopback: what is open to this machine is not open to whoever reaches the proxy.
-  const isPassedOn = isProxied || isForwarded(request)
   const hasProxy = endpoint.proxied !== undefined || endpoint.binaryCache !== undefined
   if (hasProxy && isPassedOn && !gate.isOpen && !isTls(request)) {
     plain(
@@ -181,9 +188,20 @@ async function answer(
   }
   const refusal = await gate.refusal(request)
   if (refusal !== undefined) plain(response, refusal.status, `${refusal.text}\n`, refusal.headers)
+  else if (await isOtherUserOfEndpoint(endpoint, request))
+    plain(response, 403, 'an endpoint serves blobs only with a token: mesh token pass\n')
   else if (await endpoint.cas(request, response)) return
   else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY}\n`)
   else plain(response, 404, 'not found\n')
+}
+
+/** The node's own user and root can read the store's files anyway, and other nodes of this machine mostly run as them. */
+async function isOtherUserOfEndpoint(
+  { binaryCache, gate }: PublicEndpoint,
+  request: IncomingMessage,
+): Promise<boolean> {
+  if (binaryCache === undefined || gate.isOpen || isTls(request)) return false
+  return !(await isOwnPeer(request.socket))
 }
 
 const isBinaryCacheRead = (request: IncomingMessage): boolean =>

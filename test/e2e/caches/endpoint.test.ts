@@ -2,11 +2,12 @@
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
-import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { copyFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
+import { TOOL_SETTINGS } from '../../../src/cli/cache/tool-settings.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
@@ -183,6 +184,43 @@ test(
       )
     })
 
+    await t.test('metrics name the caches to a proxy only with a token', async () => {
+      const hasName = async (headers: Record<string, string>): Promise<boolean> => {
+        const text = String((await send(`${edge.file.http}/metrics`, { headers })).body)
+        assert.match(text, /^mesh_requests /m)
+        return text.includes('"main"')
+      }
+      const proxied = { 'x-forwarded-for': '192.0.2.1' }
+      const asked = [
+        {},
+        proxied,
+        { ...proxied, ...bearer('wrong') },
+        { ...proxied, ...bearer(pass) },
+      ]
+      assert.deepEqual(await Promise.all(asked.map(hasName)), [true, false, false, true])
+    })
+
+    await t.test(
+      'another user of the machine gets no value by its digest',
+      {
+        skip:
+          lacks('setpriv') || (process.geteuid?.() !== 0 && 'only root can become another user'),
+      },
+      async () => {
+        await client.put('private', 'a value')
+        const url = `${edge.file.http}/cas/${sha256('a value')}`
+        const { stdout } = await run('setpriv', [
+          '--reuid=65534',
+          '--clear-groups',
+          'curl',
+          '-s',
+          url,
+        ])
+        assert.match(stdout, /only with a token/)
+        assert.equal(String((await send(url, {})).body), 'a value')
+      },
+    )
+
     await t.test('a renewed certificate is used once both of its files are there', async () => {
       const directory = join(mesh.directory, 'renewed')
       mkdirSync(directory)
@@ -276,5 +314,33 @@ test(
       await build(token, '--remote_executor=', `--remote_cache=${origin}/cache/main`),
       /3 remote cache hit/,
     )
+
+    // With the printed settings, a build survives the eviction of an output that was a hit.
+    const { lines } = TOOL_SETTINGS.bazel({
+      name: 'main',
+      origin: b.file.http ?? '',
+      mayWrite: true,
+    })
+    bazel.write('.bazelrc', lines.join('\n'))
+    bazel.write('mesh-token.bazelrc', `build --remote_header='Authorization=Bearer ${token}'`)
+    for (const flags of [[], ['--config=mesh-lazy']]) {
+      await bazel.clean()
+      assert.match(
+        (await bazel.build('--remote_executor=', ...flags, '//app:second')).text,
+        /2 remote cache hit/,
+      )
+      if (flags.length === 0) assert(existsSync(join(bazel.directory, 'bazel-bin/app/first.txt')))
+    }
+    await order(root, 'caches/main/clear', {})
+    bazel.write(
+      'app/BUILD',
+      readFileSync(join(bazel.directory, 'app/BUILD'), 'utf8').replace('ls app', 'ls -a app'),
+    )
+    const { code, text } = await bazel.build(
+      '--remote_executor=',
+      '--config=mesh-lazy',
+      '//app:second',
+    )
+    assert.deepEqual([code, /retrying/.test(text)], [0, true], text)
   },
 )

@@ -73,6 +73,17 @@ export class WebAccess {
     return this.#deps.principals.identify(proof, undefined).principal.user
   }
 
+  /** Whether `admit` accepts the request. */
+  isMember(shown: Shown): boolean {
+    try {
+      this.admit(shown)
+      return true
+    } catch (error) {
+      if (error instanceof MeshError) return false
+      throw error
+    }
+  }
+
   /** Throws MESH0603 for who shows nothing that counts for `subject`, and what `Principals.judge` does. */
   askerOf({ headers }: Shown, subject: Digest, purpose: Purpose): Caller {
     const shown = this.#shownIn(headers)
