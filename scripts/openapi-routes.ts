@@ -322,6 +322,7 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
   },
   Members: {
     'GET /api/whoami': get('Get the name and the roles of the caller', 'WhoAmI'),
+    'POST /api/renewals': post('Renew the certificate of a login', 'RenewalOrder', 'Renewed'),
     'POST /api/passes': post('Create a bearer token', 'PassOrder', 'PassMade', {
       needs: 'machine',
     }),

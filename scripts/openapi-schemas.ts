@@ -94,6 +94,8 @@ const SCHEMAS = {
   RevokeOrder: members.RevokeOrder,
   Revoked: members.Revoked,
   WhoAmI: members.WhoAmI,
+  RenewalOrder: members.RenewalOrder,
+  Renewed: members.Renewed,
   PassOrder: members.PassOrder,
   PassMade: members.PassMade,
   CacheOrder: caches.CacheOrder,

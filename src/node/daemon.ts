@@ -196,6 +196,12 @@ async function openApi(
       worker,
       room: parts.room,
       principals: members.principals,
+      renew: (neededMs) =>
+        members.trust.beat(
+          (certificate) =>
+            coordinator.certify({ holder: parts.signer.peerId, certificate }, signal),
+          neededMs,
+        ),
       signal,
       metrics: async () => (await metrics()) + (roots ? rootMetrics(roots.health()) : ''),
       etcdProblem: () => roots?.health().problem,

@@ -84,7 +84,8 @@ export class Client implements Disposable {
   }
 
   /** A bearer token that asks in this user's name: `subject`, or anything; undefined where the daemon makes it. */
-  pass(lifeMs: number, subject: Digest | null = null): string | undefined {
+  async pass(lifeMs: number, subject: Digest | null = null): Promise<string | undefined> {
+    await this.#route.renew?.(lifeMs)
     return this.#route.pass(lifeMs, subject)
   }
 

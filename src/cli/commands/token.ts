@@ -3,7 +3,9 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
 import { BINARY_CACHE } from '../../wire/caches.ts'
-import { ephemeralTag, Tag } from '../../wire/trust/certificate.ts'
+import { ephemeralTag, openCertificate, Tag } from '../../wire/trust/certificate.ts'
+import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import { openProof, PASS_PREFIX } from '../../wire/trust/proof.ts'
 import {
   TOKEN_TTL_MS_DEFAULT,
   TOKEN_TTL_MS_MAX,
@@ -180,9 +182,22 @@ async function pass(context: Context, args: Arguments): Promise<number> {
     ) ?? PASS_MS_DEFAULT
   using client = await openClient(context, args)
   const made =
-    client.pass(ttlMs) ?? (await client.send(PassMade, 'POST', '/api/passes', { ttlMs })).pass
-  if (args.flag('json')) await printJson(context.stdout, { v: 1, pass: made })
+    (await client.pass(ttlMs)) ??
+    (await client.send(PassMade, 'POST', '/api/passes', { ttlMs })).pass
+  const { certificate, notAfterWallMs } = openProof(
+    Buffer.from(made.slice(PASS_PREFIX.length), 'base64url'),
+  )
+  const endWallMs = Math.min(
+    notAfterWallMs,
+    certificate ? openCertificate(certificate).notAfterWallMs : Infinity,
+  )
+  const expiresAt = new Date(endWallMs).toISOString()
+  if (args.flag('json')) await printJson(context.stdout, { v: 1, pass: made, expiresAt })
   else await printLines(context.stdout, [made])
+  if (endWallMs + SKEW_MS < notAfterWallMs)
+    await printLines(context.stderr, [
+      `warning: this token ends early, at ${expiresAt}, with the certificate in it; see trust.certificate-life at the root`,
+    ])
   return 0
 }
 

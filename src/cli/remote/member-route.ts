@@ -1,8 +1,9 @@
 /** A node of the mesh over HTTPS, asked by a member that signs each question. */
 import { deadline, sleep } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { RootList } from '../../wire/roots.ts'
 import { signerOfSeed, type Signer } from '../../wire/signature.ts'
-import type { Certificate } from '../../wire/trust/certificate.ts'
+import { isRenewalDue, openCertificate, type Certificate } from '../../wire/trust/certificate.ts'
 import {
   ANY_QUESTION,
   CALL_MS,
@@ -15,10 +16,12 @@ import {
 } from '../../wire/trust/proof.ts'
 import { httpsUrlOf } from '../../wire/trust/join-token.ts'
 import { openJoined } from '../../wire/trust/trust-book.ts'
-import type { Context } from '../invocation/context.ts'
+import { printLines, type Context } from '../invocation/context.ts'
 import type { Aim, Asked, Route } from './route.ts'
+import { TOKEN_HINTS } from './greet.ts'
 import { writeLogin, type Login } from './login-file.ts'
 import { meetFirst, type Meeting, type Visitor } from './meeting.ts'
+import { fetchRenewal, storeRenewal } from './renew-login.ts'
 
 const NONCE_BYTES = 8
 
@@ -32,14 +35,19 @@ interface Member {
 /** A command that runs for long asks the other roots this often whether one of them leads now. */
 const LOOK_MS = 1_000
 const LOOK_MS_MAX = 3_000
+/** One command tries to renew its certificate at most this often. */
+const RENEW_GAP_MS = 60_000
+/** A failed renewal is reported if the certificate ends within this time. */
+const WARNING_MS = 7 * 24 * 3600_000
 
 export class MemberRoute implements Route {
   readonly isHere = false
   readonly #context: Context
-  readonly #member: Member
-  readonly #visitor: Visitor
   readonly #lifetime = new AbortController()
+  #member: Member
+  #visitor: Visitor
   #met: Meeting
+  #renewal: { readonly done: Promise<void>; readonly atMs: number } | undefined
   /** For all that only reads. */
   #question: { readonly proof: string; readonly madeAtMs: number } | undefined
 
@@ -59,7 +67,7 @@ export class MemberRoute implements Route {
   static async open(context: Context, login: Login, url: URL | undefined): Promise<MemberRoute> {
     const { clock, env } = context
     const signer = signerOfSeed(login.seed)
-    const { book, says } = openJoined(login, signer.peerId, clock.wallMs(), 'kept')
+    const { book, says } = openLogin(login, signer.peerId, clock.wallMs())
     const visitor = { clock, signer, book, certificate: login.certificate }
     const urls = url
       ? [url]
@@ -94,7 +102,48 @@ export class MemberRoute implements Route {
     }
   }
 
-  async aim({ method, path, text, subject }: Asked): Promise<Aim> {
+  async renew(neededMs: number): Promise<void> {
+    const { clock } = this.#context
+    const now = { authority: this.#visitor.book.authority, wallMs: clock.wallMs(), neededMs }
+    if (!isRenewalDue(this.#member.says, now)) return
+    if (this.#renewal === undefined || clock.nowMs() - this.#renewal.atMs > RENEW_GAP_MS)
+      this.#renewal = { done: this.#renew(), atMs: clock.nowMs() }
+    await this.#renewal.done
+  }
+
+  /** The old certificate stays in use if this fails. */
+  async #renew(): Promise<void> {
+    const { clock, stderr } = this.#context
+    const { signer, says: before } = this.#member
+    try {
+      const login = await fetchRenewal(this.#context, this.#member.login, (asked) =>
+        this.#aim(asked),
+      )
+      const { book } = this.#visitor
+      book.take(login.successions)
+      this.#member = {
+        login,
+        signer,
+        says: book.judge(login.certificate, signer.peerId, clock.wallMs()),
+      }
+      this.#visitor = { ...this.#visitor, certificate: login.certificate }
+      this.#question = undefined
+      await storeRenewal(this.#context, login)
+    } catch (error) {
+      if (before.notAfterWallMs - clock.wallMs() > WARNING_MS) return
+      const end = new Date(before.notAfterWallMs).toISOString()
+      await printLines(stderr, [
+        `warning: your login ends at ${end}, and was not renewed: ${messageOf(error)}`,
+      ])
+    }
+  }
+
+  async aim(asked: Asked): Promise<Aim> {
+    await this.renew(0)
+    return this.#aim(asked)
+  }
+
+  #aim({ method, path, text, subject }: Asked): Aim {
     const { agent, url } = this.#met
     const isOrder = method !== 'GET'
     const proof = isOrder
@@ -144,6 +193,17 @@ export class MemberRoute implements Route {
   [Symbol.dispose](): void {
     this.#lifetime.abort()
     this.#met.agent.destroy()
+  }
+}
+
+function openLogin(login: Login, holder: string, wallMs: number): ReturnType<typeof openJoined> {
+  try {
+    return openJoined(login, holder, wallMs, 'kept')
+  } catch (error) {
+    if (!hasCode(error, 'MESH0114')) throw error
+    const { name } = openCertificate(login.certificate)
+    const freeing = `to keep your name, an operator frees it first: mesh nodes revoke ${name}, then mesh nodes forget ${name}`
+    throw new MeshError('MESH0114', messageOf(error), { hints: [...TOKEN_HINTS, freeing] })
   }
 }
 

@@ -35,6 +35,8 @@ export interface Route extends Disposable {
   aim(asked: Asked): Promise<Aim>
   /** For somebody else who asks in this user's name: `subject`, or anything; undefined where the node makes it. */
   pass(lifeMs: number, subject: Digest | null): string | undefined
+  /** Renews the certificate of a login if that is due, or if it would end within this time. */
+  renew?(neededMs: number): Promise<void>
   /** After a lost connection: the daemon may be elsewhere by now. */
   lookAgain(): Promise<void>
 }

@@ -68,6 +68,8 @@ export interface ApiParts {
   readonly worker: NodeWorker | undefined
   readonly room: Pick<StoreRoom, 'now'>
   readonly principals: Principals
+  /** Renews this node's certificate if it would end within this time. */
+  readonly renew: (neededMs: number) => Promise<void>
   readonly web: WebAccess
   readonly sessions: Sessions
   /** At a root. */
@@ -210,8 +212,12 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
         isProxied: proxied !== undefined,
       }
     },
-    pass(by, body) {
+    async pass(by, body) {
       const { ttlMs } = parseWith(PassOrder, body, 'bearer token')
+      // The token ends with the certificate in it. The client reports that if it is early.
+      await parts
+        .renew(ttlMs)
+        .catch((error: unknown) => log.debug({ err: error }, 'the certificate was not renewed'))
       const proof = Buffer.from(principals.prove(by, null, ttlMs)).toString('base64url')
       return { pass: `${PASS_PREFIX}${proof}` }
     },

@@ -63,7 +63,7 @@ export interface ApiBackend {
     body: unknown,
   ): { readonly code: string; readonly http: string; readonly isProxied: boolean }
   /** For scripts of this machine: a bearer token that asks as this asker. */
-  pass(by: Caller, body: unknown): { readonly pass: string }
+  pass(by: Caller, body: unknown): Promise<{ readonly pass: string }>
   /** Lines of JSON, each an Event. `isBrief` leaves out the events of jobs. */
   events(id: string, by: Caller, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   /** Server-sent events: see live/live.ts. */

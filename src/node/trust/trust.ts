@@ -11,7 +11,7 @@ import { TrustBook } from '../../wire/trust/trust-book.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
-import { openCertificate, type Certificate } from '../../wire/trust/certificate.ts'
+import { isRenewalDue, openCertificate, type Certificate } from '../../wire/trust/certificate.ts'
 import { TRUST_FACTS_MAX, TrustFactBytes, type TrustFact } from '../../wire/trust/trust-fact.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { isForOthers } from '../links/own-hosts.ts'
@@ -304,18 +304,16 @@ export class Trust implements AsyncDisposable {
   }
 
   /**
-   * Repeats a write that failed. Renews the certificate when a third of its validity is over, or when its validity has not begun, since the clock of
-   * the root was ahead when it signed. A member gets the new certificate from the root with `ask`.
+   * Repeats a write that failed. Renews the certificate if that is due, or if it would end within `neededMs`.
+   * A member gets the new certificate from the root with `ask`.
    */
-  async beat(ask: (certificate: Bytes) => Promise<Bytes>): Promise<void> {
+  async beat(ask: (certificate: Bytes) => Promise<Bytes>, neededMs = 0): Promise<void> {
     const { clock, signer, log } = this.#deps
     if (this.#unsaved !== undefined) await this.#save()
     const held = this.#certificate
     if (held === undefined) return
-    const { notBeforeWallMs, notAfterWallMs, issuer } = held.says
-    const ageMs = clock.wallMs() - notBeforeWallMs
-    const isOfNow = issuer === this.#book?.authority
-    if (isOfNow && ageMs >= 0 && ageMs < (notAfterWallMs - notBeforeWallMs) / 3) return
+    const now = { authority: this.#book?.authority, wallMs: clock.wallMs(), neededMs }
+    if (!isRenewalDue(held.says, now)) return
     const bytes =
       this.#registrar === undefined
         ? await ask(held.bytes)

@@ -77,3 +77,20 @@ export const readCertificate = (bytes: Uint8Array): Certificate => readObject(KI
 
 /** What it says, if its issuer signed it. Whether the issuer counts, and the time, are the caller's. Throws MESH0210. */
 export const openCertificate = (bytes: Uint8Array): Certificate => openObject(KIND, bytes)
+
+/**
+ * A certificate is renewed after a third of its validity, after a change of the CA key, and if it would end within
+ * `neededMs`. One whose validity has not begun was signed while the root's clock was ahead.
+ */
+export function isRenewalDue(
+  { notBeforeWallMs, notAfterWallMs, issuer }: Certificate,
+  now: {
+    readonly authority: string | undefined
+    readonly wallMs: number
+    readonly neededMs: number
+  },
+): boolean {
+  const ageMs = now.wallMs - notBeforeWallMs
+  const isYoung = ageMs >= 0 && ageMs < (notAfterWallMs - notBeforeWallMs) / 3
+  return !isYoung || issuer !== now.authority || now.wallMs + now.neededMs > notAfterWallMs
+}

@@ -14,7 +14,7 @@ import * as z from 'zod'
 import { RequestState } from '../api.ts'
 import { DigestBytes } from '../digest.ts'
 import { NodeName, PeerId, text } from '../names.ts'
-import { CertificateBytes, Tag, TAGS_MAX, WallMs } from './certificate.ts'
+import { CERTIFICATE_BYTES_MAX, CertificateBytes, Tag, TAGS_MAX, WallMs } from './certificate.ts'
 import { ROLES, Role } from './roles.ts'
 
 /** Tokens that are kept, used ones included; the oldest one of no more use goes. */
@@ -181,4 +181,7 @@ export type WhoAmI = z.infer<typeof WhoAmI>
 export const PASS_MS_MAX = 30 * 24 * 3600_000
 export const PASS_MS_DEFAULT = 12 * 3600_000
 export const PassOrder = z.object({ ttlMs: z.int().min(1000).max(PASS_MS_MAX) })
+/** A member without a daemon sends its certificate, and gets a `Joined` with a new one. Both are in base64. */
+export const RenewalOrder = z.object({ certificate: z.base64().max(2 * CERTIFICATE_BYTES_MAX) })
+export const Renewed = z.object({ joined: z.base64() })
 export const PassMade = z.object({ pass: z.string() })

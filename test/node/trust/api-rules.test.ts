@@ -72,7 +72,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST jobs/ID/cancel',
     'POST jobs/ID/slots',
   ],
-  submit: ['POST dry-run', 'POST images/ID/pull', 'POST object-places'],
+  submit: ['POST dry-run', 'POST images/ID/pull', 'POST object-places', 'POST renewals'],
   nameImages: ['POST images/ID', 'POST images/ID/remove'],
   drain: ['POST nodes/drain', 'POST nodes/undrain', 'POST nodes/forget'],
   slots: ['POST nodes/slots'],

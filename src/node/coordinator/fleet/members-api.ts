@@ -1,13 +1,16 @@
 /** The coordinator's API for members and join tokens: see wire/trust/members.ts. */
 import { isIP } from 'node:net'
 import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
+import { encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
+import { openCertificate } from '../../../wire/trust/certificate.ts'
+import { Joined } from '../../../wire/trust/greeting.ts'
 import {
   encodeJoinToken,
   TOKEN_PLACES_MAX,
   type RootAddress,
 } from '../../../wire/trust/join-token.ts'
 import {
+  RenewalOrder,
   RevokeOrder,
   TokenOrder,
   TokenQuery,
@@ -75,6 +78,25 @@ export class MembersApi {
     const mesh = trust.book === undefined ? null : shortId(trust.book.mesh)
     const rights = { roles: [...roles], tags: [...tags], may: operationsOf(roles) }
     return { user, root: self.name, mesh, ...rights }
+  }
+
+  /** Throws MESH0603 for the certificate of another member, and the errors of `TrustBook.admit`. */
+  async renew(call: UserCall): Promise<{ joined: string }> {
+    const { trust, self } = this.#deps
+    const held = Buffer.from(parseWith(RenewalOrder, bodyOf(call), 'renewal').certificate, 'base64')
+    const { name, holder } = openCertificate(held)
+    if (name !== call.principal.user)
+      throw new MeshError(
+        'MESH0603',
+        `${call.principal.user} may not renew the certificate of ${name}`,
+      )
+    const certificate = await this.#desk.renew(held, holder)
+    const joined = {
+      certificate,
+      successions: [...(trust.book?.successions ?? [])],
+      root: self.name,
+    }
+    return { joined: Buffer.from(encodeObject(Joined, joined)).toString('base64') }
   }
 
   tokens(): TokenView[] {

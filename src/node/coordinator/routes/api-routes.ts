@@ -430,6 +430,13 @@ const ROUTES: readonly Route[] = [
     deed: 'token revoke',
     answer: ({ members }, { id, call }) => members.revokeToken(id, call),
   },
+  {
+    name: 'POST renewals',
+    needs: 'submit',
+    deed: 'login renew',
+    isSecret: true,
+    answer: ({ members }, { call }) => members.renew(call),
+  },
   { name: 'GET members', needs: 'members', answer: ({ members }) => members.members() },
   {
     name: 'POST members/ID/revoke',

@@ -1,0 +1,56 @@
+/** Logins and bearer tokens over more time than one certificate lasts. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { systemClock, type Clock } from '../../../src/base/clock.ts'
+import { Client } from '../../../src/cli/client/client.ts'
+import { readLogin, writeLogin } from '../../../src/cli/remote/login-file.ts'
+import { MemberRoute } from '../../../src/cli/remote/member-route.ts'
+import { PassMade, Renewed, WhoAmI } from '../../../src/wire/trust/members.ts'
+import { temporaryDirectory } from '../../store/support.ts'
+import { ask, contextOf, memberOf, ownClient, startNode } from '../nodes-here.ts'
+
+const DAY_MS = 24 * 3600_000
+
+test('renewal: a login in use and its tokens outlast the first certificate', async (t) => {
+  using home = temporaryDirectory()
+  const system = systemClock()
+  let day = 0
+  const clock: Clock = { ...system, wallMs: () => system.wallMs() + day * DAY_MS }
+  const context = { ...contextOf({ HOME: home.path }), clock }
+  const root = await startNode(t, 'root', { clock })
+  const own = await ownClient(t, root)
+  await writeLogin(context.env, await memberOf(t, root, 'ann', 'client'))
+  const idle = await memberOf(t, root, 'bob', 'client')
+  const asAnn = async <T>(use: (client: Client) => Promise<T>): Promise<T> => {
+    const login = (await readLogin(context.env)) ?? assert.fail()
+    using client = new Client(context, await MemberRoute.open(context, login, undefined), {
+      patienceMs: 0,
+    })
+    return await use(client)
+  }
+  const ttlMs = 30 * DAY_MS
+  const ofRoot = async () => (await own.send(PassMade, 'POST', '/api/passes', { ttlMs })).pass
+
+  const certificate = Buffer.from(idle.certificate).toString('base64')
+  await assert.rejects(
+    asAnn((ann) => ann.send(Renewed, 'POST', '/api/renewals', { certificate })),
+    { code: 'MESH0603' },
+  )
+
+  day = 9
+  const passes = [await ofRoot(), await asAnn((ann) => ann.pass(ttlMs))]
+  day = 38
+  for (const pass of passes) {
+    const { status, text } = await ask(`${root.https}/api/whoami`, {
+      headers: { authorization: `Bearer ${pass}` },
+    })
+    assert.equal(status, 200, text)
+  }
+  for (day of [38, 60, 85]) {
+    // The root renews its own certificate for this token, without waiting for its timer.
+    await ofRoot()
+    assert.equal((await asAnn((ann) => ann.json(WhoAmI, '/api/whoami'))).user, 'ann')
+  }
+  assert.deepEqual(context.printed, [])
+  await assert.rejects(MemberRoute.open(context, idle, undefined), { code: 'MESH0114' })
+})
