@@ -58,7 +58,7 @@ export async function makeCacheToken(
   const { token, unconfirmed } = await orTooOld(
     client,
     client.send(CacheTokenChanged, 'POST', PATH, order).catch((error: unknown) => {
-      if (cache !== BINARY_CACHE || order.mayWrite || !hasCode(error, 'MESH0601')) throw error
+      if (cache !== BINARY_CACHE || !hasCode(error, 'MESH0601')) throw error
       throw new MeshError('MESH0604', 'the root is too old to make tokens for the Nix cache', {
         hints: ['upgrade the root and the endpoints'],
       })

@@ -2,7 +2,6 @@
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
-import { BINARY_CACHE } from '../../wire/caches.ts'
 import { ephemeralTag, openCertificate, Tag } from '../../wire/trust/certificate.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
 import { openProof, PASS_PREFIX } from '../../wire/trust/proof.ts'
@@ -44,11 +43,11 @@ const EPHEMERAL_MS_MIN = 60_000
 const EPHEMERAL_MS_MAX = 14 * 24 * 3600_000
 
 const OF_JOIN_TOKENS = ['role', 'tag', 'uses', 'ephemeral', 'forget-after', 'address']
-const OF_CACHE_TOKENS = ['cache', 'nix', 'write', 'name']
+const OF_CACHE_TOKENS = ['cache', 'write', 'name']
 
 export async function token(context: Context, args: Arguments): Promise<number> {
   const [verb, id] = args.operands
-  const cache = cacheOf(args)
+  const cache = args.text('cache')
   if (verb === 'ls' && id === undefined)
     return cache === undefined ? list(context, args) : listCacheTokens(context, args, cache)
   if (verb === 'revoke' && id?.startsWith('c-') === true) return revokeCacheToken(context, args, id)
@@ -84,16 +83,6 @@ export async function token(context: Context, args: Arguments): Promise<number> 
       hints: ['mesh token --help'],
     },
   )
-}
-
-/** The cache that `--cache` or `--nix` names. Throws MESH0002. */
-function cacheOf(args: Arguments): string | undefined {
-  if (!args.flag('nix')) return args.text('cache')
-  const stray = ['cache', 'write'].find((name) => args.flag(name))
-  if (stray === undefined) return BINARY_CACHE
-  throw new MeshError('MESH0002', `--nix takes no --${stray}: its token only reads the Nix cache`, {
-    hints: ['uploads need the token of a member: mesh token pass'],
-  })
 }
 
 async function list(context: Context, args: Arguments): Promise<number> {

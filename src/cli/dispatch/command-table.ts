@@ -827,9 +827,8 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'cache',
         value: 'NAME',
         completes: 'CACHE',
-        text: 'pass: a token that can only read this cache; ls: its tokens',
+        text: 'pass: a token that can only read this cache (Nix: mesh.nix); ls: its tokens',
       },
-      { name: 'nix', text: 'as --cache, for the binary cache of Nix and Guix' },
       { name: 'write', text: 'with --cache: it also writes (operators only)' },
       {
         name: 'name',

@@ -207,7 +207,7 @@ export class Endpoint {
       caches.catalog.current?.byName.has(BINARY_CACHE)
     )
       throw new MeshError('MESH0607', 'the binary cache needs a token as the password in netrc', {
-        hints: ['make one that only reads: mesh token pass --nix'],
+        hints: [`make one that only reads: mesh token pass --cache ${BINARY_CACHE}`],
       })
     // The address of an uploaded archive is a digest, which could be that of any blob. No narinfo names it.
     if (archiveIn(pathOf(request).replace(/^\/\w+\//, '')) !== undefined)

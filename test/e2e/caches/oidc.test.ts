@@ -182,7 +182,7 @@ test('oidc: a key that is past its max-age counts only while the issuer is down'
   issuer[Symbol.dispose]()
   clock.step(61_000)
   await verifier.verify(token)
-  using _withAnotherKey = await startIssuer(port)
+  using _ = await startIssuer(port)
   clock.step(11_000)
   await assert.rejects(verifier.verify(token), { code: 'MESH0607', message: /no applicable key/ })
 })

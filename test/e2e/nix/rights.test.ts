@@ -39,7 +39,7 @@ test('nix: a token only reads, and an upload replaces nothing', { timeout: 120_0
   const [path = ''] = await nix.lines('nix-store', '--query', '--outputs', drv)
   await run('submit', join(nix.root, drv))
   const member = await run('token', 'pass')
-  const reader = await run('token', 'pass', '--nix', '--name', 'laptops')
+  const reader = await run('token', 'pass', '--cache', 'mesh.nix', '--name', 'laptops')
   const statusOf = async (token: string, name: string, body?: string | Buffer): Promise<number> => {
     const options = { method: body === undefined ? 'GET' : 'PUT', auth: `any:${token}` }
     return (await send(`${edge.file.http}/nix/${name}`, options, body)).status

@@ -54,7 +54,11 @@ export class CacheTokens {
     const times = { atWallMs, notAfterWallMs: atWallMs + ttlMs }
     const token = { ...order, ...times, id, name: name ?? id, by: byOf(call), isRevoked: false }
     await book.grant((state) => {
-      if (token.cache !== BINARY_CACHE || token.mayWrite) cacheNamed(state, token.cache)
+      if (token.cache !== BINARY_CACHE) cacheNamed(state, token.cache)
+      else if (token.mayWrite && !state.caches.some((cache) => cache.name === BINARY_CACHE))
+        throw new MeshError('MESH0604', `a token for ${BINARY_CACHE} can only read`, {
+          hints: ['Nix uploads with the token of a member: mesh token pass'],
+        })
       // Every member can read the digests in the catalog, and could otherwise shadow the token of another.
       if (state.tokens.some(({ digest }) => digest === token.digest))
         throw new MeshError('MESH0604', 'a cache token with this digest exists already')
