@@ -62,6 +62,8 @@ export type VoteWire = z.infer<typeof VoteWire>
 export const RequestWire = z.object({
   id: RequestId,
   user: text(256),
+  /** The key of that user's member, as the coordinator has verified it. A later member may have the same name. */
+  holder: PeerId.optional(),
   /** The node that was asked: it has the sources. */
   entry: NodeRef,
   graph: GraphWire,

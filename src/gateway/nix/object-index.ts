@@ -21,12 +21,15 @@ export interface IndexedObject {
   readonly closure: BlobRef
   /** Of a log: the users whose requests waited for that build. */
   readonly users?: readonly string[] | undefined
+  /** The key of each of these users, where it is known. */
+  readonly holders?: readonly (string | null)[] | undefined
 }
 
 const Stored = z.object({
   path: z.string(),
   closure: BlobRefWire,
   sequence: z.int(),
+  holders: z.array(z.string().nullable()).readonly().optional(),
   users: z.array(z.string()).readonly().optional(),
 })
 

@@ -154,7 +154,17 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     const by = askerOf(from, subjectOfRequest(draft), 'submission')
     const principal = principalOf(by)
     if (!may(principal.roles, 'submit')) throw denied(principal, 'submit')
-    return { by, shown: await coordinator.submit({ ...draft, user: principal.user }, by) }
+    return {
+      by,
+      shown: await coordinator.submit(
+        {
+          ...draft,
+          user: principal.user,
+          ...(principal.holder !== undefined && { holder: principal.holder }),
+        },
+        by,
+      ),
+    }
   }
   const obtain: Blobs['obtainBlob'] = (digest, options, signal) =>
     blobs.obtainBlob(digest, options, signal)

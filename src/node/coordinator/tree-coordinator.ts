@@ -377,7 +377,7 @@ class TreeCoordinator implements Coordinator {
       return waiting === undefined ? withdrawn : this.#view(waiting)
     if (pathname !== `/api/requests/${id}/cancel`) return undefined
     if (waiting === undefined || by.principal === undefined) return withdrawn
-    checkSteer(by.principal, waiting.user)
+    checkSteer(by.principal, waiting)
     return this.#outgoing.withdraw(waiting)
   }
 

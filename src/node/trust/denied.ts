@@ -7,6 +7,12 @@ import type { Principal } from './principals.ts'
 export const isOf = (user: string, principal: Pick<Principal, 'user'>): boolean =>
   user === principal.user || user.startsWith(`${principal.user}/`)
 
+export type Submitter = Pick<Principal, 'user' | 'holder'>
+
+/** Like `isOf`, but not for a later member with the same name. Requests of older versions have no key. */
+export const isSubmitter = ({ user, holder }: Submitter, principal: Submitter): boolean =>
+  isOf(user, principal) && (holder === undefined || holder === principal.holder)
+
 /** What else serves the owner of a machine, who may not know an operator. */
 const OWN_MACHINE =
   'for your own machine: worker.policy in its configuration, then mesh-node reload'

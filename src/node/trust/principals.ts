@@ -31,6 +31,8 @@ const SHARED_ROLES: readonly Role[] = ['client']
 export interface Principal {
   /** `ann`, or `ci-a/local` for who uses the socket of ci-a. What ann's node does belongs to ann. */
   readonly user: string
+  /** The key of the member with that name; absent without a certificate. */
+  readonly holder?: string | undefined
   readonly roles: readonly Role[]
   readonly tags: readonly string[]
 }
@@ -78,17 +80,22 @@ export class Principals {
   }
   /** Who uses the socket that it shares with a group: a client, whatever this node may do. */
   get shared(): Principal {
-    const { roles, tags } = this.node
+    const { roles, ...node } = this.node
     return {
+      ...node,
       user: `${this.#deps.name}/shared`,
       roles: roles.filter((role) => SHARED_ROLES.includes(role)),
-      tags,
     }
   }
   /** This node itself. */
   get node(): Principal {
-    const { roles, tags } = this.#deps.own()
-    return { user: this.#deps.name, roles, tags }
+    const { roles, tags, certificate } = this.#deps.own()
+    return {
+      user: this.#deps.name,
+      roles,
+      tags,
+      ...(certificate && { holder: certificate.holder }),
+    }
   }
 
   /** The asker's signature; where it has none of its own, this node's for it. Null: whatever it may ask. */
@@ -174,6 +181,7 @@ export class Principals {
       user: certificate === undefined ? user : `${certificate.name}/${user}`,
       roles,
       tags: [],
+      ...(certificate && { holder: certificate.holder }),
     }
   }
 
@@ -196,11 +204,11 @@ const attenuated = (principal: Principal, { roles }: Proof): Principal => ({
   roles: principal.roles.filter((role) => roles?.includes(role) ?? true),
 })
 
-function certified({ user }: Proof, { name, roles, tags }: Certificate): Principal {
+function certified({ user }: Proof, { name, holder, roles, tags }: Certificate): Principal {
   // Each user has turns of its own: a node that speaks for nobody else knows those at its sockets, and no more.
   const isKnown = may(roles, 'relay')
     ? user === name || user.startsWith(`${name}/`)
     : [name, `${name}/local`, `${name}/shared`].includes(user)
-  if (isKnown) return { user, roles, tags }
+  if (isKnown) return { user, holder, roles, tags }
   throw new MeshError('MESH0603', `${name} asks in the name of ${user}`)
 }

@@ -26,7 +26,10 @@ export function destinationOf(state: State, part: RequestWire, partOf: string): 
   const request = state.requestOrPart(partOf)
   if (request === undefined) return { kind: 'new', id: partOf }
   const { wire, inParts, steps } = request
-  const isOwn = wire.user === part.user && wire.entry.peerId === part.entry.peerId
+  const isOwn =
+    wire.user === part.user &&
+    (wire.holder ?? part.holder) === part.holder &&
+    wire.entry.peerId === part.entry.peerId
   const own = { kind: 'new', id: part.id } as const
   if (inParts === undefined || !isOwn) return own
   if (request.state === 'cancelled') return { kind: 'cancelled', request }

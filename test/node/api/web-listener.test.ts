@@ -316,6 +316,7 @@ test('web-door: a pass asks in the name of who made it, until it ends', async (t
   const asker = () => port.access.askerOf({ headers: { authorization } }, SUBJECT, 'order')
   assert.deepEqual(asker().principal, {
     user: 'ann',
+    holder: MEMBER.peerId,
     roles: ['client'],
     tags: ['arm-lab', 'release'],
   })

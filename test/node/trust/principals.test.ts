@@ -66,15 +66,31 @@ const denied = (message: string) => ({ code: 'MESH0603', message })
 test('principals: who uses a socket is a user of that node, and by the shared one no more than a client', () => {
   const { principals } = memberOf()
   const tags = ['release']
-  assert.deepEqual(principals.node, { user: 'ann', roles: ['worker', 'client'], tags })
-  assert.deepEqual(principals.local, { user: 'ann/local', roles: ['worker', 'client'], tags })
-  assert.deepEqual(principals.shared, { user: 'ann/shared', roles: ['client'], tags })
+  assert.deepEqual(principals.node, {
+    holder: MEMBER.peerId,
+    user: 'ann',
+    roles: ['worker', 'client'],
+    tags,
+  })
+  assert.deepEqual(principals.local, {
+    holder: MEMBER.peerId,
+    user: 'ann/local',
+    roles: ['worker', 'client'],
+    tags,
+  })
+  assert.deepEqual(principals.shared, {
+    holder: MEMBER.peerId,
+    user: 'ann/shared',
+    roles: ['client'],
+    tags,
+  })
 })
 
 test('principals: the root takes the word of whoever signed, with what that one may do', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const proof = ann.principals.prove({ principal: ann.principals.shared }, SUBJECT)
   assert.deepEqual(root.judge({ proof }), {
+    holder: MEMBER.peerId,
     user: 'ann/shared',
     roles: ['client'],
     tags: ['release'],
@@ -179,6 +195,7 @@ test('principals: a node without a certificate may do what the child may that le
   root.connected.set(RELAY.peerId, standingOf(openCertificate(certificate)))
   assert.deepEqual(root.judge({ proof: prove(), via: RELAY.peerId }), {
     user: 'ci/guest/local',
+    holder: RELAY.peerId,
     roles: ['relay', 'client'],
     tags: [],
   })
@@ -201,7 +218,12 @@ test('principals: who hides its certificate below a relay gets no more than it h
   const hidden = worker.principals.prove({ principal: worker.principals.local }, SUBJECT)
   const passOn = () => relay.principals.prove({ proof: hidden, via: MEMBER.peerId }, SUBJECT)
   const asked = { proof: passOn(), via: RELAY.peerId }
-  assert.deepEqual(root.judge(asked), { user: 'ci/w1/w1/local', roles: ['worker'], tags: [] })
+  assert.deepEqual(root.judge(asked), {
+    user: 'ci/w1/w1/local',
+    holder: RELAY.peerId,
+    roles: ['worker'],
+    tags: [],
+  })
   // It is the same order still.
   assert.throws(() => root.judge({ proof: passOn(), via: RELAY.peerId }), /was already executed$/)
   // Who shows one speaks for itself.

@@ -6,6 +6,7 @@ import type { ActionResult } from '../../../wire/result.ts'
 import type { ObjectPlaces } from '../../../wire/store-objects.ts'
 import type { Driver } from '../driver/driver.ts'
 import { isDerivation } from '../../../nix/store-path.ts'
+import type { Submitter } from '../../trust/denied.ts'
 
 /** Users that are stored with a log; further ones may read it while their requests are listed. */
 const USERS_MAX = 16
@@ -40,21 +41,27 @@ export class BuiltObjects {
     const { job } = this.#deps.driver.scheduler.state.attempts.get(attempt) ?? {}
     const { resolved, shownBy = [] } = job ?? {}
     if (resolved?.builder !== BUILTIN_STORE) return
-    const users = [...new Set([...shownBy].map(({ request }) => request.wire.user))].slice(
-      0,
-      USERS_MAX,
-    )
+    const submitters = [
+      ...new Map([...shownBy].map(({ request: { wire } }) => [wire.user, wire])).values(),
+    ].slice(0, USERS_MAX)
+    const users = submitters.map(({ user }) => user)
+    const holders = submitters.map(({ holder }) => holder ?? null)
     const logs = [...shownBy].flatMap(({ derivation: { where } }) =>
-      where === undefined ? [] : { path: where, closure: log, users },
+      where === undefined ? [] : { path: where, closure: log, users, holders },
     )
     void this.#deps.objects.add(logs)
   }
 
   /** The digest of a log gives access to it, so it is told only where `mayRead` holds for one of its users. */
-  async find(hashes: readonly string[], mayRead: (user: string) => boolean): Promise<ObjectPlaces> {
+  async find(
+    hashes: readonly string[],
+    mayRead: (submitter: Submitter) => boolean,
+  ): Promise<ObjectPlaces> {
     const found = await this.#deps.objects.find(hashes)
-    const isOpen = ({ path, users = [''] }: IndexedObject): boolean =>
-      !isDerivation(path) || users.some(mayRead) || this.#isInRequest(path, mayRead)
+    const isOpen = ({ path, users = [''], holders }: IndexedObject): boolean =>
+      !isDerivation(path) ||
+      users.some((user, at) => mayRead({ user, holder: holders?.[at] ?? undefined })) ||
+      this.#isInRequest(path, mayRead)
     const { open = [], withheld = [] } = Object.groupBy(found, (one) =>
       isOpen(one) ? 'open' : 'withheld',
     )
@@ -65,10 +72,10 @@ export class BuiltObjects {
   }
 
   /** A request that got the result from the cache has the log of the build that made it. */
-  #isInRequest(path: string, mayRead: (user: string) => boolean): boolean {
+  #isInRequest(path: string, mayRead: (submitter: Submitter) => boolean): boolean {
     return this.#deps.driver.scheduler.state.requests
       .values()
-      .filter(({ wire }) => mayRead(wire.user))
+      .filter(({ wire }) => mayRead(wire))
       .some(({ steps }) =>
         steps.values().some(({ derivation, cached }) => cached && derivation.where === path),
       )

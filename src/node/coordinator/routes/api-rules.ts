@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import type { JobView, RequestView } from '../../../wire/api.ts'
 import { may, type OperationName } from '../../../wire/trust/roles.ts'
-import { denied, isOf } from '../../trust/denied.ts'
+import { denied, isSubmitter, type Submitter } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { EMPTY_DIGEST } from '../../../wire/digest.ts'
@@ -34,29 +34,34 @@ export class ApiRules {
       if (!may(principal.roles, rule)) throw denied(principal, rule)
       return
     }
-    const user = this.#userOf(name.includes(' requests/') ? 'request' : 'job', id)
+    const submitter = this.#submitterOf(name.includes(' requests/') ? 'request' : 'job', id)
     // The answer itself will say that there is no such request or job.
-    if (user === undefined) return
-    if (rule === 'steer') checkSteer(principal, user)
-    else if (!this.mayRead(principal, user))
-      throw denied(principal, isOf(user, principal) ? 'own' : 'readOthers', user)
+    if (submitter === undefined) return
+    if (rule === 'steer') checkSteer(principal, submitter)
+    else if (!this.mayRead(principal, submitter))
+      throw denied(
+        principal,
+        isSubmitter(submitter, principal) ? 'own' : 'readOthers',
+        submitter.user,
+      )
   }
 
   /** Of what has outlived its request, whose user nobody knows any more, as well. Throws MESH0603. */
   checkRead(request: string, principal: Principal): void {
-    const user = this.#userOf('request', request)
-    if (!this.mayRead(principal, user ?? '')) throw denied(principal, 'readOthers', user)
+    const submitter = this.#submitterOf('request', request)
+    if (!this.mayRead(principal, submitter ?? { user: '' }))
+      throw denied(principal, 'readOthers', submitter?.user)
   }
 
   /** Logs, outputs and what was asked for. */
-  mayRead({ roles, ...principal }: Principal, user: string): boolean {
+  mayRead({ roles, ...principal }: Principal, submitter: Submitter): boolean {
     if (may(roles, 'readOthers')) return true
-    return may(roles, 'own') && (isOf(user, principal) || this.#deps.openLogs())
+    return may(roles, 'own') && (isSubmitter(submitter, principal) || this.#deps.openLogs())
   }
 
   /** What everybody may see of a request: how it goes, and not what it gave. */
   seen(view: RequestView, principal: Principal): RequestView {
-    if (this.mayRead(principal, view.user)) return view
+    if (this.mayRead(principal, this.#submitterOf('request', view.id) ?? view)) return view
     const failures = view.failures.map(({ job, name, code, node }) => ({
       job,
       name,
@@ -70,7 +75,7 @@ export class ApiRules {
 
   /** The same of a job: of a failure the code, and no digest of an action, by which /ac gives outputs and log. */
   seenJob(view: JobView, principal: Principal): JobView {
-    if (this.mayRead(principal, this.#deps.names.request(view.request).wire.user)) return view
+    if (this.mayRead(principal, this.#deps.names.request(view.request).wire)) return view
     const attempts = view.attempts.map((attempt) => ({
       ...attempt,
       action: EMPTY_DIGEST,
@@ -84,11 +89,11 @@ export class ApiRules {
     }
   }
 
-  #userOf(kind: 'request' | 'job', id: string): string | undefined {
+  #submitterOf(kind: 'request' | 'job', id: string): Submitter | undefined {
     const { names } = this.#deps
     try {
       const request = kind === 'request' ? names.request(id) : names.step(id).request
-      return request.wire.user
+      return request.wire
     } catch (error) {
       if (error instanceof MeshError) return undefined
       throw error
@@ -96,9 +101,9 @@ export class ApiRules {
   }
 }
 
-/** Of what `user` has asked for. Throws MESH0603. */
-export function checkSteer(principal: Principal, user: string): void {
-  const isOwn = isOf(user, principal)
+/** Of what `submitter` has asked for. Throws MESH0603. */
+export function checkSteer(principal: Principal, submitter: Submitter): void {
+  const isOwn = isSubmitter(submitter, principal)
   if (may(principal.roles, 'steerOthers') || (isOwn && may(principal.roles, 'own'))) return
-  throw denied(principal, isOwn ? 'own' : 'steerOthers', user)
+  throw denied(principal, isOwn ? 'own' : 'steerOthers', submitter.user)
 }

@@ -105,18 +105,18 @@ export class Submissions {
   }
 
   /** With the user who has signed it. */
-  async #judged(request: RequestWire, via: string): Promise<RequestWire> {
+  async #judged({ holder: _claimed, ...request }: RequestWire, via: string): Promise<RequestWire> {
     const { members, askers } = this.#deps
     const { proof } = request
     const by: Caller = { via, ...(proof === undefined ? {} : { proof }) }
     const principal = members.principals.judge(by, subjectOfRequest(request), 'submission')
-    const { user, roles } = principal
+    const { user, holder, roles } = principal
     const isAllowed = may(roles, 'submit')
     if (!isAllowed || !this.#isKnown(request.id)) askers.submits(principal, request.graph)
     await withRefusals(members.audit, deedOf(user, request), async () => {
       if (!isAllowed) throw denied(principal, 'submit')
     })
-    return { ...request, user }
+    return { ...request, user, ...(holder !== undefined && { holder }) }
   }
 
   #isKnown(id: string): boolean {
