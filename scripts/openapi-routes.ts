@@ -376,6 +376,11 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'GET /api/roots': get('List the roots', 'RootsView'),
     'POST /api/roots/{id}/lead': post('Let a root lead', undefined, 'RootsView'),
     'POST /api/roots/{id}/remove': post('Remove a root', undefined, 'RootsView'),
+    'POST /api/confirm-restore': post(
+      'Resume the tokens that a restore has suspended',
+      undefined,
+      'RootsView',
+    ),
     'POST /api/backup': post('Back the root up', undefined, BYTES, {
       needs: 'machine',
       description:

@@ -339,7 +339,7 @@ async function publish(
 function daemonOf(
   { clock, log, config, stack }: Ground,
   { directory, members, worker, ownNode, copies, storeNodes, power }: NodeParts,
-  { cachesApi, local }: OpenedCoordinator,
+  { local }: OpenedCoordinator,
   ready: NodeFile,
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
@@ -354,9 +354,8 @@ function daemonOf(
     summary: worker?.summary ?? [],
     async reload(next) {
       await members.trust.reload()
-      await members.trust.registrar?.setPolicy(next.trust.policy)
-      await cachesApi?.reload(next.trust)
-      local.pulls.reload(next.registries)
+      if (members.settings === undefined) local.pulls.reload(next.registries)
+      else await members.settings.reload(next)
       await worker?.reload(next)
     },
     async drain(signal) {

@@ -10,7 +10,7 @@ import type { Config } from './config/config.ts'
 import { identityDirectory } from './process/identity.ts'
 import { openNodeDirectory } from './process/node-directory.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
-import { openCandidate, type Candidate } from './roots/candidate.ts'
+import { openCandidate, settingDigests, type Candidate } from './roots/candidate.ts'
 import { openEtcdState } from './roots/etcd-state.ts'
 import { Leadership } from './roots/leadership.ts'
 import { storeIdentity, takeIdentity } from './roots/shared-identity.ts'
@@ -54,11 +54,17 @@ export async function startElectedRoot(
   const { election } = candidate
   let isStopping = false
   let leader: Promise<Daemon> | undefined
+  /** The settings that a standby was given last, which it applies when it leads. */
+  let reloaded: Config | undefined
   const takeOver = async (term: Term): Promise<Daemon> => {
     log.info({ term: term.number }, 'this root was elected')
     await candidate.settle(term)
     await waiting.disposeAsync()
-    return leadWith(deps, config, { candidate, term, lead })
+    return leadWith(
+      deps,
+      { ...config, meshWide: (reloaded ?? config).meshWide },
+      { candidate, term, lead },
+    )
   }
   /** Resolves when the daemon runs, and rejects only for errors that a new election would not cure. */
   const leading = election.won.then(async (term) => {
@@ -102,8 +108,6 @@ export async function startElectedRoot(
     first?.ready ?? (await opening)?.ready ?? (await new Promise<never>(() => undefined))
   const closing = stack.move()
   let running = first
-  /** The settings that a standby was given last, which it applies when it leads. */
-  let reloaded: Config | undefined
   leading
     .then((daemon) => {
       running = daemon
@@ -119,6 +123,7 @@ export async function startElectedRoot(
     failed,
     async reload(next) {
       reloaded = next
+      election.announce(await settingDigests({ ...next, data: config.data }))
       await running?.reload(next)
     },
     drain: async (signal) => running?.drain(signal),
@@ -151,6 +156,7 @@ async function leadWith(
     { clock: deps.clock, space, removed: () => election.state.removed },
     term,
   )
+  await candidate.noteLoss(state.documents)
   await takeIdentity(data, state.files)
   if ((await readAuthority(identityDirectory(data))) === undefined)
     await makeAuthority(deps, identityDirectory(data))

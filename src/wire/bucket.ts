@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { DigestBytes, DigestHex, Size } from './digest.ts'
 import { IMAGES_MAX } from './images.ts'
 import { ImageName, NodeName, PeerId, text } from './names.ts'
+import { LostTime } from './roots.ts'
 
 /** Outputs in one batch from the root. */
 export const BATCH_ENTRIES_MAX = 4_096
@@ -46,6 +47,8 @@ export const BucketTurn = z.object({
   /** The node can write now, and has no batch. */
   wantsBatch: z.boolean(),
   hasCacheIndex: z.boolean(),
+  /** The node understands `BucketWork.lost`. */
+  keepsLost: z.literal(true).optional(),
   /** The batch that the node is saving. */
   batch: text(64).optional(),
   /** The last batch is in the bucket, except for `failed`. A batch that is not confirmed is given out again. */
@@ -60,6 +63,8 @@ export const BucketWork = z.object({
     .array(z.object({ name: ImageName, digest: DigestHex, size: Size }))
     .max(IMAGES_MAX)
     .optional(),
+  /** A restore has lost the names of images that were saved in this time. Their holds stay. */
+  lost: LostTime.optional(),
   /** The root chooses a single node with an index of the named caches to save their entries. */
   savesCaches: z.boolean(),
 })

@@ -125,12 +125,16 @@ export const SyncOrder = z.object({
   endpoint: EndpointUrls.optional(),
   /** False asks for an answer at once. */
   mayWait: z.boolean(),
+  /** The signed catalog of the node, if the root has asked for it. */
+  own: z.base64().optional(),
 })
 export type SyncOrder = z.infer<typeof SyncOrder>
 
 export const Synced = z.object({
   /** Absent if the caller has the current one. */
   catalog: z.base64().optional(),
+  /** The root has lost the caller's catalog by a restore. The caller sends it before it applies another. */
+  wantsOwn: z.literal(true).optional(),
   /** The caller asks again after this time. */
   againMs: z.int().min(0).max(3600_000),
 })

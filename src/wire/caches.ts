@@ -207,6 +207,8 @@ export const CacheTokenView = z.object({
   createdAt: iso,
   expiresAt: iso,
   state: z.enum(['usable', 'expired', 'revoked']),
+  /** The token is refused until a restore is confirmed. */
+  isSuspended: z.literal(true).optional(),
 })
 export type CacheTokenView = z.infer<typeof CacheTokenView>
 

@@ -6,6 +6,7 @@
  * | GET /api/roots | → RootsView; a standby answers it on its socket |
  * | POST /api/roots/NAME/lead | → RootsView, once the leader has stepped down for that root |
  * | POST /api/roots/NAME/remove | → RootsView |
+ * | POST /api/confirm-restore | → RootsView, once the tokens that a restore has suspended work again |
  * | POST /api/backup | → a backup; only on the socket of a root, since it has the keys of the mesh |
  */
 import * as z from 'zod'
@@ -43,6 +44,13 @@ export const StandbyGrant = EtcdPlace.extend({
 })
 export type StandbyGrant = z.infer<typeof StandbyGrant>
 
+/** The changes of this time are missing in a state that was restored. */
+export const LostTime = z.object({ fromWallMs: z.int().min(0), toWallMs: z.int().min(0) })
+export type LostTime = z.infer<typeof LostTime>
+
+export const isLost = (lost: LostTime | undefined, wallMs: number): boolean =>
+  lost !== undefined && wallMs > lost.fromWallMs && wallMs <= lost.toWallMs
+
 export const RootsView = z.object({
   engine: z.enum(['level', 'etcd']),
   roots: z.array(
@@ -54,6 +62,8 @@ export const RootsView = z.object({
       version: z.string(),
     }),
   ),
+  /** The mesh-wide settings that differ from their defaults, by names such as `trust.agree`; only for operators. */
+  settings: z.record(z.string(), z.unknown()).optional(),
   /** Sentences, each with what to do. */
   problems: z.array(z.string()),
 })

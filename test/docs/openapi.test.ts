@@ -315,6 +315,7 @@ async function callOperations(client: CheckingClient): Promise<void> {
   for (const verb of ['lead', 'remove'])
     await client.call(`POST /api/roots/{id}/${verb}`, { id: 'root', error: 409 })
   await client.call('POST /api/renewals', { body: { certificate: '' }, error: 400 })
+  await client.call('POST /api/confirm-restore', { error: 409 })
   await client.call('POST /api/passes', { body: { ttlMs: 60_000 } })
   const { code } = z.object({ code: z.string() }).parse(await client.call('POST /api/sessions'))
   await client.call('POST /login', { body: code })

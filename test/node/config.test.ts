@@ -102,6 +102,7 @@ test('config: without any setting one machine is root, worker and store on loopb
       windows: [],
     },
     machineRoot: '/',
+    meshWide: {},
     otlp: undefined,
     registries: { allow: 'any', internal: [], logins: [], refreshMs: 300_000 },
     auditShare: 0,

@@ -135,7 +135,11 @@ export class Bench implements AsyncDisposable {
       caches() {
         throw new MeshError('MESH0120', 'this coordinator has no caches')
       },
-      roots: singleRoot(self, '1'),
+      roots: {
+        ...singleRoot(self, '1'),
+        settings: () => undefined,
+        confirmRestore: () => Promise.reject(new MeshError('MESH0604', 'nothing was restored')),
+      },
       tellPower: () => undefined,
       onLeft: ({ wire }) => void this.left.push(wire.graph.name),
       checkPower: async () => undefined,

@@ -18,22 +18,27 @@ const CHANGING = ['MESH0101', 'MESH0108', 'MESH0116', 'MESH0117', 'MESH0120', 'M
 
 export async function root(context: Context, args: Arguments): Promise<number> {
   const [verb, name] = args.operands
-  const isKnown = name === undefined ? verb === 'ls' : verb === 'move' || verb === 'rm'
+  const isKnown =
+    name === undefined
+      ? verb === 'ls' || verb === 'confirm-restore'
+      : verb === 'move' || verb === 'rm'
   if (!isKnown)
     throw new MeshError(
       'MESH0002',
-      `mesh root ${args.operands.join(' ')}: expected ls, move NAME or rm NAME`,
+      `mesh root ${args.operands.join(' ')}: expected ls, move NAME, rm NAME or confirm-restore`,
       {
         hints: ['mesh root --help'],
       },
     )
   using client = await openClient(context, args)
   const view =
-    name === undefined
-      ? await client.json(RootsView, '/api/roots', { isShown: true })
-      : verb === 'move'
-        ? await move(client, name)
-        : await client.send(RootsView, 'POST', `/api/roots/${encodeURIComponent(name)}/remove`)
+    verb === 'confirm-restore'
+      ? await client.send(RootsView, 'POST', '/api/confirm-restore')
+      : name === undefined
+        ? await client.json(RootsView, '/api/roots', { isShown: true })
+        : verb === 'move'
+          ? await move(client, name)
+          : await client.send(RootsView, 'POST', `/api/roots/${encodeURIComponent(name)}/remove`)
   if (args.flag('json')) {
     await printJson(context.stdout, { v: 1, ...view })
     return 0
@@ -48,8 +53,19 @@ export async function root(context: Context, args: Arguments): Promise<number> {
     view.roots,
     viewOptions(context),
   )
-  await printLines(context.stdout, [...lines, ...view.problems.map((text) => `problem: ${text}`)])
-  await printLines(context.stderr, notesOf(view, verb === 'rm' ? name : undefined))
+  await printLines(context.stdout, [
+    ...lines,
+    ...Object.entries(view.settings ?? {}).map(
+      ([key, value]) => `setting: ${key} = ${JSON.stringify(value)}`,
+    ),
+    ...view.problems.map((text) => `problem: ${text}`),
+  ])
+  await printLines(
+    context.stderr,
+    verb === 'confirm-restore'
+      ? ['the restore is confirmed, and its tokens work again unless they were revoked']
+      : notesOf(view, verb === 'rm' ? name : undefined),
+  )
   return 0
 }
 

@@ -898,14 +898,15 @@ export const COMMANDS: readonly CommandSpec[] = [
   },
   {
     name: 'root',
-    operands: 'ls | move NAME | rm NAME',
-    completes: 'ls|move|rm',
+    operands: 'ls | move NAME | rm NAME | confirm-restore',
+    completes: 'ls|move|rm|confirm-restore',
     operandsMin: 1,
     operandsMax: 2,
     sentence: 'List the roots of the mesh, let another one lead, or remove one.',
     examples: [
       ['mesh root ls', 'the leader, the standbys, and what is wrong'],
       ['mesh root move root-2', 'running builds go on'],
+      ['mesh root confirm-restore', 'suspended tokens work again'],
     ],
     options: [],
     exit: EXIT_QUERY,

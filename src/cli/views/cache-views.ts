@@ -237,7 +237,7 @@ function nodeLines({ nodes }: CacheDetail, options: ViewOptions): string[] {
 
 export const cacheTokenColumns = (options: ViewOptions): Column<CacheTokenView>[] => [
   { header: 'CACHE TOKEN', cell: ({ id }) => id },
-  { header: 'STATE', cell: ({ state }) => state },
+  { header: 'STATE', cell: ({ state, isSuspended }) => (isSuspended ? 'suspended' : state) },
   { header: 'CACHE', cell: ({ cache }) => cache },
   { header: 'MAY', cell: ({ mayWrite }) => (mayWrite ? 'read,write' : 'read') },
   { header: 'NAME', cell: ({ id, name }) => (name === id ? '' : name) },

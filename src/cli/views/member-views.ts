@@ -7,6 +7,7 @@ import { dateTime } from '../options/moment.ts'
 import { since, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../text/style.ts'
 import { table } from '../text/table.ts'
+import { SKEW_MS } from '../../wire/trust/greeting.ts'
 
 /** The one command to paste, and how to see that it was the right mesh. `code` is for a camera. */
 export function tokenMadeLines(
@@ -49,7 +50,7 @@ export function tokenLines(tokens: readonly TokenView[], options: ViewOptions): 
   return table(
     [
       { header: 'TOKEN', cell: ({ id }) => id },
-      { header: 'STATE', cell: ({ state }) => state },
+      { header: 'STATE', cell: ({ state, isSuspended }) => (isSuspended ? 'suspended' : state) },
       { header: 'USED', align: 'right', cell: ({ uses }) => `${uses.count}/${uses.max}` },
       { header: 'ROLES', cell: ({ roles }) => roles.join(',') },
       { header: 'TAGS', cell: ({ tags }) => tags.join(',') },
@@ -163,7 +164,8 @@ export function revokedLines(
     ...(sinceWallMs !== undefined
       ? []
       : [
-          `its results stay valid; if it may have been compromised: mesh nodes revoke ${name} --since DATE`,
+          `its results stay valid, but those of the last ${SKEW_MS / 60_000} minutes are no longer cache hits`,
+          `if it may have been compromised: mesh nodes revoke ${name} --since DATE`,
         ]),
   ]
 }

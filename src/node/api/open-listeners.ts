@@ -170,7 +170,10 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     async open(parts, socket) {
       opened = parts
       ready.resolve(parts.caches)
-      const listenerProblems = (): string[] => certificate?.problems() ?? []
+      const listenerProblems = (): string[] => [
+        ...(certificate?.problems() ?? []),
+        ...(deps.members.trust.registrar ? [] : deps.members.warnings()),
+      ]
       const backend = apiBackendOf({
         ...parts,
         config,

@@ -85,6 +85,7 @@ export class BucketSaver implements AsyncDisposable {
       ...parts,
       pins: store.pins,
       images: () => this.#root.images,
+      lost: () => this.#root.lost,
       refresh: () => this.#refresh(),
     })
     const ageMsOf = (id: string): number | undefined => caches.catalog.current?.byId.get(id)?.ageMs

@@ -13,6 +13,7 @@ import type { Hold } from '../../wire/bucket-format.ts'
 import type { BucketWork } from '../../wire/bucket.ts'
 import { cidOf, type Digest } from '../../wire/digest.ts'
 import type { Pin } from '../../wire/storage.ts'
+import { SKEW_MS } from '../../wire/trust/greeting.ts'
 import { gather, type GathererDeps } from './gatherer.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
@@ -31,6 +32,7 @@ interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GathererD
   readonly pins: Pick<Pins, 'list'>
   /** Undefined unless the root has chosen this node to save them. */
   readonly images: () => BucketWork['images']
+  readonly lost: () => BucketWork['lost']
   readonly refresh: (signal: AbortSignal) => Promise<void>
 }
 
@@ -151,9 +153,21 @@ export class HoldKeeper {
     return [
       ...unsound.filter(({ hold, digest }) => safe.has(hold ? nameOf(hold) : digest)),
       ...this.#listed.filter(
-        ({ hold, digest }) => hold?.reason === 'image' && named?.has(digest) === false,
+        ({ hold, digest }) =>
+          hold?.reason === 'image' && named?.has(digest) === false && !this.#isOfLostTime(hold),
       ),
     ]
+  }
+
+  /** The time of a hold is that of a store node's clock. */
+  #isOfLostTime({ atWall }: Hold): boolean {
+    const lost = this.#deps.lost()
+    const atWallMs = Date.parse(atWall)
+    return (
+      lost !== undefined &&
+      atWallMs > lost.fromWallMs - SKEW_MS &&
+      atWallMs < lost.toWallMs + SKEW_MS
+    )
   }
 
   /** Removes the pin from the bucket, and returns it if it was there. Throws MESH0510 and MESH0511. */

@@ -32,6 +32,7 @@ export class RootLink {
   batch: BucketWork['batch']
   /** Undefined while the root is away: another node may have been chosen. */
   images: BucketWork['images']
+  lost: BucketWork['lost']
   /** True while the root is away, since clients go on writing to caches. */
   savesCaches = false
   /** The root is of a version without buckets. */
@@ -80,6 +81,7 @@ export class RootLink {
     const turn: BucketTurn = {
       ...report(),
       node: selfId,
+      keepsLost: true,
       ...(this.batch && { wantsBatch: false, batch: this.batch.id }),
       ...(done && { done }),
     }
@@ -91,6 +93,7 @@ export class RootLink {
     if (this.#done === done) this.#done = undefined
     this.isRootOld = false
     this.images = work.images
+    this.lost = work.lost
     this.savesCaches = work.savesCaches
     if (work.batch !== undefined) this.batch = work.batch
     onWork()

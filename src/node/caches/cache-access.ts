@@ -117,6 +117,12 @@ export class CacheAccess {
     if (token === undefined)
       throw new MeshError('MESH0607', 'the cache token is unknown or revoked', { hints })
     const { user, cache, mayWrite, notAfterWallMs } = token
+    if (notAfterWallMs === 0)
+      throw new MeshError(
+        'MESH0607',
+        'the cache token is suspended, because the root was restored to an earlier state',
+        { hints: ['ask an operator to run: mesh root confirm-restore'] },
+      )
     if (clock.wallMs() > notAfterWallMs) {
       const expired = `the cache token expired at ${new Date(notAfterWallMs).toISOString()}`
       throw new MeshError('MESH0607', expired, { hints })

@@ -166,12 +166,19 @@ export class CatalogFollower implements AsyncDisposable {
   async #sync({ mayWait }: { readonly mayWait: boolean }): Promise<number> {
     const { clock, ask } = this.#deps
     const endpoint = this.#endpoint()
-    const version = this.#current?.version ?? 0
+    const { version = 0, signed } = this.#current ?? {}
     const order: SyncOrder = { node: this.#selfId, version, mayWait, ...(endpoint && { endpoint }) }
     this.#askedAtMs = clock.nowMs()
     await this.#applied
-    const answer = await ask('/api/cache-sync', JSON.stringify(order))
-    const { catalog, againMs } = parseWith(Synced, answer, 'catalog of caches')
+    const send = async (more: Partial<SyncOrder>): Promise<Synced> =>
+      parseWith(
+        Synced,
+        await ask('/api/cache-sync', JSON.stringify({ ...order, ...more })),
+        'catalog of caches',
+      )
+    const first = await send({})
+    const { catalog, againMs } =
+      first.wantsOwn && signed ? await send({ own: Buffer.from(signed).toString('base64') }) : first
     if (catalog !== undefined) await this.take(Buffer.from(catalog, 'base64'))
     this.#unconfirmedUntilMs = -Infinity
     this.#synced.ring()

@@ -15,6 +15,7 @@ import { endpointConfigOf, type EndpointConfig } from './endpoint-settings.ts'
 import { haConfigOf, type HaConfig } from './ha-settings.ts'
 import type { DeclaredImage } from './image-settings.ts'
 import type { FilledSettings } from './machine-defaults.ts'
+import type { SettingValues } from './mesh-wide.ts'
 import { policyConfigOf } from './policy-settings.ts'
 import { registryConfigOf, type RegistryConfig } from './registry-settings.ts'
 import type { Settings } from './settings.ts'
@@ -98,6 +99,8 @@ export interface Config {
   readonly shares: ShareConfig
   /** Of a root: what it says to its mesh. */
   readonly trust: TrustConfig
+  /** The mesh-wide settings that were given explicitly. A root applies `MeshSettings`, which decides what they change. */
+  readonly meshWide: SettingValues
   readonly log: { readonly level: Settings['log']['level']; readonly format: 'json' | 'pretty' }
   readonly drainDeadlineMs: number
   /** Where machines are answered that start from the network; undefined: none are. */
@@ -138,7 +141,7 @@ export function configOf(
   }: FilledSettings,
   env: Env,
   io: ConfigIo,
-): Config {
+): Omit<Config, 'meshWide'> {
   const { cpus } = worker
   const memoryBytes = parseSize(worker.memory)
   return {

@@ -16,6 +16,7 @@ import { configOf, type Config } from './config.ts'
 import { parseTruth } from './config-values.ts'
 import { endpointProblemOf } from './endpoint-settings.ts'
 import { fillIn } from './machine-defaults.ts'
+import { meshWideValuesOf } from './mesh-wide.ts'
 import { SETTINGS, type SettingSpec } from './setting-table.ts'
 import { Settings } from './settings.ts'
 
@@ -81,6 +82,9 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
 
   const sourceOf = ({ section, key }: SettingSpec): string =>
     overrides.get(`${section}.${key}`)?.source ?? file?.whereOf([section, key]) ?? 'default'
+  const isGiven = (section: string, key: string): boolean =>
+    overrides.has(`${section}.${key}`) ||
+    Object.hasOwn(Object(Reflect.get(Object(file?.value), section)), key)
   const isDataFromFile = !overrides.has('node.data') && file !== undefined
   const resolved = fillIn(parsed.data, env, io, {
     // A path in a file is meant relative to the file.
@@ -88,7 +92,10 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
   })
   return {
     ...found,
-    config: problems.length === 0 ? configOf(resolved, env, io) : undefined,
+    config:
+      problems.length === 0
+        ? { ...configOf(resolved, env, io), meshWide: meshWideValuesOf(resolved, isGiven) }
+        : undefined,
     settings: SETTINGS.map((spec) => ({
       ...spec,
       toml: tomlOf(Reflect.get(resolved[spec.section], spec.key)),

@@ -289,6 +289,7 @@ class LocalCoordinator implements Coordinator {
       ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
       state: this.driver.scheduler.state,
       isRoot: !deps.hasParents,
+      restoration: deps.members.trust.restoration,
       hasCaches: () => deps.caches().list().length > 0,
       signal: this.#lifetime.signal,
     })

@@ -15,7 +15,7 @@ import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
 import { openLocalCoordinator, type LocalCoordinator, type LocalDeps } from './local-coordinator.ts'
 import { TraceExport } from './driver/trace-export.ts'
-import { RootsTeller, singleRoot, type Roots } from './fleet/roots.ts'
+import { rootsApiOf, RootsTeller, singleRoot, type Roots } from './fleet/roots.ts'
 import { openTreeCoordinator } from './tree-coordinator.ts'
 import { RootFinder } from './uplink/root-finder.ts'
 
@@ -66,7 +66,8 @@ export async function openCoordinator(
   stack: AsyncDisposableStack,
 ): Promise<OpenedCoordinator> {
   const { clock, log, host, members, self, version, boot } = deps
-  const { trust, principals } = members
+  const { trust, principals, settings } = members
+  const meshWide = settings?.config ?? config
   const traces =
     config.otlp === undefined
       ? undefined
@@ -84,14 +85,17 @@ export async function openCoordinator(
           recordOf,
           documents: deps.state.documents,
         },
-        { data: config.data, settings: config.trust },
+        { data: config.data, settings: meshWide.trust },
       ),
     )
   const local: LocalCoordinator = await openLocalCoordinator(
     {
       ...deps,
       traces,
-      rootsApi: deps.roots ?? singleRoot(self, version),
+      rootsApi: rootsApiOf(deps.roots ?? singleRoot(self, version), {
+        members,
+        onResumed: async () => cachesApi?.tokens.resume(),
+      }),
       caches() {
         if (cachesApi !== undefined) return cachesApi
         throw new MeshError('MESH0120', 'caches are managed by the root, which is unreachable')
@@ -99,12 +103,16 @@ export async function openCoordinator(
       onWork: (peer, jobCount) => host.worked(peer, jobCount),
       hasParents: config.parents.length > 0,
       takesChildren: config.listen.length > 0,
-      auditShare: config.auditShare,
+      auditShare: meshWide.auditShare,
       shares: config.shares,
-      registries: config.registries,
+      registries: meshWide.registries,
     },
     { mesh: version, protocols: PROTOCOLS, boot },
   )
+  settings?.onChange(async (next) => {
+    local.pulls.reload(next.registries)
+    await cachesApi?.reload(next.trust)
+  })
   stack.use(followRevocations(trust, local.driver))
   const teller = deps.roots && new RootsTeller(clock, deps.roots)
   const onLink: LinkRules['onLink'] = (link, how) => {

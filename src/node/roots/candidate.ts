@@ -10,6 +10,7 @@ import { sha256 } from '../../wire/digest.ts'
 import { ROOTS_MAX, type EtcdPlace } from '../../wire/roots.ts'
 import type { Config } from '../config/config.ts'
 import { PREFIX_DEFAULT } from '../config/ha-settings.ts'
+import { digestOfValue } from '../config/mesh-wide.ts'
 import {
   identityOf,
   openIdentity,
@@ -19,7 +20,10 @@ import {
   type Identity,
 } from '../process/identity.ts'
 import { packageVersion } from '../process/version.ts'
+import type { Documents } from '../state/documents.ts'
+import { Restoration } from '../state/restoration.ts'
 import { readAuthority } from '../trust/authority-key.ts'
+import { ownSettings } from '../trust/own-settings.ts'
 import { Election, removedRoot } from './election.ts'
 import { EtcdClient, readSetting } from './etcd-client.ts'
 import { markerFile, readMarker, removeMarker, type EtcdMarker } from './etcd-marker.ts'
@@ -51,6 +55,8 @@ export interface Candidate extends AsyncDisposable {
   readonly election: Election
   /** To be called with a term that was won. Afterwards the state is in etcd, and only there. */
   settle(term: Term): Promise<void>
+  /** Records a restore if this root has won on an older state than it had seen. */
+  noteLoss(documents: Documents): Promise<void>
   /** Makes the data directory that of a root without etcd. */
   leave(): Promise<void>
   /** To be called before the process replaces itself. Never rejects. */
@@ -82,6 +88,10 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
   }
   const file = markerFile(data)
   const store = (): Promise<void> => file.write(marker)
+  if (state.removed.includes(instance)) {
+    await file.write({ ...marker, isRemoved: true })
+    throw removedRoot(config.name)
+  }
   const checkFounder = ({ founder }: RootsState): void => {
     if (!marker.mayFound || (founder ?? instance) === instance || !hasLocalState(data)) return
     throw new MeshError(
@@ -114,7 +124,13 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
     await store()
   }
   await (state.founder === undefined ? store() : finishMove())
-  const self = { name: config.name, places, version: packageVersion(), instance }
+  const self = {
+    name: config.name,
+    places,
+    version: packageVersion(),
+    instance,
+    settings: await settingDigests(config),
+  }
   const election = stack.use(
     new Election(
       { ...deps, space },
@@ -145,6 +161,11 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
   const closing = stack.move()
   return {
     ...{ identity, place, space, election },
+    async noteLoss(documents) {
+      const fromWallMs = election.wentBackTo?.atWallMs
+      if (fromWallMs !== undefined)
+        await new Restoration(documents('restored')).begin({ fromWallMs, toWallMs: clock.wallMs() })
+    },
     async leave() {
       await following[Symbol.asyncDispose]()
       await removeMarker(data)
@@ -164,6 +185,13 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
     },
     [Symbol.asyncDispose]: () => closing.disposeAsync(),
   }
+}
+
+export async function settingDigests(
+  config: Pick<Config, 'data' | 'meshWide'>,
+): Promise<Record<string, string>> {
+  const own = Object.entries(await ownSettings(config))
+  return Object.fromEntries(own.map(([name, value]) => [name, digestOfValue(value)]))
 }
 
 /** Calls `remember` at each new term, every few seconds, and at the end. */

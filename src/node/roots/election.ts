@@ -3,6 +3,7 @@
  * of a leader is conditional on its term, so safety depends on no clock. A root does not stand for election on a state
  * that is older than one that it has seen.
  */
+import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
@@ -71,7 +72,7 @@ export class Election implements AsyncDisposable {
   /** The older state on which this root has won, if it has. */
   wentBackTo: Position | undefined
   readonly #deps: ElectionDeps
-  readonly #options: ElectionOptions
+  #options: ElectionOptions
   readonly #winning = Promise.withResolvers<Term>()
   readonly #lifetime = new AbortController()
   readonly #running: Promise<unknown>
@@ -108,6 +109,11 @@ export class Election implements AsyncDisposable {
   /** The last read found an older state than this root had seen. */
   get isBehind(): boolean {
     return this.#behindSinceMs !== undefined
+  }
+
+  /** Changes the settings with which this root is listed. */
+  announce(settings: KnownRoot['settings']): void {
+    this.#options = { ...this.#options, self: { ...this.#options.self, settings } }
   }
 
   /** Why etcd cannot be used now. */
@@ -190,7 +196,9 @@ export class Election implements AsyncDisposable {
     const { self } = this.#options
     this.state = state
     if (state.removed.includes(self.instance)) throw removedRoot(self.name)
-    if (!state.live.has(self.name)) this.#isLive = false
+    const listed = state.known.find(({ name }) => name === self.name)
+    if (!state.live.has(self.name) || !isDeepStrictEqual(listed?.settings, self.settings))
+      this.#isLive = false
     if (isBehind(state.position, before)) {
       if (!this.isBehind)
         log.warn({ found: state.position, seen: before }, 'etcd has gone back to an older state')

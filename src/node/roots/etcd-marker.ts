@@ -6,6 +6,7 @@ import * as z from 'zod'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import { EtcdPlace } from '../../wire/roots.ts'
+import { Role, ROLES } from '../../wire/trust/roles.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { fileDocument } from '../state/documents.ts'
 import { Position } from './position.ts'
@@ -17,6 +18,8 @@ const Marker = EtcdPlace.extend({
   instance: z.string(),
   /** This root has not seen its state in etcd yet, and may bring it in. */
   mayFound: z.boolean(),
+  /** The root has joined by a token with these roles, which replace the default ones. */
+  roles: z.array(Role).max(ROLES.length).optional(),
   /** The latest position of the state that this root has seen, up to a few seconds ago. */
   seen: Position.optional(),
   /** The process has replaced itself after its term, so nobody has chosen the state that it finds. */

@@ -101,6 +101,10 @@ export class Leadership implements Roots {
       : { ...view, problems: [...view.problems, this.#uncompacted] }
   }
 
+  settings(): KnownRoot[] {
+    return listed(this.#candidate.election)
+  }
+
   health(): RootsHealth {
     return {
       ...healthOf(this.#candidate.election),

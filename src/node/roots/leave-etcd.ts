@@ -53,7 +53,7 @@ export async function leaveEtcd(
   const term = await election.won
   await term.begin()
   const snapshot = snapshotIn(term.rows, election.state.removed)
-  await writeLocalState(data, snapshot)
+  await writeLocalState(data, snapshot, (documents) => candidate.noteLoss(documents))
   await candidate.leave()
   const removals = [
     ...[...LOGS, `${ROOTS}/known`].map(removalOf),

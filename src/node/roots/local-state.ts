@@ -10,7 +10,7 @@ import { decodeObject } from '../../wire/codec/cbor.ts'
 import { Fact } from '../../wire/facts.ts'
 import { openJournal, type LevelJournal } from '../coordinator/journal/journal.ts'
 import { identityDirectory } from '../process/identity.ts'
-import { DOCUMENTS, documentsIn, KNOWN_NODES_FILE } from '../state/documents.ts'
+import { DOCUMENTS, documentsIn, KNOWN_NODES_FILE, type Documents } from '../state/documents.ts'
 import type { DurableState, Snapshot, Table } from '../state/durable-state.ts'
 import { MEMBERS_DIRECTORY, openLevelMembers } from '../state/level-members.ts'
 
@@ -86,6 +86,7 @@ export async function moveLocalState(from: string, to: string): Promise<void> {
 export async function writeLocalState(
   data: string,
   { files, members, facts }: Snapshot,
+  amend?: (documents: Documents) => Promise<void>,
 ): Promise<void> {
   const draft = join(data, 'state.new')
   await rm(draft, { recursive: true, force: true })
@@ -106,6 +107,7 @@ export async function writeLocalState(
           await journal.append(batch.splice(0))
       await journal.append(batch)
     }
+    await amend?.(state.documents)
     await moveLocalState(draft, data)
     for (const name of IDENTITY_FILES) {
       const bytes = files.get(name)

@@ -12,9 +12,11 @@ export async function* rootBackup(
   { seed, peerId }: Pick<Identity, 'seed' | 'peerId'>,
   take: () => Promise<Snapshot>,
 ): AsyncGenerator<Uint8Array> {
+  // Every change before this time is in the backup.
+  const at = new Date(clock.wallMs()).toISOString()
   const snapshot = await take()
   const root = nameIn(snapshot.members, peerId)
   if (root === undefined) throw new MeshError('MESH0604', 'etcd has no state of this mesh')
-  const head = { root, program: packageVersion(), at: new Date(clock.wallMs()).toISOString() }
+  const head = { root, program: packageVersion(), at }
   yield* backupOf(head, { ...snapshot, files: new Map([...snapshot.files, ['key', seed]]) })
 }

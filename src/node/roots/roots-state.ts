@@ -32,6 +32,8 @@ const Known = RootInfo.extend({
   version: z.string(),
   /** This id tells two data directories with one name apart. */
   instance: z.string(),
+  /** Digests of the mesh-wide settings that the root asks for. Older roots have none. */
+  settings: z.record(z.string(), z.string()).optional(),
   isRemoved: z.boolean().optional(),
 })
 export type KnownRoot = z.infer<typeof Known>

@@ -14,6 +14,8 @@ export const DOCUMENTS = [
   'known-nodes',
   'removed-roots',
   'withdrawals',
+  'settings',
+  'restored',
 ] as const
 type DocumentName = (typeof DOCUMENTS)[number]
 

@@ -21,7 +21,9 @@ import { admits } from './admission.ts'
 import { Doorkeeper, type DoorkeeperOptions } from './doorkeeper.ts'
 import { checkCall, checkRecord } from './link-rules.ts'
 import { LogTickets } from './log-tickets.ts'
+import { MeshSettings, type RootSettings } from './mesh-settings.ts'
 import { Neighbours } from './neighbours.ts'
+import { OlderChildren } from './older-children.ts'
 import { Principals } from './principals.ts'
 import { standingOf, TRUSTED, type Standing } from './standing.ts'
 import { openTrust, type Trust } from './trust.ts'
@@ -38,7 +40,10 @@ export interface Members extends AsyncDisposable {
   /** At the root alone. */
   readonly secrets: SecretStore | undefined
   readonly machines: MachineBook | undefined
+  readonly settings: MeshSettings | undefined
   readonly audit: AuditLog
+  /** Restrictions that need an operator's attention. They do not make the node unready. */
+  warnings(): string[]
   /** What this node itself may do. */
   own(): Standing
   /** Compares notes with the parents now and then, and renews the certificate: `certify` asks the root. */
@@ -53,7 +58,9 @@ export async function openMembers(
     readonly signer: Signer
     readonly state: DurableState
     /** At the leader of several roots. */
-    readonly roots?: { readonly standby: StandbyGrant; list(): RootList } | undefined
+    readonly roots?:
+      | { readonly standby: StandbyGrant; list(): RootList; settings(): readonly RootSettings[] }
+      | undefined
   },
   config: Config,
   options: {
@@ -65,18 +72,39 @@ export async function openMembers(
   },
 ): Promise<Members> {
   const { clock, random, log, signer, state, roots } = deps
-  const { name, data, parents, trust: settings } = config
+  const { name, data, parents } = config
   const trust = await openTrust(deps, {
     identity: identityDirectory(data),
     name,
     hasParents: parents.length > 0,
-    certificateMs: settings.certificateMs,
+    certificateMs: config.trust.certificateMs,
   })
-  await trust.registrar?.setPolicy(settings.policy)
   const { book, registrar } = trust
   const secrets = registrar && new SecretStore({ clock }, state.documents('secrets'))
   const machines = registrar && new MachineBook({ clock, random }, state.documents('machines'))
   const audit = new AuditLog({ clock, log }, { directory: options.audit })
+  const settings =
+    book &&
+    registrar &&
+    new MeshSettings(
+      {
+        log,
+        audit,
+        book,
+        registrar,
+        document: state.documents('settings'),
+        roots: roots && (() => roots.settings()),
+      },
+      data,
+    )
+  await settings?.start(config, { isRestored: trust.restoration?.lost !== undefined })
+  const unapplied = (error: unknown): void =>
+    log.warn({ err: error }, 'the settings of the mesh were not stored')
+  trust.onFacts((facts) => {
+    if (facts.some(({ fact }) => fact.type === 'policy' || fact.type === 'vm-policy'))
+      settings?.update().catch(unapplied)
+  })
+  const older = new OlderChildren()
   const own = (): Standing =>
     trust.certificate === undefined ? TRUSTED : standingOf(trust.certificate)
   const hasJoined = trust.membership !== undefined
@@ -149,14 +177,24 @@ export async function openMembers(
       },
       checkChild: (remote) => void check(remote),
       guard,
-      onLink: (link, how) => neighbours?.add(link, how),
+      onLink(link, how) {
+        neighbours?.add(link, how)
+        if (!how.isParent) older.add(link)
+      },
     },
     secrets,
     machines,
+    settings,
     audit,
+    warnings: () => [
+      ...(trust.restoration?.problems() ?? []),
+      ...(settings?.problems() ?? []),
+      ...older.problems(book?.vmPolicy),
+    ],
     own,
     beat(certify) {
       neighbours?.beat()
+      settings?.beat().catch(unapplied)
       trust
         .beat(certify)
         .catch((error: unknown) => log.warn({ err: error }, 'certificate could not be renewed yet'))

@@ -34,6 +34,8 @@ import {
   type Revocation,
   type TrustFact,
 } from '../../wire/trust/trust-fact.ts'
+import { isLost } from '../../wire/roots.ts'
+import type { Restoration } from '../state/restoration.ts'
 import { isOf } from './denied.ts'
 import { outdatedKey, type AuthorityKey } from './authority-key.ts'
 import type { Register } from './register.ts'
@@ -51,6 +53,7 @@ export interface RegistrarDeps {
   readonly log: Logger
   readonly register: Register
   readonly book: TrustBook
+  readonly restoration?: Pick<Restoration, 'lost' | 'suspends'>
   /** The newest one: it may be replaced while the node runs. */
   readonly authority: () => AuthorityKey
   /** Takes in what the authority says, and has it told to everybody. Resolves when it was stored, or could not be. */
@@ -71,18 +74,17 @@ interface RevocationOrder {
 }
 
 export class Registrar {
+  /** The validity of new certificates. */
+  certificateMs: number
   readonly #deps: RegistrarDeps
-  readonly #certificateMs: number
   readonly #selfName: () => string
-  /** As configured. */
-  #policy: PolicySettings | undefined
 
   constructor(
     deps: RegistrarDeps,
     options: { readonly certificateMs: number; readonly selfName: () => string },
   ) {
     this.#deps = deps
-    this.#certificateMs = options.certificateMs
+    this.certificateMs = options.certificateMs
     this.#selfName = options.selfName
   }
 
@@ -228,6 +230,16 @@ export class Registrar {
     const hadIt = isByThis || token.uses.some((use) => use.holder === holder)
     const state = stateOf(token, nowWallMs)
     if (state !== 'usable' && !(state === 'used' && hadIt)) throw unusable(token, nowWallMs)
+    if (!hadIt && this.#deps.restoration?.suspends(token) === true)
+      throw new MeshError(
+        'MESH0111',
+        'this join token is suspended, because the root was restored to an earlier state',
+        {
+          hints: [
+            'ask an operator to run mesh root confirm-restore, or for a new token: mesh token create',
+          ],
+        },
+      )
     const { roles, tags } = token
     // A key keeps its name: its earlier certificates count on, and nobody else may be called what they say.
     const earlier = this.#earlierOf(token, holder)
@@ -265,7 +277,7 @@ export class Registrar {
     return (
       issuer === this.#deps.book.authority &&
       notBeforeWallMs <= nowWallMs &&
-      notAfterWallMs - nowWallMs > this.#certificateMs / 2
+      notAfterWallMs - nowWallMs > this.certificateMs / 2
     )
   }
 
@@ -323,10 +335,20 @@ export class Registrar {
     { holder, name }: Named,
     among: readonly StoredToken[] = [...this.#deps.register.tokens.values()],
   ): StoredToken[] {
-    const joinedBy = this.#deps.register.members.get(holder)?.token
+    const member = this.#deps.register.members.get(holder)
+    // The register does not have the token of a member that it has met again, so any with the same rights counts.
+    const isJoinedBy = ({ id, roles, tags, atWallMs }: StoredToken): boolean =>
+      member !== undefined &&
+      (member.token === undefined
+        ? atWallMs <= member.joinedAtWallMs &&
+          sameLists(roles, member.roles) &&
+          sameLists(tags, member.tags)
+        : member.token === id)
     return among.filter(
-      ({ id, by, uses }) =>
-        isOf(by, { user: name }) || id === joinedBy || uses.some((use) => use.holder === holder),
+      (token) =>
+        isOf(token.by, { user: name }) ||
+        isJoinedBy(token) ||
+        token.uses.some((use) => use.holder === holder),
     )
   }
 
@@ -340,37 +362,32 @@ export class Registrar {
     const isNew = revocation !== this.#deps.book.revocationOf(member.holder)
     const proclaimed = isNew ? this.#deps.proclaim([this.#sign(revocation)]) : undefined
     // Not before: until then it may make more of them.
-    await Promise.all([proclaimed, this.endTokens([{ ...member, by: order.by }])])
+    await Promise.all([proclaimed, this.endTokens([{ ...revocation, by: order.by }])])
     return revocation
   }
 
   /** Ends the usable join tokens of revoked members. A write that fails is made up for at the next start. */
-  async endTokens(revocations: readonly Pick<Revocation, 'holder' | 'by'>[]): Promise<void> {
+  async endTokens(
+    revocations: readonly Pick<Revocation, 'holder' | 'by' | 'atWallMs'>[],
+    { isNew = true } = {},
+  ): Promise<void> {
     const { clock, log, register } = this.#deps
     const usable = this.tokens.filter((token) => stateOf(token, clock.wallMs()) === 'usable')
-    const tokens = revocations.flatMap(({ holder, by }) => {
+    const lost = this.#deps.restoration?.lost
+    const tokens = revocations.flatMap(({ holder, by, atWallMs }) => {
       // The name of a member that was forgotten may belong to another one by now.
       const member = register.members.get(holder)
-      if (member === undefined) return []
-      return this.tokensOf(member, usable).map((token) => ({ ...token, revokedBy: by }))
+      // A member that came and was revoked in the time that a restore has lost may have used any older token.
+      const known =
+        member === undefined
+          ? usable.filter((token) => isNew && isLost(lost, atWallMs) && token.atWallMs <= atWallMs)
+          : this.tokensOf(member, usable)
+      return known.map((token) => ({ ...token, revokedBy: by }))
     })
     if (tokens.length === 0) return
     await register
       .put({ tokens })
       .catch((error: unknown) => log.warn({ err: error }, 'ended join tokens were not stored'))
-  }
-
-  /**
-   * Acts on facts that are new here. After a restore from a backup, members bring back what this root said later: its
-   * revocations hold again, and its policy gives way to the one that is configured now.
-   */
-  async answer(facts: readonly TrustFact[]): Promise<void> {
-    await this.endTokens(facts.filter((fact) => fact.type === 'revocation'))
-    if (
-      this.#policy !== undefined &&
-      facts.some(({ type }) => type === 'policy' || type === 'vm-policy')
-    )
-      await this.setPolicy(this.#policy)
   }
 
   /**
@@ -413,7 +430,6 @@ export class Registrar {
   /** Says it to everybody, if that is new. */
   async setPolicy(settings: PolicySettings): Promise<void> {
     const { vm = { members: [], tags: [] }, ...policy } = settings
-    this.#policy = settings
     await this.#setVmPolicy(vm)
     const { book, clock, proclaim } = this.#deps
     const before = book.policy
@@ -424,7 +440,9 @@ export class Registrar {
       before.openLogs === policy.openLogs &&
       before.builders.join() === policy.builders.join()
     if (isSame) return
-    const atWallMs = Math.max(clock.wallMs(), (before?.atWallMs ?? 0) + 1)
+    // A root that has only imported the CA key must not outdate the policy that its members still have.
+    const isPlaceholder = before === undefined && policy.builders.length === 0 && policy.agree === 1
+    const atWallMs = Math.max(isPlaceholder ? 0 : clock.wallMs(), (before?.atWallMs ?? 0) + 1)
     await proclaim([this.#sign({ ...this.#head(), type: 'policy', atWallMs, ...policy })])
   }
 
@@ -468,7 +486,7 @@ export class Registrar {
     nowWallMs: number,
   ): StoredMember {
     const { signer } = this.#deps.authority()
-    const notAfterWallMs = nowWallMs + this.#certificateMs
+    const notAfterWallMs = nowWallMs + this.certificateMs
     const certificate: Certificate = {
       ...this.#head(),
       holder,

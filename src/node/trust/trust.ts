@@ -18,6 +18,7 @@ import { isForOthers } from '../links/own-hosts.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { documentsIn, type Document } from '../state/documents.ts'
 import type { DurableState } from '../state/durable-state.ts'
+import { Restoration } from '../state/restoration.ts'
 import { makeAuthority, outdatedKey, readAuthority, type AuthorityKey } from './authority-key.ts'
 import { readMembership, writeMembership, type Membership } from './membership-file.ts'
 import { registerIn } from './register.ts'
@@ -104,6 +105,7 @@ export class Trust implements AsyncDisposable {
   #membership: Membership | undefined
   #authority: AuthorityKey | undefined
   #registrar: Registrar | undefined
+  #restoration: Restoration | undefined
   #certificate: { readonly bytes: Bytes; readonly says: Certificate } | undefined
   readonly #facts: Document
   /** The last write of the facts; never rejects. */
@@ -157,6 +159,7 @@ export class Trust implements AsyncDisposable {
     const { clock, random, log, signer, state } = this.#deps
     const { certificateMs, name } = this.#options
     const register = registerIn(this.#stack.use(await state.openMembers()))
+    this.#restoration = new Restoration(state.documents('restored'))
     this.#registrar = new Registrar(
       {
         clock,
@@ -164,13 +167,14 @@ export class Trust implements AsyncDisposable {
         log,
         register,
         book,
+        restoration: this.#restoration,
         authority: () => this.#key,
         proclaim: (facts) => this.take(facts),
       },
       { certificateMs, selfName: () => name },
     )
     if (book.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
-    await this.#registrar.endTokens(book.revocations)
+    await this.#registrar.endTokens(book.revocations, { isNew: this.#restoration.isPending })
     this.#use(await this.#registrar.ownCertificate(signer.peerId))
   }
 
@@ -186,6 +190,10 @@ export class Trust implements AsyncDisposable {
   /** At the root alone. */
   get registrar(): Registrar | undefined {
     return this.#registrar
+  }
+  /** At the root alone. */
+  get restoration(): Restoration | undefined {
+    return this.#restoration
   }
   /** What it was given when it joined. */
   get membership(): Membership | undefined {
@@ -231,7 +239,9 @@ export class Trust implements AsyncDisposable {
     if (taken.length > 0) {
       await this.#save()
       for (const listener of this.#listeners) listener(taken)
-      await this.#registrar?.answer(taken.map(({ fact }) => fact))
+      await this.#registrar?.endTokens(
+        taken.flatMap(({ fact }) => (fact.type === 'revocation' ? fact : [])),
+      )
     }
     for (let last; last !== this.#saving; await last) last = this.#saving
   }

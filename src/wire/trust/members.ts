@@ -94,6 +94,8 @@ export const TokenView = z.object({
   uses: z.object({ max: z.int(), count: z.int() }),
   usedBy: z.array(z.object({ name: z.string(), at: iso })),
   state: z.enum(['usable', 'used', 'expired', 'revoked']),
+  /** The token is refused until a restore is confirmed. */
+  isSuspended: z.literal(true).optional(),
 })
 export type TokenView = z.infer<typeof TokenView>
 

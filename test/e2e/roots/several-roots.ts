@@ -19,6 +19,9 @@ export class SeveralRoots {
   readonly #mesh: Mesh
   readonly #ports = new Map<string, readonly [nodes: number, http: number]>()
 
+  /** These get their role from their token. */
+  readonly #joined = new Set<string>()
+
   constructor(mesh: Mesh) {
     this.#mesh = mesh
   }
@@ -26,10 +29,15 @@ export class SeveralRoots {
   async start(name: string, ...args: readonly string[]): Promise<Daemon> {
     const [nodes, http] = this.#ports.get(name) ?? [await freePort(), await freePort()]
     this.#ports.set(name, [nodes, http])
-    const options = { name, role: 'root', isProcess: true, listen: tcp(nodes) }
+    const options = {
+      name,
+      ...(!this.#joined.has(name) && { role: 'root' }),
+      isProcess: true,
+      listen: tcp(nodes),
+    }
     const daemon = await this.#mesh.start({
       ...options,
-      args: ['--http', `127.0.0.1:${http}`, ...args],
+      args: ['--name', name, '--http', `127.0.0.1:${http}`, ...args],
     })
     this.running.set(name, daemon)
     return daemon
@@ -49,8 +57,13 @@ export class SeveralRoots {
       )
       const joined = await run(MESH_NODE, ['join', '--data', data, '--name', name, token.trim()])
       assert.equal(joined.code, 0, joined.stderr)
+      this.#joined.add(name)
     }
     return this.start(name, ...args)
+  }
+
+  urlOf(name: string): string {
+    return `http://127.0.0.1:${this.#ports.get(name)?.[1]}`
   }
 
   async kill(name: string): Promise<void> {
@@ -81,3 +94,9 @@ export function untilRoots(desk: Desk, ...states: readonly string[]): Promise<Ro
       : undefined
   })
 }
+
+/** Waits for a problem in `mesh root ls`, which also works on a standby. */
+export const untilRootProblem = (desk: Desk, pattern: RegExp): Promise<string> =>
+  until(`the problem ${pattern}`, async () =>
+    (await desk.ask(RootsView, '/api/roots'))?.problems.find((text) => pattern.test(text)),
+  )

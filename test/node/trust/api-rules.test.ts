@@ -100,7 +100,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST caches/ID/clear',
     'POST caches/ID/remove',
   ],
-  manageRoots: ['POST roots/ID/lead', 'POST roots/ID/remove'],
+  manageRoots: ['POST roots/ID/lead', 'POST roots/ID/remove', 'POST confirm-restore'],
   holdCaches: ['POST bucket-turn', 'POST bucket-bring'],
   power: ['POST power-work'],
   build: ['POST releases', 'POST doubts'],

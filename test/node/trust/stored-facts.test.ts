@@ -62,26 +62,6 @@ test('stored-facts: a revocation that cannot be stored is passed on, reported, a
   assert.deepEqual([hasStored(root, 'stolen'), root.trust.problems()], [true, []])
 })
 
-test('stored-facts: a restored root keeps its configured policy against a later one that members know', async (t) => {
-  const strict = { builders: ['ci'], agree: 2, openLogs: false }
-  const first = await opened(t, rootOf({ clock }))
-  const member = await opened(t, memberOf(first, { clock, name: 'w1' }))
-  await registrarOf(first.trust).setPolicy(strict)
-  await first.trust[Symbol.asyncDispose]()
-  const backup = `${first.directory}-backup`
-  copyDirectory(first.directory, backup)
-  const later = await opened(t, rootOf({ clock, directory: first.directory }))
-  await registrarOf(later.trust).setPolicy({ builders: [], agree: 1, openLogs: true })
-  await member.trust.take(later.trust.book?.facts ?? [])
-
-  const restored = await opened(t, rootOf({ clock, directory: backup }))
-  await registrarOf(restored.trust).setPolicy(strict)
-  await restored.trust.take(member.trust.book?.facts ?? [])
-  await member.trust.take(restored.trust.book?.facts ?? [])
-  for (const { trust } of [restored, member])
-    assert.partialDeepStrictEqual(trust.book?.policy, strict)
-})
-
 test('stored-facts: tokens of a revoked member end at the next start if a crash came in between', async (t) => {
   const root = await opened(t, rootOf({ clock }))
   await opened(t, memberOf(root, { clock, name: 'stolen', order: { uses: 5 } }))

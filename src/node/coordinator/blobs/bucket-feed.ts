@@ -23,6 +23,7 @@ import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { ActionResult } from '../../../wire/result.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { transferMs } from '../../blobs/transfer-limit.ts'
+import type { Restoration } from '../../state/restoration.ts'
 import { checkSpeaksFor } from '../../trust/speaks-for.ts'
 import { BucketQueue, type Queued } from './bucket-queue.ts'
 import { carry } from './carry.ts'
@@ -35,6 +36,8 @@ const WAIT_MS = 4_000
 const GATHER_MS = 1_000
 const SILENT_MS = 30_000
 const FORGET_MS = 3600_000
+/** Images whose names a restore has lost stay in the bucket for this long, and until the restore is confirmed. */
+const LOST_IMAGES_MS = 30 * 24 * 3600_000
 const NODES_MAX = 64
 const COPY_MS = 600_000
 const COPIES_AT_ONCE = 4
@@ -48,6 +51,7 @@ interface BucketFeedDeps extends Pick<
   readonly log: Logger
   readonly state: State
   readonly isRoot: boolean
+  readonly restoration: Pick<Restoration, 'lost' | 'isPending'> | undefined
   readonly hasCaches: () => boolean
   readonly signal: AbortSignal
 }
@@ -115,10 +119,13 @@ export class BucketFeed {
     const ranked = this.#present().toSorted((a, b) => Number(b.turn.isWell) - Number(a.turn.isWell))
     const { batch } = node
     const images = state.images.list().map(({ name, digest, size }) => ({ name, digest, size }))
+    const { lost, isPending = false } = this.#deps.restoration ?? {}
     return {
       ...(turn.wantsBatch &&
         batch && { batch: { id: batch.id, entries: batch.queued.map(({ entry }) => entry) } }),
-      ...(ranked[0] === node && { images }),
+      // An older node would delete the holds of all images that are not in the list.
+      ...(ranked[0] === node && (turn.keepsLost ?? !isPending) && { images }),
+      ...(lost && (isPending || clock.wallMs() - lost.toWallMs < LOST_IMAGES_MS) && { lost }),
       savesCaches: ranked.find((one) => one.turn.hasCacheIndex) === node,
     }
   }

@@ -9,16 +9,24 @@ import {
   CatalogCache,
   CatalogNode,
   CatalogVersion,
+  CLEARED_WRITERS_MAX,
   EndpointUrls,
+  type Catalog,
 } from '../../../wire/cache-catalog.ts'
 import { CacheName, CACHES_MAX, CacheTokenId, WriterName } from '../../../wire/caches.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import { DigestBytes } from '../../../wire/digest.ts'
 import { text } from '../../../wire/names.ts'
+import { isLost, type LostTime } from '../../../wire/roots.ts'
 import { WallMs } from '../../../wire/trust/certificate.ts'
 import type { Document } from '../../state/documents.ts'
 
-const StoredCache = CatalogCache.extend({ by: text(256), atWallMs: WallMs })
+const StoredCache = CatalogCache.extend({
+  by: text(256),
+  atWallMs: WallMs,
+  /** Catalogs up to this version have no later id, and no other clearings. */
+  idVersion: CatalogVersion.optional(),
+})
 export type StoredCache = z.infer<typeof StoredCache>
 
 const StoredCacheToken = z.object({
@@ -61,6 +69,8 @@ type Change = (
 export class CacheBook {
   readonly #clock: Clock
   readonly #document: Document
+  /** The times of catalogs whose changes the stored state may lack. */
+  #gaps: LostTime[]
   #state: CacheState
   #hasFile: boolean
   #isStored = true
@@ -68,7 +78,7 @@ export class CacheBook {
   #onChange: () => void = () => undefined
 
   /** Throws MESH0104 and MESH0109. */
-  constructor({ clock }: { readonly clock: Clock }, document: Document) {
+  constructor({ clock }: { readonly clock: Clock }, document: Document, lost?: LostTime) {
     const stored = readPrivateObject(Stored, document, {
       holds: 'the named caches and their tokens',
       without: 'all caches are then removed, and `mesh cache create` makes them anew',
@@ -79,6 +89,26 @@ export class CacheBook {
     const state = stored ?? { v: 1, version: 0, caches: [], tokens: [], nodes: [] }
     // Nodes may know a later version than a file that was restored from a backup.
     this.#state = { ...state, version: Math.max(state.version + 1, clock.wallMs()) }
+    // The first gap also covers a data directory that was copied back, and a restriction that could not be stored.
+    this.#gaps = [
+      { fromWallMs: state.version, toWallMs: this.#state.version - 1 },
+      ...(lost ? [lost] : []),
+    ]
+  }
+
+  /** Whether a node's catalog of this version may have restrictions that this state lacks. */
+  lacks(version: number): boolean {
+    return this.#state.caches.length > 0 && this.#gaps.some((gap) => isLost(gap, version))
+  }
+
+  /** Takes the revocations and clearings of a catalog that this root has signed and lost. Throws as `restrict` does. */
+  async recover(later: Catalog, newId: () => string): Promise<void> {
+    const { version } = later
+    if (!this.lacks(version)) return
+    await this.restrict((state) => restrictedBy(later, state, newId))
+    this.#gaps = this.#gaps.map((gap) =>
+      isLost(gap, version) ? { ...gap, fromWallMs: version } : gap,
+    )
   }
 
   get state(): CacheState {
@@ -132,6 +162,33 @@ export class CacheBook {
     if (!this.#hasFile && state.caches.length + state.tokens.length === 0) return
     await this.#document.write(() => encodeObject(Stored, state))
     this.#hasFile = true
+  }
+}
+
+/** Grants nothing, and leaves alone what was made or cleared after that catalog. */
+function restrictedBy(
+  later: Catalog,
+  { caches, tokens }: CacheState,
+  newId: () => string,
+): ReturnType<Change> {
+  const { version } = later
+  const valid = new Set(later.tokens.map(({ digest }) => digest))
+  const restricted = (cache: StoredCache): StoredCache => {
+    if ((cache.idVersion ?? cache.atWallMs) >= version) return cache
+    // A cache that was removed comes back empty.
+    const { id = newId(), cleared = [] } =
+      later.caches.find(({ name }) => name === cache.name) ?? {}
+    const marks = [...cache.cleared, ...cleared].toSorted((a, b) => a.version - b.version)
+    const latest = [...new Map(marks.map((mark) => [mark.writer, mark])).values()]
+    return latest.length > CLEARED_WRITERS_MAX
+      ? { ...cache, id: newId(), idVersion: version, cleared: [] }
+      : { ...cache, id, idVersion: version, cleared: latest }
+  }
+  return {
+    caches: caches.map(restricted),
+    tokens: tokens.map((token) =>
+      token.atWallMs < version && !valid.has(token.digest) ? { ...token, isRevoked: true } : token,
+    ),
   }
 }
 

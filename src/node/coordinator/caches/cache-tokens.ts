@@ -27,6 +27,7 @@ interface TokensDeps {
   readonly random: Random
   readonly book: CacheBook
   readonly feed: Pick<CatalogFeed, 'confirmed'>
+  readonly isSuspended: (token: Pick<StoredCacheToken, 'atWallMs'>) => boolean
 }
 
 const mayManage = (principal: Principal, { by }: StoredCacheToken): boolean =>
@@ -94,6 +95,12 @@ export class CacheTokens {
     }
   }
 
+  /** Sends the nodes a new catalog once tokens are no longer suspended. */
+  async resume(): Promise<void> {
+    await this.#deps.book.grant(() => ({}))
+    await this.#deps.feed.confirmed()
+  }
+
   /** A revoked member may have kept the tokens that it made. A later member may have its name. */
   revokeOf(revocations: readonly Revocation[]): Promise<void> {
     return this.#revokeAll(({ by, atWallMs }) =>
@@ -119,6 +126,7 @@ export class CacheTokens {
       createdAt: new Date(token.atWallMs).toISOString(),
       expiresAt: new Date(token.notAfterWallMs).toISOString(),
       state: token.isRevoked ? 'revoked' : isExpired ? 'expired' : 'usable',
+      ...(!token.isRevoked && !isExpired && this.#deps.isSuspended(token) && { isSuspended: true }),
     }
   }
 }

@@ -8,6 +8,7 @@ import { listSome } from '../../../base/units.ts'
 import { isWriter } from '../../../store/caches/entry-rules.ts'
 import {
   CacheReport,
+  CATALOG,
   CLEARED_WRITERS_MAX,
   GRANT,
   GrantOrder,
@@ -29,14 +30,20 @@ import {
   type CacheView,
 } from '../../../wire/caches.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { signObject } from '../../../wire/signed-object.ts'
 import { may } from '../../../wire/trust/roles.ts'
+import { openObject, signObject } from '../../../wire/signed-object.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { Documents } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'
 import type { Trust } from '../../trust/trust.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
-import { CacheBook, cacheNamed, type CacheState, type StoredCache } from './cache-book.ts'
+import {
+  CacheBook,
+  cacheNamed,
+  type CacheState,
+  type StoredCache,
+  type StoredCacheToken,
+} from './cache-book.ts'
 import { CacheTokens } from './cache-tokens.ts'
 import { CacheViews } from './cache-views.ts'
 import { CatalogFeed, type FeedDeps } from './catalog-feed.ts'
@@ -60,7 +67,7 @@ export async function openCachesApi(
   deps: CachesApiDeps,
   options: { readonly data: string; readonly settings: Settings },
 ): Promise<CachesApi> {
-  const book = new CacheBook(deps, deps.documents('caches'))
+  const book = new CacheBook(deps, deps.documents('caches'), deps.trust.restoration?.lost)
   const history = new TrafficHistory(deps, join(options.data, 'cache-history.json'))
   if (book.state.caches.length > 0) await history.load()
   const api = new CachesApi(deps, { ...options, book, history })
@@ -90,16 +97,19 @@ class CachesApi implements AsyncDisposable {
     this.#history = history
     this.#settings = settings
     this.#rulesVersion = book.state.version
+    const isSuspended = (token: Pick<StoredCacheToken, 'atWallMs'>): boolean =>
+      trust.restoration?.suspends(token) === true
     const feed = (this.#feed = new CatalogFeed({
       ...deps,
       book,
+      isSuspended,
       certificate: () => trust.certificateBytes,
       isRevoked: (peerId) => trust.book?.revocationOf(peerId) !== undefined,
       holderTags: () => this.#settings.cacheTags,
       rulesVersion: () => this.#rulesVersion,
     }))
     this.#views = new CacheViews({ book, feed, history })
-    this.tokens = new CacheTokens({ ...deps, book, feed })
+    this.tokens = new CacheTokens({ ...deps, book, feed, isSuspended })
     this.#grants = onDemand(
       async () =>
         new (await import('./oidc-grants.ts')).OidcGrants(
@@ -186,8 +196,8 @@ class CachesApi implements AsyncDisposable {
     const cache = cacheNamed(this.#book.state, name)
     if (by !== undefined) return this.#clearWriter(cache, this.#writerNamed(cache, by))
     const { entries, bytes } = this.#views.view(cache)
-    const state = await this.#book.restrict((before) =>
-      withCache(before, name, () => ({ id: this.#newId(), cleared: [] })),
+    const state = await this.#book.restrict((before, idVersion) =>
+      withCache(before, name, () => ({ id: this.#newId(), idVersion, cleared: [] })),
     )
     return { ...(await this.#changed(cacheNamed(state, name))), removed: { entries, bytes } }
   }
@@ -285,11 +295,20 @@ class CachesApi implements AsyncDisposable {
     return randomId(this.#deps.random, '').slice(1)
   }
 
-  sync(call: UserCall): Promise<Synced> {
-    return this.#feed.sync(
-      parseWith(SyncOrder, bodyOf(call), 'question for caches'),
-      call.principal,
-    )
+  async sync(call: UserCall): Promise<Synced> {
+    const { log, signer } = this.#deps
+    const order = parseWith(SyncOrder, bodyOf(call), 'question for caches')
+    if (order.own !== undefined && this.#book.lacks(order.version)) {
+      const later = openObject(CATALOG, Buffer.from(order.own, 'base64'))
+      if (later.root === signer.peerId)
+        await this.#book
+          .recover(later, () => this.#newId())
+          .catch((error: unknown) =>
+            log.warn({ err: error }, 'recovered restrictions of caches were not stored'),
+          )
+    }
+    const synced = await this.#feed.sync(order, call.principal)
+    return this.#book.lacks(order.version) ? { ...synced, wantsOwn: true } : synced
   }
 
   report(call: UserCall): object {

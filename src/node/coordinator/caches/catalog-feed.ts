@@ -20,7 +20,7 @@ import { may } from '../../../wire/trust/roles.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { checkSpeaksFor } from '../../trust/speaks-for.ts'
-import type { CacheBook, CacheState, StoredNode } from './cache-book.ts'
+import type { CacheBook, CacheState, StoredCacheToken, StoredNode } from './cache-book.ts'
 import { KEEPERS, placed, rankedKeepers, type Candidate } from './placement.ts'
 
 /** A call waits this long for a change. Nodes on its way give the root 15 s. */
@@ -51,6 +51,7 @@ export interface FeedDeps {
   /** The record of a connected node, or of the root itself. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly isRevoked: (peerId: string) => boolean
+  readonly isSuspended: (token: StoredCacheToken) => boolean
   /** A node needs one of these tags to hold caches; empty allows every store node. */
   readonly holderTags: () => readonly string[]
   readonly rulesVersion: () => number
@@ -154,9 +155,12 @@ export class CatalogFeed {
     const catalog = {
       ...this.head,
       caches: caches.map(({ by: _by, atWallMs: _at, ...cache }) => cache),
-      tokens: tokens.flatMap(({ isRevoked, name, digest, cache, mayWrite, notAfterWallMs }) =>
-        isRevoked ? [] : [{ digest, user: `token:${name}`, cache, mayWrite, notAfterWallMs }],
-      ),
+      // A suspended token is listed as expired, since one that is left out counts as revoked.
+      tokens: tokens
+        .map((token) => (this.#deps.isSuspended(token) ? { ...token, notAfterWallMs: 0 } : token))
+        .flatMap(({ isRevoked, name, digest, cache, mayWrite, notAfterWallMs }) =>
+          isRevoked ? [] : [{ digest, user: `token:${name}`, cache, mayWrite, notAfterWallMs }],
+        ),
       nodes: nodes.map(({ record, hasIndex, isKeeper }) => ({ record, hasIndex, isKeeper })),
       rulesVersion: this.#deps.rulesVersion(),
     }

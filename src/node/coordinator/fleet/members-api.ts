@@ -281,6 +281,7 @@ export class MembersApi {
 
   #tokenView(token: StoredToken): TokenView {
     const { id, roles, tags, by, atWallMs, notAfterWallMs, usesMax, useCount, uses } = token
+    const state = stateOf(token, this.#deps.wallMs())
     return {
       id,
       roles,
@@ -290,7 +291,9 @@ export class MembersApi {
       expiresAt: isoOf(notAfterWallMs),
       uses: { max: usesMax, count: useCount },
       usedBy: uses.map((use) => ({ name: use.name, at: isoOf(use.atWallMs) })),
-      state: stateOf(token, this.#deps.wallMs()),
+      state,
+      ...(state === 'usable' &&
+        this.#deps.trust.restoration?.suspends(token) === true && { isSuspended: true }),
     }
   }
 

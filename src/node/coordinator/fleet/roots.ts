@@ -7,6 +7,8 @@ import type { RootList, RootsView, StandbyGrant } from '../../../wire/roots.ts'
 import { Call, Done } from '../../../wire/work-messages.ts'
 import { parseListenAddress } from '../../config/config-values.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
+import type { RootSettings } from '../../trust/mesh-settings.ts'
+import type { Members } from '../../trust/open-members.ts'
 
 const TELL_MS = 10_000
 
@@ -28,14 +30,46 @@ export interface Roots {
   list(): RootList
   view(): RootsView
   health(): RootsHealth
+  settings(): readonly RootSettings[]
   /** Lets that root lead. The answer still lists this one as the leader. */
   move(name: string): Promise<RootsView>
   remove(name: string): Promise<RootsView>
 }
 
-export type RootsApi = Pick<Roots, 'view' | 'move' | 'remove'>
+type Engine = Pick<Roots, 'view' | 'move' | 'remove'>
 
-export function singleRoot(self: () => PeerRecord, version: string): RootsApi {
+export interface RootsApi extends Engine {
+  settings(): RootsView['settings']
+  /** Throws MESH0120 and MESH0604. */
+  confirmRestore(): Promise<RootsView>
+}
+
+export function rootsApiOf(
+  engine: Engine,
+  { members, onResumed }: { readonly members: Members; readonly onResumed: () => Promise<void> },
+): RootsApi {
+  const { restoration } = members.trust
+  const view = (): RootsView => {
+    const { problems, ...rest } = engine.view()
+    // Other nodes list their warnings in their own status.
+    return { ...rest, problems: [...problems, ...(restoration ? members.warnings() : [])] }
+  }
+  return {
+    view,
+    move: (name) => engine.move(name),
+    remove: (name) => engine.remove(name),
+    settings: () => members.settings?.values,
+    async confirmRestore() {
+      if (restoration === undefined)
+        throw new MeshError('MESH0120', 'a restore is confirmed at the root, which is unreachable')
+      await restoration.confirm()
+      await onResumed()
+      return view()
+    },
+  }
+}
+
+export function singleRoot(self: () => PeerRecord, version: string): Engine {
   const refuse = async (): Promise<never> => {
     throw new MeshError('MESH0604', 'this mesh has one root', {
       hints: ['for several, start it with --etcd URL'],

@@ -25,6 +25,7 @@ import { NewObjects, ObjectsQuery, type ObjectPlaces } from '../../../wire/store
 import type { MachineBook } from '../../power/machine-book.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LogTickets } from '../../trust/log-tickets.ts'
+import { may } from '../../../wire/trust/roles.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 import type { CachesApi } from '../caches/caches-api.ts'
 import type { RootsApi } from '../fleet/roots.ts'
@@ -468,7 +469,20 @@ const ROUTES: readonly Route[] = [
   },
 
   // Several roots.
-  { name: 'GET roots', needs: 'look', answer: ({ roots }) => roots.view() },
+  {
+    name: 'GET roots',
+    needs: 'look',
+    answer: ({ roots }, { call }) => ({
+      ...roots.view(),
+      ...(may(call.principal.roles, 'manageRoots') && { settings: roots.settings() }),
+    }),
+  },
+  {
+    name: 'POST confirm-restore',
+    needs: 'manageRoots',
+    deed: 'root confirm-restore',
+    answer: ({ roots }) => roots.confirmRestore(),
+  },
   {
     name: 'POST roots/ID/lead',
     needs: 'manageRoots',

@@ -13,11 +13,13 @@ import { identityDirectory, readPeerId } from '../../process/identity.ts'
 import { openNodeDirectory } from '../../process/node-directory.ts'
 import { writeLocalState } from '../../roots/local-state.ts'
 import { readBackup } from '../../state/backup-file.ts'
+import { CONFIRM_ADVICE, Restoration } from '../../state/restoration.ts'
 import type { NodeSystem } from '../node-system.ts'
 
 const OWN = [
   { name: 'identity', value: 'a file' },
   { name: 'passphrase-file', value: 'a file' },
+  { name: 'keep-tokens' },
   { name: 'json' },
 ]
 const AGE = 'age-encryption.org/'
@@ -33,6 +35,7 @@ const HELP = [
   helpLine('--data DIR', 'data directory of the new root'),
   helpLine('--identity FILE', 'private key of age, for a backup that was encrypted to it'),
   helpLine('--passphrase-file FILE', 'passphrase of an encrypted backup'),
+  helpLine('--keep-tokens', 'do not suspend tokens, which may have been revoked since'),
   helpLine('--json', 'the result as one line of JSON on stdout'),
   '',
   'Exit status: 0 restored, 2 damaged file, wrong key or bad usage, 69 a node is running.',
@@ -61,12 +64,27 @@ export async function restore(argv: readonly string[], system: NodeSystem): Prom
       hints: ['move it away, or choose an empty one: --data DIR'],
     })
   const { head, snapshot } = await readBackup(await plainBytesOf(file, line.own))
-  await writeLocalState(data, snapshot)
-  if (line.own.has('json')) system.out(`${JSON.stringify({ v: 1, ...head, data })}\n`)
-  else
-    system.err(
-      `the root ${head.root} is restored as it was at ${head.at}\nnext, with its other settings: mesh-node --data ${quoted(data)} --name ${head.root}\n`,
-    )
+  const areTokensSuspended = !line.own.has('keep-tokens')
+  await writeLocalState(data, snapshot, async (documents) => {
+    const restoration = new Restoration(documents('restored'))
+    await restoration.begin({ fromWallMs: Date.parse(head.at), toWallMs: system.clock.wallMs() })
+    if (!areTokensSuspended) await restoration.confirm()
+  })
+  const lines = [
+    `the root ${head.root} is restored as it was at ${head.at}`,
+    ...(snapshot.files.has('settings')
+      ? []
+      : [
+          'the backup has no trust.cache-tags, [[trust.oidc]] or [registries]; if the mesh had them, give them again',
+        ]),
+    `next, with its other settings such as --role: mesh-node --data ${quoted(data)} --name ${head.root}`,
+    ...(areTokensSuspended
+      ? [`later changes are lost, so its join and cache tokens are suspended; ${CONFIRM_ADVICE}`]
+      : []),
+  ]
+  if (line.own.has('json'))
+    system.out(`${JSON.stringify({ v: 1, ...head, data, areTokensSuspended })}\n`)
+  else system.err(`${lines.join('\n')}\n`)
   return EXIT.ok
 }
 

@@ -9,6 +9,7 @@ import { Reloads } from '../../process/reload.ts'
 import { writeReloadOutcome } from '../../process/reload-outcome.ts'
 import { createServiceManager } from '../../process/sd-notify.ts'
 import { packageVersion } from '../../process/version.ts'
+import { readMarker } from '../../roots/etcd-marker.ts'
 import { memberConfig } from '../../trust/member-config.ts'
 import { announce } from './announce.ts'
 import { drain, endingMsMax, handBack, stop } from './ending.ts'
@@ -25,7 +26,8 @@ export async function runDaemon(
     const ended = await Promise.race([joinAtStart(written, system), first])
     if (typeof ended === 'string') return exitOf(ended)
   }
-  const config = await memberConfig(resolution, written)
+  const ofToken = isSaid(resolution, 'node.roles') ? undefined : readMarker(written.data)?.roles
+  const config = await memberConfig(resolution, { ...written, roles: ofToken ?? written.roles })
   const { clock, random } = system
   // It may take a while until there is more to tell, on a slow disk above all.
   if (config.log.format === 'pretty')

@@ -79,6 +79,7 @@ export async function joinNode(
       ...place,
       instance: randomId(system.random, 'i'),
       mayFound: false,
+      roles: joined.certificate.roles,
     })
   } else if (hasNewKey) {
     await writeNextMembership(identity, joined.membership)
@@ -122,7 +123,7 @@ export function joinedText(
     `mesh ${shortId(mesh)}, root ${root} at ${address}: identity proved (pinned key matches)`,
     standby === undefined
       ? `joined as ${roles.join(', ')} "${name}" (${shortId(holder)})${tagged}`
-      : `joined as the standby root "${wanted}", with the state in etcd at ${standby.urls.join(', ')}\n  give it the settings of the other roots, such as --listen and those for etcd's TLS and user`,
+      : `joined as the standby root "${wanted}", with the state in etcd at ${standby.urls.join(', ')}\n  it takes [trust] and [registries] from the mesh; give it --listen, and etcd's TLS and user`,
     ...(name === wanted || standby !== undefined
       ? []
       : [

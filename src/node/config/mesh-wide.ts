@@ -1,0 +1,58 @@
+/** The settings that belong to a mesh rather than to one root: `[trust]`, `[registries]` and `[audit]`. */
+import { sha256 } from '../../wire/digest.ts'
+import { parsePercent } from './config-values.ts'
+import { registryConfigOf, type RegistryConfig } from './registry-settings.ts'
+import { Settings } from './settings.ts'
+import { trustConfigOf, type TrustConfig } from './trust-settings.ts'
+
+const SECTIONS = ['trust', 'registries', 'audit'] as const
+const MeshWide = Settings.pick({ trust: true, registries: true, audit: true })
+
+/** Values as in the file, by names such as `trust.agree`. */
+export type SettingValues = Readonly<Record<string, unknown>>
+
+export interface MeshWideConfig {
+  readonly trust: TrustConfig
+  readonly registries: RegistryConfig
+  readonly auditShare: number
+}
+
+export const meshWideValuesOf = (
+  settings: Pick<Settings, (typeof SECTIONS)[number]>,
+  isWanted: (section: string, key: string) => boolean = () => true,
+): SettingValues =>
+  Object.fromEntries(
+    SECTIONS.flatMap((section) =>
+      Object.entries(settings[section])
+        .filter(([key]) => isWanted(section, key))
+        .map(([key, value]) => [`${section}.${key}`, value]),
+    ),
+  )
+
+export const MESH_WIDE_DEFAULTS = meshWideValuesOf(MeshWide.parse({}, { jitless: true }))
+
+/** Undefined if a name or a value is not known to this version. */
+export function meshWideConfigOf(values: SettingValues): MeshWideConfig | undefined {
+  const tables: Record<string, SettingValues> = {}
+  for (const [name, value] of Object.entries(values)) {
+    const [section = '', key = ''] = name.split('.')
+    tables[section] = { ...tables[section], [key]: value }
+  }
+  const { data } = MeshWide.safeParse(tables, { jitless: true })
+  return (
+    data && {
+      trust: trustConfigOf(data.trust),
+      registries: registryConfigOf(data.registries),
+      auditShare: parsePercent(data.audit.share) ?? 0,
+    }
+  )
+}
+
+/** Equal for equal values. Lists of strings are sets. */
+export function digestOfValue(value: unknown): string {
+  const isSet = Array.isArray(value) && value.every((one) => typeof one === 'string')
+  return sha256(JSON.stringify(isSet ? [...new Set(value)].toSorted() : (value ?? null))).slice(
+    0,
+    16,
+  )
+}

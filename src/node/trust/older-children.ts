@@ -1,0 +1,28 @@
+/** Finds the children whose version knows no VM policy. They do not apply it while they coordinate without the root. */
+import { listSome } from '../../base/units.ts'
+import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
+import { FEATURE_VM } from '../../wire/work-messages.ts'
+import type { PeerLink } from '../links/peer-link.ts'
+
+export class OlderChildren {
+  readonly #links = new Set<PeerLink>()
+
+  add(link: PeerLink): void {
+    if (link.remote.features.includes(FEATURE_VM)) return
+    this.#links.add(link)
+    void link.closed.then(() => this.#links.delete(link))
+  }
+
+  problems(policy: Pick<VmPolicy, 'members' | 'tags'> | undefined): string[] {
+    if (
+      policy === undefined ||
+      policy.members.length + policy.tags.length === 0 ||
+      this.#links.size === 0
+    )
+      return []
+    const names = listSome([...this.#links].map(({ remote }) => remote.record.name))
+    return [
+      `the VM policy is not enforced at or below ${names} while the root is offline, because that version of mesh has none: upgrade or revoke each of them`,
+    ]
+  }
+}
