@@ -46,6 +46,27 @@ groups:
           summary: 'nodes without room on their disks: {{ $value }}'
           description: 'mesh du on them shows what the room is kept for.'
 
+      - alert: MeshBucketProblem
+        expr: max by (bucket) (mesh_bucket_problems) > 0
+        for: 10m
+        annotations:
+          summary: '{{ $labels.bucket }} has a problem'
+          description: 'New results may exist only on store nodes. mesh status names the problem.'
+
+      - alert: MeshBucketBehind
+        expr: max by (bucket) (mesh_bucket_waiting) > 10000
+        for: 15m
+        annotations:
+          summary: 'outputs that wait to be saved in {{ $labels.bucket }}: {{ $value }}'
+          description: 'Uploads are slower than builds. Add a store node, and remove none for now.'
+
+      - alert: MeshBucketFull
+        expr: max by (bucket) (mesh_bucket_held_bytes) > 0.8 * max by (bucket) (mesh_bucket_quota_bytes)
+        for: 15m
+        annotations:
+          summary: 'pins and images take over 80 % of the quota of {{ $labels.bucket }}'
+          description: 'Results are evicted early. Raise --bucket-quota, or remove pins or images.'
+
       - alert: MeshJobsStuck
         # What no machine can ever run fails after five minutes.
         expr: sum(mesh_jobs_waiting{reason=~"unsatisfiable|missing|unreachable|rebind|version"}) > 0

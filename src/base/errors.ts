@@ -385,13 +385,13 @@ const TABLE = {
     'the bucket is full',
     EXIT.noSpace,
     false,
-    'Pins and images leave no room within --bucket-quota, or the server has reached a limit of its own. The bucket is still read. Raise the quota, remove pins or images, or make room on the server.',
+    'Pins and images leave no room within --bucket-quota, the node may not delete because its quota could be a mistake, or the server has reached a limit of its own. The bucket is still read. Raise the quota, remove pins or images, or make room on the server.',
   ),
   MESH0513: entry(
-    'an object in the bucket is damaged',
+    'an object in the bucket is damaged or refused',
     EXIT.temporary,
     true,
-    'Bytes from the bucket did not match their sha256, and were not used. A damaged blob is saved again from a node that has it, or rebuilt. Check the disks of the S3 server.',
+    'Bytes from the bucket did not match their sha256, or the server refuses to read or delete one object. The other objects are still used. An affected blob is saved again from a node that has it, or rebuilt. Check the disks of the S3 server, and that no rule archives or locks objects.',
   ),
   MESH0601: entry(
     'not found',

@@ -163,6 +163,7 @@ async function openApi(
     mirror: () => mirror?.stats(),
     lookups: () => blobs.index.counts,
     relayedBytes: () => local.relayedBytes,
+    bucket: () => local.bucket.summary() ?? parts.saver?.state(),
     caches: () => cachesApi?.list() ?? [],
     cacheTraffic: async () => (await parts.caches.ifOpen())?.reporter.totals ?? new Map(),
   }

@@ -6,6 +6,7 @@
  * | `doomed/PACK` | nothing: a collector may delete that pack at any time |
  * | `holds/DIGEST.ID` | a record with a `Hold`: the packs that a pin or an image needs |
  * | `packs/ID.CLASS.HEADBYTES` | a record with a `PackHead`, then the bytes of its pieces in that order |
+ * | `unpinned/ID.PINNING` | nothing: a tombstone for the nodes that still have this pin |
  *
  * A record is the text `mesh bucket 1\n`, the sha256 of the rest, and CBOR.
  */
@@ -81,17 +82,26 @@ export const packKey = (pack: string): string => `packs/${pack}`
 export const doomKey = (pack: string): string => `doomed/${pack}`
 export const holdKey = (digest: Digest, id: string): string => `holds/${digest}.${id}`
 
+/** Identifies one `mesh pin` of a digest. */
+export const pinningOf = ({ digest, atWall }: Pick<Hold, 'digest' | 'atWall'>): string =>
+  sha256(`${digest} ${atWall}`)
+export const tombstoneKey = (id: string, pinning: string): string => `unpinned/${id}.${pinning}`
+
 export type ObjectName =
   | { readonly kind: 'pack' | 'doom'; readonly pack: string }
   | { readonly kind: 'hold'; readonly digest: Digest }
+  | { readonly kind: 'tombstone'; readonly pinning: string }
 
 const PACK_KEY = /^(packs|doomed)\/([0-9a-f]{12}-[0-9a-f]{16}\.(?:held|plain)\.\d{1,7})$/
+const TOMBSTONE_KEY = /^unpinned\/[0-9a-f]{12}-[0-9a-f]{16}\.([0-9a-f]{64})$/
 const HOLD_KEY = /^holds\/([0-9a-f]{64})\.[0-9a-f]{12}-[0-9a-f]{16}$/
 
 /** Undefined for an object that mesh did not write. */
 export function parseKey(key: string): ObjectName | undefined {
   const [, folder, pack] = PACK_KEY.exec(key) ?? []
   if (pack !== undefined) return { kind: folder === 'packs' ? 'pack' : 'doom', pack }
+  const [, pinning] = TOMBSTONE_KEY.exec(key) ?? []
+  if (pinning !== undefined) return { kind: 'tombstone', pinning }
   const [, digest = ''] = HOLD_KEY.exec(key) ?? []
   return isDigest(digest) ? { kind: 'hold', digest } : undefined
 }

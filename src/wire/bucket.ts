@@ -7,6 +7,7 @@ import { LostTime } from './roots.ts'
 
 /** Outputs in one batch from the root. */
 export const BATCH_ENTRIES_MAX = 4_096
+export const QUOTA_BYTES_DEFAULT = 100 * 1024 ** 3
 export const PROBLEMS_MAX = 8
 export const PROBLEM_CHARS_MAX = 1_000
 
@@ -49,6 +50,8 @@ export const BucketTurn = z.object({
   hasCacheIndex: z.boolean(),
   /** The node understands `BucketWork.lost`. */
   keepsLost: z.literal(true).optional(),
+  /** Bytes that the node has written since its start. Older nodes leave it out. */
+  writtenBytes: count.optional(),
   /** The batch that the node is saving. */
   batch: text(64).optional(),
   /** The last batch is in the bucket, except for `failed`. A batch that is not confirmed is given out again. */
@@ -67,6 +70,8 @@ export const BucketWork = z.object({
   lost: LostTime.optional(),
   /** The root chooses a single node with an index of the named caches to save their entries. */
   savesCaches: z.boolean(),
+  /** The largest quota of the nodes with this bucket; complete once all had time to report. Older roots leave it out. */
+  quota: z.object({ bytes: count, isComplete: z.boolean() }).optional(),
 })
 export type BucketWork = z.infer<typeof BucketWork>
 

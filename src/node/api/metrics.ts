@@ -2,6 +2,7 @@
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
 import type { Durations, JobTally } from '../coordinator/driver/job-tally.ts'
 import type { Top } from '../../wire/api.ts'
+import type { BucketState } from '../../wire/bucket.ts'
 import type { CacheView, Tool, Traffic } from '../../wire/caches.ts'
 import type { PullStats } from '../../store/mirror/pull-through.ts'
 
@@ -41,6 +42,8 @@ export interface MetricsSource {
   relayedBytes(): number
   /** Of a node with the role `mirror`. */
   mirror(): PullStats | undefined
+  /** At the root, the bucket as all store nodes see it; elsewhere the node's own view. */
+  bucket(): BucketState | undefined
   /** Only the root lists any. */
   caches(): readonly CacheView[]
   /** The traffic of this node's clients, by cache and tool. */
@@ -143,6 +146,20 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
         for (const [tool, traffic] of tools)
           for (const [value, field] of Object.entries<keyof Traffic>(fields))
             c.inc({ cache, tool, [label]: value }, traffic[field])
+    })
+  for (const [name, field, help] of [
+    ['mesh_bucket_size_bytes', 'usedBytes', 'Size of the objects in the bucket.'],
+    ['mesh_bucket_quota_bytes', 'quotaBytes', 'Quota of the bucket.'],
+    ['mesh_bucket_held_bytes', 'heldBytes', 'Bytes that pins and images hold in the bucket.'],
+    ['mesh_bucket_objects', 'objects', 'Objects in the bucket.'],
+    ['mesh_bucket_waiting', 'waiting', 'Outputs, pins and images that are not saved yet.'],
+    ['mesh_bucket_problems', 'problems', 'Problems of the bucket that mesh status lists.'],
+  ] as const)
+    gauge(name, help, ['bucket'], (g) => {
+      g.reset()
+      const state = source.bucket()
+      if (state !== undefined)
+        g.set({ bucket: state.url }, field === 'problems' ? state.problems.length : state[field])
     })
   gauge('mesh_requests', 'Active requests of this coordinator.', [], (g) =>
     g.set(source.totals()?.activeRequests ?? 0),

@@ -6,6 +6,7 @@ import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Space as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
+import type { Pin as StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { needs } from './api-access.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
@@ -51,14 +52,22 @@ export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void 
     const found = own ?? saved
     if (found === undefined)
       throw new MeshError('MESH0601', `there is no pin of ${digest} on ${deps.node}`)
-    return found
+    return withoutHold(found)
   })
+}
+
+function withoutHold(stored: StoredPin): Pin {
+  const { holdAtWall: _, ...shown } = stored
+  return shown
 }
 
 /** The pins of the node and of its bucket, the newest first, without those of private images. */
 export const pinsOf = ({ store, bucket }: Pick<StorageDeps, 'store' | 'bucket'>): Pin[] =>
   [
-    ...store.pins.list().filter(({ isPrivate }) => isPrivate !== true),
+    ...store.pins
+      .list()
+      .filter(({ isPrivate }) => isPrivate !== true)
+      .map(withoutHold),
     ...(bucket?.pins ?? []).filter(({ digest }) => store.pins.find(digest) === undefined),
   ].toSorted((a, b) => (a.atWall < b.atWall ? 1 : -1))
 

@@ -64,12 +64,13 @@ export class BucketSaver implements AsyncDisposable {
     const { signal } = this.#lifetime
     this.#deps = deps
     this.#root = new RootLink({
-      ...{ ...deps, signal, selfId: self.peerId },
+      ...{ ...deps, signal, selfId: self.peerId, quota: bucket.quota },
       report: () => ({
         state: this.state(),
         isWell: this.#isWell,
         wantsBatch: this.#mayWrite('outputs'),
         hasCacheIndex: caches.catalog.self?.hasIndex === true,
+        writtenBytes: this.#writer.writtenBytes,
       }),
       onWork: () => bucket.alarm.ring(),
     })
@@ -114,7 +115,7 @@ export class BucketSaver implements AsyncDisposable {
     return this.#holds.pins
   }
 
-  /** Removes a pin from the bucket, and returns it if it was there. Throws MESH0510 and MESH0511. */
+  /** Removes a pin from the bucket, and returns it if it was there. Throws MESH0510 to MESH0512. */
   unpin(digest: Digest): Promise<Pin | undefined> {
     return this.#holds.release(digest, this.#lifetime.signal)
   }
@@ -166,7 +167,8 @@ export class BucketSaver implements AsyncDisposable {
     if (replica !== undefined && isBehind() && isDue)
       hasMore = (await this.#paced('caches', () => this.#caches.save(replica, signal))) || hasMore
     this.#areCachesBehind = isBehind()
-    await makeRoom(bucket, { neededBytes: 0, spared: new Set() }, signal)
+    if (!bucket.quota.isPending)
+      await makeRoom(bucket, { neededBytes: 0, spared: new Set() }, signal)
     return hasMore
   }
 

@@ -23,7 +23,7 @@ interface Facts {
 }
 
 export function bucketState(bucket: OpenBucket, facts: Facts): BucketState {
-  const { objects, view, quotaBytes } = bucket
+  const { objects, view, quota } = bucket
   const { node, holds, waiting } = facts
   return {
     node,
@@ -31,7 +31,7 @@ export function bucketState(bucket: OpenBucket, facts: Facts): BucketState {
     isLoaded: view.refreshedAtMs !== undefined,
     objects: view.objectCount,
     usedBytes: usedBytesOf(view),
-    quotaBytes,
+    quotaBytes: quota.ownBytes,
     heldBytes: heldBytesOf(view),
     pins: holds.held('pin').length,
     images: holds.held('image').length,
@@ -54,6 +54,13 @@ function problemsOf({ objects: { url }, view }: OpenBucket, facts: Facts): strin
     holds.problem,
     damaged.length > 0 &&
       `MESH0513 ${url} has ${plural(damaged.length, 'damaged object')}, such as v1/${damaged[0]?.[0]}; check the disks of its server`,
+    ...[view.unreadable, view.undeletable].map(({ operation, failures }) => {
+      const [first] = failures
+      return (
+        first &&
+        `MESH0513 the server does not ${operation} ${plural(failures.size, 'object')} of ${url}, such as v1/${first[0]}: ${first[1].reason}; check its lifecycle rules, locks and disks`
+      )
+    }),
     tooLarge !== undefined &&
       nowMs - tooLarge.atMs < REPORTED_MS &&
       `MESH0512 a file of ${formatSize(tooLarge.sizeBytes)} is too large for ${url}; raise --bucket-quota`,

@@ -8,18 +8,21 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import type { ListedHold } from '../../store/bucket/bucket-view.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
-import type { Pins } from '../../store/retention/pins.ts'
-import type { Hold } from '../../wire/bucket-format.ts'
+import type { Pin as StoredPin, Pins } from '../../store/retention/pins.ts'
+import { objectId, pinningOf, tombstoneKey, type Hold } from '../../wire/bucket-format.ts'
 import type { BucketWork } from '../../wire/bucket.ts'
 import { cidOf, type Digest } from '../../wire/digest.ts'
 import type { Pin } from '../../wire/storage.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import { followUnpins } from './follow-unpins.ts'
 import { gather, type GathererDeps } from './gatherer.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
 const RETRY = { firstMs: 10_000, maxMs: 600_000 }
 /** Results get their turn after this many holds. */
 const HOLDS_PER_ROUND = 16
+/** A node that is offline during more unpins than this may save a removed pin again. */
+const TOMBSTONES_MAX = 1_000
 /** The label of a pin that a root has made for an image. The root's list of images decides about those. */
 const IMAGE_LABEL = /^image \S+ for 12D3KooW\w+$/
 
@@ -29,7 +32,7 @@ interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GathererD
   readonly clock: Clock
   readonly random: Random
   readonly writer: BucketWriter
-  readonly pins: Pick<Pins, 'list'>
+  readonly pins: Pick<Pins, 'list' | 'find' | 'add' | 'remove'>
   /** Undefined unless the root has chosen this node to save them. */
   readonly images: () => BucketWork['images']
   readonly lost: () => BucketWork['lost']
@@ -51,6 +54,8 @@ export class HoldKeeper {
   readonly #deleted = new Set<string>()
   /** The pin that is being written, and whether it was removed meanwhile. */
   #writing: { readonly digest: Digest; isReleased: boolean } | undefined
+  /** The local pins that existed at the start of a listing. */
+  readonly #listedPins = new WeakSet<StoredPin>()
 
   constructor(deps: HoldKeeperDeps) {
     this.#deps = deps
@@ -58,6 +63,10 @@ export class HoldKeeper {
 
   get #listed(): ListedHold[] {
     return [...this.#deps.view.holds.values()].filter(({ key }) => !this.#deleted.has(key))
+  }
+
+  get #ownPins(): StoredPin[] {
+    return this.#deps.pins.list().filter(({ label }) => !IMAGE_LABEL.test(label))
   }
 
   held(reason: Hold['reason']): Wanted[] {
@@ -76,15 +85,11 @@ export class HoldKeeper {
 
   /** The pins and images that have no sound hold. */
   get unsaved(): Wanted[] {
-    const { clock, writer, pins, images } = this.#deps
+    const { clock, writer, images } = this.#deps
     const atWall = new Date(clock.wallMs()).toISOString()
     const all: Wanted[] = [
       ...this.held('pin'),
-      ...pins
-        .list()
-        .flatMap((pin) =>
-          IMAGE_LABEL.test(pin.label) ? [] : { ...pinOf(pin), reason: 'pin' as const },
-        ),
+      ...this.#ownPins.map((pin) => ({ ...pinOf(pin), reason: 'pin' as const })),
       ...(images() ?? []).map(({ name: label, digest, size }): Wanted => {
         return { reason: 'image', kind: 'dir', digest, size, label, atWall }
       }),
@@ -104,15 +109,22 @@ export class HoldKeeper {
         (one) => (this.#failures.get(nameOf(one))?.againAtMs ?? 0) <= clock.nowMs(),
       )
     // Another node may have written or removed these holds since the last listing.
-    if (due().length > 0) await refresh(signal)
+    const older = this.#ownPins
+    if (due().length > 0 || older.some((pin) => !this.#listedPins.has(pin))) await refresh(signal)
+    for (const pin of older) this.#listedPins.add(pin)
+    followUnpins(this.#deps, older)
     let count = 0
     for (let [next] = due(); next !== undefined; [next] = due()) {
       if (count++ === HOLDS_PER_ROUND) return true
       await this.#save(next, signal)
+      followUnpins(this.#deps, older)
     }
     const names = new Set(this.unsaved.map(nameOf))
     for (const name of this.#failures.keys()) if (!names.has(name)) this.#failures.delete(name)
-    await this.#delete(this.#needless(), signal)
+    for (const { key } of this.#needless())
+      if (await view.delete(key, signal)) this.#deleted.add(key)
+    for (const key of [...view.tombstones.keys()].slice(0, -TOMBSTONES_MAX))
+      if (await view.delete(key, signal)) view.tombstones.delete(key)
     return false
   }
 
@@ -144,14 +156,17 @@ export class HoldKeeper {
 
   /** Holds of images that have no name any more, and unsound holds that were replaced. */
   #needless(): ListedHold[] {
-    const { writer, images } = this.#deps
+    const { view, writer, images } = this.#deps
     const named = images() && new Set(images()?.map(({ digest }) => digest))
     const { sound = [], unsound = [] } = Object.groupBy(this.#listed, (listed) =>
       writer.isSound(listed) ? 'sound' : 'unsound',
     )
     const safe = new Set(sound.flatMap(({ hold }) => (hold ? [nameOf(hold), hold.digest] : [])))
     return [
-      ...unsound.filter(({ hold, digest }) => safe.has(hold ? nameOf(hold) : digest)),
+      ...unsound.filter(
+        ({ key, hold, digest }) =>
+          !view.unreadable.has(key) && safe.has(hold ? nameOf(hold) : digest),
+      ),
       ...this.#listed.filter(
         ({ hold, digest }) =>
           hold?.reason === 'image' && named?.has(digest) === false && !this.#isOfLostTime(hold),
@@ -170,22 +185,26 @@ export class HoldKeeper {
     )
   }
 
-  /** Removes the pin from the bucket, and returns it if it was there. Throws MESH0510 and MESH0511. */
+  /** Removes the pin from the bucket, and returns it if it was there. Throws MESH0510 to MESH0512. */
   async release(digest: Digest, signal: AbortSignal): Promise<Pin | undefined> {
     if (this.#writing?.digest === digest) this.#writing.isReleased = true
     const holds = this.#listed.filter(
       (listed) => listed.digest === digest && listed.hold?.reason !== 'image',
     )
-    await this.#delete(holds, signal)
+    for (const { key, hold } of holds) {
+      // Holds sort before tombstones, so a listing that lacks the hold has the tombstone.
+      if (hold !== undefined) await this.#putTombstone(hold, signal)
+      await this.#deps.objects.delete(key, signal)
+      this.#deleted.add(key)
+    }
     const [first] = holds
     return first && pinOf(first.hold ?? { digest, size: 0, kind: 'dir', label: '', atWall: '' })
   }
 
-  async #delete(holds: readonly ListedHold[], signal: AbortSignal): Promise<void> {
-    for (const { key } of holds) {
-      await this.#deps.objects.delete(key, signal)
-      this.#deleted.add(key)
-    }
+  async #putTombstone(hold: Hold, signal: AbortSignal): Promise<void> {
+    const { clock, random, objects } = this.#deps
+    const id = objectId(clock.wallMs(), random.bytes(8))
+    await objects.put(tombstoneKey(id, pinningOf(hold)), [], signal)
   }
 
   /** The view still shows holds that are gone. */

@@ -6,6 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import { Alarm } from '../../io/async/alarm.ts'
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
+import { BucketQuota } from '../../store/bucket/bucket-quota.ts'
 import { BucketReader } from '../../store/bucket/bucket-reader.ts'
 import { bucketSource } from '../../store/bucket/bucket-source.ts'
 import { BucketView } from '../../store/bucket/bucket-view.ts'
@@ -21,7 +22,8 @@ import { isLoopback } from '../config/config-values.ts'
 import { readKeyFile } from './key-file.ts'
 
 export interface OpenBucket {
-  readonly quotaBytes: number
+  readonly log: Logger
+  readonly quota: BucketQuota
   readonly objects: ObjectStore
   readonly index: PackIndex
   readonly view: BucketView
@@ -63,7 +65,8 @@ export async function openBucket(
   const reader = new BucketReader({ clock, objects, index, view, onFailure, signal })
   const host = new URL(bucket.base).hostname.replaceAll(/^\[|\]$/g, '')
   return {
-    ...{ quotaBytes, objects, index, view, reader, alarm },
+    quota: new BucketQuota(quotaBytes),
+    ...{ log, objects, index, view, reader, alarm },
     source: bucketSource(reader, bucket.url),
     served: withBucket(store, reader, signal),
     presigner: new Presigner({ objects, reader, isHere: (digest) => store.isListed(digest) }),

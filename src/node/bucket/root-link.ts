@@ -4,6 +4,7 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { Alarm } from '../../io/async/alarm.ts'
+import type { BucketQuota } from '../../store/bucket/bucket-quota.ts'
 import {
   Brought,
   BucketWork,
@@ -23,7 +24,11 @@ interface RootLinkDeps {
   readonly log: Logger
   readonly selfId: string
   readonly ask: (path: string, body: string) => Promise<unknown>
-  readonly report: () => Pick<BucketTurn, 'state' | 'isWell' | 'wantsBatch' | 'hasCacheIndex'>
+  readonly report: () => Pick<
+    BucketTurn,
+    'state' | 'isWell' | 'wantsBatch' | 'hasCacheIndex' | 'writtenBytes'
+  >
+  readonly quota: BucketQuota
   readonly onWork: () => void
   readonly signal: AbortSignal
 }
@@ -70,6 +75,7 @@ export class RootLink {
         this.images = undefined
         this.savesCaches = true
         this.isRootOld = hasCode(error, 'MESH0601')
+        if (this.isRootOld) this.#deps.quota.update(undefined)
         await sleep(clock, this.isRootOld ? OLD_ROOT_MS : RETRY_MS, signal).catch(() => undefined)
       }
   }
@@ -92,6 +98,7 @@ export class RootLink {
     )
     if (this.#done === done) this.#done = undefined
     this.isRootOld = false
+    this.#deps.quota.update(work.quota)
     this.images = work.images
     this.lost = work.lost
     this.savesCaches = work.savesCaches

@@ -1,7 +1,8 @@
 /** The section `[bucket]` of the configuration: the S3 bucket in which a store node keeps blobs for good. */
 import * as z from 'zod'
-import { parseSize } from '../../base/units.ts'
+import { formatSize, parseSize } from '../../base/units.ts'
 import type { S3Credentials, S3Place } from '../../store/bucket/s3-store.ts'
+import { QUOTA_BYTES_DEFAULT } from '../../wire/bucket.ts'
 import type { Env } from './config-io.ts'
 import { isOrigin, isPath, PATH_FORM } from './config-values.ts'
 
@@ -31,7 +32,7 @@ export const BucketSettings = z.strictObject({
     (text) => (parseSize(text) ?? 0) >= QUOTA_BYTES_MIN,
     'a size of at least 1 MiB, such as "2 TiB"',
   )
-    .default('100 GiB')
+    .default(formatSize(QUOTA_BYTES_DEFAULT))
     .describe('maximum size of all objects in the bucket'),
 })
 type BucketSettings = z.infer<typeof BucketSettings>

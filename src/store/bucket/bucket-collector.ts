@@ -5,12 +5,14 @@
  * its hold, then lists the marks, and starts over if one of its packs is marked or gone. At least one of the two sees
  * the other's write. A mark is never taken back, since its collector may only be paused.
  */
+import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { doomKey, packKey } from '../../wire/bucket-format.ts'
+import type { BucketQuota } from './bucket-quota.ts'
 import type { BucketView } from './bucket-view.ts'
-import { heldBytesOf, isHeld, packsToCollect } from './collect-plan.ts'
+import { heldBytesOf, isHeld, packsToCollect, usedBytesOf } from './collect-plan.ts'
 import type { ObjectStore } from './object-store.ts'
 
 const REQUESTS_AT_ONCE = 8
@@ -20,20 +22,34 @@ const ROUNDS_MAX = 4
 export interface CollectorDeps {
   readonly objects: ObjectStore
   readonly view: BucketView
-  readonly quotaBytes: number
+  readonly quota: BucketQuota
+  readonly log: Logger
 }
 
-/** Deletes the oldest packs until `neededBytes` fit. Throws MESH0512 if pins and images leave no room. */
+/** Deletes the oldest packs until `neededBytes` fit. Throws MESH0512 if pins and images leave no room, or the quota is in doubt. */
 export async function makeRoom(
   deps: CollectorDeps,
   options: { readonly neededBytes: number; readonly spared: ReadonlySet<string> },
   signal: AbortSignal,
 ): Promise<void> {
-  const { objects, view, quotaBytes } = deps
+  const { log, objects, view, quota } = deps
   for (let round = 0; round < ROUNDS_MAX; round++) {
-    const chosen = packsToCollect(view, { ...options, quotaBytes })
+    const [quotaBytes, usedBytes] = [quota.bytes, usedBytesOf(view)]
+    const locked = view.doomed.values().filter((pack) => view.undeletable.has(packKey(pack)))
+    const spared = new Set([...options.spared, ...locked])
+    const chosen = packsToCollect(view, { ...options, spared, quotaBytes })
+    if (chosen?.length === 0) return
+    const objection = quota.findObjection(usedBytes)
+    if (objection !== undefined)
+      throw new MeshError(
+        'MESH0512',
+        `${objects.url} has ${formatSize(usedBytes)} with a quota of ${formatSize(quotaBytes)}: ${objection}`,
+      )
     if (chosen === undefined) throw fullError(deps, options.neededBytes)
-    if (chosen.length === 0) return
+    log.info(
+      { packs: chosen.length, usedBytes, quotaBytes },
+      'deletion of the oldest packs started',
+    )
     const unmarked = chosen.filter((pack) => !view.doomed.has(pack))
     await mapLimited(unmarked, REQUESTS_AT_ONCE, (pack) => objects.put(doomKey(pack), [], signal))
     await sweep(deps, unmarked, signal)
@@ -42,7 +58,7 @@ export async function makeRoom(
 
 /** Deletes the doomed packs that no hold names, whichever node has marked them. `marked` are newer than the view. */
 export async function sweep(
-  { objects, view }: CollectorDeps,
+  { view }: CollectorDeps,
   marked: readonly string[],
   signal: AbortSignal,
 ): Promise<void> {
@@ -51,22 +67,21 @@ export async function sweep(
   await view.refresh(signal)
   const free = doomed.filter((pack) => isSweepable(view, pack))
   await mapLimited(free, REQUESTS_AT_ONCE, async (pack) => {
-    await objects.delete(packKey(pack), signal)
+    if (!(await view.delete(packKey(pack), signal))) return
     view.packs.delete(pack)
-    await objects.delete(doomKey(pack), signal)
+    await view.delete(doomKey(pack), signal)
   })
   if (free.length > 0) await view.refresh(signal)
 }
 
 export const isSweepable = (view: BucketView, pack: string): boolean =>
-  !view.packs.has(pack) || !isHeld(view, pack)
+  view.packs.has(pack)
+    ? !isHeld(view, pack) && !view.undeletable.isDeferred(packKey(pack))
+    : !view.undeletable.isDeferred(doomKey(pack))
 
-export function fullError(
-  { objects, view, quotaBytes }: CollectorDeps,
-  neededBytes: number,
-): MeshError {
+export function fullError({ objects, view, quota }: CollectorDeps, neededBytes: number): MeshError {
   return new MeshError(
     'MESH0512',
-    `${objects.url} has no room for ${formatSize(neededBytes)}: its quota is ${formatSize(quotaBytes)}, and pins and images hold ${formatSize(heldBytesOf(view))}; raise --bucket-quota, or remove some`,
+    `${objects.url} has no room for ${formatSize(neededBytes)}: its quota is ${formatSize(quota.bytes)}, and pins and images hold ${formatSize(heldBytesOf(view))}; raise --bucket-quota, or remove some`,
   )
 }

@@ -24,7 +24,7 @@ interface ReaderDeps {
   readonly clock: Clock
   readonly objects: ObjectStore
   readonly index: PackIndex
-  readonly view: Pick<BucketView, 'noteDamage'>
+  readonly view: Pick<BucketView, 'noteDamage' | 'unreadable'>
   /** Called when `failure` was set by a read. */
   readonly onFailure: () => void
   /** Aborts when the node stops. */
@@ -44,10 +44,15 @@ export class BucketReader {
     this.#deps = deps
   }
 
+  #copiesOf(digest: Digest, number: number): Copy[] {
+    const { index, view } = this.#deps
+    return index.copiesOf(digest, number).filter(({ pack }) => !view.unreadable.has(packKey(pack)))
+  }
+
   /** Answers from the index. Undefined unless all pieces are there and can be read now. */
   sizeOf(digest: Digest): number | undefined {
     if (this.failure !== undefined) return undefined
-    const size = this.#deps.index.copiesOf(digest, 0)[0]?.blobBytes
+    const size = this.#copiesOf(digest, 0)[0]?.blobBytes
     if (size === undefined || size <= PIECE_BYTES) return size
     return this.extentsOf({ digest, size }) && size
   }
@@ -60,7 +65,7 @@ export class BucketReader {
     const extents: Extent[] = []
     for (let at = start; at < end;) {
       const number = Math.floor(at / PIECE_BYTES)
-      const copy = this.#deps.index.copiesOf(digest, number)[0]
+      const copy = this.#copiesOf(digest, number)[0]
       if (copy?.blobBytes !== size) return undefined
       const next = Math.min(end, (number + 1) * PIECE_BYTES)
       const { pack } = copy
@@ -73,7 +78,7 @@ export class BucketReader {
 
   /** Reads and verifies a blob of up to SMALL_BLOB_BYTES_MAX. Undefined if no copy is intact. Throws MESH0501. */
   async readSmall(digest: Digest, signal: AbortSignal): Promise<Uint8Array | undefined> {
-    for (const copy of this.failure === undefined ? this.#deps.index.copiesOf(digest, 0) : []) {
+    for (const copy of this.failure === undefined ? this.#copiesOf(digest, 0) : []) {
       if (copy.blobBytes > SMALL_BLOB_BYTES_MAX) return undefined
       const bytes = await orAborted(this.#bytesOf(copy), signal)
       if (bytes === undefined) continue
@@ -114,13 +119,17 @@ export class BucketReader {
       if (body !== undefined) return yield* body
     } catch (error) {
       signal.throwIfAborted()
+      if (await this.#deps.view.unreadable.record(extent.key, error, this.#deps.signal))
+        throw new MeshError('MESH0501', `${extent.key} of ${objects.url} cannot be read`, {
+          cause: error,
+        })
       throw this.#failed(error)
     }
     await index.removeCopy(ref.digest, extent.number, extent.pack)
     throw new MeshError('MESH0501', `${extent.key} is no longer in ${objects.url}`)
   }
 
-  /** Undefined if the pack is gone. */
+  /** Undefined if the pack is gone or unreadable. */
   async #bytesOf({ pack, offsetBytes, blobBytes }: Copy): Promise<Uint8Array | undefined> {
     const number = Math.floor(offsetBytes / BLOCK_BYTES)
     const at = offsetBytes % BLOCK_BYTES
@@ -153,6 +162,7 @@ export class BucketReader {
       const body = await objects.read(range, signal)
       return body && (await collectBytes(body, BLOCK_BYTES))
     } catch (error) {
+      if (await this.#deps.view.unreadable.record(range.key, error, signal)) return undefined
       throw this.#failed(error)
     }
   }

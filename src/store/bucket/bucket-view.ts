@@ -17,6 +17,7 @@ import {
 } from '../../wire/bucket-format.ts'
 import type { Digest } from '../../wire/digest.ts'
 import { PACKS_MAX, type Contents } from './collect-plan.ts'
+import { ObjectFaults } from './object-faults.ts'
 import type { ObjectStore } from './object-store.ts'
 import type { PackIndex } from './pack-index.ts'
 
@@ -27,7 +28,7 @@ const DAMAGED_MAX = 10_000
 export interface ListedHold {
   readonly key: string
   readonly digest: Digest
-  /** Undefined for a damaged one. */
+  /** Undefined for a damaged or unreadable one. */
   readonly hold: Hold | undefined
 }
 
@@ -49,10 +50,16 @@ export class BucketView implements Contents {
   refreshedAtMs: number | undefined
   /** The keys of damaged objects, with the time at which each was found. */
   readonly damaged = new Map<string, number>()
+  readonly unreadable: ObjectFaults
+  readonly undeletable: ObjectFaults
+  /** The pinnings that were removed, by the keys of their tombstones, the oldest first. */
+  tombstones = new Map<string, string>()
   readonly #deps: ViewDeps
 
   constructor(deps: ViewDeps) {
     this.#deps = deps
+    this.unreadable = new ObjectFaults(deps, 'read')
+    this.undeletable = new ObjectFaults(deps, 'delete')
   }
 
   get objectCount(): number {
@@ -61,7 +68,20 @@ export class BucketView implements Contents {
 
   /** A writer may count on this pack for a hold. */
   isSound(pack: string): boolean {
-    return this.packs.has(pack) && !this.doomed.has(pack) && !this.damaged.has(packKey(pack))
+    const isFaulty = this.damaged.has(packKey(pack)) || this.unreadable.has(packKey(pack))
+    return this.packs.has(pack) && !this.doomed.has(pack) && !isFaulty
+  }
+
+  /** Returns false if the server refuses to delete this one object. */
+  async delete(key: string, signal: AbortSignal): Promise<boolean> {
+    if (this.undeletable.isDeferred(key)) return false
+    try {
+      await this.#deps.objects.delete(key, signal)
+      return true
+    } catch (error) {
+      if (await this.undeletable.record(key, error, signal)) return false
+      throw error
+    }
   }
 
   noteDamage(key: string): void {
@@ -80,6 +100,9 @@ export class BucketView implements Contents {
     const packs = new Map<string, number>()
     const doomed = new Set<string>()
     const listedHolds: { key: string; digest: Digest; sizeBytes: number }[] = []
+    const tombstones = new Map<string, string>()
+    const faults = [this.damaged, this.unreadable.failures, this.undeletable.failures]
+    const gone = new Set(faults.flatMap((byKey) => [...byKey.keys()]))
     let count = 0
     for await (const { key, sizeBytes } of objects.list(signal)) {
       if (++count > LISTED_MAX)
@@ -87,9 +110,11 @@ export class BucketView implements Contents {
           'MESH0512',
           `${objects.url} has over ${LISTED_MAX} objects below v1/; give mesh a prefix of its own`,
         )
+      gone.delete(key)
       const name = parseKey(key)
       if (name?.kind === 'pack') packs.set(name.pack, sizeBytes)
       else if (name?.kind === 'doom') doomed.add(name.pack)
+      else if (name?.kind === 'tombstone') tombstones.set(key, name.pinning)
       else if (name?.kind === 'hold') listedHolds.push({ key, digest: name.digest, sizeBytes })
     }
     const read = await mapLimited(
@@ -99,18 +124,17 @@ export class BucketView implements Contents {
         const hold = this.holds.get(key)?.hold ?? (await this.#read(Hold, key, sizeBytes, signal))
         return hold === 'absent'
           ? []
-          : [{ key, digest, hold: hold === 'damaged' ? undefined : hold }]
+          : [{ key, digest, hold: hold === 'unusable' ? undefined : hold }]
       },
     )
     const holds = read.flat()
     this.packs = packs
     this.doomed = doomed
+    this.tombstones = tombstones
     this.holds = new Map(holds.map((listed) => [listed.key, listed]))
     this.held = new Set(holds.flatMap(({ hold }) => hold?.packs ?? []))
     this.hasUnreadHold = holds.some(({ hold }) => hold === undefined)
-    for (const key of this.damaged.keys())
-      if (!this.holds.has(key) && !packs.has(key.slice(packKey('').length)))
-        this.damaged.delete(key)
+    for (const key of gone) for (const byKey of faults) byKey.delete(key)
     await this.#updateIndex(signal)
     this.refreshedAtMs = startMs
   }
@@ -119,20 +143,30 @@ export class BucketView implements Contents {
   async #updateIndex(signal: AbortSignal): Promise<void> {
     const { index } = this.#deps
     for (const pack of index.packs.keys()) if (!this.packs.has(pack)) await index.remove(pack)
-    const fresh = [...this.packs.keys()].filter((pack) => !index.packs.has(pack)).toReversed()
-    for (let at = 0; at < fresh.length; at += READS_AT_ONCE) {
-      const heads = await mapLimited(
-        fresh.slice(at, at + READS_AT_ONCE),
-        READS_AT_ONCE,
-        async (pack) => ({
-          pack,
-          head: await this.#read(PackHead, packKey(pack), headBytesOf(pack), signal),
-        }),
-      )
-      for (const { pack, head } of heads)
-        if (head === 'absent') this.packs.delete(pack)
-        else if (head !== 'damaged') await index.add(pack, head)
-    }
+    const fresh = [...this.packs.keys()]
+      .filter((pack) => !index.packs.has(pack) && !this.unreadable.has(packKey(pack)))
+      .toReversed()
+    for (let at = 0; at < fresh.length; at += READS_AT_ONCE)
+      await this.#readHeads(fresh.slice(at, at + READS_AT_ONCE), signal)
+    // Thousands of packs may be archived, so retries go on only while they succeed.
+    const failed = [...this.unreadable.failures.keys()]
+      .map(parseKey)
+      .flatMap((name) => (name?.kind === 'pack' ? name.pack : []))
+    for (let at = 0; at < failed.length; at += READS_AT_ONCE)
+      if (!(await this.#readHeads(failed.slice(at, at + READS_AT_ONCE), signal))) break
+  }
+
+  /** Returns true if any of them was read. */
+  async #readHeads(packs: readonly string[], signal: AbortSignal): Promise<boolean> {
+    const { index } = this.#deps
+    const heads = await mapLimited(packs, READS_AT_ONCE, async (pack) => ({
+      pack,
+      head: await this.#read(PackHead, packKey(pack), headBytesOf(pack), signal),
+    }))
+    for (const { pack, head } of heads)
+      if (head === 'absent') this.packs.delete(pack)
+      else if (head !== 'unusable' && !index.packs.has(pack)) await index.add(pack, head)
+    return heads.some(({ head }) => head !== 'unusable')
   }
 
   async #read<T extends object>(
@@ -140,18 +174,19 @@ export class BucketView implements Contents {
     key: string,
     sizeBytes: number,
     signal: AbortSignal,
-  ): Promise<T | 'absent' | 'damaged'> {
-    if (this.damaged.has(key)) return 'damaged'
+  ): Promise<T | 'absent' | 'unusable'> {
+    if (this.unreadable.has(key) ? this.unreadable.isDeferred(key) : this.damaged.has(key))
+      return 'unusable'
     const lengthBytes = Math.max(1, Math.min(sizeBytes, RECORD_BYTES_MAX))
-    const body = await this.#deps.objects.read({ key, offsetBytes: 0, lengthBytes }, signal)
-    if (body === undefined) return 'absent'
-    const bytes = await collectBytes(body, lengthBytes)
     try {
-      return decodeRecord(schema, bytes, key)
+      const body = await this.#deps.objects.read({ key, offsetBytes: 0, lengthBytes }, signal)
+      const bytes = body && (await collectBytes(body, lengthBytes))
+      this.unreadable.failures.delete(key)
+      return bytes === undefined ? 'absent' : decodeRecord(schema, bytes, key)
     } catch (error) {
-      if (!hasCode(error, 'MESH0210', 'MESH0211')) throw error
-      this.noteDamage(key)
-      return 'damaged'
+      if (hasCode(error, 'MESH0210', 'MESH0211')) this.noteDamage(key)
+      else if (!(await this.unreadable.record(key, error, signal))) throw error
+      return 'unusable'
     }
   }
 }

@@ -52,6 +52,7 @@ type Counts = (pack: string) => boolean
 export class BucketWriter {
   /** Packs that were written since the start. */
   packCount = 0
+  writtenBytes = 0
   /** The last blob that was left out for its size. */
   tooLarge: { readonly sizeBytes: number; readonly atMs: number } | undefined
   readonly #deps: WriterDeps
@@ -62,9 +63,9 @@ export class BucketWriter {
 
   /** Tells the packs that will stay for a good while, as of now. */
   lasting(): Counts {
-    const { view, quotaBytes } = this.#deps
-    const packs = lastingPacks(view, quotaBytes)
-    return (pack) => packs.has(pack)
+    const { view, quota } = this.#deps
+    const packs = lastingPacks(view, quota.bytes)
+    return (pack) => packs.has(pack) && !view.unreadable.has(packKey(pack))
   }
 
   /** Writes the blobs that have no lasting copy, then the entries. Returns the blobs that could not be read. */
@@ -73,8 +74,8 @@ export class BucketWriter {
     entries: readonly CacheEntry[],
     signal: AbortSignal,
   ): Promise<ReadonlySet<Digest>> {
-    const { clock, view, quotaBytes } = this.#deps
-    const bytesMax = (quotaBytes - heldBytesOf(view)) * BLOB_SHARE_MAX
+    const { clock, view, quota } = this.#deps
+    const bytesMax = (quota.bytes - heldBytesOf(view)) * BLOB_SHARE_MAX
     const { lacking } = await this.#look(refs, this.lasting())
     const { fitting = [], large = [] } = Object.groupBy(lacking, ({ size }) =>
       size > bytesMax ? 'large' : 'fitting',
@@ -94,13 +95,13 @@ export class BucketWriter {
     refs: readonly BlobRef[],
     signal: AbortSignal,
   ): Promise<void> {
-    const { objects, view, quotaBytes } = this.#deps
+    const { objects, view, quota } = this.#deps
     // A small pin would keep a whole pack of results from collection, so holds have packs of their own.
     const counts: Counts = (pack) => isHeldClass(pack) && view.isSound(pack)
     for (let tries = 0; tries < HOLD_TRIES_MAX; tries++) {
       const before = await this.#look(refs, counts)
       const neededBytes = before.lacking.reduce((sum, { size }) => sum + size, 0)
-      if (neededBytes > 0 && heldBytesOf(view) + neededBytes > quotaBytes)
+      if (neededBytes > 0 && heldBytesOf(view) + neededBytes > quota.bytes)
         throw fullError(this.#deps, neededBytes)
       const how = { packClass: 'held', entries: [], spared: before.packs } as const
       const [failed] = await this.#write(before.lacking, how, signal)
@@ -158,7 +159,7 @@ export class BucketWriter {
     signal: AbortSignal,
   ): Promise<Set<Digest>> {
     const { packClass } = how
-    const packBytes = Math.min(PACK_BYTES, this.#deps.quotaBytes * PACK_SHARE)
+    const packBytes = Math.min(PACK_BYTES, this.#deps.quota.bytes * PACK_SHARE)
     const spared = new Set(how.spared)
     const failed = new Set<Digest>()
     let pack = { pieces: new Array<Piece>(), parts: new Array<Uint8Array>(), bytes: 0 }
@@ -219,6 +220,7 @@ export class BucketWriter {
     const name = packName(this.#newId(), packClass, record.byteLength)
     await objects.put(packKey(name), [record, ...parts], signal)
     this.packCount += 1
+    this.writtenBytes += neededBytes
     view.packs.set(name, neededBytes)
     await index.add(name, head)
     return name

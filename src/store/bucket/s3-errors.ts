@@ -50,7 +50,8 @@ export function s3Error(
     statusCode >= 500 ||
     [408, 409, 429].includes(statusCode) ||
     /^(?:BadDigest|RequestTimeout|IncompleteBody)$/.test(code)
-  if (isTemporary) return new MeshError('MESH0510', `${place} is unavailable: ${said}`)
+  const cause = new Error(said)
+  if (isTemporary) return new MeshError('MESH0510', `${place} is unavailable: ${said}`, { cause })
   const advice = ADVICE.get(code) ?? ([401, 403].includes(statusCode) ? CHECK_KEY : CHECK_PLACE)
-  return new MeshError('MESH0511', `${place} refuses this node: ${said}; ${advice}`)
+  return new MeshError('MESH0511', `${place} refuses this node: ${said}; ${advice}`, { cause })
 }

@@ -1,10 +1,10 @@
-/** An `ObjectStore` over the S3 API. It talks to its endpoint only, follows no redirects, and does not retry. */
+/** An `ObjectStore` over the S3 API. It talks to its endpoint only, follows no redirects, and retries briefly. */
 import { createHash } from 'node:crypto'
 import { Readable } from 'node:stream'
 import { AwsV4Signer } from 'aws4fetch'
 import type { Dispatcher } from 'undici'
-import { silenceLimit, type Clock } from '../../base/clock.ts'
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { silenceLimit, sleep, type Clock } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { FORMAT_FOLDER } from '../../wire/bucket-format.ts'
@@ -23,6 +23,8 @@ const CONNECTIONS_MAX = 32
 const CONNECT_MS = 5_000
 /** The limit on silence for requests that no build waits for. Reads have that of all sources of blobs. */
 const BACKGROUND_MS = 30_000
+/** The pauses before the second and third try. A build may be waiting; the saver has a slower backoff of its own. */
+const RETRY_MS = [50, 250]
 const ANSWER_BYTES_MAX = 4 * 1024 * 1024
 const SLICE_BYTES = 256 * 1024
 const PAGE_KEYS = 1_000
@@ -119,6 +121,65 @@ export class S3Store implements ObjectStore, AsyncDisposable {
     range: ObjectRange,
     signal: AbortSignal,
   ): Promise<AsyncIterable<Uint8Array> | undefined> {
+    const body = await this.#retried(() => this.#readOnce(range, signal), signal)
+    return body && this.#resumed(body, range, signal)
+  }
+
+  /** Continues a download that breaks off. Objects never change, so the parts fit together. */
+  async *#resumed(
+    first: AsyncIterable<Uint8Array>,
+    range: ObjectRange,
+    signal: AbortSignal,
+  ): AsyncGenerator<Uint8Array> {
+    const { clock } = this.#deps
+    const rest = { ...range }
+    for (let body = first, failureCount = 0; ; failureCount++) {
+      let sinceMs = clock.nowMs()
+      try {
+        for await (const bytes of body) {
+          rest.offsetBytes += bytes.byteLength
+          rest.lengthBytes -= bytes.byteLength
+          yield bytes
+          sinceMs = clock.nowMs()
+        }
+        return
+      } catch (error) {
+        if (rest.lengthBytes === 0) return
+        await this.#pauseOrThrow(error, { failureCount, sinceMs }, signal)
+        const next = await this.#retried(() => this.#readOnce(rest, signal), signal)
+        if (next === undefined) throw error
+        body = next
+      }
+    }
+  }
+
+  async #retried<T>(request: () => Promise<T>, signal: AbortSignal): Promise<T> {
+    const sinceMs = this.#deps.clock.nowMs()
+    for (let failureCount = 0; ; failureCount++)
+      try {
+        return await request()
+      } catch (error) {
+        await this.#pauseOrThrow(error, { failureCount, sinceMs }, signal)
+      }
+  }
+
+  /** A slow failure is not retried: the caller has waited long enough. */
+  async #pauseOrThrow(
+    error: unknown,
+    { failureCount, sinceMs }: { readonly failureCount: number; readonly sinceMs: number },
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { clock } = this.#deps
+    const pauseMs = RETRY_MS[failureCount]
+    const isSlow = clock.nowMs() - sinceMs >= STALL_MS / 2
+    if (pauseMs === undefined || isSlow || !hasCode(error, 'MESH0510')) throw error
+    await sleep(clock, pauseMs, signal)
+  }
+
+  async #readOnce(
+    range: ObjectRange,
+    signal: AbortSignal,
+  ): Promise<AsyncIterable<Uint8Array> | undefined> {
     const request: S3Request = {
       method: 'GET',
       url: this.#urlOf(range.key),
@@ -157,11 +218,13 @@ export class S3Store implements ObjectStore, AsyncDisposable {
   }
 
   /** Returns the text of a successful answer. */
-  async #call(request: S3Request, signal: AbortSignal): Promise<string> {
-    const { statusCode, body } = await this.#send(request, signal)
-    const answer = await this.#textOf(this.#guard(body, request, signal))
-    if (statusCode >= 200 && statusCode < 300) return answer
-    throw s3Error(this.#place, { method: request.method, statusCode, answer })
+  #call(request: S3Request, signal: AbortSignal): Promise<string> {
+    return this.#retried(async () => {
+      const { statusCode, body } = await this.#send(request, signal)
+      const answer = await this.#textOf(this.#guard(body, request, signal))
+      if (statusCode >= 200 && statusCode < 300) return answer
+      throw s3Error(this.#place, { method: request.method, statusCode, answer })
+    }, signal)
   }
 
   async #send(request: S3Request, signal: AbortSignal): Promise<Dispatcher.ResponseData> {

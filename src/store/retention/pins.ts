@@ -18,8 +18,10 @@ const SUFFIX = '.json'
 export const Pin = KeptEntry.extend({
   /** For people. */
   label: z.string().max(LABEL_LENGTH_MAX),
-  /** ISO time: display only. */
+  /** ISO time. It also tells one pinning of a digest from another. */
   atWall: z.string().max(40),
+  /** The time in the bucket's hold, if that was written for another pinning of the digest. */
+  holdAtWall: z.string().max(40).optional(),
   /** Members are not told of it. */
   isPrivate: z.boolean().optional(),
 })

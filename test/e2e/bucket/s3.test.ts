@@ -1,13 +1,14 @@
 /** The S3 client and the collector against a real server. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
+import { text } from 'node:stream/consumers'
 import { test } from 'node:test'
 import { hasCode } from '../../../src/base/errors.ts'
 import { mapLimited } from '../../../src/io/async/map-limited.ts'
 import { usedBytesOf } from '../../../src/store/bucket/collect-plan.ts'
 import { rangeHeader } from '../../../src/store/bucket/object-store.ts'
 import { refOfBytes } from '../../../src/wire/digest.ts'
-import { openNode } from '../../store/bucket/memory-objects.ts'
+import { clock, openNode } from '../../store/bucket/memory-objects.ts'
 import { lacks } from '../../support/needs.ts'
 import { keysIn, openObjects, startS3Server } from '../../support/s3-server.ts'
 
@@ -54,6 +55,51 @@ test('bucket: the S3 client', { timeout: 120_000, skip: lacks('an S3 server') },
     const listed = await keysIn({ list: () => objects.list(signal, 3) })
     assert.deepEqual(listed, ['a', ...keys])
   })
+
+  await t.test('a 500 is retried, and a download that breaks off is resumed', async () => {
+    let count = 0
+    bucket.fault = (_, response) => ++count % 2 === 1 && response.writeHead(500).end().writableEnded
+    await objects.put('c', [Buffer.from('0123456789')], signal)
+    assert((await keysIn(objects)).includes('c'))
+    const read = async () =>
+      text((await objects.read({ ...range, key: 'c' }, signal)) ?? assert.fail())
+    assert.equal(await read(), '234')
+    bucket.fault = ({ socket }, response) => {
+      bucket.fault = undefined
+      response.writeHead(206, { 'content-length': 3 }).write('2', () => socket.end())
+      return true
+    }
+    assert.equal(await read(), '234')
+  })
+
+  for (const status of [403, 500])
+    await t.test(
+      `one pack that always gets a ${status} stops neither reads nor collection`,
+      async () => {
+        await using own = await server.createBucket(`faulty-${status}`)
+        await using front = openObjects(own.front.origin, `faulty-${status}`)
+        await using old = await openNode(front, 30_000)
+        const [lost, kept] = [randomBytes(5_000), randomBytes(5_000)]
+        await old.save(lost, kept)
+        const [first = ''] = await keysIn(front)
+        const fault: typeof own.fault = ({ url }, response) =>
+          url?.endsWith(first) === true && response.writeHead(status).end().writableEnded
+        own.fault = fault
+        await using fresh = await openNode(front, 30_000)
+        for (const node of [old, fresh]) {
+          assert.equal(await node.read(refOfBytes(lost)), undefined)
+          assert.deepEqual(await node.read(refOfBytes(kept)), kept)
+        }
+        own.fault = undefined
+        clock.step(30_000)
+        await fresh.view.refresh(signal)
+        assert.deepEqual(await fresh.read(refOfBytes(lost)), lost)
+        own.fault = fault
+        for (let step = 0; step < 8; step++) await fresh.save(randomBytes(5_000))
+        assert(usedBytesOf(fresh.view) <= 30_000)
+        assert.deepEqual([...fresh.view.undeletable.failures.keys()], [first])
+      },
+    )
 
   await t.test('two nodes write and pin while a third one collects', async () => {
     await using shared = await server.createBucket('shared')

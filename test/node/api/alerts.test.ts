@@ -67,6 +67,17 @@ const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[
     20,
     'MeshStoresFull',
   ],
+  [{ 'mesh_bucket_problems{bucket="b"}': '0x5 1x5 0x20' }, 11],
+  [{ 'mesh_bucket_problems{bucket="b"}': '1x30' }, 11, 'MeshBucketProblem'],
+  [{ 'mesh_bucket_waiting{bucket="b"}': '0+2000x30' }, 25, 'MeshBucketBehind'],
+  [
+    {
+      'mesh_bucket_held_bytes{bucket="b"}': '9x30',
+      'mesh_bucket_quota_bytes{bucket="b"}': '10x30',
+    },
+    20,
+    'MeshBucketFull',
+  ],
   // It fails after five minutes.
   [
     { 'mesh_jobs_waiting{instance="root",reason="unsatisfiable"}': '0x5 1x4 0x20' },

@@ -22,6 +22,7 @@ const SOURCE: MetricsSource = {
   lookups: () => ({ questions: 1, haves: 2, announcements: 3, digests: 4 }),
   relayedBytes: () => 7,
   mirror: () => undefined,
+  bucket: () => undefined,
   caches: () => [],
   cacheTraffic: async () => new Map(),
 }

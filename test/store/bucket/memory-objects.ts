@@ -2,8 +2,8 @@
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { systemRandom } from '../../../src/base/random.ts'
-import type { Clock } from '../../../src/base/clock.ts'
 import { collectBytes } from '../../../src/io/async/collect-bytes.ts'
+import { BucketQuota } from '../../../src/store/bucket/bucket-quota.ts'
 import { BucketReader } from '../../../src/store/bucket/bucket-reader.ts'
 import { bytesInBucket } from '../../../src/store/bucket/bucket-source.ts'
 import { BucketView } from '../../../src/store/bucket/bucket-view.ts'
@@ -51,7 +51,7 @@ export function memoryObjects(
 
 let wallMs = 1_000
 /** The wall clock moves at each reading, so that packs sort in the order of their making. */
-const clock: Clock = Object.assign(new ManualClock(), { wallMs: () => wallMs++ })
+export const clock = Object.assign(new ManualClock(), { wallMs: () => wallMs++ })
 
 export interface BucketNode extends AsyncDisposable {
   readonly view: BucketView
@@ -67,7 +67,9 @@ export async function openNode(objects: ObjectStore, quotaBytes: number): Promis
   const index = await openPackIndex({ clock, log }, { directory: join(directory.path, 'index') })
   const store = openMemoryBlobStore()
   const view = new BucketView({ clock, log, objects, index })
-  const parts = { clock, objects, index, view, store, quotaBytes, random: systemRandom() }
+  const quota = new BucketQuota(quotaBytes)
+  quota.update({ bytes: quotaBytes, isComplete: true })
+  const parts = { clock, log, objects, index, view, store, quota, random: systemRandom() }
   const reader = new BucketReader({ ...parts, onFailure() {}, signal: never })
   const writer = new BucketWriter({ ...parts, obtain: async () => undefined })
   await view.refresh(never)

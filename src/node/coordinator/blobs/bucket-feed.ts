@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
-import { plural } from '../../../base/units.ts'
+import { formatSize, plural } from '../../../base/units.ts'
 import { Alarm } from '../../../io/async/alarm.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { State } from '../../../scheduler/state/state.ts'
@@ -67,11 +67,13 @@ export class BucketFeed {
   readonly #deps: BucketFeedDeps
   readonly #nodes = new Map<string, BucketNode>()
   readonly #alarm: Alarm
+  readonly #startedAtMs: number
   #queue: BucketQueue | undefined
 
   constructor(deps: BucketFeedDeps) {
     this.#deps = deps
     this.#alarm = new Alarm(deps.clock)
+    this.#startedAtMs = deps.clock.nowMs()
   }
 
   get isUsed(): boolean {
@@ -107,8 +109,13 @@ export class BucketFeed {
   /** Throws MESH0120 at a node that is not the root, and MESH0603. */
   async turn(turn: BucketTurn, user: string): Promise<BucketWork> {
     const { clock, log, state } = this.#deps
+    const before = this.#nodes.get(turn.node)?.turn
     const node = this.#admit(turn, user)
     const queue = (this.#queue ??= new BucketQueue(() => jobEntries(state)))
+    const spaceBytes = Math.max(1, this.#quotaOf(turn.state) - turn.state.heldBytes)
+    queue.noteWritten(
+      Math.max(0, writtenBytesOf(turn) - writtenBytesOf(before ?? turn)) / spaceBytes,
+    )
     if (node.batch !== undefined && node.batch.id === turn.done?.batch) {
       const count = queue.finish(node.batch.queued, new Set(turn.done.failed), clock.nowMs())
       if (count > 0) log.warn({ count }, 'outputs were not saved in the bucket: no node gave them')
@@ -127,7 +134,20 @@ export class BucketFeed {
       ...(ranked[0] === node && (turn.keepsLost ?? !isPending) && { images }),
       ...(lost && (isPending || clock.wallMs() - lost.toWallMs < LOST_IMAGES_MS) && { lost }),
       savesCaches: ranked.find((one) => one.turn.hasCacheIndex) === node,
+      quota: {
+        bytes: this.#quotaOf(turn.state),
+        isComplete: clock.nowMs() - this.#startedAtMs >= SILENT_MS,
+      },
     }
+  }
+
+  /** The largest quota for this bucket. A node that is offline counts until it is forgotten. */
+  #quotaOf({ url, quotaBytes }: BucketState): number {
+    const states = [...this.#nodes.values()].map(({ turn }) => turn.state)
+    return Math.max(
+      quotaBytes,
+      ...states.map((state) => (state.url === url ? state.quotaBytes : 0)),
+    )
   }
 
   async #giveBatch(node: BucketNode, queue: BucketQueue): Promise<void> {
@@ -242,7 +262,7 @@ export class BucketFeed {
     )
     const problems = this.#problemsOf(shown, present, waiting)
     const requests = states.reduce((sum, state) => sum + state.requests, 0)
-    return { ...shown, waiting, requests, problems }
+    return { ...shown, quotaBytes: this.#quotaOf(shown), waiting, requests, problems }
   }
 
   #problemsOf(shown: BucketState, present: readonly BucketNode[], waiting: number): string[] {
@@ -256,7 +276,7 @@ export class BucketFeed {
     const lacksKeeper = !present.some(({ turn }) => turn.hasCacheIndex) && this.#deps.hasCaches()
     return [
       other &&
-        `${node} and ${other.node} differ in --bucket or --bucket-quota; give all store nodes the same`,
+        `${node} and ${other.node} differ in --bucket or --bucket-quota; give all store nodes the same (until then the quota is ${formatSize(this.#quotaOf(shown))})`,
       lacksKeeper && `named caches are not saved in ${url}: give --bucket to one of their keepers`,
       ...states.flatMap((state) => state.problems),
     ]
@@ -264,6 +284,9 @@ export class BucketFeed {
       .slice(0, PROBLEMS_MAX)
   }
 }
+
+/** For an older node, the growth of the bucket stands in for its writes. */
+const writtenBytesOf = (turn: BucketTurn): number => turn.writtenBytes ?? turn.state.usedBytes
 
 type Lasting = Exclude<Entry, { kind: 'symlink' }>
 

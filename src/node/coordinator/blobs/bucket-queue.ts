@@ -11,6 +11,8 @@ const WAITING_MAX = 100_000
 const RECENT_MAX = 100_000
 /** A cache hit offers its outputs again after this time, which keeps them from collection. */
 const RECENT_MS = 3600_000
+/** A cache hit also offers them once this share of the bucket has been replaced, since packs age by writes. */
+const RECENT_SHARE = 1 / 32
 /** The waits after the first, second and third failure; then the output is given up. */
 const RETRY_MS = [10_000, 60_000, 600_000] as const
 
@@ -27,6 +29,7 @@ export class BucketQueue {
   readonly #recent = new Map<Digest, number>()
   #scan: Iterator<Entry> | undefined
   #needsScan = true
+  #writtenShare = 0
 
   /** `known` gives the outputs of all jobs that the scheduler has. */
   constructor(known: () => Iterator<Entry>) {
@@ -48,6 +51,14 @@ export class BucketQueue {
   renew(entry: Entry, nowMs: number): void {
     if (entry.kind !== 'symlink') this.#recent.delete(entry.digest)
     this.add(entry, nowMs)
+  }
+
+  /** Counts a write, as a share of the quota that pins and images leave. */
+  noteWritten(share: number): void {
+    this.#writtenShare += share
+    if (this.#writtenShare < RECENT_SHARE) return
+    this.#writtenShare = 0
+    this.#recent.clear()
   }
 
   #put(queued: Queued): void {

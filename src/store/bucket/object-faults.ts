@@ -1,0 +1,56 @@
+/** Tracks single objects that a working server refuses to read or delete, such as archived and locked ones. */
+import type { Logger } from 'pino'
+import { deadline, type Clock } from '../../base/clock.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
+import type { ObjectStore } from './object-store.ts'
+
+/** No object has this key. A server that handles a request for it is up, and grants that permission. */
+const PROBE = { key: 'absent', offsetBytes: 0, lengthBytes: 1 }
+const PROBE_MS = 1_000
+const RETRY_MS = 30_000
+
+interface FaultDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly objects: ObjectStore
+}
+
+export class ObjectFaults {
+  readonly operation: 'read' | 'delete'
+  /** By key, the oldest failure first. The view removes keys that are no longer listed. */
+  readonly failures = new Map<string, { readonly reason: string; readonly atMs: number }>()
+  readonly #deps: FaultDeps
+
+  constructor(deps: FaultDeps, operation: 'read' | 'delete') {
+    this.#deps = deps
+    this.operation = operation
+  }
+
+  has(key: string): boolean {
+    return this.failures.has(key)
+  }
+
+  /** The last failure is too recent for another try. */
+  isDeferred(key: string): boolean {
+    return this.#deps.clock.nowMs() - (this.failures.get(key)?.atMs ?? -Infinity) < RETRY_MS
+  }
+
+  /** Records the failure of a request. Returns false instead if the whole bucket fails. */
+  async record(key: string, error: unknown, signal: AbortSignal): Promise<boolean> {
+    const { clock, log, objects } = this.#deps
+    const { operation } = this
+    if (!hasCode(error, 'MESH0510', 'MESH0511')) return false
+    try {
+      using limit = deadline(clock, PROBE_MS, () => new Error('no answer'), signal)
+      if (operation === 'delete') await objects.delete(PROBE.key, limit.signal)
+      else await objects.read(PROBE, limit.signal)
+    } catch {
+      return false
+    }
+    // The cause is the server's answer, without the advice for a failure of the whole bucket.
+    const reason = messageOf((error instanceof Error && error.cause) || error)
+    if (!this.failures.delete(key)) log.error({ key, operation, reason }, 'object was skipped')
+    this.failures.set(key, { reason, atMs: clock.nowMs() })
+    return true
+  }
+}

@@ -1,0 +1,29 @@
+/** When a node may collect its bucket. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { BucketQuota } from '../../../src/store/bucket/bucket-quota.ts'
+import { QUOTA_BYTES_DEFAULT } from '../../../src/wire/bucket.ts'
+
+test('bucket quota: a root that has just started can raise it, but not lower or confirm it', () => {
+  const quota = new BucketQuota(3)
+  quota.update({ bytes: 3, isComplete: false })
+  assert.match(quota.findObjection(3) ?? '', /until the root has compared/)
+  quota.update({ bytes: 100, isComplete: true })
+  quota.update({ bytes: 3, isComplete: false })
+  assert.deepEqual([quota.bytes, quota.findObjection(100)], [100, undefined])
+  quota.update({ bytes: 3, isComplete: true })
+  assert.deepEqual([quota.bytes, quota.findObjection(100)], [3, undefined])
+})
+
+test('bucket quota: with the default or an older root, a bucket is kept at its size but not cut down', () => {
+  const bytes = QUOTA_BYTES_DEFAULT
+  for (const [answer, advice] of [
+    [{ bytes, isComplete: true }, /never cut to the default of 100 GiB/],
+    [undefined, /upgrade the root/],
+  ] as const) {
+    const quota = new BucketQuota(bytes)
+    quota.update(answer)
+    assert.equal(quota.findObjection(bytes + 1), undefined)
+    assert.match(quota.findObjection(20 * bytes) ?? '', advice)
+  }
+})
