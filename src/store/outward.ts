@@ -5,7 +5,8 @@
  */
 import type { LookupFunction } from 'node:net'
 import { createSecureContext, getCACertificates } from 'node:tls'
-import { EnvHttpProxyAgent, interceptors, type Dispatcher } from 'undici'
+import { Agent, Dispatcher, EnvHttpProxyAgent, interceptors } from 'undici'
+import { noProxyNetworks } from './no-proxy-networks.ts'
 
 /** As many redirects as `fetch` follows. */
 const REDIRECTIONS_MAX = 20
@@ -31,15 +32,33 @@ export function openAgent(url: string, options: OutwardOptions): Dispatcher {
   // Node has its own list of certificate authorities, which lacks those of companies.
   const authorities = new Set([...getCACertificates('default'), ...getCACertificates('system')])
   const tls = { secureContext: createSecureContext({ ca: [...authorities] }), timeout: connectMs }
-  return new EnvHttpProxyAgent({
+  const common = {
     ...rest,
-    ...(THIS_MACHINE.test(new URL(url).hostname) ? { httpProxy: '', httpsProxy: '' } : {}),
     pipelining: 1,
     connect: lookup === undefined ? tls : { ...tls, lookup },
-    requestTls: tls,
-    proxyTls: tls,
+  }
+  const direct = new Agent(common)
+  if (THIS_MACHINE.test(new URL(url).hostname)) return direct
+  const proxied = new EnvHttpProxyAgent({ ...common, requestTls: tls, proxyTls: tls })
+  const isExempt = noProxyNetworks(variable('no_proxy') ?? '')
+  // undici falls back to http_proxy even if https_proxy was emptied on purpose.
+  const isHttpsDirect = variable('https_proxy') === ''
+  const dispatch: Dispatcher['dispatch'] = (request, handler) => {
+    const { protocol, hostname } = new URL(request.origin ?? url)
+    const isDirect = isExempt(hostname) || (protocol === 'https:' && isHttpsDirect)
+    return (isDirect ? direct : proxied).dispatch(request, handler)
+  }
+  return Object.assign(new Dispatcher(), {
+    dispatch,
+    close: async () => void (await Promise.all([direct.close(), proxied.close()])),
+    destroy: async (reason: Error | null = null) =>
+      void (await Promise.all([direct.destroy(reason), proxied.destroy(reason)])),
   })
 }
+
+/** Reads a variable where undici does, so that both agree. */
+const variable = (name: string): string | undefined =>
+  process.env[name] ?? process.env[name.toUpperCase()]
 
 /** The same for requests to `url` and to its redirects, with the login that the URL has. */
 export function openOutward(url: string, options: OutwardOptions): Dispatcher {

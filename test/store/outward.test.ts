@@ -7,15 +7,21 @@ import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createServer as createProxy } from 'node:http'
+import { constants, createSecureServer } from 'node:http2'
 import { createServer } from 'node:https'
 import { connect, type Server } from 'node:net'
 import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
 import { test, type TestContext } from 'node:test'
 import { request } from 'undici'
+import { systemClock } from '../../src/base/clock.ts'
 import { messageOf } from '../../src/base/errors.ts'
+import { noProxyNetworks } from '../../src/store/no-proxy-networks.ts'
 import { openOutward } from '../../src/store/outward.ts'
+import { GuardedHttp } from '../../src/store/registry/guarded-http.ts'
+import { Repository } from '../../src/store/registry/repository.ts'
 import { lacks } from '../support/needs.ts'
-import { temporaryDirectory } from './support.ts'
+import { never, random, temporaryDirectory } from './support.ts'
 
 async function portOf(context: TestContext, server: Server): Promise<number> {
   server.listen(0, '127.0.0.1')
@@ -36,7 +42,7 @@ test(
       '-subj',
       '/CN=localhost',
       '-addext',
-      'subjectAltName=DNS:localhost,DNS:source.invalid',
+      'subjectAltName=DNS:localhost,DNS:source.invalid,IP:127.0.0.1',
     ]
     const files = ['-keyout', key, '-out', certificate]
     const args = [
@@ -56,9 +62,11 @@ test(
     const secure = createServer(tls, (_, response) => void response.end('inside'))
     const port = await portOf(context, secure)
     const tunnels: (string | undefined)[] = []
+    const refusals: string[] = []
     const proxy = createProxy()
     proxy.on('connect', ({ url: to = '' }, client) => {
       tunnels.push(to)
+      if (refusals.length > 0) return void client.end(refusals.shift())
       const server = connect(Number(to.split(':')[1]), '127.0.0.1', () => {
         client.write('HTTP/1.1 200 OK\r\n\r\n')
         server.pipe(client).pipe(server)
@@ -92,6 +100,48 @@ test(
       assert.doesNotMatch(messageOf(error), /Node\.js/)
       return true
     })
+
+    await context.test(
+      'networks in no_proxy and an empty https_proxy bypass the proxy',
+      async () => {
+        for (const [env, tunnelCount] of [
+          [{ https_proxy: proxyUrl, no_proxy: 'other.invalid, 127.0.0.0/8' }, 0],
+          [{ https_proxy: proxyUrl, no_proxy: '127.1.0.0/16' }, 1],
+          [{ http_proxy: proxyUrl, https_proxy: '', no_proxy: '' }, 0],
+        ] as const) {
+          Object.assign(process.env, env)
+          tunnels.length = 0
+          // The request stands for a redirect: a first URL on this machine never has a proxy.
+          const dispatcher = openOutward('https://source.invalid/', { connectMs: 10_000 })
+          const { body } = await request(`https://127.0.0.1:${port}/`, { dispatcher })
+          assert.deepEqual([await body.text(), tunnels.length], ['inside', tunnelCount])
+          await dispatcher.destroy()
+          for (const name of Object.keys(env)) delete process.env[name]
+        }
+        const isExempt = noProxyNetworks('fd00::/8,10.0.0.0/33,a/8')
+        assert.deepEqual(['[fd00::1]', '10.0.0.0', 'a'].map(isExempt), [true, false, false])
+      },
+    )
+
+    await context.test(
+      'a pull survives a dropped tunnel, a 503 of the proxy and an HTTP/2 reset',
+      async (t) => {
+        let count = 0
+        const registry = createSecureServer(tls, ({ stream }, response) => {
+          if (count++ === 0) stream.close(constants.NGHTTP2_INTERNAL_ERROR)
+          else response.end('manifest')
+        })
+        const origin = `https://source.invalid:${await portOf(t, registry)}`
+        process.env['https_proxy'] = proxyUrl
+        t.after(() => delete process.env['https_proxy'])
+        await using http = new GuardedHttp({ isListed: () => true })
+        const deps = { clock: systemClock(), random, http }
+        const repository = new Repository(deps, { origin, name: 'app', login: undefined }, never)
+        refusals.push('HTTP/1.1 403 Forbidden\r\n\r\n', '', 'HTTP/1.1 503 Busy\r\n\r\n')
+        await assert.rejects(repository.manifest('1'), /403/)
+        assert.equal(await text(await repository.manifest('1')), 'manifest')
+      },
+    )
   },
 )
 

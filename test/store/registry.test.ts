@@ -174,7 +174,7 @@ test('registry: a download that breaks off goes on, with or without ranges', asy
   await assert.rejects(bench.read(await bench.server(broken)), { message: /broke off/ })
 })
 
-test('registry: a manifest must have the digest that was asked for or announced', async (t) => {
+test('registry: a manifest must have the digest that was asked for, whatever is announced', async (t) => {
   const bench = new Bench(t)
   const body = '{"manifests":[]}'
   const resolved = async (announced: string, digest: string | undefined): Promise<unknown> => {
@@ -183,8 +183,18 @@ test('registry: a manifest must have the digest that was asked for or announced'
   }
   const right = `sha256:${sha256(body)}`
   await assert.rejects(resolved(right, DIGEST), { message: /is damaged/ })
-  await assert.rejects(resolved(DIGEST, undefined), { message: /is damaged/ })
+  await assert.rejects(resolved(DIGEST, undefined), { message: /not a container image/ })
   await assert.rejects(resolved(right, right), { message: /not a container image/ })
+})
+
+test('registry: schema 1 is refused as obsolete, not as damaged', async (t) => {
+  const bench = new Bench(t)
+  const type = 'application/vnd.docker.distribution.manifest.v1+prettyjws'
+  const server = await bench.server(answering(200, { 'content-type': type }, '{}'))
+  await assert.rejects(bench.repository(server).manifest('1'), {
+    code: 'MESH0608',
+    message: /schema 1/,
+  })
 })
 
 test('registry: a 404 need not be JSON, and its text is not repeated', async (t) => {

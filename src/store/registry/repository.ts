@@ -8,7 +8,7 @@ import * as z from 'zod'
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { connectReason } from '../../base/connect-reason.ts'
-import { hasCode, MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { formatDuration } from '../../base/units.ts'
 import { OciDigest } from '../../files/oci/content.ts'
@@ -33,7 +33,20 @@ const TRANSIENT_CODES = [
   'UND_ERR_SOCKET',
   'UND_ERR_CONNECT_TIMEOUT',
   'UND_ERR_HEADERS_TIMEOUT',
+  // A proxy has dropped the tunnel.
+  'UND_ERR_PRX_CONN',
+  // A stream or a session of HTTP/2 was reset.
+  'UND_ERR_INFO',
+  'ERR_HTTP2_STREAM_ERROR',
+  'ERR_HTTP2_STREAM_CANCEL',
+  'ERR_HTTP2_SESSION_ERROR',
 ]
+
+/** undici has the status with which a proxy refused a tunnel only in its message. */
+function isTransientError(error: unknown): boolean {
+  const status = /^Proxy response \((\d+)\)/.exec(messageOf(error))?.[1]
+  return hasCode(error, ...TRANSIENT_CODES) || TRANSIENT_STATUSES.includes(Number(status))
+}
 
 /** Without these a registry hides OCI manifests, and converts Docker's to an old form with another digest. */
 const ACCEPT_MANIFESTS = {
@@ -44,6 +57,8 @@ const ACCEPT_MANIFESTS = {
     'application/vnd.docker.distribution.manifest.v2+json',
   ].join(', '),
 }
+
+const SCHEMA_1 = 'application/vnd.docker.distribution.manifest.v1+'
 
 const Token = z
   .string()
@@ -98,16 +113,18 @@ export class Repository {
     return response.statusCode === 200 ? digestIn(response) : undefined
   }
 
-  /** By tag or digest. `digest` is what the registry claims. */
-  async manifest(
-    version: string,
-  ): Promise<{ readonly digest: string | undefined; readonly bytes: AsyncIterable<Uint8Array> }> {
+  /** By tag or digest. */
+  async manifest(version: string): Promise<AsyncIterable<Uint8Array>> {
     const response = await this.#ask(`manifests/${version}`, {
       method: 'GET',
       headers: ACCEPT_MANIFESTS,
     })
     if (response.statusCode !== 200) throw await this.#failure(response, `the manifest ${version}`)
-    return { digest: digestIn(response), bytes: this.#bytesOf(response) }
+    if (String(response.headers['content-type']).startsWith(SCHEMA_1))
+      throw new MeshError('MESH0608', `the manifest ${version} has Docker's obsolete schema 1`, {
+        hints: ['push the image again with a current tool, such as skopeo copy --format oci'],
+      })
+    return this.#bytesOf(response)
   }
 
   /** A download that breaks off goes on where it was. */
@@ -198,7 +215,7 @@ export class Repository {
         if (isLast || !isTransient) return response
         await response.body.dump()
       } catch (error) {
-        if (isLast || !hasCode(error, ...TRANSIENT_CODES))
+        if (isLast || !isTransientError(error))
           throw this.#unreached(error, `${url.origin} cannot be reached`, url.origin)
       }
       await this.#pause(tryCount, askedMs)

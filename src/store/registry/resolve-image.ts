@@ -45,16 +45,15 @@ export async function resolveImage(
           'MESH0211',
           `the image has more than ${DOCUMENTS_MAX} manifests and configs for ${system}`,
         )
-      yield* kind === 'manifest'
-        ? (await repository.manifest(digest)).bytes
-        : repository.blob(digest)
+      yield* kind === 'manifest' ? await repository.manifest(digest) : repository.blob(digest)
     },
   }
   const top = await repository.manifest(version)
   const content = {
     what: `the manifest ${version}`,
-    digest: wanted.digest ?? top.digest,
-    open: () => top.bytes,
+    // Some registries announce a wrong digest for a tag. A damaged manifest still fails, at the digests that it lists.
+    digest: wanted.digest,
+    open: () => top,
   }
   const found = await imagesBelow(source, content, system)
   const image =

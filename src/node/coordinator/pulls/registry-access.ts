@@ -68,6 +68,7 @@ export function accessTo(
     )
   const hints = [
     `check the name, and whether the login in the secret ${secret} is valid and may read it`,
+    `some logins expire, such as Amazon ECR's after 12 hours: run mesh secret set ${secret} on a schedule`,
   ]
   return { place: { ...place, login }, secret, hints }
 }

@@ -1,0 +1,18 @@
+/** The entries of `no_proxy` such as `10.0.0.0/8`, which undici ignores. As in Go, they match addresses and no names. */
+import { BlockList, isIP } from 'node:net'
+
+const familyOf = (address: string): 'ipv4' | 'ipv6' => (isIP(address) === 6 ? 'ipv6' : 'ipv4')
+
+/** Returns a test for the hostname of a URL. Other and malformed entries are skipped. */
+export function noProxyNetworks(noProxy: string): (hostname: string) => boolean {
+  const networks = new BlockList()
+  for (const entry of noProxy.split(/[,\s]/)) {
+    const [, address = '', bits] = /^([\da-f:.]+)\/(\d{1,3})$/i.exec(entry) ?? []
+    if (isIP(address) !== 0 && Number(bits) <= (isIP(address) === 4 ? 32 : 128))
+      networks.addSubnet(address, Number(bits), familyOf(address))
+  }
+  return (hostname) => {
+    const address = hostname.replaceAll(/^\[|\]$/g, '')
+    return isIP(address) !== 0 && networks.check(address, familyOf(address))
+  }
+}
