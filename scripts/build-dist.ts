@@ -1,15 +1,21 @@
 /** Makes `dist/` of a package: the programs in a few files, and those in C for each machine that can be compiled for. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { compileProgram, CROSS_COMPILERS } from '../src/install/c-program.ts'
+import { compileProgram, CROSS_COMPILERS, findCompiler } from '../src/install/c-program.ts'
 import { HELPER } from '../src/build/sandbox/helper-program.ts'
 import { GUEST_INIT, LAUNCHER } from '../src/build/vm/vm-programs.ts'
 import { TRACER } from '../src/cli/compile/trace/tracer.ts'
 import { bundle } from './bundle.ts'
 import { compileSmallParts } from './compile-small.ts'
 
-/** In a place of its own below the checkout `root`, since the bundler resolves packages from there. */
-export async function buildDist(root: string): Promise<Disposable & { readonly path: string }> {
+/**
+ * Builds below the checkout `root`, since the bundler resolves packages from there. Throws if a program does not compile,
+ * or if a `required` architecture has no compiler.
+ */
+export async function buildDist(
+  root: string,
+  required: readonly string[],
+): Promise<Disposable & { readonly path: string }> {
   const scratch = mkdtempSync(join(root, 'node_modules/.bundle-'))
   const dist = {
     path: join(scratch, 'dist'),
@@ -17,13 +23,17 @@ export async function buildDist(root: string): Promise<Disposable & { readonly p
   }
   try {
     await bundle(root, scratch)
-    for (const [arch, compiler] of Object.entries(CROSS_COMPILERS)) {
+    for (const [arch, name] of Object.entries(CROSS_COMPILERS)) {
+      const compiler = findCompiler(arch)
+      if (compiler === undefined) {
+        if (required.includes(arch))
+          throw new Error(`a package for ${arch} needs a C compiler: install ${name}`)
+        console.warn(`${name} is not installed, so the package has no C programs for ${arch}`)
+        continue
+      }
       compileSmallParts(dist.path, arch, compiler)
-      // A compiler that is not there leaves them to the users' machines.
       for (const program of [HELPER, LAUNCHER, GUEST_INIT, TRACER])
-        await compileProgram(program, join(dist.path, 'build/sandbox'), arch).catch(
-          (error: unknown) => console.warn(`no ${program.name} for ${arch}: ${String(error)}`),
-        )
+        await compileProgram(program, join(dist.path, 'build/sandbox'), arch, { isStrict: true })
     }
     return dist
   } catch (error) {

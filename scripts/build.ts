@@ -2,6 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { cpSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
+import { CROSS_COMPILERS } from '../src/install/c-program.ts'
 import { buildDist } from './build-dist.ts'
 
 const root = join(import.meta.dirname, '..')
@@ -10,7 +11,9 @@ rmSync(dist, { recursive: true, force: true })
 const tsc = join(root, 'node_modules/.bin/tsc')
 const { status } = spawnSync(tsc, ['-p', 'tsconfig.build.json'], { cwd: root, stdio: 'inherit' })
 if (status === 0) {
-  using made = await buildDist(root)
+  // Users run `npm pack` to install from git, which needs no compiler.
+  const isRelease = process.env['npm_command'] === 'publish'
+  using made = await buildDist(root, isRelease ? Object.keys(CROSS_COMPILERS) : [])
   cpSync(made.path, dist, { recursive: true })
 }
 process.exitCode = status ?? 1

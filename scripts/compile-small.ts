@@ -1,11 +1,12 @@
 /** Compiles the small parts in C that mesh uses where they are there, and does without elsewhere. */
-import { spawnSync } from 'node:child_process'
+import { execFileSync } from 'node:child_process'
 import { join } from 'node:path'
+import { hardeningFlags, STATIC_FLAGS, STRICT_FLAGS } from '../src/install/c-flags.ts'
 
-const PARTS = [
+export const SMALL_PARTS = [
   // Without them commands run in processes of their own.
-  { name: 'cli/warm/mesh-client', ending: '', options: ['-static'] },
-  { name: 'cli/warm/mesh-serve', ending: '', options: ['-static'] },
+  { name: 'cli/warm/mesh-client', ending: '', options: STATIC_FLAGS },
+  { name: 'cli/warm/mesh-serve', ending: '', options: STATIC_FLAGS },
   // Without it a daemon keeps more of the memory of a burst, and starts a program to lock its directory.
   {
     name: 'node/process/addon',
@@ -14,13 +15,11 @@ const PARTS = [
   },
 ]
 
-/** Into `dist`, for machines of `arch`. */
+/** Into `dist`, for machines of `arch`. Throws with the compiler's message at any warning. */
 export function compileSmallParts(dist: string, arch: string, compiler: string): void {
-  for (const { name, ending, options } of PARTS) {
+  for (const { name, ending, options } of SMALL_PARTS) {
     const [made, source] = [join(dist, `${name}-${arch}${ending}`), join(dist, `${name}.c`)]
-    const { status, error } = spawnSync(compiler, ['-O2', ...options, '-o', made, source], {
-      stdio: ['ignore', 'ignore', 'pipe'],
-    })
-    if (status !== 0) console.warn(`no ${name} for ${arch}: ${error?.message ?? compiler}`)
+    const flags = [...hardeningFlags(arch), ...STRICT_FLAGS, ...options]
+    execFileSync(compiler, [...flags, '-o', made, source], { stdio: 'pipe' })
   }
 }

@@ -43,7 +43,9 @@ const put = (path: string, content: string | Uint8Array, mode = 0o644): void => 
 }
 try {
   using dist =
-    MADE === undefined ? await buildDist(ROOT) : { path: MADE, [Symbol.dispose]: () => undefined }
+    MADE === undefined
+      ? await buildDist(ROOT, [arch])
+      : { path: MADE, [Symbol.dispose]: () => undefined }
   using node = pinnedNode(arch)
   const files = await installationFiles(ROOT, { arch, node: node.path, dist: dist.path })
   for (const { path, from, isExecutable } of files) {

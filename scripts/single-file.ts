@@ -12,7 +12,7 @@ import { pinnedNode, VERSION, withArch } from './packaging.ts'
 const ROOT = join(import.meta.dirname, '..')
 
 const [out, arch] = withArch(process.argv.slice(2), 'npm run package:file -- FILE')
-using dist = await buildDist(ROOT)
+using dist = await buildDist(ROOT, [arch])
 using node = pinnedNode(arch)
 const options = { arch, version: VERSION, node: node.path, dist: dist.path }
 await pipeline(await singleFile(ROOT, options), createWriteStream(out, { mode: 0o755 }))

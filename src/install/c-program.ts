@@ -4,8 +4,9 @@ import { existsSync, readFileSync } from 'node:fs'
 import { chmod, mkdir, mkdtemp, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
-import { sha256 } from '../wire/digest.ts'
 import { findTool, SEARCH_PATH } from '../io/fs/tool-path.ts'
+import { sha256 } from '../wire/digest.ts'
+import { hardeningFlags, PRELOAD_FLAGS, STATIC_FLAGS, STRICT_FLAGS } from './c-flags.ts'
 
 const COMPILE_MS = 60_000
 const OWN_COMPILERS = ['cc', 'gcc', 'clang'] as const
@@ -39,37 +40,57 @@ export async function findProgram(
   return paths.find((path) => existsSync(path)) ?? (await compileProgram(program, directory, arch))
 }
 
-/** Has the digest of the sources, so that a change of them makes another program. */
+/** Has the digest of the sources and flags, so that a change of them makes another program. */
 function folderOf({ sources }: CProgram, arch: string): string {
   const texts = sources.map((path) => readFileSync(join(SOURCES, path)))
-  return `${sha256(Buffer.concat(texts))}-${arch}`
+  return `${sha256(Buffer.concat([...texts, Buffer.from(hardeningFlags(arch).join())]))}-${arch}`
 }
 
-/** Compiles the program below `directory`, and returns its path. */
+const compilersFor = (arch: string): readonly string[] =>
+  arch === process.arch ? OWN_COMPILERS : [CROSS_COMPILERS[arch] ?? arch]
+
+export const findCompiler = (arch: string): string | undefined =>
+  compilersFor(arch)
+    .map((one) => findTool(one))
+    .find((path) => path !== undefined)
+
+/** The flags to try on a user's machine, the best first: it may lack a static C library, or have an old compiler. */
+function flagChoices({ mustBeStatic, isPreloaded }: CProgram, arch: string): string[][] {
+  const links =
+    isPreloaded === true
+      ? [PRELOAD_FLAGS]
+      : [STATIC_FLAGS, ['-static'], ...(mustBeStatic === true ? [] : [[]])]
+  return [hardeningFlags(arch), ['-O2']].flatMap((flags) => links.map((link) => flags.concat(link)))
+}
+
+/** Compiles the program below `directory`, and returns its path. `isStrict` allows neither warnings nor weaker flags. */
 export async function compileProgram(
   program: CProgram,
   directory: string,
   arch: string = process.arch,
+  { isStrict = false } = {},
 ): Promise<string> {
   const { name, sources, mustBeStatic = false } = program
-  const compilers = arch === process.arch ? OWN_COMPILERS : [CROSS_COMPILERS[arch] ?? arch]
-  const compiler = compilers.map((one) => findTool(one)).find((path) => path !== undefined)
+  const compiler = findCompiler(arch)
   if (compiler === undefined)
-    throw new Error(`no C compiler (${compilers.join(', ')}) in ${SEARCH_PATH}`)
+    throw new Error(`no C compiler (${compilersFor(arch).join(', ')}) in ${SEARCH_PATH}`)
   const path = join(directory, folderOf(program, arch), name)
   // Two at once compile in two directories; the last rename wins, with the same program.
   const temporary = await mkdtemp(join(directory, 'compile-'))
   try {
-    const compile = (...options: readonly string[]): Promise<unknown> =>
-      promisify(execFile)(compiler, ['-O2', ...options, '-o', name, join(SOURCES, sources[0])], {
-        cwd: temporary,
-        env: { PATH: SEARCH_PATH, LC_ALL: 'C' },
-        timeout: COMPILE_MS,
-      })
-    // Without a dynamic linker each build starts a fifth faster; not every system has a static C library.
-    if (program.isPreloaded === true)
-      await compile('-shared', '-fPIC', '-s', '-nostdlib', '-Wl,--no-as-needed', '-l:libdl.so.2')
-    else await (mustBeStatic ? compile('-static', '-s') : compile('-static').catch(() => compile()))
+    const compile = (flags: readonly string[]): Promise<unknown> =>
+      promisify(execFile)(
+        compiler,
+        [...flags, ...(mustBeStatic ? ['-s'] : []), '-o', name, join(SOURCES, sources[0])],
+        {
+          cwd: temporary,
+          env: { PATH: SEARCH_PATH, LC_ALL: 'C' },
+          timeout: COMPILE_MS,
+        },
+      )
+    const [best = [], ...weaker] = flagChoices(program, arch)
+    if (isStrict) await compile([...best, ...STRICT_FLAGS])
+    else await weaker.reduce((tried, flags) => tried.catch(() => compile(flags)), compile(best))
     // Builds run some of these programs as another user, whatever the umask is.
     await chmod(join(temporary, name), 0o755)
     await mkdir(dirname(path), { recursive: true })

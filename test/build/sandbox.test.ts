@@ -1,6 +1,6 @@
 /** Finding a sandbox, and the helper against specifications that no executor writes. */
 import assert from 'node:assert/strict'
-import { execFileSync, spawn } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdir, mkdtemp, readdir, symlink } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -46,20 +46,6 @@ test('sandbox: two that probe at once take the same helper', async () => {
   const fresh = join(directory, 'fresh')
   const [one, two] = await Promise.all([probe(fresh), probe(fresh)])
   assert.deepEqual(one, two)
-})
-
-test('sandbox: the helper compiles without a warning', { skip: lacks('cc') }, async () => {
-  const compiler = 'cc'
-  const source = join(import.meta.dirname, '../../src/build/sandbox/mesh-sandbox.c')
-  execFileSync(compiler, [
-    '-O2',
-    '-Wall',
-    '-Wextra',
-    '-Werror',
-    '-o',
-    join(directory, 'strict'),
-    source,
-  ])
 })
 
 /** Runs the helper with a specification; its report. */

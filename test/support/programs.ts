@@ -76,13 +76,18 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   // The bundler is loaded only when there is something to bundle.
   const { bundle } = await import('../../scripts/bundle.ts')
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
-  const { compileProgram } = await import('../../src/install/c-program.ts')
+  const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
   const { HELPER } = await import('../../src/build/sandbox/helper-program.ts')
   const { TRACER } = await import('../../src/cli/compile/trace/tracer.ts')
   // Without a compiler each daemon finds out by itself that it has no helper, as on any such machine.
-  for (const program of [HELPER, TRACER])
-    await compileProgram(program, join(directory, 'dist/build/sandbox')).catch(() => undefined)
-  compileSmallParts(join(directory, 'dist'), process.arch, 'cc')
+  const compiler = findCompiler(process.arch)
+  if (compiler !== undefined) {
+    for (const program of [HELPER, TRACER])
+      await compileProgram(program, join(directory, 'dist/build/sandbox'), process.arch, {
+        isStrict: true,
+      })
+    compileSmallParts(join(directory, 'dist'), process.arch, compiler)
+  }
   symlinkSync(join(ROOT, 'node_modules'), join(directory, 'node_modules'))
 })
 

@@ -163,7 +163,8 @@ static struct orders read_orders(void)
 /* All guests of a snapshot begin with the same clock and the same state of the random generator. */
 static void leave_snapshot(const struct orders *orders)
 {
-	struct { struct rand_pool_info head; uint8_t seed[sizeof orders->seed]; } entropy = {.head = {8 * sizeof orders->seed, sizeof orders->seed}};
+	/* A struct rand_pool_info, with its buffer. */
+	struct { int bits, bytes; uint8_t seed[sizeof orders->seed]; } entropy = {.bits = 8 * sizeof orders->seed, .bytes = sizeof orders->seed};
 	memcpy(entropy.seed, orders->seed, sizeof entropy.seed);
 	int random = open("/dev/urandom", O_WRONLY | O_CLOEXEC);
 	check(ioctl(random, RNDADDENTROPY, &entropy), "seed the random generator");

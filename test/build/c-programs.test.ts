@@ -1,0 +1,44 @@
+/** All C code compiles without a warning and is hardened; a failure stops a package. */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { compileSmallParts, SMALL_PARTS } from '../../scripts/compile-small.ts'
+import { hardeningFlags, STRICT_FLAGS } from '../../src/install/c-flags.ts'
+import { compileProgram } from '../../src/install/c-program.ts'
+import { HELPER } from '../../src/build/sandbox/helper-program.ts'
+import { GUEST_INIT, LAUNCHER } from '../../src/build/vm/vm-programs.ts'
+import { TRACER } from '../../src/cli/compile/trace/tracer.ts'
+import { directoryWith } from '../support/directory-with.ts'
+import { lacks } from '../support/needs.ts'
+
+// The tests of packages compile everything with gcc, for both architectures.
+test('C: clang has no warning', { skip: lacks('clang') }, () => {
+  const sources = [
+    ...[HELPER, LAUNCHER, GUEST_INIT, TRACER].map((program) => `build/${program.sources[0]}`),
+    ...SMALL_PARTS.map(({ name }) => `${name}.c`),
+  ]
+  const flags = [...hardeningFlags(process.arch), ...STRICT_FLAGS, '-Qunused-arguments']
+  const cwd = join(import.meta.dirname, '../../src')
+  execFileSync('clang', [...flags, '-fsyntax-only', ...sources], { cwd })
+})
+
+test('C: the helper that a daemon compiles is hardened', { skip: lacks('cc') }, async () => {
+  const path = await compileProgram(HELPER, directoryWith({}))
+  const elf = execFileSync('readelf', ['-Wlds', path], { encoding: 'utf8' })
+  for (const mark of [/Flags: NOW PIE/, /GNU_RELRO/, /GNU_STACK.* RW /, /__snprintf_chk/])
+    assert(mark.test(elf), `${mark}`)
+  assert(!elf.includes('INTERP'))
+})
+
+test(
+  'C: a warning fails a package, with the message of the compiler',
+  { skip: lacks('cc') },
+  () => {
+    const source = 'int main(void) { int idle; }\n'
+    const dist = directoryWith(
+      Object.fromEntries(SMALL_PARTS.map(({ name }) => [`${name}.c`, source])),
+    )
+    assert.throws(() => compileSmallParts(dist, process.arch, 'cc'), /unused variable/)
+  },
+)
