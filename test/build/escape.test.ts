@@ -1,7 +1,17 @@
 /** Attempts to get out of a sealed build, or to leave something behind, on each sandbox method that this machine has. */
 import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { chmod, lstat, mkdir, readFile, stat, writeFile } from 'node:fs/promises'
+import {
+  chmod,
+  chown,
+  lstat,
+  mkdir,
+  mkdtempDisposable,
+  readFile,
+  stat,
+  writeFile,
+} from 'node:fs/promises'
 import { createServer, type Server } from 'node:net'
 import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
@@ -32,6 +42,18 @@ for (const method of SEALED_METHODS) {
         await body(context)
       })
     }
+    check('a build gets the group of its device, unless that is the group of root', async (t) => {
+      if (process.geteuid?.() !== 0) return t.skip('only root makes devices')
+      // The sandbox has a /tmp of its own.
+      await using place = await mkdtempDisposable('/var/tmp/mesh-device-')
+      const device = join(place.path, 'null')
+      execFileSync('mknod', ['-m', '660', device, 'c', '1', '3'])
+      const script = `echo > ${device} && echo opened; grep ^Groups /proc/self/status | wc -w`
+      assert.equal((await builds.run(script, { devices: [device] })).stdout, '1\n')
+      await chown(device, 0, 4242)
+      assert.equal((await builds.run(script, { devices: [device] })).stdout, 'opened\n2\n')
+    })
+
     /** Runs shell lines of which none may work; each that does says so. */
     const nothingOf = async (
       lines: readonly string[],

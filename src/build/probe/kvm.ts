@@ -5,6 +5,7 @@
 import { access } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
+import { groupsOption } from '../host/device-group.ts'
 import type { Ability } from './known.ts'
 import { tryProgram, type Tried } from './try-program.ts'
 
@@ -33,7 +34,7 @@ export async function probeKvm(
   for (const [name, flag, script] of KVM_TRIALS) {
     const program = findTool(name)
     if (program === undefined) continue
-    const [host, sandbox] = await tryAsBoth(program, [flag, script, device], uid)
+    const [host, sandbox] = await tryAsBoth(program, [flag, script, device], { uid, device })
     if (host.code === 0 || host.code === KVM_REFUSED)
       return { host: abilityOf(host), sandbox: abilityOf(sandbox) }
     reasons.push(`${name}: ${host.why}`)
@@ -46,22 +47,30 @@ const refused = (why: string): Kvm => ({ host: { ok: false, why }, sandbox: { ok
 
 type Outcome = Pick<Tried, 'code' | 'why'>
 
-/** $0 is a user, and a command follows. The script prints how it ends for this user, and then runs it as the other one. */
-const AS_BOTH = `said=$("$@" 2>&1)
+/** $0 is a user, $1 the option for its groups, and a command follows. The script prints how it ends for this user, and then runs it as the other one. */
+const AS_BOTH = `groups=$1; shift
+said=$("$@" 2>&1)
 echo "$? $said"
-exec setpriv --reuid="$0" --regid="$0" --clear-groups -- "$@"`
+exec setpriv --reuid="$0" --regid="$0" "$groups" -- "$@"`
 
 /** Both trials run below one child process, since each child delays the start of a daemon by a fiftieth. */
 async function tryAsBoth(
   program: string,
   args: readonly string[],
-  uid: number | undefined,
+  { uid, device }: { readonly uid: number | undefined; readonly device: string },
 ): Promise<readonly [own: Outcome, other: Outcome]> {
   if (uid === undefined) {
     const tried = await tryProgram(program, args)
     return [tried, tried]
   }
-  const other = await tryProgram('/bin/sh', ['-c', AS_BOTH, `${uid}`, program, ...args])
+  const other = await tryProgram('/bin/sh', [
+    '-c',
+    AS_BOTH,
+    `${uid}`,
+    groupsOption([device]),
+    program,
+    ...args,
+  ])
   const [, code, why = ''] = /^(\d+) (.*)/.exec(other.stdout) ?? []
   return [code === undefined ? other : { code: Number(code), why }, other]
 }
@@ -71,6 +80,9 @@ const KVM_REFUSED = 9
 /**
  * Node has no ioctl. _IO(KVMIO, 0x00) is KVM_GET_API_VERSION, which is 12 for ever, and _IO(KVMIO, 0x01)
  * KVM_CREATE_VM (Documentation/virt/kvm/api.rst); the numbers are those of x86, Arm, RISC-V and s390.
+ *
+ * The type of the machine is the answer of KVM_CHECK_EXTENSION (0x03) to KVM_CAP_ARM_VM_IPA_SIZE (165): the address bits of
+ * an arm64 host, which refuses type 0 if it has fewer than 40, and 0 elsewhere.
  */
 const KVM_TRIALS: readonly (readonly [name: string, flag: string, script: string])[] = [
   [
@@ -80,7 +92,8 @@ const KVM_TRIALS: readonly (readonly [name: string, flag: string, script: string
 sysopen(my $kvm, $ARGV[0], 2) or no_("open: $!");
 my $version = ioctl($kvm, 0xAE00, 0) or no_("KVM_GET_API_VERSION: $!");
 $version == 12 or no_("version $version of its interface, not 12");
-my $vm = ioctl($kvm, 0xAE01, 0) or no_("KVM_CREATE_VM: $!");`,
+my $type = 0 + ioctl($kvm, 0xAE03, 165);
+my $vm = ioctl($kvm, 0xAE01, $type) or no_("KVM_CREATE_VM: $!");`,
   ],
   [
     'python3',
@@ -93,7 +106,7 @@ except OSError as error: no('open', error)
 try: version = fcntl.ioctl(kvm, 0xAE00, 0)
 except OSError as error: no('KVM_GET_API_VERSION', error)
 if version != 12: print('version %d of its interface, not 12' % version, file=sys.stderr); sys.exit(${KVM_REFUSED})
-try: fcntl.ioctl(kvm, 0xAE01, 0)
+try: fcntl.ioctl(kvm, 0xAE01, fcntl.ioctl(kvm, 0xAE03, 165))
 except OSError as error: no('KVM_CREATE_VM', error)`,
   ],
 ]

@@ -65,7 +65,7 @@ export function bwrapCommand(
       '5',
       '--',
       ...(credentials === '' ? [] : TAKE_CREDENTIALS),
-      ...(asRoot ? sealArgs(layout, true) : ['/bin/sh', '/proc/self/fd/4']),
+      ...(asRoot ? sealArgs(layout, spec, true) : ['/bin/sh', '/proc/self/fd/4']),
     ],
     input: credentials,
     files: [

@@ -11,6 +11,7 @@ import {
   type HostLayout,
   type SandboxMount,
 } from './sandbox-layout.ts'
+import { findDeviceGroup } from '../host/device-group.ts'
 import type { Inside, SandboxCommand } from './started-sandbox.ts'
 
 export function helperCommand(
@@ -34,6 +35,8 @@ export function helperWords(
 ): string[] {
   const words = placeWords(places)
   words.push('uid', `${layout.uid}`, 'gid', `${layout.gid}`, 'root', layout.root, 'cwd', spec.cwd)
+  const deviceGroup = findDeviceGroup(spec.devices)
+  if (deviceGroup !== undefined) words.push('device-group', `${deviceGroup}`)
   if (spec.network) words.push('network')
   if (inherited !== undefined) words.push('jobserver', inherited)
   if (spec.image !== undefined) words.push(...imageWords(spec, spec.image))

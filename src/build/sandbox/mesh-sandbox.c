@@ -29,6 +29,7 @@
  *   copy HOST PATH        a copy of that file, which the build may change
  *   default HOST PATH     like copy, unless a layer has something there
  *   rw HOST PATH          writable directory         dev HOST PATH    device
+ *   device-group N        as root: a group of the host that the build needs to open a device
  *   link TARGET PATH      symbolic link (made after all mounts, so that no mount goes through one)
  *   credential NAME=HEX   bytes that the build, and nobody else, can read at /build/credentials/NAME
  *   arg STRING, env NAME=VALUE
@@ -176,7 +177,7 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 	if (!spec->network) interface_up("lo");
 	prepare_start(spec);
 	if (as_root) {
-		check(setgroups(0, NULL), "setgroups");
+		check(setgroups(spec->device_gid != 0, &spec->device_gid), "setgroups");
 		check(setresgid(spec->gid, spec->gid, spec->gid), "setresgid %u", spec->gid);
 		check(setresuid(spec->uid, spec->uid, spec->uid), "setresuid %u", spec->uid);
 		check(prctl(PR_SET_DUMPABLE, 1, 0, 0, 0), "set dumpable"); /* else /proc/self is not ours */

@@ -2,6 +2,7 @@
  * The last steps behind the walls of bubblewrap and unshare: all rights are given up, and a shell script on
  * descriptor 4 runs the build and reports in the same lines as the helper does.
  */
+import { groupsOption } from '../host/device-group.ts'
 import { quote } from '../../base/quote.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { SCRIPT_DESCRIPTORS } from '../jobserver/build-jobs.ts'
@@ -9,14 +10,14 @@ import { INNER_ID, type HostLayout } from './sandbox-layout.ts'
 import { BUILD_PATH } from '../../wire/action.ts'
 
 /** The command that gives up all rights and goes on with the script on descriptor 4. */
-export function sealArgs(layout: HostLayout, asRoot: boolean): string[] {
+export function sealArgs(layout: HostLayout, { devices }: BuildSpec, asRoot: boolean): string[] {
   const identity = [
     'setpriv',
     '--reuid',
     `${layout.uid}`,
     '--regid',
     `${layout.gid}`,
-    '--clear-groups',
+    groupsOption(devices),
     '--',
   ]
   const enter = [

@@ -16,6 +16,8 @@ struct spec {
 	gid_t gid;
 	pid_t parent;
 	gid_t inner_gid;
+	/* The only supplementary group of the build; 0 for none. */
+	gid_t device_gid;
 	const char *root, *cwd, *jobserver, *program, *host;
 	int network, linux32, fixed_addresses, terminal;
 	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
@@ -145,6 +147,7 @@ static void parse_spec(struct spec *spec)
 		else if (!strcmp(key, "cwd")) spec->cwd = path_of(value);
 		else if (!strcmp(key, "program")) spec->program = value;
 		else if (!strcmp(key, "host")) spec->host = value;
+		else if (!strcmp(key, "device-group")) spec->device_gid = number_of(value);
 		else if (!strcmp(key, "group-id")) spec->inner_gid = number_of(value);
 		else if (!strcmp(key, "jobserver")) spec->jobserver = path_of(value);
 		else if (!strcmp(key, "layer")) add_layer(spec, value);

@@ -19,6 +19,8 @@ const FD = { memory: 10, disk: 11, monitor: 12, share: 13 }
 /** How long a guest may be silent. An emulated one boots in 5 to 10 s on an idle machine. */
 export const BOOT_SECONDS = 180
 const SILENT_SECONDS = 60
+/** Linux enables nested virtualisation on x86 by default, which would expose much more of KVM to a guest. */
+const HOST_WITHOUT_NESTING = 'host,vmx=off,svm=off'
 const PORT = 'jobs'
 
 /** How this machine runs the guests of one system. */
@@ -32,6 +34,8 @@ export interface Hypervisor {
   /** Changes with QEMU, which cannot load the snapshots of another version. */
   readonly stamp: string
   readonly isAccelerated: boolean
+  /** The CPUs that QEMU is restricted to; empty for all. */
+  readonly hostCpus: readonly number[]
   /** Otherwise each guest boots. */
   readonly hasSnapshots: boolean
 }
@@ -57,7 +61,7 @@ const MIGRATED = ['event', '"status": "completed"']
 
 /** Starts QEMU without a kernel, which shows that it has the machine. */
 export const checkCommand = (hypervisor: Hypervisor, shape: Shape): string[] =>
-  commandOf({ memory: shape.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
+  commandOf(hypervisor, { memory: shape.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
     ...machineOf(hypervisor, shape),
     '-S',
   ])
@@ -67,7 +71,10 @@ export function bootCommand(hypervisor: Hypervisor, shape: Shape): string[] {
   const options = { ...bootOptions(hypervisor, shape), save: '/build/out/memory' }
   const save = [...send('stop'), ...send('migrate', { uri: 'exec:cat >/build/out/state' })]
   const steps = [...HELLO, ...WITHOUT_MEMORY, ...READY, ...save, ...MIGRATED]
-  return commandOf(options, steps, [...machineOf(hypervisor, shape), ...kernelOf(hypervisor)])
+  return commandOf(hypervisor, options, steps, [
+    ...machineOf(hypervisor, shape),
+    ...kernelOf(hypervisor),
+  ])
 }
 
 /** Runs a job. QEMU cannot save a guest with a shared file system, so the devices of the job are plugged in afterwards. */
@@ -84,6 +91,7 @@ export function jobCommand(hypervisor: Hypervisor, shape: Shape, run: GuestRun):
   const load = send('migrate-incoming', { uri: `exec:cat ${AT.state}` })
   const start = hasSnapshots ? [...WITHOUT_MEMORY, ...load, ...MIGRATED, ...send('cont')] : READY
   return commandOf(
+    hypervisor,
     options,
     [...HELLO, ...start, ...plugSteps(network)],
     [
@@ -125,11 +133,13 @@ function plugSteps(network: boolean): string[] {
 type Options = Readonly<Record<string, string | number>>
 
 const commandOf = (
+  { hostCpus }: Hypervisor,
   options: Options,
   steps: readonly string[],
   qemu: readonly string[],
 ): string[] => [
   AT.launcher,
+  ...hostCpus.flatMap((cpu) => ['cpu', String(cpu)]),
   ...Object.entries(options).flatMap(([name, value]) => [name, String(value)]),
   ...['--', ...steps, '--', ...qemu],
 ]
@@ -151,7 +161,7 @@ function machineOf(
     ...[qemu, '-nodefaults', '-no-user-config', '-no-reboot', '-display', 'none'],
     ...['-machine', `${guest.machine},memory-backend=ram`],
     ...(isAccelerated
-      ? ['-accel', 'kvm', '-cpu', 'host']
+      ? ['-accel', 'kvm', '-cpu', guest.arch === 'x64' ? HOST_WITHOUT_NESTING : 'host']
       : ['-accel', 'tcg,tb-size=128', '-cpu', guest.emulatedCpu]),
     ...['-smp', String(cpus), '-m', `${memoryBytes}B`],
     '-object',

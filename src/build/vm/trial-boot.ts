@@ -17,6 +17,7 @@ import {
   STEP_LIMITS,
 } from './launches.ts'
 import { checkCommand } from './qemu-command.ts'
+import { uniformCpus } from './uniform-cpus.ts'
 import { GUEST_INIT, LAUNCHER } from './vm-programs.ts'
 
 const SMALLEST = { cpus: 1, memoryBytes: 512 * 1024 * 1024 }
@@ -74,6 +75,7 @@ export async function tryGuests(
         init,
         stamp,
         isAccelerated,
+        hostCpus: isAccelerated ? uniformCpus() : [],
         hasSnapshots,
         ownKernel,
       }

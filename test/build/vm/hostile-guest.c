@@ -3,6 +3,7 @@
  *
  *   stream TOP LIMIT PIECE   unpacks stdin in pieces of that size, and prints the state of the stream
  *   walk NAME…               looks the names up, each below the last, and prints what it can read there
+ *   call                     replaces the interrupt descriptor of a queue, and prints its count of interrupts
  *   fuzz SEED COUNT          sends requests with random damage, and prints how many were answered and refused
  */
 #define _GNU_SOURCE
@@ -126,6 +127,15 @@ static void unpack(const char *top, uint64_t limit, size_t piece)
 	puts(STATES[stream.state]);
 }
 
+static void replace_call(void)
+{
+	eventfd_t count = 0;
+	int fd = eventfd(0, EFD_NONBLOCK);
+	set_up_queue(-1, &(struct vhost_message){.request = SET_VRING_CALL}, fd);
+	eventfd_read(fd, &count);
+	printf("%d\n", (int)count);
+}
+
 int main(int count, char **words)
 {
 	dup2(STDERR_FILENO, STATUS_FD);
@@ -136,6 +146,7 @@ int main(int count, char **words)
 	open_share(1000);
 	if (count == 5 && !strcmp(words[1], "stream")) unpack(words[2], strtoull(words[3], NULL, 10), (size_t)atoi(words[4]));
 	else if (!strcmp(words[1], "walk")) walk(words + 2);
+	else if (!strcmp(words[1], "call")) replace_call();
 	else fuzz((unsigned)atoi(words[2]), (unsigned)atoi(words[3]));
 	return 0;
 }

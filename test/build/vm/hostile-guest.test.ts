@@ -126,6 +126,10 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     assert.equal(stateOf(file('a', 2 ** 50)), 'too large')
   })
 
+  test('an interrupt is repeated on a new descriptor', () => {
+    assert.equal(ask(['call']), '1')
+  })
+
   test('the share can be read, and neither written nor left', () => {
     assert.equal(ask(['walk', 'dir', 'file']), 'text')
     assert.equal(ask(['walk', '..', 'secret']), 'Invalid argument')

@@ -6,6 +6,7 @@
  *   mesh-vm OPTION VALUE … -- STEP VALUE … -- QEMU ARGUMENT …
  *
  *   memory BYTES       of the guest
+ *   cpu N              a CPU of the host that QEMU may use; repeated for each, or left out for all
  *   restore FILE       the memory that it begins with
  *   save FILE          where its memory goes after the last step
  *   disk BYTES         the size of its disk; without one the machine ends after the last step
@@ -29,6 +30,7 @@
 #include <linux/virtio_config.h>
 #include <linux/virtio_ring.h>
 #include <poll.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -74,6 +76,7 @@ static struct {
 	uint64_t memory_bytes, disk_bytes, disk_limit_bytes, owner, patience_seconds;
 	char *restore, *save, *mke2fs;
 	int tells_counter, is_shell;
+	cpu_set_t cpus;
 } options;
 
 static pid_t qemu;
@@ -278,6 +281,7 @@ static void read_options(char **words)
 	for (; words[0] != NULL; words += 2) {
 		uint64_t number = strtoull(words[1], NULL, 10);
 		if (!strcmp(words[0], "memory")) options.memory_bytes = number;
+		else if (!strcmp(words[0], "cpu")) CPU_SET(number, &options.cpus);
 		else if (!strcmp(words[0], "restore")) options.restore = words[1];
 		else if (!strcmp(words[0], "save")) options.save = words[1];
 		else if (!strcmp(words[0], "disk")) options.disk_bytes = number;
@@ -312,6 +316,7 @@ static int start_machine(char **command)
 	if (options.tells_counter) check(asprintf(last, "%s tsc_early_khz=%lu", *last, counter_khz()), "make the command line of the kernel");
 	monitor.fd = socket_for_qemu(MONITOR_FD);
 	int share_socket = socket_for_qemu(SHARE_FD);
+	if (CPU_COUNT(&options.cpus) > 0) check(sched_setaffinity(0, sizeof options.cpus, &options.cpus), "choose the CPUs of QEMU");
 	qemu = start_program(command, output[1]);
 	close(output[1]);
 	close(MONITOR_FD);

@@ -133,6 +133,8 @@ static void set_up_queue(int socket, struct vhost_message *message, int fd)
 		break;
 	case SET_VRING_CALL:
 		replace_fd(&queue->call, fd);
+		/* QEMU does not wait for this message to be handled, so an interrupt may have gone to the old descriptor. */
+		if (fd >= 0) eventfd_write(fd, 1);
 		break;
 	default:
 		replace_fd(&fd, -1);

@@ -1,0 +1,20 @@
+/** Builds of a node that runs as root have no groups, except one that a device of theirs requires: Debian's /dev/kvm is 0660. */
+import { constants, statSync } from 'node:fs'
+
+const BY_GROUP = constants.S_IRGRP | constants.S_IWGRP
+const BY_OTHERS = constants.S_IROTH | constants.S_IWOTH
+
+/** Returns the group of the first device that only its group may open. Root's group is never given away. */
+export function findDeviceGroup(devices: readonly string[] = []): number | undefined {
+  for (const device of devices) {
+    const { mode = 0, gid = 0 } = statSync(device, { throwIfNoEntry: false }) ?? {}
+    if (gid !== 0 && (mode & BY_GROUP) === BY_GROUP && (mode & BY_OTHERS) !== BY_OTHERS) return gid
+  }
+  return undefined
+}
+
+/** The option of setpriv(1) for these devices. */
+export function groupsOption(devices: readonly string[] | undefined): string {
+  const group = findDeviceGroup(devices)
+  return group === undefined ? '--clear-groups' : `--groups=${group}`
+}

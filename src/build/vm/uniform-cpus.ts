@@ -1,0 +1,27 @@
+/**
+ * Chooses CPUs of one type on Arm machines that have several (big.LITTLE). KVM refuses registers that QEMU has read on
+ * another type, so a guest fails at random if QEMU moves between them.
+ */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { ifThere } from '../../io/fs/if-there.ts'
+
+/** Returns the allowed CPUs of the type with the highest total capacity; none if there is only one type. */
+export function uniformCpus(root = '/'): number[] {
+  const read = (path: string): string => ifThere(() => readFileSync(join(root, path), 'utf8')) ?? ''
+  const ofCpu = (cpu: number, name: string): string =>
+    read(`sys/devices/system/cpu/cpu${cpu}/${name}`)
+  const ranges =
+    /^Cpus_allowed_list:\s*(\S+)/m.exec(read('proc/self/status'))?.[1]?.split(',') ?? []
+  const allowed = ranges.flatMap((range) => {
+    const [first = 0, last = first] = range.split('-').map(Number)
+    return Array.from({ length: last - first + 1 }, (_, at) => first + at)
+  })
+  const types = Map.groupBy(allowed, (cpu) => ofCpu(cpu, 'regs/identification/midr_el1'))
+  // Offline CPUs and other architectures have no such file.
+  types.delete('')
+  const capacityOf = (cpus: readonly number[]): number =>
+    cpus.reduce((sum, cpu) => sum + (Number(ofCpu(cpu, 'cpu_capacity')) || 1), 0)
+  const [best = []] = [...types.values()].toSorted((a, b) => capacityOf(b) - capacityOf(a))
+  return types.size > 1 ? best : []
+}
