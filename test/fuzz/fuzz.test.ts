@@ -1,7 +1,4 @@
-/**
- * A share of the fuzzing: the same inputs each time, so that what was mended stays so, and some that nobody has
- * tried yet. `npm run fuzz` tries millions.
- */
+/** A quick, seeded share of the fuzzing: the same inputs in each run. `npm run fuzz` tries millions of new ones. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { open } from './fuzz.ts'
@@ -22,8 +19,5 @@ for (const target of TARGETS) {
       await using tried = await open(target)
       for (let iteration = 0; iteration < testIterations; iteration++)
         await tried.iterate(SEED, iteration)
-      const fresh = Math.floor(Math.random() * 2 ** 31)
-      for (let iteration = 0; iteration < testIterations / 4; iteration++)
-        await tried.iterate(fresh, iteration)
     })
 }

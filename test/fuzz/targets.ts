@@ -5,9 +5,12 @@
 import type { Target } from './target.ts'
 import { BLOBS } from './targets/blobs.ts'
 import { COMPILES } from './targets/compiles.ts'
+import { BUCKET } from './targets/bucket.ts'
 import { DAEMON } from './targets/daemon.ts'
 import { FILES } from './targets/files.ts'
 import { LINKS } from './targets/links.ts'
+import { NETWORK_BOOT } from './targets/network-boot.ts'
+import { ROOT_STATE } from './targets/root-state.ts'
 import { SCHEDULER } from './targets/scheduler.ts'
 import { SOCKETS } from './targets/sockets.ts'
 import { TRUST } from './targets/trust.ts'
@@ -20,6 +23,9 @@ export const TARGETS: readonly Target[] = [
   ...FILES,
   ...LINKS,
   ...BLOBS,
+  ...BUCKET,
+  ...NETWORK_BOOT,
+  ...ROOT_STATE,
   ...SCHEDULER,
   ...SOCKETS,
   ...DAEMON,

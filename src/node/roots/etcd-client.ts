@@ -85,7 +85,7 @@ export class EtcdClient implements Disposable {
         token,
       })
       const status = Number(head['grpc-status'])
-      if (status === 0) return new Message(body.subarray(FRAME_HEAD_BYTES))
+      if (status === 0) return messageIn(body)
       isOfTheMember = Number.isNaN(status) || OF_THE_MEMBER.has(status)
       throw new Error(
         String(head['grpc-message'] ?? `it is no etcd, and answers ${String(head[':status'])}`),
@@ -140,6 +140,18 @@ export class EtcdClient implements Disposable {
     this.#session?.destroy()
     this.#session = undefined
   }
+}
+
+/** Protobuf that is cut between two fields is still valid, so only the frame's length shows that rows are missing. */
+function messageIn(frame: Buffer): Message {
+  const bytes = frame.subarray(FRAME_HEAD_BYTES)
+  if (
+    frame.byteLength < FRAME_HEAD_BYTES ||
+    frame[0] !== 0 ||
+    frame.readUInt32BE(1) !== bytes.byteLength
+  )
+    throw new Error(`the answer of ${frame.byteLength} bytes is not one whole gRPC message`)
+  return new Message(bytes)
 }
 
 export function readSetting(path: string): Buffer {

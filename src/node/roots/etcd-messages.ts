@@ -1,5 +1,6 @@
 /** The fields of etcd's gRPC API (etcdserverpb, version 3) that mesh uses. */
 import { BinaryReader } from '@bufbuild/protobuf/wire'
+import { MeshError, messageOf } from '../../base/errors.ts'
 import {
   bool,
   bytes,
@@ -59,10 +60,14 @@ export const deleteOf = (key: string, end: string): Uint8Array =>
 /** The header is read by hand, since its ids of cluster and member do not fit into a number. */
 export function revisionOf(answer: Message): number {
   const reader = new BinaryReader(answer.get(HEADER))
-  while (reader.pos < reader.len) {
-    const [no, type] = reader.tag()
-    if (no === HEADER_REVISION) return Number(reader.int64())
-    reader.skip(type, no)
+  try {
+    while (reader.pos < reader.len) {
+      const [no, type] = reader.tag()
+      if (no === HEADER_REVISION) return Number(reader.int64())
+      reader.skip(type, no)
+    }
+  } catch (error) {
+    throw new MeshError('MESH0117', `the header of etcd's answer is damaged: ${messageOf(error)}`)
   }
   return 0
 }

@@ -74,6 +74,12 @@ export class EtcdSpace {
         })
       }
       if (!answer.get(m.RANGE_ANSWER.hasMore)) return { rows, revision }
+      const last = rows.at(-1)?.key
+      if (last === undefined || Buffer.compare(Buffer.from(last), Buffer.from(from)) < 0)
+        throw new MeshError(
+          'MESH0117',
+          `etcd announces more keys below ${this.prefix + start}, and sends no new ones`,
+        )
     }
   }
 

@@ -101,6 +101,7 @@ async function* recordsIn(
   source: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<BackupRecord, undefined> {
   let pieces: Uint8Array[] = []
+  let lastKind = 0
   let [heldBytes, neededBytes] = [0, RECORD_HEAD_BYTES]
   try {
     for await (const piece of source) {
@@ -115,7 +116,11 @@ async function* recordsIn(
         if (neededBytes > RECORD_BYTES_MAX) throw damaged(`a record has ${neededBytes} bytes`)
         if (rest.byteLength < neededBytes) break
         const name = rest.toString('utf8', RECORD_HEAD_BYTES, valueAt)
-        yield { kind: rest.readUInt8(0), name, value: rest.subarray(valueAt, neededBytes) }
+        const kind = rest.readUInt8(0)
+        if (kind < lastKind || kind > KIND.fact || (lastKind === KIND.head && kind === KIND.head))
+          throw damaged(`a record of kind ${kind} follows one of kind ${lastKind}`)
+        lastKind = kind
+        yield { kind, name, value: rest.subarray(valueAt, neededBytes) }
         rest = rest.subarray(neededBytes)
       }
       pieces = [rest]

@@ -1,7 +1,7 @@
 /** Decoders of files that people give, and of what programs print: texts, archives, programs. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { gunzipSync, gzipSync, zstdCompressSync } from 'node:zlib'
+import { gzipSync, zstdCompressSync } from 'node:zlib'
 import { OPERATOR_OUTPUT_BYTES_MAX } from '../../../src/build/host/operator-program.ts'
 import { parseFacts } from '../../../src/build/probe/custom-facts.ts'
 import { parseJsonText } from '../../../src/cli/graph-file/json.ts'
@@ -17,7 +17,6 @@ import { Upload } from '../../../src/cli/upload/upload.ts'
 import { parseElf } from '../../../src/formats/elf.ts'
 import { LeftOut } from '../../../src/files/image/left-out.ts'
 import { parseLogQuery } from '../../../src/node/logs/log-query.ts'
-import { backupOf, readBackup } from '../../../src/node/state/backup-file.ts'
 import { loadConfig } from '../../node/load-config.ts'
 import { checkGraph } from '../../../src/scheduler/state/check-request.ts'
 import { Submission } from '../../../src/wire/api.ts'
@@ -46,21 +45,6 @@ const plan = (located: Located): Plan =>
 async function* piecesOf(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
   for (let at = 0; at < bytes.byteLength; at += 5_000) yield bytes.subarray(at, at + 5_000)
 }
-
-const BACKUP = Buffer.concat(
-  await Array.fromAsync(
-    backupOf(
-      { root: 'root', program: '1', at: new Date(0).toISOString() },
-      {
-        files: new Map(['key', 'authority'].map((name) => [name, Buffer.alloc(32)])),
-        members: new Map([['m1', Buffer.from('member')]]),
-        facts: [Buffer.from('one'), Buffer.from('two')],
-      },
-    ),
-  ),
-)
-const BACKUP_LINE_BYTES = BACKUP.indexOf('\n') + 1
-const BACKUP_RECORDS = gunzipSync(BACKUP.subarray(BACKUP_LINE_BYTES))
 
 const TAR = Buffer.concat([
   header('./', { type: '5' }),
@@ -125,17 +109,6 @@ export const FILES: readonly Decoder[] = [
         for await (const piece of body)
           if (piece.byteLength === 0) throw new Error('an empty piece')
     },
-  },
-  {
-    name: 'backup',
-    form: BYTES,
-    samples: [BACKUP_RECORDS],
-    async run(bytes) {
-      // Changes of the compressed bytes would only meet gzip's checksum.
-      const file = Buffer.concat([BACKUP.subarray(0, BACKUP_LINE_BYTES), gzipSync(bytes)])
-      await Array.fromAsync((await readBackup(piecesOf(file))).snapshot.facts)
-    },
-    testIterations: 200,
   },
   {
     name: 'image-archive',

@@ -67,7 +67,7 @@ export class TftpServer implements Disposable {
   }
 
   async #send(socket: Socket, file: Buffer, asked: ReadonlyMap<string, string>): Promise<void> {
-    const wanted = Number(asked.get('blksize') ?? Number.NaN)
+    const wanted = Number(/^\d+$/.exec(asked.get('blksize') ?? '')?.[0])
     const blockBytes = wanted >= 8 ? Math.min(wanted, BLOCK_BYTES_MAX) : BLOCK_BYTES
     const granted = [
       ...(wanted >= 8 ? ['blksize', String(blockBytes)] : []),
