@@ -44,8 +44,8 @@ for (const method of SEALED_METHODS) {
     }
     check('a build gets the group of its device, unless that is the group of root', async (t) => {
       if (process.geteuid?.() !== 0) return t.skip('only root makes devices')
-      // The sandbox has a /tmp of its own.
-      await using place = await mkdtempDisposable('/var/tmp/mesh-device-')
+      // The sandbox has its own /tmp and /var/tmp.
+      await using place = await mkdtempDisposable('/var/mesh-test-device-')
       const device = join(place.path, 'null')
       execFileSync('mknod', ['-m', '660', device, 'c', '1', '3'])
       const script = `echo > ${device} && echo opened; grep ^Groups /proc/self/status | wc -w`
