@@ -25,6 +25,7 @@ async function passOn(run: Run, to: PassThrough): Promise<void> {
  * that failed. A failed test makes this process fail.
  */
 export async function* eventsOf(runs: readonly Run[]): AsyncGenerator<TestEvent> {
+  const startMs = performance.now()
   const events = new PassThrough({ objectMode: true })
   Promise.all(runs.map((run) => passOn(run, events))).then(
     () => events.end(),
@@ -40,8 +41,7 @@ export async function* eventsOf(runs: readonly Run[]): AsyncGenerator<TestEvent>
       if (name === undefined) yield event
       else {
         const before = counts.get(name)?.value ?? 0
-        const value =
-          name === 'duration_ms' ? Math.max(before, Number(text)) : before + Number(text)
+        const value = name === 'duration_ms' ? performance.now() - startMs : before + Number(text)
         const data = { ...event.data, message: `${name} ${value}` }
         counts.set(name, { event: { ...event, data }, value })
       }
