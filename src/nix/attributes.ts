@@ -1,4 +1,5 @@
 /** What a derivation says of itself beside its builder: as variables, or as one JSON object. */
+import { MeshError, messageOf } from '../base/errors.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import { isObject } from './structured-json.ts'
 
@@ -10,12 +11,13 @@ export class Attributes {
   readonly #variables: ReadonlyMap<string, string>
   readonly #structured: unknown
 
+  /** Throws MESH0201. */
   constructor({ env }: Described) {
     this.#variables = new Map(env)
     const json = this.#variables.get('__json')
     this.isStructured = json !== undefined
     if (json !== undefined)
-      this.#structured = JSON.parse(Buffer.from(json, 'latin1').toString('utf8'))
+      this.#structured = parseObject(Buffer.from(json, 'latin1').toString('utf8'))
   }
 
   /** Words of an attribute; undefined where it is not given. Only structured attributes have others below them. */
@@ -30,6 +32,16 @@ export class Attributes {
       value = value[name]
     }
     return [value].flat().map((word) => (word === true ? '1' : word === false ? '' : String(word)))
+  }
+}
+
+function parseObject(json: string): unknown {
+  try {
+    const value: unknown = JSON.parse(json)
+    if (isObject(value)) return value
+    throw new Error('it is another kind of value')
+  } catch (error) {
+    throw new MeshError('MESH0201', `__json of a derivation is no JSON object: ${messageOf(error)}`)
   }
 }
 

@@ -1,13 +1,15 @@
 /** Reads what Nix writes: numbers of 64 bits, strings behind their lengths, and archives of both. */
 import { MeshError } from '../base/errors.ts'
+import { shortened } from '../base/shortened.ts'
 import { TARGET_BYTES_MAX } from '../wire/tree.ts'
 import { paddingOf } from './nar.ts'
 
 /** The longest word of an archive: a name, or the target of a link. */
 const WORD_BYTES_MAX = TARGET_BYTES_MAX + 1
+const SHOWN_CHARS_MAX = 400
 
 export const malformed = (why: string): MeshError =>
-  new MeshError('MESH0210', `this is no archive of Nix: ${why}`)
+  new MeshError('MESH0210', `this is no archive of Nix: ${shortened(why, SHOWN_CHARS_MAX)}`)
 
 /** Words, numbers and contents out of a stream. Waits for no more bytes than it is asked for. */
 export class ByteReader {
@@ -84,7 +86,10 @@ export class ByteReader {
     const bytes = await this.string(WORD_BYTES_MAX)
     const text = bytes.toString('utf8')
     if (!Buffer.from(text).equals(bytes))
-      throw new MeshError('MESH0207', `the name ${JSON.stringify(text)} is not UTF-8`)
+      throw new MeshError(
+        'MESH0207',
+        `the name ${JSON.stringify(shortened(text, SHOWN_CHARS_MAX))} is not UTF-8`,
+      )
     return text
   }
 

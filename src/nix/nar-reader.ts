@@ -65,8 +65,11 @@ export async function readKnownNar(
   }
   const entry = await readNar(hashed(), sink)
   const digest = hasher.digest()
-  if (digest === nar.sha256) return entry
-  throw new MeshError('MESH0502', `${where} has the sha256 ${digest}, expected ${nar.sha256}`)
+  if (digest !== nar.sha256)
+    throw new MeshError('MESH0502', `${where} has the sha256 ${digest}, expected ${nar.sha256}`)
+  if (sizeBytes !== nar.sizeBytes)
+    throw new MeshError('MESH0502', `${where} has ${sizeBytes} bytes, expected ${nar.sizeBytes}`)
+  return entry
 }
 
 async function readNode(reader: ByteReader, sink: NarSink, depth: number): Promise<Entry> {
@@ -98,14 +101,12 @@ async function readFile(reader: ByteReader, sink: NarSink): Promise<Entry> {
     await reader.expect('')
     word = await reader.word()
   }
-  // An empty file may lack its contents.
-  if (word !== 'contents' && word !== ')') throw malformed(`a file has ${JSON.stringify(word)}`)
-  const sizeBytes = word === 'contents' ? await reader.number(BLOB_BYTES_MAX) : 0
+  // Nix writes the contents of an empty file too. Without them, the archive that is served would have another hash.
+  if (word !== 'contents') throw malformed(`a file has ${JSON.stringify(word)}`)
+  const sizeBytes = await reader.number(BLOB_BYTES_MAX)
   const ref = await sink.file(reader.content(sizeBytes), sizeBytes)
-  if (word === 'contents') {
-    await reader.padding(sizeBytes)
-    await reader.expect(')')
-  }
+  await reader.padding(sizeBytes)
+  await reader.expect(')')
   return { kind: 'file', ...ref, executable }
 }
 

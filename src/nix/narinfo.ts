@@ -6,7 +6,7 @@ import { parseHash } from './hash-text.ts'
 import { encodeNix32 } from './nix32.ts'
 import type { NarSum } from './nar.ts'
 import { isDigest } from '../wire/digest.ts'
-import { baseOf, parseStorePath, type StoreDirectory } from './store-path.ts'
+import { baseOf, isBaseName, parseStorePath, type StoreDirectory } from './store-path.ts'
 
 const INFO_BYTES_MAX = 1024 * 1024
 
@@ -34,8 +34,9 @@ export async function narInfoText(source: AsyncIterable<Uint8Array>): Promise<st
 export function parseNarInfo(text: string): NarInfo | undefined {
   const fields = new Map<string, string[]>()
   for (const line of text.split(/\r?\n/)) {
-    const [, name, value = ''] = /^([A-Za-z]+):\s*(.*?)\s*$/.exec(line) ?? []
+    const [, name] = /^([A-Za-z]+):/.exec(line) ?? []
     if (name === undefined) continue
+    const value = line.slice(name.length + 1).trim()
     const values = fields.get(name)
     if (values === undefined) fields.set(name, [value])
     else values.push(value)
@@ -47,14 +48,13 @@ export function parseNarInfo(text: string): NarInfo | undefined {
   const { url, compression } = bestArchive(fields.get('URL') ?? [], fields.get('Compression') ?? [])
   if (parsed === undefined || !isDigest(sha256) || !Number.isSafeInteger(sizeBytes) || !url)
     return undefined
+  const references = (one('References') ?? '').split(' ').filter(Boolean)
+  if (sizeBytes <= 0 || !references.every(isBaseName)) return undefined
   const { store, base } = parsed
   return {
     path: `${store}/${base}`,
     nar: { sha256, sizeBytes },
-    references: (one('References') ?? '')
-      .split(' ')
-      .filter(Boolean)
-      .map((name) => `${store}/${name}`),
+    references: references.map((name) => `${store}/${name}`),
     url,
     compression,
     signatures: fields.get('Sig') ?? [],

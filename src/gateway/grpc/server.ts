@@ -7,6 +7,7 @@ import {
 } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
+import { shortened } from '../../base/shortened.ts'
 import { drained } from '../../io/async/drained.ts'
 import { GrpcError, grpcErrorOf, STATUS } from './status.ts'
 
@@ -19,6 +20,8 @@ const STREAMS_MAX = 1_000
 const WINDOW_BYTES = 1024 * 1024
 const CONNECTION_WINDOW_BYTES = 16 * WINDOW_BYTES
 const SESSION_MIB_MAX = 64
+/** Clients take 8 KiB of trailers by default. */
+const TRAILER_CHARS_MAX = 3_000
 const CONTENT_TYPE = 'application/grpc'
 
 export interface Call {
@@ -95,7 +98,7 @@ async function answer(
     if (status === STATUS.internal) log.error({ err: error, path }, 'call of a client failed')
     end(stream, {
       'grpc-status': status,
-      'grpc-message': encodeURIComponent(message),
+      'grpc-message': trailerOf(message),
       ...(details === undefined
         ? {}
         : { 'grpc-status-details-bin': Buffer.from(details).toString('base64') }),
@@ -103,6 +106,14 @@ async function answer(
     // The stream closes only when the client's side has been read to its end.
     await messages.return(undefined).catch(() => undefined)
     stream.resume()
+  }
+}
+
+/** A message may quote the client's input, and a trailer that is too large ends the connection with all of its calls. */
+function trailerOf(message: string): string {
+  for (let chars = TRAILER_CHARS_MAX; ; chars >>= 1) {
+    const encoded = encodeURIComponent(shortened(message, chars).toWellFormed())
+    if (encoded.length <= TRAILER_CHARS_MAX) return encoded
   }
 }
 

@@ -5,6 +5,7 @@
  */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
+import { shortened } from '../../base/shortened.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { ByteReader } from '../../nix/byte-reader.ts'
 import type { StoreDerivation } from '../../nix/derivation-text.ts'
@@ -35,6 +36,9 @@ const LOOKUPS_AT_ONCE = 64
 /** The longest string: a derivation may hold a script of some size. */
 const STRING_BYTES_MAX = 64 * 1024 * 1024
 const ITEMS_MAX = 1_000_000
+/** All strings of one command, which are in memory together. */
+const COMMAND_BYTES_MAX = 256 * 1024 * 1024
+const SHOWN_CHARS_MAX = 300
 
 /** How a build ended, as Nix numbers it. */
 const STATUS = {
@@ -88,6 +92,7 @@ class Session {
   readonly #client: Client
   readonly #reader: ByteReader
   readonly #minor: number
+  #leftBytes = 0
 
   constructor(
     deps: ServeDeps,
@@ -101,6 +106,7 @@ class Session {
   }
 
   async answer(command: number): Promise<void> {
+    this.#leftBytes = COMMAND_BYTES_MAX
     switch (command) {
       case 1:
         return this.#queryValidPaths()
@@ -142,7 +148,7 @@ class Session {
 
   async #queryClosure(): Promise<void> {
     await this.#reader.number() // whether with the outputs of derivations: the mesh keeps none
-    const all = new Set(await this.#strings())
+    const all = new Set((await this.#strings()).map(storePath))
     for (let next = [...all]; next.length > 0;) {
       const found = await this.#findAll(next)
       const missing = next.find((path) => !found.has(path))
@@ -155,7 +161,7 @@ class Session {
   }
 
   async #dumpStorePath(): Promise<void> {
-    const path = await this.#string()
+    const path = storePath(await this.#string())
     const object = (await this.#findAll([path])).get(path)
     if (object === undefined) throw new MeshError('MESH0501', `no node has ${path}`)
     const { objects } = this.#deps
@@ -164,17 +170,16 @@ class Session {
   }
 
   async #addToStoreNar(): Promise<void> {
-    const path = await this.#string()
+    const path = storePath(await this.#string())
     await this.#string() // what made it
     const digest = parseHash(await this.#string(), 'sha256')?.hex ?? ''
-    const references = await this.#strings()
+    const references = (await this.#strings()).map(storePath)
     await this.#reader.number() // when it was registered
     const sizeBytes = await this.#reader.number()
     await this.#reader.number() // whether the client built it itself
     await this.#strings() // signatures
     await this.#string() // how its path follows from its content
-    if (parseStorePath(path) === undefined || !isDigest(digest))
-      throw new MeshError('MESH0210', `${path} is in no store, or has no sha256`)
+    if (!isDigest(digest)) throw new MeshError('MESH0210', `${path} has no sha256`)
     const { store, objects } = this.#deps
     const nar = { sha256: digest, sizeBytes }
     const content = this.#reader.content(sizeBytes)
@@ -305,7 +310,9 @@ class Session {
   // ---- words
 
   async #string(): Promise<string> {
-    return (await this.#reader.string(STRING_BYTES_MAX)).toString('latin1')
+    const bytes = await this.#reader.string(Math.min(STRING_BYTES_MAX, this.#leftBytes))
+    this.#leftBytes -= bytes.byteLength
+    return bytes.toString('latin1')
   }
 
   async #strings(): Promise<string[]> {
@@ -318,6 +325,15 @@ class Session {
   #send(...parts: readonly Buffer[]): Promise<void> {
     return this.#client.write(Buffer.concat(parts))
   }
+}
+
+/** Throws MESH0210 for any other text. */
+function storePath(text: string): string {
+  if (parseStorePath(text) !== undefined) return text
+  throw new MeshError(
+    'MESH0210',
+    `${JSON.stringify(shortened(text, SHOWN_CHARS_MAX))} is in no store`,
+  )
 }
 
 const list = (items: readonly string[]): Buffer =>

@@ -223,7 +223,8 @@ export class StoreObjects {
       return place
     } catch (error) {
       signal.throwIfAborted()
-      if (error instanceof MeshError && error.code === 'MESH0501') return undefined
+      // A closure that cannot be parsed must not keep its path from being uploaded or built.
+      if (hasCode(error, 'MESH0501', 'MESH0210')) return undefined
       throw error
     }
   }

@@ -3,6 +3,7 @@
  * are: an action that waited for a node with it would wait for ever.
  */
 import { MeshError } from '../../base/errors.ts'
+import { shortened } from '../../base/shortened.ts'
 import { parseSize } from '../../base/units.ts'
 import { DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
 import { Feature } from '../../wire/names.ts'
@@ -134,6 +135,8 @@ function nameIn(platform: Message | undefined, key: string): string | undefined 
   return property?.get(PAIR.value).replace(/^docker:\/\//, '')
 }
 
+const shown = (text: string): string => JSON.stringify(shortened(text, 200))
+
 /** Throws MESH0210. */
 export function wantedBy(platform: Message | undefined, system: string): Wanted {
   let wanted: Wanted = { system, needs: DEFAULT_NEEDS, network: false, env: {} }
@@ -146,8 +149,8 @@ export function wantedBy(platform: Message | undefined, system: string): Wanted 
       throw new MeshError(
         'MESH0210',
         rule === undefined
-          ? `the platform property ${JSON.stringify(name)} is not known; known are ${Object.keys(RULES).join(', ')}`
-          : `the platform property ${name} cannot be ${JSON.stringify(value)}`,
+          ? `the platform property ${shown(name)} is not known; known are ${Object.keys(RULES).join(', ')}`
+          : `the platform property ${name} cannot be ${shown(value)}`,
       )
     wanted = next
   }

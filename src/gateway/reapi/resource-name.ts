@@ -9,7 +9,7 @@ import { parseRef } from './messages.ts'
 /** An instance may have any segments, and what follows the size is for people. */
 const BLOB = String.raw`(?:blobs|compressed-blobs\/([^/]+))\/([0-9a-f]{64})\/(\d{1,15})`
 const READ = new RegExp(String.raw`(?:^|\/)${BLOB}$`, 'i')
-const WRITE = new RegExp(String.raw`(?:^|\/)uploads\/[^/]+\/${BLOB}(?:\/.*)?$`, 'i')
+const WRITE = new RegExp(String.raw`(?:^|\/)uploads\/[^/]+\/${BLOB}(?:\/|$)`, 'i')
 
 interface NamedBlob {
   readonly instance: string

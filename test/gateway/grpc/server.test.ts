@@ -63,3 +63,16 @@ test('grpc: a connection may be gone before it is served', async () => {
   assert.doesNotThrow(() => take(socket))
   await setImmediate()
 })
+
+test('grpc: an error that quotes a long input arrives, and the connection stays', async () => {
+  const message = `\ud800${'é'.repeat(100_000)}`
+  const refuse: Method = () => {
+    throw new GrpcError(STATUS.invalidArgument, message)
+  }
+  await using client = await openClient(new Map([['/refuse', refuse]]))
+  for (let count = 0; count < 2; count++) {
+    const { status, text } = await client.call('/refuse', EMPTY)
+    assert.equal(status, STATUS.invalidArgument)
+    assert.match(text, /^.é+…$/)
+  }
+})

@@ -1,0 +1,50 @@
+/** Inputs that look nearly right, and would make a node sign or serve something else than it has read. */
+import assert from 'node:assert/strict'
+import { Readable } from 'node:stream'
+import { test } from 'node:test'
+import { parseDerivation } from '../../src/nix/derivation-text.ts'
+import { meshDerivation, STORE_RUN } from '../../src/nix/mesh-derivation.ts'
+import { readKnownNar, sinkInto } from '../../src/nix/nar-reader.ts'
+import { narString } from '../../src/nix/nar.ts'
+import { parseNarInfo } from '../../src/nix/narinfo.ts'
+import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+
+const BASE = `${'0'.repeat(32)}-a`
+
+test('nar: an archive has its declared size, and contents for each file', async () => {
+  await using store = openMemoryBlobStore()
+  const read = (words: readonly string[], moreBytes: number): Promise<unknown> => {
+    const bytes = Buffer.concat(
+      ['nix-archive-1', '(', 'type', 'regular', ...words, ')'].map(narString),
+    )
+    const nar = { sha256: sha256(bytes), sizeBytes: bytes.byteLength + moreBytes }
+    return readKnownNar(Readable.from([bytes]), sinkInto(store), { nar, where: 'a' })
+  }
+  await read(['contents', ''], 0)
+  await assert.rejects(read(['contents', ''], 8), { message: 'a has 112 bytes, expected 120' })
+  await assert.rejects(read([], 0), { code: 'MESH0210' })
+})
+
+test('narinfo: references are store objects, and long runs of spaces are read in one pass', () => {
+  const referencesOf = (text: string) =>
+    parseNarInfo(
+      `StorePath: /nix/store/${BASE}\nURL: u\nNarHash: sha256:${sha256('')}\nNarSize: 8\nReferences: ${text}\n`,
+    )?.references
+  assert.equal(referencesOf(`${BASE}${' '.repeat(1_000_000)}${BASE}`)?.length, 2)
+  assert.equal(referencesOf('../etc'), undefined)
+})
+
+test('drv: structured attributes that are no JSON object are refused with a code', () => {
+  const given = {
+    name: 'a',
+    recipe: { kind: 'symlink', target: 'x' },
+    inputs: {},
+    run: STORE_RUN,
+    where: 'a.drv',
+  } as const
+  for (const json of ['{', '[]']) {
+    const text = `Derive([("out","/nix/store/${BASE}","","")],[],[],"x86_64-linux","/bin/sh",[],[("__json","${json}")])`
+    assert.throws(() => meshDerivation(parseDerivation(text, 'a.drv'), given), { code: 'MESH0201' })
+  }
+})
