@@ -8,9 +8,11 @@ import { COMPILES } from './targets/compiles.ts'
 import { BUCKET } from './targets/bucket.ts'
 import { DAEMON } from './targets/daemon.ts'
 import { FILES } from './targets/files.ts'
+import { GRPC } from './targets/grpc.ts'
 import { LINKS } from './targets/links.ts'
 import { NETWORK_BOOT } from './targets/network-boot.ts'
 import { ROOT_STATE } from './targets/root-state.ts'
+import { NIX } from './targets/nix.ts'
 import { SCHEDULER } from './targets/scheduler.ts'
 import { SOCKETS } from './targets/sockets.ts'
 import { TRUST } from './targets/trust.ts'
@@ -21,6 +23,8 @@ export const TARGETS: readonly Target[] = [
   ...COMPILES,
   ...TRUST,
   ...FILES,
+  ...NIX,
+  ...GRPC,
   ...LINKS,
   ...BLOBS,
   ...BUCKET,

@@ -33,7 +33,7 @@ import { cbor, TEXT, type Machine, type Started } from '../target.ts'
 /** Turns of the event loop after which a connection that says nothing is left. */
 const QUIET_TURNS = 300
 
-class Node implements AsyncDisposable {
+export class Node implements AsyncDisposable {
   readonly daemon: Daemon
   /** Where it keeps what it has. */
   readonly directory: string
