@@ -158,6 +158,7 @@ export const subject: Subject = {
         await roots.add(name, ...flagsOf(name))
       }
     }
+    await untilWhole()
     // A former leader answers for a moment longer, so the roots are not asked who leads.
     let leading = (await roots.leader()).name
     for (let round = 0; round < MOVES && !calm.signal.aborted; round++) {
