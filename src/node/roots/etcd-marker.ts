@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import * as z from 'zod'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
+import { NodeName } from '../../wire/names.ts'
 import { EtcdPlace } from '../../wire/roots.ts'
 import { Role, ROLES } from '../../wire/trust/roles.ts'
 import { identityDirectory } from '../process/identity.ts'
@@ -20,6 +21,8 @@ const Marker = EtcdPlace.extend({
   mayFound: z.boolean(),
   /** The root has joined by a token with these roles, which replace the default ones. */
   roles: z.array(Role).max(ROLES.length).optional(),
+  /** The name that the root has joined with, which replaces the host name. */
+  name: NodeName.optional(),
   /** The latest position of the state that this root has seen, up to a few seconds ago. */
   seen: Position.optional(),
   /** The process has replaced itself after its term, so nobody has chosen the state that it finds. */

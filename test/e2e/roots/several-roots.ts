@@ -19,7 +19,7 @@ export class SeveralRoots {
   readonly #mesh: Mesh
   readonly #ports = new Map<string, readonly [nodes: number, http: number]>()
 
-  /** These get their role from their token. */
+  /** These keep the name that they joined with, and get their role from their token. */
   readonly #joined = new Set<string>()
 
   constructor(mesh: Mesh) {
@@ -37,7 +37,7 @@ export class SeveralRoots {
     }
     const daemon = await this.#mesh.start({
       ...options,
-      args: ['--name', name, '--http', `127.0.0.1:${http}`, ...args],
+      args: ['--http', `127.0.0.1:${http}`, ...args],
     })
     this.running.set(name, daemon)
     return daemon

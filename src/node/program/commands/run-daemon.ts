@@ -26,8 +26,12 @@ export async function runDaemon(
     const ended = await Promise.race([joinAtStart(written, system), first])
     if (typeof ended === 'string') return exitOf(ended)
   }
-  const ofToken = isSaid(resolution, 'node.roles') ? undefined : readMarker(written.data)?.roles
-  const config = await memberConfig(resolution, { ...written, roles: ofToken ?? written.roles })
+  const { roles = written.roles, name = written.name } = readMarker(written.data) ?? {}
+  const config = await memberConfig(resolution, {
+    ...written,
+    ...(isSaid(resolution, 'node.roles') ? {} : { roles }),
+    ...(isSaid(resolution, 'node.name') ? {} : { name }),
+  })
   const { clock, random } = system
   // It may take a while until there is more to tell, on a slow disk above all.
   if (config.log.format === 'pretty')

@@ -80,6 +80,7 @@ export async function joinNode(
       instance: randomId(system.random, 'i'),
       mayFound: false,
       roles: joined.certificate.roles,
+      name: config.name,
     })
   } else if (hasNewKey) {
     await writeNextMembership(identity, joined.membership)
