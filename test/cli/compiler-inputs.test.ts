@@ -5,6 +5,7 @@ import { symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { compilerInputs } from '../../src/cli/api.ts'
+import { ProjectFiles } from '../../src/cli/compile/project-files.ts'
 import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
 
@@ -77,6 +78,20 @@ test('compiler inputs: each candidate is sent, so the compiler chooses as it wou
   ])
   assert.deepEqual(namesOf('cc -Ilinked a.c'), ['a.c', 'linked/config.h'])
   assert(namesOf('cc -Iinclude computed.c').includes('include/sub/extra.h'))
+})
+
+test('compiler inputs: a header that a job cannot have is named in a warning', () => {
+  const project = new ProjectFiles(join(top, 'src'))
+  project.of(['cc', 'branches.c'])
+  assert.equal(project.warnings.size, 0)
+  project.of(['cc', `-I${top}/src`, 'part.c'])
+  assert.deepEqual(
+    [...project.warnings],
+    [
+      'the job does not get ../table.def, which is outside the working directory',
+      `the job does not have the absolute path ${top}/src`,
+    ],
+  )
 })
 
 test('compiler inputs: a relative top and a command without a source are refused', () => {

@@ -389,6 +389,11 @@ const CASES: readonly Case[] = [
     source: 'struct { int (*incbin)(void); } r;\nint f(void) { return r.incbin(); }',
     command: compile(),
   },
+  {
+    name: 'wrapped warnings with absolute paths',
+    source: WARNS,
+    command: '$WRAP $CC -Wall -fmessage-length=72 -ffile-prefix-map=$PWD=. -c $PWD/a.c',
+  },
   { name: 'wrapped warnings', source: WARNS, command: compile('-Wall -fmessage-length=60') },
   {
     name: 'old coverage counts',
@@ -444,7 +449,7 @@ const CASES: readonly Case[] = [
   {
     name: 'a module map without modules',
     only: 'gcc',
-    source: PLAIN,
+    source: `#include <stddef.h>\n${PLAIN}`,
     command: `echo '$root .' > a.modmap; ${compile('-x c++ -std=c++20 -fmodules-ts -fmodule-mapper=a.modmap')}`,
   },
 ]

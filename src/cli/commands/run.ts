@@ -32,6 +32,7 @@ import { imageOf } from '../image/obtain-image.ts'
 import { errorJson } from '../../base/error-report.ts'
 import { errorLines, reportOf } from '../invocation/report-error.ts'
 import { checkWritable } from '../outputs/output-place.ts'
+import { ProjectFiles } from '../compile/project-files.ts'
 import { commandFiles, isBelow, missingInput } from '../run/run-inputs.ts'
 import { bringBack } from '../run/run-outputs.ts'
 import { carriedName, RUN_SCRIPT } from '../run/run-script.ts'
@@ -81,6 +82,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     })
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
+  const project = new ProjectFiles(context.cwd)
   const inputs = [
     // The first run makes what later ones change.
     ...args
@@ -88,7 +90,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       .map((path) => relativePath('-i', path))
       .filter((path) => !outputs.includes(path) || existsSync(join(context.cwd, path))),
     // An output of an earlier run is no input by itself.
-    ...commandFiles(context.cwd, args.operands, args.all('input')).filter(
+    ...commandFiles(context.cwd, args.operands, args.all('input'), project).filter(
       (path) => !outputs.includes(path),
     ),
   ]
@@ -100,6 +102,8 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     void context.stderr.write(
       `${paint(context.stderr.style, 'dim', `mesh: ${printableLine(text)}`)}\n`,
     )
+  for (const warning of project.warnings)
+    say(`warning: ${warning}; mesh cc compiles as this machine does`)
   // In a script the command's own words stay alone.
   const notice = (text: string): void => {
     if (context.stderr.isTty) say(text)

@@ -26,6 +26,9 @@ export class ProjectFiles {
   /** A job gets copies in the place of links. */
   readonly #index = new FileIndex(systemClock(), { followsLinks: true })
 
+  /** Why a job may compile otherwise than this machine, for the commands so far. */
+  readonly warnings = new Set<string>()
+
   constructor(top: string) {
     this.#top = resolve(top)
   }
@@ -89,12 +92,31 @@ export class ProjectFiles {
     const absolute = inputs.escapes.flatMap(([, path]) =>
       isRelative(path) || isInside(cwd, path) ? [] : [path],
     )
-    return [...inputs.nodes]
-      .filter(
-        ({ kind, path }) =>
-          kind === 'file' && (this.#has(path) || !absolute.some((one) => isInside(path, one))),
+    const files = [...inputs.nodes].filter(
+      ({ kind, path }) =>
+        kind === 'file' && (this.#has(path) || !absolute.some((one) => isInside(path, one))),
+    )
+    this.#warn(
+      files,
+      includeDirectories.filter((path) => !isRelative(path) && this.#has(path)),
+    )
+    return files.map(({ path }) => relative(this.#top, path))
+  }
+
+  #warn(files: readonly FileNode[], absoluteDirectories: readonly string[]): void {
+    const outside = files.find(({ path }) => !this.#has(path))
+    if (outside !== undefined)
+      this.warnings.add(
+        `the job does not get ${relative(this.#top, outside.path)}, which is outside the working directory`,
       )
-      .map(({ path }) => relative(this.#top, path))
+    for (const path of absoluteDirectories)
+      this.warnings.add(`the job does not have the absolute path ${path}`)
+    const once = files.filter(({ parsed }) => parsed?.directives.mayBeOnce === true)
+    for (const [first, second] of Map.groupBy(once, ({ digest }) => digest).values())
+      if (first !== undefined && second !== undefined && first.inode !== second.inode)
+        this.warnings.add(
+          `gcc in a job takes ${first.path} and ${second.path} for one file with #pragma once`,
+        )
   }
 
   #has(path: string): boolean {

@@ -19,15 +19,21 @@ export function commandFiles(
   cwd: string,
   words: readonly string[],
   given: readonly string[] = [],
+  project = new ProjectFiles(cwd),
 ): string[] {
-  return reachedFiles(cwd, words, given).filter((path) => !path.startsWith('../'))
+  return reachedFiles(cwd, words, given, project).filter((path) => !path.startsWith('../'))
 }
 
 /** Also included files that are not below `cwd`. */
-function reachedFiles(cwd: string, words: readonly string[], given: readonly string[]): string[] {
+function reachedFiles(
+  cwd: string,
+  words: readonly string[],
+  given: readonly string[],
+  project = new ProjectFiles(cwd),
+): string[] {
   const named = namedFiles(cwd, words)
   try {
-    return [...new Set([...named, ...new ProjectFiles(cwd).of(words)])]
+    return [...new Set([...named, ...project.of(words)])]
   } catch (error) {
     if (hasCode(error, 'MESH0002') && given.length > 0) return named
     throw error

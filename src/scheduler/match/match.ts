@@ -457,7 +457,9 @@ function nobodyBuilds(nodes: readonly NodeEntry[]): string {
     ({ connected, record, note }) => connected && note !== '' && record.roles.includes('worker'),
   )
   const why =
-    worker === undefined ? 'no worker has joined yet' : `${worker.record.name}: ${worker.note}`
+    worker === undefined
+      ? 'no worker has joined yet, or all have left'
+      : `${worker.record.name}: ${worker.note}`
   return `no node of the mesh builds anything: ${why}`
 }
 

@@ -108,8 +108,8 @@ async function readLarge(path: string, sizeBytes: number): Promise<Uint8Array | 
   const file = await openToRead(path)
   if (file === undefined) return undefined
   try {
-    const bytes = Buffer.allocUnsafe(sizeBytes)
-    return (await fill(file, bytes, 0)) ? bytes : undefined
+    const bytes = Buffer.allocUnsafeSlow(sizeBytes)
+    return (await fill(file, bytes, 0)) ? new Uint8Array(bytes.buffer) : undefined
   } finally {
     closeSync(file)
   }

@@ -95,7 +95,9 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
       files.set(target, Buffer.from(text, 'latin1'))
     } else return undefined
   }
-  if (result.stdout.includes(from) || (!isAbsolute && result.stderr.includes(from)))
+  // The length of a path decides where a message wraps.
+  const isWrapped = plan.command.options.some((one) => /^-fmessage-length=0*[1-9]/.test(one))
+  if (result.stdout.includes(from) || ((isWrapped || !isAbsolute) && result.stderr.includes(from)))
     return undefined
   // Unless the command has absolute paths, a source has named an input that is read by one, and that input does not move.
   const movable = new RegExp(

@@ -22,6 +22,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <stdarg.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
@@ -95,20 +96,34 @@ static void log_line(char kind, const char *text)
 	log_part(kind, text, strlen(text));
 }
 
-static int is_logged(int base, const char *path)
+static int is_logged(const char *path)
 {
 	if (log_fd < 0 || is_surveying || path == NULL || *path == 0 || !strcmp(path, last_temporary)) return 0;
-	if (base != AT_FDCWD && *path != '/') {
-		log_line('!', "a path that is relative to a descriptor");
-		return 0;
-	}
 	size_t size = strlen(temporary);
 	return strncmp(path, temporary, size) != 0 || (path[size] != '/' && path[size] != 0);
 }
 
+/* Names a path that is relative to the directory `base`, in `full` if need be. NULL stands for no path. */
+static const char *path_at(int base, const char *path, char full[static PATH_MAX])
+{
+	if (base == AT_FDCWD || is_surveying || path == NULL || *path == '/' || *path == 0) return path;
+	char link[32];
+	snprintf(link, sizeof link, "/proc/self/fd/%d", base);
+	long size = syscall(SYS_readlinkat, AT_FDCWD, link, full, PATH_MAX);
+	if (size > 0 && (size_t)size + 1 + strlen(path) < PATH_MAX) {
+		full[size] = '/';
+		strcpy(full + size + 1, path);
+		return full;
+	}
+	if (base >= 0) log_line('!', "a directory without a name");
+	return NULL;
+}
+
 static void log_lookup(char kind, int base, const char *path, int is_found)
 {
-	if (is_logged(base, path)) log_line(is_found ? kind : '-', path);
+	char full[PATH_MAX];
+	path = path_at(base, path, full);
+	if (is_logged(path)) log_line(is_found ? kind : '-', path);
 }
 
 /* Most headers are looked for in directories that do not exist. One line for `DIRECTORY/` stands for all of them. */
@@ -136,7 +151,9 @@ static void log_write(const char *path)
 static void log_open(int base, const char *path, int flags, int is_open)
 {
 	if (is_surveying && is_open && !strcmp(path, source)) is_surveying = 0;
-	if (!is_logged(base, path)) return;
+	char full[PATH_MAX];
+	path = path_at(base, path, full);
+	if (!is_logged(path)) return;
 	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
 	else if (is_open) log_line('r', path);
 	else log_first_missing(path);
@@ -145,13 +162,13 @@ static void log_open(int base, const char *path, int flags, int is_open)
 static void log_stream(const char *path, const char *mode, int is_open)
 {
 	if (*mode == 'r') log_lookup('r', AT_FDCWD, path, is_open);
-	else if (*mode == 'a' && is_logged(AT_FDCWD, path)) log_line('!', "a file to append to");
+	else if (*mode == 'a' && is_logged(path)) log_line('!', "a file to append to");
 	else log_open(AT_FDCWD, path, O_WRONLY, is_open);
 }
 
 static void log_removal(const char *path, int is_removed)
 {
-	if (!is_removed && is_logged(AT_FDCWD, path)) log_line('x', path);
+	if (!is_removed && is_logged(path)) log_line('x', path);
 }
 
 /* ---- the functions of the C library ---- */

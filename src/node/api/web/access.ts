@@ -119,6 +119,11 @@ export class WebAccess {
       hints: [
         'in a browser: mesh dashboard',
         'for scripts: mesh token pass',
+        ...(headers.authorization
+          ? [
+              'a token made with --cache counts only for that cache; that of mesh.nix reads no logs and uploads nothing',
+            ]
+          : []),
         'on this machine: the file "bearer" beside node.json, or the unix socket',
       ],
     })

@@ -26,11 +26,11 @@ export async function runDaemon(
     const ended = await Promise.race([joinAtStart(written, system), first])
     if (typeof ended === 'string') return exitOf(ended)
   }
-  const { roles = written.roles, name = written.name } = readMarker(written.data) ?? {}
+  const joined = readMarker(written.data)
   const config = await memberConfig(resolution, {
     ...written,
-    ...(isSaid(resolution, 'node.roles') ? {} : { roles }),
-    ...(isSaid(resolution, 'node.name') ? {} : { name }),
+    ...(isSaid(resolution, 'node.roles') ? {} : { roles: joined?.roles ?? written.roles }),
+    ...(isSaid(resolution, 'node.name') ? {} : { name: joined?.name ?? written.name }),
   })
   const { clock, random } = system
   // It may take a while until there is more to tell, on a slow disk above all.
