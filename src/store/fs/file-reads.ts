@@ -23,7 +23,7 @@ function openNow(path: string): number | undefined {
 }
 
 /** Undefined when the file is not there or has another size. */
-export function readSmall(path: string, sizeBytes: number): Uint8Array | undefined {
+export function readSmall(path: string, sizeBytes: number): Uint8Array<ArrayBuffer> | undefined {
   const file = openNow(path)
   if (file === undefined) return undefined
   try {

@@ -5,6 +5,7 @@
  * every read then compares each piece before it leaves. So a range costs only its own pieces, and a client that resumes
  * a broken download has no wrong byte in its first part.
  */
+import { subtle } from 'node:crypto'
 import { closeSync, fstatSync } from 'node:fs'
 import { remember } from '../../base/oldest.ts'
 import { runJob } from '../../files/threads/file-workers.ts'
@@ -46,9 +47,10 @@ export class VerifiedReads {
     for (let tries = 0; tries < 2; tries++) {
       const isSmall = size <= SMALL_BYTES
       const bytes = isSmall ? readSmall(path, size) : await readLarge(path, size)
+      const observed = bytes && (isSmall ? sha256(bytes) : await sha256InPool(bytes))
       const record = files.find(digest)
       if (record === undefined) break
-      if (bytes !== undefined && sha256(bytes) === digest) {
+      if (observed === digest) {
         files.use(digest, record, { isHashed: isSmall && !checks.isBelieved(record) })
         return bytes
       }
@@ -104,7 +106,14 @@ export class VerifiedReads {
   }
 }
 
-async function readLarge(path: string, sizeBytes: number): Promise<Uint8Array | undefined> {
+/** Hashes on the thread pool of libuv. */
+const sha256InPool = async (bytes: Uint8Array<ArrayBuffer>): Promise<string> =>
+  Buffer.from(await subtle.digest('SHA-256', bytes)).toString('hex')
+
+async function readLarge(
+  path: string,
+  sizeBytes: number,
+): Promise<Uint8Array<ArrayBuffer> | undefined> {
   const file = await openToRead(path)
   if (file === undefined) return undefined
   try {
