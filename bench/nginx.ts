@@ -9,6 +9,8 @@ import { freePort } from '../scripts/free-port.ts'
 /** Its modules keep bodies in these; under its own directory it needs neither root nor an installation. */
 const TEMPORARY = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
 
+const SELF_SIGNED =
+  'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench'
 const WEBDAV = 'dav_methods PUT; create_full_put_path on; client_max_body_size 0;'
 
 /** Undefined where it is not installed. */
@@ -30,12 +32,26 @@ export async function startNginx(options: {
   readonly address?: string
   /** Takes uploads by WebDAV. */
   readonly isWritable?: boolean
+  /** Serves HTTPS, with a self-signed certificate. */
+  readonly hasTls?: boolean
   /** Makes the command after it run elsewhere. */
   readonly within?: readonly string[]
 }): Promise<Nginx> {
-  const { program, directory, scratch, address = '127.0.0.1', within = [] } = options
+  const {
+    program,
+    directory,
+    scratch,
+    address = '127.0.0.1',
+    within = [],
+    hasTls = false,
+  } = options
   const port = await freePort()
   await mkdir(scratch, { recursive: true })
+  const pem = join(scratch, 'server.pem')
+  if (hasTls) await run('/bin/sh', ['-c', `${SELF_SIGNED} -keyout "$0" -out "$0"`, pem])
+  const tls = hasTls
+    ? ` ssl; ssl_protocols TLSv1.3; ssl_certificate ${pem}; ssl_certificate_key ${pem}`
+    : ''
   await writeFile(
     join(scratch, 'nginx.conf'),
     `daemon off; pid ${scratch}/nginx.pid; user root;
@@ -43,7 +59,7 @@ export async function startNginx(options: {
     http {
       access_log off; sendfile on; keepalive_requests 100000;
       ${TEMPORARY.map((what) => `${what}_temp_path ${scratch}/temporary;`).join(' ')}
-      server { listen ${address}:${port}; root ${directory}; ${options.isWritable === true ? WEBDAV : ''} }
+      server { listen ${address}:${port}${tls}; root ${directory}; ${options.isWritable === true ? WEBDAV : ''} }
     }\n`,
   )
   const [command = program, ...args] = [
@@ -52,8 +68,8 @@ export async function startNginx(options: {
   ]
   const server = spawn(command, args, { stdio: 'ignore' })
   const exited = once(server, 'exit')
-  const url = `http://${address}:${port}`
-  const [probe, ...probeArgs] = [...within, 'curl', '-s', '-o', '/dev/null', url]
+  const url = `${hasTls ? 'https' : 'http'}://${address}:${port}`
+  const [probe, ...probeArgs] = [...within, 'curl', '-sk', '-o', '/dev/null', url]
   await until('nginx', async () => ((await run(probe, probeArgs)).code === 0 ? true : undefined))
   return {
     url,

@@ -104,7 +104,11 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
   const [self, stores] = await allEnded([openSelf(ground, directory), openStores(ground)])
   const base = await openBase(ground, self, stores)
   const { plane: peers, port: index } = self
-  const blobs = await openBlobs({ ...ground, ...base, peers, index }, config, stack)
+  const blobs = await openBlobs(
+    { ...ground, ...base, peers, index, self: () => record() },
+    config,
+    stack,
+  )
   const work = await openWork(ground, self, base, { ...blobs, machine: opening })
   const storeObjects = new StoreObjects({
     index: base.objects,
@@ -123,6 +127,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
   })
   const programs = new ProgramFiles({ data: config.data, version: packageVersion() })
   const doors = stack.use(await openPorts(ground, self, base, blobs, { storeObjects, programs }))
+  const record: () => PeerRecord = openRecord(ground, self, base, doors)
   self.power.useProvisioner(async () => {
     // Few nodes ever have a machine that starts from the network.
     const { Provisioner } = await import('./power/boot/provisioner.ts')
@@ -144,7 +149,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
     ...work,
     storeObjects,
     doors,
-    record: openRecord(ground, self, base, doors),
+    record,
   }
 }
 
@@ -455,6 +460,7 @@ async function openPorts(
       members,
       cas: async (request, response) =>
         (await cache(request, response)) || (await cas(request, response)),
+      bulk: (socket, protocol) => blobs.bulk?.accept(socket, protocol) === true,
       ownHosts,
       programs,
       store,

@@ -2,7 +2,6 @@
  * The one interface of everything that blobs are fetched from: peers over HTTP or over a frame channel,
  * and plain HTTP mirrors. A source is asked and may fail or lie; only the store decides what is true.
  */
-import type { HttpPlace } from '../files/threads/http-get.ts'
 import type { ChunkList } from '../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
 
@@ -52,11 +51,6 @@ export interface BlobSource {
   lacksAll?(refs: readonly BlobRef[]): boolean
   /** The size of a blob, as the source says; undefined when it does not have it, or does not tell. */
   sizeOf?(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
-  /**
-   * Where the blob is, for a thread that reads it by itself; only sources have it that answer as a node does. Throws
-   * SourceError.
-   */
-  placeOf?(digest: Digest, options: { readonly signal: AbortSignal }): Promise<HttpPlace>
   /** Reports that the source sent wrong bytes for the blob, so that it can check its copy. Never rejects. */
   complain?(digest: Digest): Promise<void>
   /** Which of `digests` it has, by position. */

@@ -7,11 +7,13 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
 import { messageOf } from '../base/errors.ts'
+import { orAborted } from '../base/or-aborted.ts'
 import {
   CHUNKS_REPLY_BYTES_MAX,
   decodeCasFrame,
   decodeData,
   encodeCasMessage,
+  FEATURE_BULK,
   FEATURE_CHUNKS,
   FEATURE_SWARM,
   FEATURE_ZSTD,
@@ -22,6 +24,9 @@ import type { BlobRef, Digest } from '../wire/digest.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../wire/codec/frame-channel.ts'
 import { SourceError, STALL_MS, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
+import type { BulkConnection } from './bulk/bulk-connection.ts'
+import type { BulkPeer, BulkPeers } from './bulk/bulk-peers.ts'
+import { lazySource } from './cas/lazy-source.ts'
 import { CasAnswerer } from './cas/answerer.ts'
 import { CasAsker } from './cas/asker.ts'
 import type { SwarmDoor, SwarmLink, SwarmMessage } from './cas/swarm-door.ts'
@@ -37,6 +42,8 @@ const LIFE_MS = 15_000
 
 /** Questions for chunk lists that are being answered; more are told that there is none. */
 const LISTS_MAX = 8
+/** A request for this many bytes is worth opening a bulk connection. Once there is one, all requests use it. */
+const BULK_BYTES_MIN = 1024 * 1024
 
 export interface CasLink extends SwarmLink {
   /** Whether the peer announced the feature; false when the link ended before its hello. */
@@ -58,6 +65,7 @@ export interface CasLinkOptions {
   readonly encodedListOf?: ((digest: Digest) => Promise<Uint8Array | undefined>) | undefined
   /** The swarms that this end takes part in. */
   readonly swarms?: SwarmDoor | undefined
+  readonly bulk?: Pick<BulkPeers, 'add'> | undefined
   /** Fetches what the peer offers from `source`, which is that peer; without one offers are refused. */
   readonly onOffer?: (
     refs: readonly BlobRef[],
@@ -76,8 +84,12 @@ export function openCasLink(
 
 class Link implements CasLink {
   readonly peerId: string
-  readonly source: CasAsker
+  readonly source: BlobSource
   readonly closed: Promise<void>
+  readonly #asker: CasAsker
+  readonly #bulk: BulkPeer | undefined
+  /** Each bulk connection carries a link of its own, for blobs that do not travel in chunks. */
+  readonly #overBulk = new WeakMap<BulkConnection, CasLink>()
   readonly #channel: FrameChannel
   readonly #clock: Clock
   readonly #log: Logger
@@ -117,11 +129,27 @@ class Link implements CasLink {
         { store: options.store, log: deps.log, swarms: options.swarms },
         { peerId: this.peerId, mayRead: options.mayRead, unpacks: () => this.#unpacks },
       )
-    this.source = new CasAsker(
+    this.#asker = new CasAsker(
       { clock: deps.clock, sender: { send: (message) => this.#send(message) } },
       { name: this.peerId, supports: (feature) => this.supports(feature) },
     )
+    this.#bulk = options.bulk?.add({
+      peerId: this.peerId,
+      send: (message) => this.#send(message),
+      onConnection: (channel) =>
+        void this.#overBulk.set(
+          channel,
+          new Link({ ...deps, channel }, { ...options, bulk: undefined }),
+        ),
+    })
+    this.source =
+      this.#bulk === undefined
+        ? this.#asker
+        : lazySource(this.peerId, (signal, byteCount) =>
+            orAborted(this.#sourceFor(byteCount), signal),
+          )
     const features = [
+      ...(options.bulk === undefined ? [] : [FEATURE_BULK]),
       FEATURE_ZSTD,
       ...(options.swarms === undefined ? [] : [FEATURE_SWARM]),
       ...(options.encodedListOf === undefined ? [] : [FEATURE_CHUNKS]),
@@ -138,6 +166,22 @@ class Link implements CasLink {
 
   async supports(feature: string): Promise<boolean> {
     return (await this.#features.promise).includes(feature)
+  }
+
+  async bulk(): Promise<BulkConnection | undefined> {
+    if (this.#bulk === undefined) return undefined
+    const silence = (): Error => new SourceError('stalled', `said nothing for ${STALL_MS / 1000} s`)
+    const connect = async (): Promise<BulkConnection | undefined> =>
+      (await this.supports(FEATURE_BULK)) ? this.#bulk?.connect() : undefined
+    return (
+      this.#bulk.current ??
+      (await within(this.#clock, connect(), STALL_MS, silence).catch(() => undefined))
+    )
+  }
+
+  async #sourceFor(byteCount: number): Promise<BlobSource> {
+    const connection = byteCount >= BULK_BYTES_MIN ? await this.bulk() : this.#bulk?.current
+    return (connection && this.#overBulk.get(connection)?.source) ?? this.#asker
   }
 
   tell(message: SwarmMessage): void {
@@ -253,13 +297,13 @@ class Link implements CasLink {
   #receive(message: NonNullable<ReturnType<typeof decodeCasFrame>>): void {
     switch (message.type) {
       case 'data':
-        return this.source.onData(message.pieces)
+        return this.#asker.onData(message.pieces)
       case 'packedData':
-        return this.source.onData(decodeData(unpacked(message.packed, CAS_FRAME_BYTES_MAX)))
+        return this.#asker.onData(decodeData(unpacked(message.packed, CAS_FRAME_BYTES_MAX)))
       case 'no':
-        return this.source.onNo(message)
+        return this.#asker.onNo(message)
       case 'haveReply':
-        return this.source.onHaveReply(message)
+        return this.#asker.onHaveReply(message)
       case 'get':
       case 'have':
         if (this.#answerer === undefined) return this.#refuse(message)
@@ -270,11 +314,14 @@ class Link implements CasLink {
       case 'chunks':
         return this.#answerList(message)
       case 'chunksReply':
-        return this.source.onChunksReply(message)
+        return this.#asker.onChunksReply(message)
       case 'join':
       case 'bits':
+      case 'neighbours':
       case 'leave':
         return this.#swarms?.receive(message, this)
+      case 'bulk':
+        return this.#bulk?.receive(message)
       case 'offer':
         return this.#takeOffer(message.id, message.refs)
       case 'offerReply':
@@ -347,7 +394,8 @@ class Link implements CasLink {
     if (this.#end !== undefined) return
     this.#end = reason
     this.#answerer?.end()
-    this.source.end(reason)
+    this.#bulk?.close()
+    this.#asker.end(reason)
     for (const { reject } of this.#offers.values()) reject(reason)
     this.#ending.abort(reason)
     this.#features.resolve([])

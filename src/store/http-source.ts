@@ -9,7 +9,6 @@ import { Pool, type Dispatcher } from 'undici'
 import { sleep, type Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
-import type { HttpPlace } from '../files/threads/http-get.ts'
 import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
 import { encodeBatchRequest } from '../wire/cas-messages.ts'
 import { decodeObject, OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
@@ -65,7 +64,6 @@ class Http implements HttpSource {
   readonly name: string
   readonly kind: 'peer' | 'mirror'
   readonly fetchMany?: NonNullable<BlobSource['fetchMany']>
-  readonly placeOf?: NonNullable<BlobSource['placeOf']>
   readonly #clock: Clock
   readonly #origin: string
   readonly #open: () => Dispatcher
@@ -112,7 +110,6 @@ class Http implements HttpSource {
     if (options.kind === 'peer') {
       this.#direct = new DirectReads(deps.clock)
       this.fetchMany = (refs, { signal }) => this.#fetchMany(refs, signal)
-      this.placeOf = (digest, { signal }) => this.#placeOf(url, digest, signal)
     }
   }
 
@@ -125,23 +122,6 @@ class Http implements HttpSource {
       return bytes
     }
     return undefined
-  }
-
-  async #placeOf(
-    { protocol, hostname, port }: URL,
-    digest: Digest,
-    signal: AbortSignal,
-  ): Promise<HttpPlace> {
-    const access = this.#access
-    const place = {
-      host: hostname.replace(/^\[|\]$/g, ''),
-      port: Number(port || (protocol === 'https:' ? 443 : 80)),
-      path: `${this.#base}${flat(digest)}`,
-    }
-    if (access === undefined) return { ...place, headers: {} }
-    const { certificate, own } = access
-    const token = await this.#token(access, { signal })
-    return { ...place, headers: { authorization: `Bearer ${token}` }, tls: { certificate, own } }
   }
 
   async chunkList(

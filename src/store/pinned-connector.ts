@@ -47,7 +47,8 @@ export function pinnedConnector(
     socket.once('error', end)
     socket.once('secureConnect', () => {
       socket.off('error', end)
-      const fault = certificateFault(socket, certificate)
+      // A resumed session derives from a handshake in which the certificate was right, and shows none again.
+      const fault = socket.isSessionReused() ? undefined : certificateFault(socket, certificate)
       if (fault !== undefined) {
         end(new SourceError('failed', fault))
         return

@@ -9,6 +9,7 @@ import { MeshError } from '../base/errors.ts'
 import { decodeObject, encodeObject, OBJECT_BYTES_MAX } from './codec/cbor.ts'
 import { CHUNKS_MAX } from './chunk-list.ts'
 import { BlobRefWire, DigestBytes, Size, type Digest } from './digest.ts'
+import { PeerRecord } from './peer-record.ts'
 
 export const HAVE_ITEMS_MAX = 4096
 export const GET_ITEMS_MAX = 1024
@@ -26,6 +27,8 @@ export const FEATURE_SWARM = 'swarm'
 export const FEATURE_CHUNKS = 'chunks'
 /** In the hello of an end that reads DATA compressed with zstd. */
 export const FEATURE_ZSTD = 'zstd'
+/** In the hello of an end that answers `bulk`. */
+export const FEATURE_BULK = 'bulk'
 
 /** Chosen by the asker, unique among its requests on the channel. */
 const RequestNumber = z.int().min(0).max(0xffffffff)
@@ -97,6 +100,14 @@ const MESSAGES = {
     added: z.array(ChunkNumber).max(BITS_ADDED_MAX).optional(),
     bitmap: Bitmap.optional(),
   }),
+  /**
+   * Without `peers`, a seed says that it is one. With them, a member tells a seed with which other members it exchanges
+   * chunks. Older nodes ignore both.
+   */
+  neighbours: z.object({
+    digest: DigestBytes,
+    peers: z.array(z.string().max(128)).max(64).optional(),
+  }),
   /** Tell me no more of this blob, and ask no more as a member. */
   leave: z.object({ digest: DigestBytes }),
   /** Asks for the chunk list of a blob (wire/chunk-list.ts): its encoding from `offset` on. */
@@ -106,6 +117,12 @@ const MESSAGES = {
     id: RequestNumber,
     size: ListBytes,
     bytes: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= CHUNKS_REPLY_BYTES_MAX),
+  }),
+  /** Invites the peer to open a bulk connection (store/bulk) to the HTTP port of this record. */
+  bulk: z.object({
+    record: PeerRecord,
+    ticket: z.string().regex(/^[\w-]{1,64}$/),
+    isAnswer: z.boolean(),
   }),
 } as const
 
@@ -132,6 +149,8 @@ const CODES = {
   leave: 14,
   chunks: 15,
   chunksReply: 16,
+  bulk: 18,
+  neighbours: 19,
 } as const
 const DATA_CODE = 5
 /** With FEATURE_ZSTD: what follows is the body of a DATA, compressed. */
@@ -227,6 +246,10 @@ export function decodeCasFrame(
         type: 'chunksReply',
         ...decodeObject(MESSAGES.chunksReply, body, 'cas chunks reply'),
       }
+    case CODES.neighbours:
+      return { type: 'neighbours', ...decodeObject(MESSAGES.neighbours, body, 'cas neighbours') }
+    case CODES.bulk:
+      return { type: 'bulk', ...decodeObject(MESSAGES.bulk, body, 'cas bulk') }
     case undefined:
       throw new MeshError('MESH0210', 'cas frame is empty')
     default:

@@ -4,6 +4,7 @@
  */
 import type { Target } from './target.ts'
 import { BLOBS } from './targets/blobs.ts'
+import { BULK } from './targets/bulk.ts'
 import { COMPILES } from './targets/compiles.ts'
 import { BUCKET } from './targets/bucket.ts'
 import { DAEMON } from './targets/daemon.ts'
@@ -30,6 +31,7 @@ export const TARGETS: readonly Target[] = [
   ...BUCKET,
   ...NETWORK_BOOT,
   ...ROOT_STATE,
+  ...BULK,
   ...SCHEDULER,
   ...SOCKETS,
   ...DAEMON,

@@ -621,27 +621,26 @@ test('partial-blobs: no map comes after the blob, though one was being written',
   for (let look = 0; look < 20; look++) assert.deepEqual(await readdir(lab.path), [])
 })
 
-test('partial-blobs: what comes in order is not read again, what does not is hashed in a thread', async () => {
+test('partial-blobs: the blob is right in whatever order its chunks come', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const whole = bytesOf(24 * MIB, 12)
   const list = chunkListOf(whole)
   const numbers = [...list.chunks.keys()]
   const pairwise = numbers.map((chunk) => Math.min(chunk ^ 1, numbers.length - 1))
-  for (const [order, atOnce, jobs] of [
-    [numbers, 1, [0]],
-    // Whether reading back keeps up is a matter of speed; the blob is right in any case.
-    [pairwise, 1, [0, 1]],
-    [numbers, 4, [0, 1]],
-    [numbers.toReversed(), 1, [1]],
+  for (const [order, atOnce] of [
+    [numbers, 4],
+    [pairwise, 1],
+    [numbers.toReversed(), 1],
   ] as const) {
     await lab.store.delete(list.digest)
-    lab.workers.started.length = 0
     await using part = await open(lab.blobs, list)
     await mapLimited(order, atOnce, (chunk) => put(part, whole, chunk))
     await putAll(part, whole)
     await part.finish()
-    assert(jobs.some((count) => count === lab.workers.started.length))
+    assert(
+      Buffer.from(whole).equals((await lab.store.read(list.digest, Infinity)) ?? assert.fail()),
+    )
   }
 })
 

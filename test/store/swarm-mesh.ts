@@ -1,5 +1,6 @@
 /** Nodes in one process that exchange blobs over CAS links in memory: real swarms, stores and partial blobs. */
 import assert from 'node:assert/strict'
+import { existsSync, writeFileSync } from 'node:fs'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { inlineFileWorkers } from '../../src/files/threads/file-workers.ts'
@@ -15,6 +16,7 @@ import type { SwarmPeer } from '../../src/store/swarm/swarm-peer.ts'
 import { Swarms } from '../../src/store/swarm/swarms.ts'
 import { encodeChunkList, isChunked, type ChunkList } from '../../src/wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../../src/wire/digest.ts'
+import { openBulkNode, type BulkKind } from './bulk-node.ts'
 import { chunkListOf } from './chunk-support.ts'
 import { log, memoryChannels, temporaryDirectory, type MemoryChannel } from './support.ts'
 
@@ -27,6 +29,11 @@ export interface MeshNode {
   readonly health: SourceHealth
   /** Bytes of frames that it sent, on all links. */
   readonly sentBytes: () => number
+  readonly thread: AsyncDisposable | undefined
+  /** Bytes that left from partial blobs or on bulk connections. */
+  servedBytes: number
+  /** The content of the file from which its bulk thread sends a complete blob. */
+  fileContent: (bytes: Uint8Array) => Uint8Array | undefined
   /** Changes what it sends. */
   transform: (frame: Uint8Array) => Uint8Array | undefined
   /** This node as others see it. */
@@ -40,6 +47,7 @@ export interface MeshNode {
 export interface MeshNodeOptions {
   /** Speaks as nodes did before there were swarms. */
   readonly isOld?: boolean
+  readonly bulk?: BulkKind
   readonly clock?: Clock
   readonly mirrors?: readonly BlobSource[]
 }
@@ -69,11 +77,21 @@ export class SwarmMesh implements AsyncDisposable {
     const peers = this.#peers
     const directory = this.#stack.use(temporaryDirectory())
     const store = openMemoryBlobStore()
+    const own =
+      options.bulk && (await openBulkNode(this.#stack, { name, kind: options.bulk, clock }))
+    const pathOf = async (digest: Digest) => {
+      const path = own?.fileFor(digest) ?? ''
+      const bytes = await store.read(digest, Infinity)
+      const content = existsSync(path) ? undefined : bytes && node.fileContent(bytes)
+      if (content !== undefined) writeFileSync(path, content)
+      return path
+    }
     const partials = this.#stack.use(
       await openPartialBlobs(
         {
           store,
           chunks: { keep: async () => undefined, locate: (chunk) => this.#locate(store, chunk) },
+          ...(own && { thread: own.thread }),
           workers: inlineFileWorkers(),
           clock,
           log,
@@ -92,10 +110,10 @@ export class SwarmMesh implements AsyncDisposable {
         random,
         log,
         health,
-        store,
+        store: { sizeOf: (digest) => store.sizeOf(digest), pathOf },
         partials,
         listOf,
-        onServed: () => undefined,
+        onServed: (byteCount) => (node.servedBytes += byteCount),
         peerOf: (source) => peers.get(source),
         findPeers: async ({ digest }) => {
           const others = [...(this.#tracked.get(digest) ?? [])].filter((other) => other !== name)
@@ -104,6 +122,7 @@ export class SwarmMesh implements AsyncDisposable {
         },
       }),
     )
+    const bulk = await own?.listen(swarms)
     const channels: MemoryChannel[] = []
     const dialled = new Map<string, CasLink>()
     let isAlive = true
@@ -128,12 +147,16 @@ export class SwarmMesh implements AsyncDisposable {
         { mirrors: options.mirrors ?? [] },
       ),
       sentBytes: () => channels.reduce((sum, { sent }) => sum + sent.bytes, 0),
+      thread: own?.thread,
+      servedBytes: 0,
+      fileContent: (bytes) => bytes,
       transform: (frame) => frame,
       open(channel, peerId) {
         channels.push(channel)
         channel.transform = (frame) => node.transform(frame)
         const parts = {
           swarms,
+          bulk,
           encodedListOf: async (digest: Digest) => {
             const list = await listOf(digest)
             return list === undefined ? undefined : encodeChunkList(list)

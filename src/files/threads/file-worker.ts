@@ -12,7 +12,6 @@ import {
 
 class ActiveJob<N extends JobName> {
   readonly #job: Job<N>
-  readonly #stopping: AbortController
   readonly #answer: (answer: Answer<N>) => void
   /** Values that were sent while it was busy. */
   readonly #inbox: Sent<N>[] = []
@@ -22,8 +21,7 @@ class ActiveJob<N extends JobName> {
   #isEnded = false
 
   constructor({ name, input }: Begin<N>, answer: (answer: Answer<N>) => void) {
-    this.#stopping = new AbortController()
-    this.#job = JOBS[name](input, this.#stopping.signal)
+    this.#job = JOBS[name](input)
     this.#answer = answer
   }
 
@@ -38,7 +36,6 @@ class ActiveJob<N extends JobName> {
 
   async stop(): Promise<void> {
     this.#isEnded = true
-    this.#stopping.abort()
     // Files are not closed under a call that uses them.
     await Promise.allSettled([this.#waiting])
     try {

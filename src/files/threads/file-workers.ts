@@ -70,23 +70,19 @@ export async function runJob<N extends PlainJobName>(
 /** Does the jobs on the calling thread, with turns for others in between. */
 export function inlineFileWorkers(): FileWorkers {
   return {
-    start(name, input) {
-      const stopping = new AbortController()
-      return new InlineJob(JOBS[name](input, stopping.signal), stopping)
-    },
+    start: (name, input) => new InlineJob(JOBS[name](input)),
     [Symbol.asyncDispose]: async () => undefined,
   }
 }
 
 class InlineJob<N extends JobName> implements RunningJob<N> {
   readonly #job: Job<N>
-  readonly #stopping: AbortController
+  #isStopped = false
   #last: Promise<unknown> = Promise.resolve()
   #isDone = false
 
-  constructor(job: Job<N>, stopping: AbortController) {
+  constructor(job: Job<N>) {
     this.#job = job
-    this.#stopping = stopping
   }
 
   next(...[sent]: [] | [Sent<N>]): Promise<Step<N>> {
@@ -96,7 +92,7 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
   }
 
   async #advance(sent: Sent<N> | undefined): Promise<Step<N>> {
-    if (this.#stopping.signal.aborted) throw new Error('the job was stopped')
+    if (this.#isStopped) throw new Error('the job was stopped')
     let step = this.#job.next(sent)
     for (;;) {
       if (step.done === true) {
@@ -106,14 +102,14 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
       const { value } = step
       if (value !== undefined && !(value instanceof Promise)) return { kind: 'part', part: value }
       const [waited] = await Promise.allSettled([value ?? nextTurn()])
-      if (this.#stopping.signal.aborted) throw new Error('the job was stopped')
+      if (this.#isStopped) throw new Error('the job was stopped')
       step = waited.status === 'rejected' ? this.#job.throw(waited.reason) : this.#job.next()
     }
   }
 
   async stop(): Promise<void> {
     if (this.#isDone) return
-    this.#stopping.abort()
+    this.#isStopped = true
     await this.#last
     try {
       this.#job.throw(new Error('the job was stopped'))

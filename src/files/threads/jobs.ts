@@ -23,7 +23,6 @@ import {
   type FileRange,
   type HashedFile,
 } from './read-jobs.ts'
-import { receiveRestJob, type Received, type ReceiveInput } from './receive-job.ts'
 import { removeTreeJob } from './remove-job.ts'
 import {
   takeFileJob,
@@ -56,7 +55,6 @@ interface JobTypes {
   'take-tree': JobType<TakeOptions & { readonly path: string }, Entry, readonly TakenFile[]>
   'lay-directories': JobType<LayInput, LaidOut, LayQuestion, readonly LaySource[]>
   'remove-tree': JobType<string, void>
-  'receive-rest': JobType<ReceiveInput, Received>
 }
 export type JobName = keyof JobTypes
 export type Input<N extends JobName> = JobTypes[N]['input']
@@ -70,9 +68,8 @@ export type Job<N extends JobName> = Generator<
   Sent<N> | undefined
 >
 
-/** `signal` aborts when the job is stopped: for what it waits for, which would hold it otherwise. */
 export const JOBS: {
-  readonly [N in JobName]: (input: Input<N>, signal: AbortSignal) => Job<N>
+  readonly [N in JobName]: (input: Input<N>) => Job<N>
 } = {
   'hash-file': hashFileJob,
   'hash-ranges': hashRangesJob,
@@ -83,5 +80,4 @@ export const JOBS: {
   'take-tree': takeTreeJob,
   'lay-directories': layDirectoriesJob,
   'remove-tree': removeTreeJob,
-  'receive-rest': receiveRestJob,
 }

@@ -14,7 +14,7 @@ export const hasFirstRecord = (bytes: Buffer): boolean =>
   bytes.byteLength >= RECORD_HEAD_BYTES &&
   bytes.byteLength >= RECORD_HEAD_BYTES + bytes.readUInt16BE(3)
 
-export function isMemberHello(bytes: Buffer): boolean {
+function extensionsOf(bytes: Buffer): Map<number, string> {
   const extensions = new Map<number, string>()
   try {
     // The message's type and length, the legacy version and the random bytes come first.
@@ -28,9 +28,18 @@ export function isMemberHello(bytes: Buffer): boolean {
       at = next
     }
   } catch (error) {
-    if (error instanceof RangeError) return false
+    if (error instanceof RangeError) return new Map()
     throw error
   }
+  return extensions
+}
+
+/** The name of the application protocol, for a client that offers only one. */
+export const protocolOf = (bytes: Buffer): string =>
+  extensionsOf(bytes).get(EXTENSION.alpn)?.slice(3) ?? ''
+
+export function isMemberHello(bytes: Buffer): boolean {
+  const extensions = extensionsOf(bytes)
   return (
     !extensions.has(EXTENSION.serverName) &&
     extensions.get(EXTENSION.versions) === ONLY_TLS_1_3 &&

@@ -28,7 +28,7 @@ import { WebListener } from './web/listener.ts'
 import type { ProgramFiles } from './web/program-file.ts'
 import { Sessions } from './web/sessions.ts'
 
-export interface ListenersDeps extends Pick<PublicEndpoint, 'cas'> {
+export interface ListenersDeps extends Pick<PublicEndpoint, 'cas' | 'bulk'> {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -102,6 +102,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
           gate: plane.gate,
           web,
           cas: deps.cas,
+          bulk: deps.bulk,
           cache: async (request, response, how) =>
             (await endpoint()).serveCache(request, response, how),
           binaryCache:

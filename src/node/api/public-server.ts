@@ -39,6 +39,8 @@ export interface PublicEndpoint {
     | undefined
   /** Takes connections that speak HTTP/2; left out where nobody does. */
   readonly http2?: (socket: Socket) => void
+  /** Returns whether it has taken the socket as a bulk connection. */
+  readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
   readonly metrics: () => Promise<string>
   /** Whether the request has the valid token of a member. */
   readonly isMember?: (request: IncomingMessage) => boolean
@@ -76,7 +78,7 @@ export async function openPublic(
   }
   const open = (host: string): Promise<Listener> =>
     openListener(
-      { clock, log, listener, http2 },
+      { clock, log, listener, http2, bulk: endpoint.bulk },
       { host, port: listen.port, tls, publicTls, limits: LISTENER_LIMITS },
     )
   const hosts = (): readonly string[] => reachable(listen.host, ownHosts())

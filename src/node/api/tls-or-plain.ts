@@ -16,7 +16,7 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { withLastResult } from '../../base/last-result.ts'
 import { networkOf } from '../../base/network-of.ts'
-import { hasFirstRecord, isMemberHello } from './client-hello.ts'
+import { hasFirstRecord, isMemberHello, protocolOf } from './client-hello.ts'
 import { guarded } from './guarded.ts'
 
 /** Content type of the first record of TLS (RFC 8446, 5.1). */
@@ -68,6 +68,8 @@ export async function openListener(
     readonly listener: RequestListener
     /** Takes connections that speak HTTP/2. */
     readonly http2?: ((socket: Socket) => void) | undefined
+    /** May take a TLS connection before its handshake, by its application protocol. */
+    readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
   },
   options: {
     readonly host: string
@@ -94,6 +96,7 @@ export async function openListener(
   )
   let hasTlsFailed = false
   const shakeHands = (raw: Socket, hello: Buffer): void => {
+    if (deps.bulk?.(raw, protocolOf(hello)) === true) return
     try {
       const { tls, publicTls } = options
       const server =
@@ -133,8 +136,7 @@ export async function openListener(
     let first = Buffer.alloc(0)
     socket.on('data', function onFirst(bytes: Buffer) {
       first = Buffer.concat([first, bytes])
-      if (first[0] === TLS_HANDSHAKE && options.publicTls !== undefined && !hasFirstRecord(first))
-        return
+      if (first[0] === TLS_HANDSHAKE && !hasFirstRecord(first)) return
       socket.off('data', onFirst).pause()
       socket.unshift(first)
       if (first[0] === TLS_HANDSHAKE) shakeHands(socket, first)

@@ -8,6 +8,8 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { SIZE_MS, SourceError, type BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
+import { BulkPeers } from '../../store/bulk/bulk-peers.ts'
+import type { BulkThread } from '../../store/bulk/bulk-thread.ts'
 import { openCasLink, type CasLink } from '../../store/cas-link.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import { firstAnswer } from '../../store/fetch/hedge.ts'
@@ -61,6 +63,8 @@ export interface BlobsDeps extends Omit<PeerSourcesDeps, 'wrap'> {
 
 export interface BlobParts {
   readonly reserve?: FsBlobStore['reserveParts']
+  readonly thread: BulkThread
+  readonly self: () => PeerRecord
   readonly partials: PartialBlobs
   readonly chunks: Pick<ChunkIndex, 'listOf' | 'encodedListOf'>
 }
@@ -78,6 +82,7 @@ export class Blobs implements AsyncDisposable {
   readonly #outside: readonly BlobSource[]
   /** What is known of all sources. */
   readonly health: SourceHealth
+  readonly bulk: BulkPeers | undefined
   readonly #swarms: Swarms | undefined
   readonly #isStore: boolean
 
@@ -101,6 +106,15 @@ export class Blobs implements AsyncDisposable {
     this.#outside = [...(deps.bucket === undefined ? [] : [deps.bucket.source]), ...this.mirrors]
     this.health = new SourceHealth({ random: deps.random })
     this.#swarms = this.#openSwarms(deps.parts)
+    this.bulk =
+      deps.parts &&
+      this.#swarms &&
+      new BulkPeers({
+        ...this.#deps,
+        ...deps.parts,
+        server: this.#swarms,
+        find: (record) => deps.peers.find(record),
+      })
     this.completeTrees = new CompleteTrees(deps.clock)
     this.fetcher = openFetcher(
       {
@@ -414,6 +428,7 @@ export class Blobs implements AsyncDisposable {
       {
         store: this.served,
         swarms: this.#swarms,
+        bulk: this.bulk,
         encodedListOf: parts && ((digest) => parts.chunks.encodedListOf(digest)),
         // Only a store node takes what others offer: no other role carries bytes that are not its own.
         ...(this.#isStore

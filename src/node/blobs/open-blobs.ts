@@ -4,6 +4,8 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
+import { BulkThread } from '../../store/bulk/bulk-thread.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
 import { openChunkIndex, type ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { openPartialBlobs } from '../../store/partial/part-directory.ts'
@@ -22,6 +24,7 @@ export interface OpenBlobsDeps {
   readonly workers: FileWorkers
   readonly host: Host
   readonly peers: DataPlane
+  readonly self: () => PeerRecord
   readonly index: BlobIndex
   readonly bucket: BlobsDeps['bucket']
 }
@@ -44,9 +47,10 @@ export async function openBlobs(
   const chunks = stack.use(
     await openChunkIndex({ store, workers, log }, { directory: at('store/chunks') }),
   )
+  const thread = stack.use(new BulkThread(clock, peers.tls))
   const partials = stack.use(
     await openPartialBlobs(
-      { store, chunks, workers, clock, log, adopt: (path, ref) => store.adopt(path, ref) },
+      { store, chunks, workers, thread, clock, log, adopt: (path, ref) => store.adopt(path, ref) },
       { directory: at('store/part') },
     ),
   )
@@ -62,7 +66,13 @@ export async function openBlobs(
         index,
         peers,
         bucket: deps.bucket,
-        parts: { partials, chunks, reserve: (ref) => store.reserveParts(ref) },
+        parts: {
+          thread,
+          self: deps.self,
+          partials,
+          chunks,
+          reserve: (ref) => store.reserveParts(ref),
+        },
       },
       { selfId: host.peerId, isStore: config.roles.includes('store'), mirrors: config.mirrors },
     ),

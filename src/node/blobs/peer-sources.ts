@@ -7,6 +7,7 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
 import type { CasLink } from '../../store/cas-link.ts'
+import { lazySource } from '../../store/cas/lazy-source.ts'
 import type { HttpSource } from '../../store/http-source.ts'
 import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
@@ -118,28 +119,10 @@ export class PeerSources implements AsyncDisposable {
 
   /** A source that opens its link when it is first asked. */
   #peerSource(peer: PeerRecord): BlobSource {
-    const open = (signal: AbortSignal): Promise<CasLink> => this.#link(peer, signal)
-    return {
-      name: `${peer.name} (libp2p)`,
-      kind: 'peer',
-      async fetch(ref, options) {
-        return (await open(options.signal)).source.fetch(ref, options)
-      },
-      async chunkList(digest, options) {
-        return (await open(options.signal)).source.chunkList?.(digest, options)
-      },
-      async *fetchMany(refs, options) {
-        const { source } = await open(options.signal)
-        if (source.fetchMany !== undefined) yield* source.fetchMany(refs, options)
-      },
-      async sizeOf(digest, options) {
-        return (await open(options.signal)).source.sizeOf?.(digest, options)
-      },
-      async has(digests, options) {
-        const { source } = await open(options.signal)
-        return (await source.has?.(digests, options)) ?? digests.map(() => false)
-      },
-    }
+    return lazySource(
+      `${peer.name} (libp2p)`,
+      async (signal) => (await this.#link(peer, signal)).source,
+    )
   }
 
   async #link(peer: PeerRecord, signal: AbortSignal): Promise<CasLink> {

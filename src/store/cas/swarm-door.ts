@@ -2,8 +2,9 @@
 import type { CasMessage } from '../../wire/cas-messages.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { BlobSource } from '../blob-source.ts'
+import type { BulkConnection } from '../bulk/bulk-connection.ts'
 
-export type SwarmMessage = Extract<CasMessage, { type: 'join' | 'bits' | 'leave' }>
+export type SwarmMessage = Extract<CasMessage, { type: 'join' | 'bits' | 'neighbours' | 'leave' }>
 
 /** A link as swarms see it. */
 export interface SwarmLink {
@@ -11,6 +12,8 @@ export interface SwarmLink {
   readonly peerId: string
   /** The other end as a source. */
   readonly source: BlobSource
+  /** The bulk connection to the other end, which is opened if need be; undefined where there can be none. */
+  bulk(): Promise<BulkConnection | undefined>
   /** Queues a message; nothing happens once the link has ended. */
   tell(message: SwarmMessage): void
 }

@@ -16,13 +16,14 @@ import { runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import { encodeChunkList, type Chunk, type ChunkList } from '../../wire/chunk-list.ts'
 import { cidOf, sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
+import type { BulkConnection } from '../bulk/bulk-connection.ts'
+import type { BulkThread, GrowingHash } from '../bulk/bulk-thread.ts'
+import type { Progress, RequestEnd } from '../bulk/messages.ts'
 import type { ChunkIndex } from '../chunks/chunk-index.ts'
 import { diskError } from '../disk.ts'
-import type { PartialBlob, RestEnd } from './partial-blobs.ts'
+import type { PartialBlob, ReceiveOptions } from './partial-blobs.ts'
 import { PartMapWriter, readPartMap } from './part-map.ts'
 import { readRange } from './read-range.ts'
-import { receiveRest, type RestOptions } from './receive-rest.ts'
-import { WholeHash } from './whole-hash.ts'
 
 /** Chunks that are hashed again in one job of a thread. */
 const CHECKED_AT_ONCE = 256
@@ -33,6 +34,8 @@ export interface PartDeps {
   readonly store: Pick<BlobStore, 'open'>
   readonly chunks: Pick<ChunkIndex, 'locate' | 'keep'>
   readonly workers: FileWorkers
+  /** Hashes the whole while it arrives. Without it a file worker does so at the end. */
+  readonly thread?: Pick<BulkThread, 'hash'>
   readonly clock: Clock
   readonly log: Logger
   /** Makes the file, whose bytes were checked, the blob. */
@@ -100,7 +103,7 @@ export class Part implements PartialBlob {
   readonly #file: number
   readonly #bits: Uint8Array<ArrayBuffer>
   readonly #map: PartMapWriter
-  readonly #whole: WholeHash
+  readonly #whole: GrowingHash | undefined
   /** All chunks with the same bytes. */
   readonly #equals: ReadonlyMap<Digest, readonly number[]>
   readonly #listeners = new Set<(chunk: number) => void>()
@@ -108,12 +111,7 @@ export class Part implements PartialBlob {
   readonly #busy = new Set<Promise<unknown>>()
   #missingCount = 0
   #heldBytes = 0
-  /** What a thread receives. Nobody else writes until it has ended. */
-  #receiving: Promise<unknown> | undefined
-  /** Bytes that came without a look at their chunks. */
-  #claimed = { startBytes: 0, endBytes: 0 }
-  /** The digest of the whole was found right. */
-  #isProven = false
+  #firstMissing = 0
   #isOpen = true
   #isGone = false
   #isFinishing = false
@@ -141,14 +139,8 @@ export class Part implements PartialBlob {
       if (this.has(chunk)) this.#heldBytes += length
       else this.#missingCount++
     this.#equals = Map.groupBy(list.chunks.keys(), (chunk) => this.#chunk(chunk).digest)
-    const has = (chunk: number): boolean => this.has(chunk)
-    this.#whole = new WholeHash(deps, {
-      list,
-      path: paths.data,
-      file,
-      has,
-      heldBytes: this.#heldBytes,
-    })
+    this.#whole = deps.thread?.hash(file)
+    this.#advanceHash()
     this.#map = new PartMapWriter(deps, {
       path: paths.map,
       current: () => ({
@@ -156,7 +148,7 @@ export class Part implements PartialBlob {
         list: listDigest,
         heldBytes: this.#heldBytes,
         usedAtWallMs: deps.clock.wallMs(),
-        bits: this.#claims(),
+        bits: this.#bits,
       }),
     })
   }
@@ -194,12 +186,19 @@ export class Part implements PartialBlob {
 
   async write(chunk: number, bytes: Uint8Array): Promise<boolean> {
     const { digest, length } = this.#chunk(chunk)
-    await this.#receiving
     if (this.has(chunk)) return true
     if (bytes.byteLength !== length || sha256(bytes) !== digest) return false
-    for (const equal of this.#equals.get(digest) ?? [])
-      if (!this.has(equal)) await this.#whileOpen(() => this.#put(equal, bytes))
+    await this.#putEverywhere(chunk, bytes)
     return true
+  }
+
+  #missingEqualsOf(chunk: number): number[] {
+    return this.#equals.get(this.#chunk(chunk).digest)?.filter((equal) => !this.has(equal)) ?? []
+  }
+
+  async #putEverywhere(chunk: number, bytes: Uint8Array): Promise<void> {
+    for (const equal of this.#missingEqualsOf(chunk))
+      if (!this.has(equal)) await this.#whileOpen(() => this.#put(equal, bytes))
   }
 
   async #put(chunk: number, bytes: Uint8Array): Promise<void> {
@@ -208,86 +207,60 @@ export class Part implements PartialBlob {
     } catch (error) {
       throw diskError(error, this.#paths.directory)
     }
-    if (this.has(chunk)) return // two sources sent it
     this.#note(chunk)
-    this.#whole.add(chunk, bytes)
-    for (const listener of this.#listeners) listener(chunk)
+    this.#advanceHash()
   }
 
   #note(chunk: number): void {
+    if (this.has(chunk)) return // two sources sent it
     const { length } = this.#chunk(chunk)
     setBit(this.#bits, chunk)
     this.#missingCount--
     this.#heldBytes += length
     this.#map.touch(length)
+    for (const listener of this.#listeners) listener(chunk)
   }
 
-  async receiveRest(options: RestOptions): Promise<RestEnd> {
-    await this.#receiving
-    const before = Promise.allSettled(this.#busy)
-    const receiving = this.#whileOpen(() => before.then(() => this.#receiveRest(options)))
-    this.#receiving = Promise.allSettled([receiving])
-    try {
-      return await receiving
-    } catch (error) {
-      throw diskError(error, this.#paths.directory)
-    } finally {
-      this.#receiving = undefined
+  #advanceHash(): void {
+    if (!this.has(this.#firstMissing)) return
+    while (this.has(this.#firstMissing)) this.#firstMissing++
+    this.#whole?.advance(this.list.chunks[this.#firstMissing]?.offset ?? this.list.size)
+  }
+
+  async receive(
+    from: Pick<BulkConnection, 'fetchChunks'>,
+    { first, count, signal, onProgress }: ReceiveOptions,
+  ): Promise<RequestEnd> {
+    const wanted = {
+      digest: this.list.digest,
+      chunks: this.list.chunks.slice(first, first + count),
+      file: this.#file,
     }
-  }
-
-  async #receiveRest({ onBytes, ...options }: RestOptions): Promise<RestEnd> {
-    const { chunks, size } = this.list
-    const first = chunks.length - this.#missingCount
-    const startBytes = chunks[first]?.offset ?? size
-    if (startBytes === size || !this.#covers(0, startBytes))
-      return { kind: 'part', fault: 'what is missing is not the end' }
-    const claimed = { startBytes, endBytes: startBytes }
-    this.#claimed = claimed
-    const path = this.#paths.data
-    const { atBytes, received } = await receiveRest(
-      this.#deps,
-      { path, startBytes, endBytes: size },
-      {
-        ...options,
-        onBytes: (byteCount) => {
-          claimed.endBytes += byteCount
-          this.#map.touch(byteCount)
-          onBytes(byteCount)
-        },
-      },
-    )
-    const fault = 'fault' in received ? received.fault : undefined
-    if (options.signal.aborted) return { kind: 'part', fault: fault ?? 'was left' }
-    this.#isProven = 'digest' in received && received.digest === this.ref.digest
-    const came = [...chunks.keys()].filter(
-      (chunk) => chunk >= first && this.#endOf(chunk) <= atBytes,
-    )
-    const right = this.#isProven ? came : await rightOf(this.#deps.workers, path, this.list, came)
-    for (const chunk of right) this.#note(chunk)
-    this.#claimed = { startBytes: 0, endBytes: 0 }
-    for (const chunk of right) {
-      this.#whole.skipped(this.#chunk(chunk).length)
-      for (const listener of this.#listeners) listener(chunk)
+    let next = first
+    const take = (progress: Progress): void => {
+      onProgress(progress)
+      for (const last = next + progress.chunkCount; next < last; next++) this.#note(next)
+      this.#advanceHash()
     }
-    if (right.length < came.length)
-      return { kind: 'wrong', fault: 'sent a chunk of other bytes than its name says' }
-    return fault === undefined ? { kind: 'whole' } : { kind: 'part', fault }
+    const end = await this.#whileOpen(() => from.fetchChunks(wanted, take, signal))
+    if (end.kind === 'disk')
+      throw diskError(
+        Object.assign(new Error(end.message), { code: end.code }),
+        this.#paths.directory,
+      )
+    for (let chunk = first; chunk < next; chunk++) {
+      if (this.#missingEqualsOf(chunk).length === 0) continue
+      const { offset, length } = this.#chunk(chunk)
+      const bytes = await this.read(offset, length)
+      if (bytes !== undefined) await this.#putEverywhere(chunk, bytes)
+    }
+    return end
   }
 
-  #endOf(chunk: number): number {
-    const { offset, length } = this.#chunk(chunk)
-    return offset + length
-  }
-
-  /** What is worth a look after a crash. */
-  #claims(): Uint8Array<ArrayBuffer> {
-    const { startBytes, endBytes } = this.#claimed
-    if (startBytes === endBytes) return this.#bits
-    const bits = this.#bits.slice()
-    for (const [chunk, { offset }] of this.list.chunks.entries())
-      if (offset >= startBytes && this.#endOf(chunk) <= endBytes) setBit(bits, chunk)
-    return bits
+  pathFor(offsetBytes: number, lengthBytes: number): string | undefined {
+    return !this.#isGone && this.#covers(offsetBytes, offsetBytes + lengthBytes)
+      ? this.#paths.data
+      : undefined
   }
 
   async read(offsetBytes: number, lengthBytes: number): Promise<Uint8Array | undefined> {
@@ -353,9 +326,7 @@ export class Part implements PartialBlob {
   async #finish(): Promise<void> {
     assert.equal(this.#missingCount, 0, 'nothing is missing')
     const { ref } = this
-    const isRight =
-      this.#isProven ||
-      (await this.#whileOpen(async () => (await this.#whole.digest()) === ref.digest))
+    const isRight = (await this.#whileOpen(() => this.#digestOfWhole())) === ref.digest
     await this.#closeFile()
     if (!isRight) {
       await this.#remove()
@@ -364,10 +335,16 @@ export class Part implements PartialBlob {
         `the chunks of ${cidOf(ref.digest)} are right, the whole is not: its chunk list was forged`,
       )
     }
-    // Without a look at each chunk nothing is known of the list: the store makes its own.
-    if (!this.#isProven) await this.#deps.chunks.keep(this.list)
+    await this.#deps.chunks.keep(this.list)
     await this.#deps.adopt(this.#paths.data, ref)
     await this.#remove()
+  }
+
+  async #digestOfWhole(): Promise<Digest | undefined> {
+    const known = await this.#whole?.end({ isWanted: true })
+    if (known !== undefined) return known
+    const input = { path: this.#paths.data, ranges: [{ offset: 0, length: this.list.size }] }
+    return (await runJob(this.#deps.workers, 'hash-ranges', input, this.list.size))[0]
   }
 
   async #remove(): Promise<void> {
@@ -391,7 +368,7 @@ export class Part implements PartialBlob {
   async #closeFile(): Promise<void> {
     this.#isOpen = false
     await Promise.allSettled(this.#busy)
-    await this.#whole.settle()
+    await this.#whole?.end({ isWanted: false })
     await this.#map.stop()
     closeSync(this.#file)
   }

@@ -4,7 +4,8 @@
  */
 import type { ChunkList } from '../../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
-import type { RestOptions } from './receive-rest.ts'
+import type { BulkConnection } from '../bulk/bulk-connection.ts'
+import type { Progress, RequestEnd } from '../bulk/messages.ts'
 
 export interface PartialBlobs extends AsyncDisposable {
   /**
@@ -35,12 +36,10 @@ export interface PartialBlob extends AsyncDisposable {
    * wrong ones. `bytes` must not change until then. Throws MESH0503 for a full disk; what is there stays.
    */
   write(chunk: number, bytes: Uint8Array): Promise<boolean>
-  /**
-   * Has a thread fetch all that is missing, if that is the end of the blob; whoever writes meanwhile has to wait.
-   * Chunks are looked at only when not all came or the whole is wrong: those that are right stay. Throws MESH0503 for a
-   * full disk.
-   */
-  receiveRest(options: RestOptions): Promise<RestEnd>
+  /** Has the bulk thread fetch, verify and write adjacent chunks. Throws MESH0503 for a full disk. */
+  receive(from: Pick<BulkConnection, 'fetchChunks'>, options: ReceiveOptions): Promise<RequestEnd>
+  /** The path of the file, if all chunks of the range are in it. */
+  pathFor(offsetBytes: number, lengthBytes: number): string | undefined
   /** Bytes of a range all of whose chunks are here; undefined otherwise, and when it was finished or closed. */
   read(offsetBytes: number, lengthBytes: number): Promise<Uint8Array | undefined>
   /** Takes every missing chunk that blobs of the store have. Gives the number of bytes taken. */
@@ -54,7 +53,10 @@ export interface PartialBlob extends AsyncDisposable {
   onChunk(listener: (chunk: number) => void): Disposable
 }
 
-/** `whole`: every chunk is here. `wrong`: a chunk came that has other bytes than its name says. */
-export type RestEnd =
-  | { readonly kind: 'whole' }
-  | { readonly kind: 'wrong' | 'part'; readonly fault: string }
+export interface ReceiveOptions {
+  readonly first: number
+  readonly count: number
+  readonly signal: AbortSignal
+  /** Called before the listeners of `onChunk`. */
+  readonly onProgress: (progress: Progress) => void
+}

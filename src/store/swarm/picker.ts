@@ -20,8 +20,6 @@ const UNITS_PER_BLOB = 256
  */
 const RUN_BYTES_MIN = 1024 * 1024
 const RUN_BYTES_MAX = 4 * 1024 * 1024
-/** With less to come a connection for it alone is not worth its while. */
-const REST_BYTES_MIN = 24 * 1024 * 1024
 /** From here on chunks under way are asked of a second neighbour, and the slower one is cancelled. */
 const ENDGAME_CHUNKS = 8
 /** Before that only of one that nothing else can be asked of, and when they have been on their way for this long. */
@@ -43,8 +41,6 @@ export type AskEffect =
       readonly ask: number
       readonly first: number
       readonly count: number
-      /** All that is missing, in one piece, of the only one that is asked. */
-      readonly isRest?: true
     }
   | { readonly type: 'cancel'; readonly to: string; readonly ask: number }
   /** It is of no use: the caller removes it. */
@@ -56,7 +52,6 @@ interface Ask {
   readonly first: number
   readonly count: number
   readonly startedAtMs: number
-  readonly isRest: boolean
 }
 interface Supplier {
   readonly kind: NeighbourKind
@@ -85,8 +80,6 @@ export class Picker {
   /** Chunks that nobody was asked for when the step began: no others are looked through for each neighbour. */
   #unasked: number[] = []
   readonly #effects: AskEffect[] = []
-  /** Who is to be asked for the rest. */
-  #restOf: string | undefined
   #lastAsk = 0
 
   constructor(
@@ -118,20 +111,6 @@ export class Picker {
 
   get supplierCount(): number {
     return this.#suppliers.size
-  }
-
-  /** Who may be asked, if each of them has all of the blob; otherwise somebody is still fetching it. */
-  get completeSuppliers(): string[] {
-    const isEverywhere = [...this.#suppliers.values()].every(({ has }) => has.isFull)
-    return isEverywhere ? [...this.#suppliers.keys()] : []
-  }
-
-  /**
-   * The neighbour is asked for all that is missing as soon as nothing else is under way: nothing is asked until then.
-   * Comes to nothing when somebody appears who has not all, or when little is missing or chunks between are here.
-   */
-  leaveRestTo(id: string): void {
-    this.#restOf = id
   }
 
   remove(id: string): void {
@@ -197,7 +176,6 @@ export class Picker {
     for (const [id, supplier] of this.#suppliers) this.#watch(id, supplier, nowMs)
     const usable = [...this.#suppliers].filter(([, { quietUntilMs }]) => quietUntilMs <= nowMs)
     const isEverywhere = usable.every(([, { has }]) => has.isFull)
-    if (this.#askForRest(nowMs)) return this.#effects.splice(0)
     const membersCanGive = usable.some(([, { kind, has }]) => kind === 'member' && has.count > 0)
     this.#unasked = this.#wanted()
     const start = Math.floor(randomFraction(this.#random) * usable.length)
@@ -216,35 +194,6 @@ export class Picker {
       }
     }
     return this.#effects.splice(0)
-  }
-
-  /** Whether nothing else is to be asked now. */
-  #askForRest(nowMs: number): boolean {
-    const id = this.#restOf
-    if (id === undefined) return false
-    const supplier = this.#suppliers.get(id)
-    const rest = this.#rest()
-    const isOn =
-      supplier !== undefined && supplier.quietUntilMs <= nowMs && this.completeSuppliers.length > 0
-    if (isOn && rest !== undefined && this.#isBusy()) return true
-    this.#restOf = undefined
-    if (!isOn || rest === undefined) return false
-    this.#ask(id, supplier, rest, nowMs, true)
-    return true
-  }
-
-  #isBusy(): boolean {
-    return this.#suppliers.values().some(({ asks }) => asks.size > 0)
-  }
-
-  /** Everything from the first chunk on that is neither here nor under way, if that is much and all of it is missing. */
-  #rest(): Run | undefined {
-    let first = this.#lengths.length
-    let bytes = 0
-    while (first > 0 && this.#isWanted(first - 1)) bytes += this.#lengths[--first] ?? 0
-    const isAll = this.#have.count + (this.#lengths.length - first) === this.#lengths.length
-    const isWorthIt = bytes > REST_BYTES_MIN && (isAll || this.#isBusy())
-    return isWorthIt ? { first, count: this.#lengths.length - first } : undefined
   }
 
   /** When `step` is due although nothing came. */
@@ -280,12 +229,12 @@ export class Picker {
     this.#effects.push({ type: 'drop', neighbour, why })
   }
 
-  #ask(to: string, supplier: Supplier, { first, count }: Run, nowMs: number, isRest = false): void {
+  #ask(to: string, supplier: Supplier, { first, count }: Run, nowMs: number): void {
     const ask = ++this.#lastAsk
     if (supplier.asks.size === 0) supplier.progressAtMs = nowMs
-    supplier.asks.set(ask, { first, count, startedAtMs: nowMs, isRest })
+    supplier.asks.set(ask, { first, count, startedAtMs: nowMs })
     for (let chunk = first; chunk < first + count; chunk++) bump(this.#asked, chunk, 1)
-    this.#effects.push({ type: 'ask', to, ask, first, count, ...(isRest ? { isRest } : {}) })
+    this.#effects.push({ type: 'ask', to, ask, first, count })
   }
 
   #cancel(to: string, supplier: Supplier, number: number): void {
@@ -368,7 +317,7 @@ export class Picker {
     for (const other of this.#suppliers.values()) {
       if (other === supplier) continue
       for (const ask of other.asks.values()) {
-        if (ask.isRest || (!isEndgame && nowMs - ask.startedAtMs < SLOW_MS)) continue
+        if (!isEndgame && nowMs - ask.startedAtMs < SLOW_MS) continue
         if (found !== undefined && found.startedAtMs <= ask.startedAtMs) continue
         const chunk = this.#missingOf(ask).findLast(
           (one) => (this.#asked[one] ?? 0) < ASKS_PER_CHUNK_MAX && supplier.has.has(one),

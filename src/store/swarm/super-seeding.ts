@@ -3,8 +3,9 @@
  * chunk twice before all were offered once. So it sends little more than one copy of the blob, however many nodes want it
  * (simulated in test/sim/swarm.test.ts). Pure.
  *
- * A single neighbour is offered everything at once. A chunk whose holders have left is offered again. A neighbour that
- * gets nothing from the others, as behind a NAT, is offered all that it lacks.
+ * A single neighbour is offered everything at once. A chunk whose holders have left is offered again. Once every chunk is
+ * out, each group of neighbours that cannot reach the others, as behind NAT, gets a copy of its own. Neighbours report whom
+ * they reach; for older nodes and broken links, a timeout shows it.
  */
 import { randomFraction, type Random } from '../../base/random.ts'
 import { ChunkSet } from './chunk-set.ts'
@@ -38,6 +39,8 @@ interface Viewer {
   grewElsewhereAtMs: number
   /** The neighbour has got a chunk from another one. */
   isConnected: boolean
+  /** Undefined for an older node. */
+  neighbours: readonly string[] | undefined
   /** When it first gained anything here. */
   firstGrewAtMs: number | undefined
 }
@@ -76,6 +79,7 @@ export class SuperSeeding {
       grewAtMs: nowMs,
       grewElsewhereAtMs: nowMs,
       isConnected: false,
+      neighbours: undefined,
       firstGrewAtMs: undefined,
     }
     this.#viewers.set(id, viewer)
@@ -92,6 +96,26 @@ export class SuperSeeding {
     if (viewer.has.isFull) this.#wasTakenWhole = true
     for (let chunk = 0; chunk < this.#lengths.length; chunk++)
       if (viewer.has.has(chunk) || viewer.shown.has(chunk)) this.#count(chunk, -1)
+  }
+
+  setNeighbours(id: string, peers: readonly string[]): void {
+    const viewer = this.#viewers.get(id)
+    if (viewer !== undefined) viewer.neighbours = peers
+  }
+
+  /** The viewers that this one reaches, directly or not. Undefined if they reach a node whose chunks are not known here. */
+  #groupOf(viewer: Viewer): Viewer[] | undefined {
+    // The set grows while it is read.
+    const group = new Set([viewer])
+    for (const { neighbours } of group) {
+      if (neighbours === undefined) return undefined
+      for (const id of neighbours) {
+        const other = this.#viewers.get(id)
+        if (other === undefined) return undefined
+        group.add(other)
+      }
+    }
+    return [...group]
   }
 
   /** The neighbour says that it has the chunk. */
@@ -140,9 +164,14 @@ export class SuperSeeding {
     )
   }
 
-  /** Whether it was sent all that it was shown, and there is more that nobody was. */
+  /** Whether the neighbour was sent all that it was last offered, and so waits for more. */
   isUsedUp(id: string): boolean {
-    return (this.#viewers.get(id)?.aheadBytes ?? 1) <= 0 && this.#unseenBytes > 0
+    const viewer = this.#viewers.get(id)
+    return (
+      viewer !== undefined &&
+      viewer.aheadBytes <= 0 &&
+      (this.#unseenBytes > 0 || viewer.takenBytes > 0)
+    )
   }
 
   /** What the neighbour is to be shown now; undefined for nothing new. */
@@ -181,17 +210,22 @@ export class SuperSeeding {
   #show(viewer: Viewer, nowMs: number): number[] {
     if (viewer.aheadBytes > 0 && nowMs - viewer.grewAtMs >= UNTAKEN_MS) this.#giveUp(viewer)
     if (viewer.aheadBytes > viewer.aheadBytesMax / 2) return []
-    const isIsolated = this.#isIsolated(viewer, nowMs)
+    const isAllOut = this.#unseenBytes === 0 || this.#wasTakenWhole
+    const group = this.#isIsolated(viewer, nowMs)
+      ? [viewer]
+      : isAllOut
+        ? this.#groupOf(viewer)
+        : undefined
     if (viewer.takenBytes > 0) {
       const base = viewer.aheadBytes <= 0 ? viewer.aheadBytesMax : 0
       viewer.aheadBytesMax = Math.min(AHEAD_BYTES_MAX, 2 * Math.max(base, viewer.takenBytes))
       viewer.takenBytes = 0
     }
-    const share = isIsolated ? Infinity : this.#unseenBytes / this.#viewers.size
+    const share = group === undefined ? this.#unseenBytes / this.#viewers.size : Infinity
     const aheadBytesMax = Math.max(this.#unitBytes, Math.min(viewer.aheadBytesMax, share))
     const added: number[] = []
     while (viewer.aheadBytes < aheadBytesMax) {
-      const run = this.#nextRun(viewer, isIsolated)
+      const run = this.#nextRun(viewer, group)
       if (run.length === 0) break
       for (const chunk of run) {
         viewer.shown.add(chunk)
@@ -212,14 +246,16 @@ export class SuperSeeding {
     return false
   }
 
-  /** Up to a unit of adjacent chunks that nobody was shown; for one that depends on us, the rarest. */
-  #nextRun(viewer: Viewer, isIsolated: boolean): number[] {
+  /** Up to a unit of adjacent chunks that nobody was shown; for a group that depends on this node, the rarest that it lacks. */
+  #nextRun(viewer: Viewer, group: readonly Viewer[] | undefined): number[] {
+    const members = group ?? [viewer]
+    const isLacking = (chunk: number): boolean => members.every((one) => this.#lacks(one, chunk))
     const salt = Math.floor(randomFraction(this.#random) * this.#lengths.length)
     let best: number | undefined
-    let bestOut = isIsolated ? Infinity : 1
+    let bestOut = group === undefined ? 1 : Infinity
     for (let step = 0; step < this.#lengths.length && bestOut > 0; step++) {
       const chunk = (step + salt) % this.#lengths.length
-      if (this.#outOf(chunk) >= bestOut || !this.#lacks(viewer, chunk)) continue
+      if (this.#outOf(chunk) >= bestOut || !isLacking(chunk)) continue
       best = chunk
       bestOut = this.#outOf(chunk)
     }
@@ -228,7 +264,7 @@ export class SuperSeeding {
     let bytes = 0
     for (let chunk = best; chunk < this.#lengths.length; chunk++) {
       bytes += this.#lengths[chunk] ?? 0
-      const isAlike = this.#outOf(chunk) <= bestOut && this.#lacks(viewer, chunk)
+      const isAlike = this.#outOf(chunk) <= bestOut && isLacking(chunk)
       if (run.length > 0 && (bytes > this.#unitBytes || !isAlike)) break
       run.push(chunk)
     }

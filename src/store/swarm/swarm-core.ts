@@ -70,6 +70,15 @@ export class SwarmCore {
     return this.#gained.length
   }
 
+  get isSeed(): boolean {
+    return this.#reveals !== undefined
+  }
+
+  /** Records with whom a member exchanges chunks, apart from seeds. */
+  setNeighbours(id: string, peers: readonly string[]): void {
+    this.#reveals?.setNeighbours(id, peers)
+  }
+
   hasMember(id: string): boolean {
     return this.#members.has(id)
   }
@@ -155,16 +164,6 @@ export class SwarmCore {
   /** Neighbours that are not done for: members, and sources that have not failed too often. */
   get supplierCount(): number {
     return this.#picker.supplierCount
-  }
-
-  /** Who may be asked, if each of them has all of the blob; none while somebody else is fetching it. */
-  get completeSuppliers(): string[] {
-    return this.#picker.completeSuppliers
-  }
-
-  /** Asks the neighbour for all that is missing in one piece: see picker.ts. */
-  leaveRestTo(id: string): void {
-    this.#picker.leaveRestTo(id)
   }
 
   /** Bytes came from it. */

@@ -14,11 +14,11 @@ import { bytesFromAny } from '../fetch/side-by-side.ts'
 import type { SourceHealth } from '../fetch/source-health.ts'
 import { asSourceError, Trail } from '../fetch/trail.ts'
 import type { PartialBlob } from '../partial/partial-blobs.ts'
+import type { BulkConnection } from '../bulk/bulk-connection.ts'
 import { ByteWindow } from '../byte-window.ts'
 import { within } from '../stall-limit.ts'
 import { ChunkCutter } from './chunk-cutter.ts'
 import type { AskOutcome, Run } from './picker.ts'
-import { RestFetch, WrongChunk } from './rest-fetch.ts'
 import type { Seeker, Swarm } from './swarm.ts'
 import type { SwarmEffect } from './swarm-core.ts'
 import type { SwarmPeer, SwarmPeers } from './swarm-peer.ts'
@@ -74,7 +74,6 @@ export class SwarmFetch implements Seeker {
   readonly #asks = new Map<number, AbortController>()
   readonly #writeRoom = new ByteWindow({ bytesMax: WRITES_MAX })
   readonly #cutter: ChunkCutter
-  readonly #rest: RestFetch
   /** By chunk: whose bytes are being written. */
   readonly #writing = new Map<number, string>()
   #stages: SwarmFetchOptions['stages']
@@ -112,7 +111,6 @@ export class SwarmFetch implements Seeker {
     this.#signal = AbortSignal.any([options.signal, this.#leaving.signal])
     this.#progressAtMs = this.#openedAtMs = this.#paceAtMs = deps.clock.nowMs()
     this.#cutter = new ChunkCutter(deps, parts.partial.list.chunks)
-    this.#rest = new RestFetch(deps, { ...parts, waysTo: (id) => this.#waysTo(id) })
   }
 
   /** Throws the reason of the signal, MESH0503 for a full disk. */
@@ -122,15 +120,16 @@ export class SwarmFetch implements Seeker {
     signal.addEventListener('abort', onAbort, { once: true })
     using stack = new DisposableStack()
     // Chunks with the same bytes come together.
-    const onChunk = (chunk: number): unknown =>
-      this.#swarm.core.got(chunk, this.#writing.get(chunk) ?? '')
+    const onChunk = (chunk: number): void => {
+      const { core } = this.#swarm
+      if (!core.have.has(chunk)) core.got(chunk, this.#writing.get(chunk) ?? '')
+    }
     stack.use(this.#partial.onChunk(onChunk))
     for (const liar of this.#liars.keys()) this.#swarm.ban(liar)
     stack.use(this.#swarm.seek(this))
     try {
       if (signal.aborted) onAbort()
       this.#watch()
-      this.#rest.start()
       void this.#findPeers(PEERS_FIRST_MS)
       void this.#open()
       return await this.#ended.promise
@@ -138,7 +137,6 @@ export class SwarmFetch implements Seeker {
       signal.removeEventListener('abort', onAbort)
       this.#timer?.cancel()
       this.#peersTimer?.cancel()
-      this.#rest.stop()
       this.#leaving.abort(new Error('the swarm is done'))
     }
   }
@@ -173,7 +171,6 @@ export class SwarmFetch implements Seeker {
 
   look(): void {
     const { core } = this.#swarm
-    this.#rest.look()
     if (core.have.isFull) this.#ended.resolve('done')
     else if (this.#liars.size >= LIARS_MAX) this.#ended.resolve('list is wrong')
     else if (this.#asks.size === 0 && core.supplierCount === 0 && this.#pendingCount === 0)
@@ -302,7 +299,10 @@ export class SwarmFetch implements Seeker {
       const takesPart =
         link !== undefined && (await within(clock, link.supports(FEATURE_SWARM), STALL_MS, late))
       if (this.#signal.aborted) return
-      if (takesPart) return this.#swarm.join(link)
+      if (takesPart) {
+        void link.bulk()
+        return this.#swarm.join(link)
+      }
       core.ban(peerId, clock.nowMs())
     } catch (error) {
       if (this.#signal.aborted) return
@@ -319,14 +319,12 @@ export class SwarmFetch implements Seeker {
   }
 
   async #ask(effect: Extract<SwarmEffect, { type: 'ask' }>): Promise<void> {
-    const { to, ask, isRest = false } = effect
+    const { to, ask } = effect
     const controller = new AbortController()
     this.#asks.set(ask, controller)
     const signal = AbortSignal.any([this.#signal, controller.signal])
     try {
-      const outcome = await (isRest
-        ? this.#fetchRest(to, signal)
-        : this.#fetchRun(to, effect, signal))
+      const outcome = await this.#fetchRun(to, effect, signal)
       if (!signal.aborted) this.#swarm.core.ended(to, ask, outcome, this.#deps.clock.nowMs())
     } catch (error) {
       if (!signal.aborted) this.#ended.reject(error)
@@ -340,9 +338,15 @@ export class SwarmFetch implements Seeker {
   async #fetchRun(to: string, run: Run, signal: AbortSignal): Promise<AskOutcome> {
     const { health } = this.#deps
     let outcome: AskOutcome = 'refused'
-    for (const source of this.#waysTo(to)) {
+    const link = this.#swarm.linkOf(to)
+    const bulk = await link?.bulk()
+    for (const source of link !== undefined && bulk !== undefined
+      ? [link.source]
+      : this.#waysTo(to)) {
       try {
-        outcome = await this.#fetchFrom(source, to, run, signal)
+        outcome = await (bulk === undefined
+          ? this.#fetchFrom(source, to, run, signal)
+          : this.#receive({ bulk, source, to }, run, signal))
         this.#noteOutcome(source, outcome)
         if (outcome === 'done') health.noteGood(source)
         return outcome
@@ -360,17 +364,29 @@ export class SwarmFetch implements Seeker {
     return outcome
   }
 
-  /** Whatever ends it, the neighbour is asked for chunks at once: then it shows what is the matter. */
-  async #fetchRest(to: string, signal: AbortSignal): Promise<AskOutcome> {
-    const [source] = this.#waysTo(to)
-    try {
-      await this.#rest.receive(to, signal, (from, byteCount) =>
-        this.#noteBytes(from, to, byteCount),
-      )
-    } catch (error) {
-      if (!signal.aborted && source !== undefined) this.#noteFailure(source, to, error)
-    }
-    return 'done'
+  async #receive(
+    {
+      bulk,
+      source,
+      to,
+    }: { readonly bulk: BulkConnection; readonly source: BlobSource; readonly to: string },
+    { first, count }: Run,
+    signal: AbortSignal,
+  ): Promise<AskOutcome> {
+    let next = first
+    const end = await this.#partial.receive(bulk, {
+      first,
+      count,
+      signal,
+      onProgress: ({ byteCount, chunkCount }) => {
+        this.#noteBytes(source, to, byteCount)
+        for (const last = next + chunkCount; next < last; next++) this.#swarm.core.got(next, to)
+        if (chunkCount > 0 && next < first + count) this.#swarm.step()
+      },
+    })
+    if ('message' in end)
+      throw new SourceError(end.kind === 'wrong' ? 'wrong' : 'failed', end.message)
+    return end.kind
   }
 
   /**
@@ -420,7 +436,7 @@ export class SwarmFetch implements Seeker {
     const failure = asSourceError(error)
     const { reason, message } = failure
     const isNews = this.#noteOutcome(source, 'failed')
-    if (error instanceof WrongChunk || reason === 'wrong') {
+    if (reason === 'wrong') {
       this.#liars.set(to, [source, ...(this.#peers.get(to)?.sources ?? [])])
       this.#sources.delete(to)
       this.#swarm.ban(to)
@@ -471,7 +487,6 @@ export class SwarmFetch implements Seeker {
     if (bytes === undefined) return 'refused'
     const onPiece = (byteCount: number, waitedMs: number): void => {
       this.#deps.health.noteBytes(source, byteCount, waitedMs)
-      this.#rest.count(byteCount)
       this.#noteBytes(source, to, byteCount)
     }
     chunk += await this.#writeAll(this.#cutter.cut(bytes, chunk, onPiece), to, signal)
@@ -518,7 +533,8 @@ export class SwarmFetch implements Seeker {
       this.#writing.set(chunk, from)
       const isRight = await this.#partial.write(chunk, bytes)
       signal.throwIfAborted()
-      if (!isRight) throw new WrongChunk(`chunk ${chunk} has other bytes than its name says`)
+      if (!isRight)
+        throw new SourceError('wrong', `chunk ${chunk} has other bytes than its name says`)
     } finally {
       this.#writing.delete(chunk)
       this.#writeRoom.release(1)

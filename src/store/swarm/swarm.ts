@@ -38,6 +38,8 @@ export class Swarm {
   /** By peer. */
   readonly #links = new Map<string, SwarmLink>()
   readonly #joining = new Map<string, Joining>()
+  /** The members that are seeds, each with the list of neighbours that it was sent last. */
+  readonly #seeds = new Map<string, string | undefined>()
   #seeker: Seeker | undefined
   #timer: Timer | undefined
   #isStepping = false
@@ -102,6 +104,10 @@ export class Swarm {
         this.#onBits(bitmap === undefined ? { added } : { bitmap: new Uint8Array(bitmap) }, from)
         break
       }
+      case 'neighbours':
+        if (message.peers !== undefined) this.core.setNeighbours(from.peerId, message.peers)
+        else if (this.#joining.has(from.peerId)) this.#seeds.set(from.peerId, undefined)
+        break
       case 'leave':
         if (this.#joining.has(from.peerId)) this.#refused(from.peerId)
         this.#forget(from.peerId)
@@ -120,6 +126,7 @@ export class Swarm {
     const toldCount = this.#joined(peerId)?.toldCount
     const isTaken =
       has !== undefined && this.core.addMember(peerId, has, toldCount, this.#clock.nowMs())
+    if (isTaken && this.core.isSeed) from.tell({ type: 'neighbours', digest })
     if (isTaken) this.#links.set(peerId, from)
     else from.tell({ type: 'leave', digest })
   }
@@ -211,6 +218,7 @@ export class Swarm {
     if (this.#isStepping || this.#isEnded) return
     this.#isStepping = true
     for (const effect of this.core.step(this.#clock.nowMs())) this.#carry(effect)
+    this.#tellSeeds()
     this.#isStepping = false
     this.#seeker?.look()
     this.#timer?.cancel()
@@ -224,6 +232,20 @@ export class Swarm {
       dueAtMs === undefined
         ? undefined
         : this.#clock.setTimer(Math.max(1, dueAtMs - nowMs), () => this.step())
+  }
+
+  #tellSeeds(): void {
+    if (this.#seeds.size === 0) return
+    const peers = [...this.#links.keys(), ...this.#joining.keys()]
+      .filter((id) => !this.#seeds.has(id))
+      .toSorted()
+    const text = peers.join()
+    for (const [id, told] of this.#seeds) {
+      const link = this.#links.get(id)
+      if (link === undefined || told === text) continue
+      this.#seeds.set(id, text)
+      link.tell({ type: 'neighbours', digest: this.list.digest, peers })
+    }
   }
 
   #carry(effect: SwarmEffect): void {

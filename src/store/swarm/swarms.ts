@@ -7,8 +7,10 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { encodeChunkList, type ChunkList } from '../../wire/chunk-list.ts'
-import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { isDigest, sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
+import type { RangeServer } from '../bulk/bulk-connection.ts'
+import type { Range } from '../bulk/frames.ts'
 import type { SwarmDoor, SwarmLink, SwarmMessage } from '../cas/swarm-door.ts'
 import type { PartialBlob, PartialBlobs } from '../partial/partial-blobs.ts'
 import { ChunkSet } from './chunk-set.ts'
@@ -28,11 +30,11 @@ export interface SwarmsDeps extends SwarmFetchDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly store: Pick<BlobStore, 'sizeOf'>
+  readonly store: Pick<BlobStore, 'sizeOf' | 'pathOf'>
   readonly partials: PartialBlobs
   /** Of a blob in the store. */
   readonly listOf: (digest: Digest) => Promise<ChunkList | undefined>
-  /** Bytes of a blob that is not in the store yet were read for a peer. */
+  /** Counts the bytes that go to peers without being read through the store. */
   readonly onServed: (byteCount: number) => void
 }
 
@@ -42,7 +44,7 @@ export interface SwarmFetched {
   readonly localBytes: number
 }
 
-export class Swarms implements SwarmDoor, Disposable {
+export class Swarms implements SwarmDoor, RangeServer, Disposable {
   readonly #deps: SwarmsDeps
   readonly #swarms = new Map<Digest, Swarm>()
   /** Swarms that are being entered because somebody came. */
@@ -181,6 +183,24 @@ export class Swarms implements SwarmDoor, Disposable {
 
   sent(peerId: string, digest: Digest, offset: number, length: number): void {
     this.#swarms.get(digest)?.sent(peerId, offset, length)
+  }
+
+  async fileOf(peerId: string, { digest, offset, length }: Range): Promise<string | undefined> {
+    if (!isDigest(digest)) return undefined
+    const { partials, store, log } = this.#deps
+    this.asked(peerId, digest, offset, length)
+    if (!this.mayGive(peerId, digest, offset, length)) return undefined
+    try {
+      return partials.find(digest)?.pathFor(offset, length) ?? (await store.pathOf(digest, false))
+    } catch (error) {
+      log.warn({ err: error, digest }, 'blob could not be read for a peer')
+      return undefined
+    }
+  }
+
+  served(peerId: string, { digest, offset, length }: Range): void {
+    this.#deps.onServed(length)
+    if (isDigest(digest)) this.sent(peerId, digest, offset, length)
   }
 
   [Symbol.dispose](): void {

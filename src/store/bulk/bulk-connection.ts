@@ -1,0 +1,130 @@
+/** One bulk connection, seen from the main thread: it fetches chunks into files, and carries frames of `/mesh/cas/1`. */
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import type { BulkThread, Post } from './bulk-thread.ts'
+import type { Range } from './frames.ts'
+import type { ChunkRequest, Event, Opening, Progress, RequestEnd } from './messages.ts'
+
+/** Decides which ranges a peer gets. */
+export interface RangeServer {
+  /** The file that has the range at its offset; undefined refuses the request. Never rejects. */
+  fileOf(peerId: string, range: Range): Promise<string | undefined>
+  served(peerId: string, range: Range): void
+}
+
+interface Download {
+  readonly onProgress: (progress: Progress) => void
+  readonly onEnd: (end: RequestEnd) => void
+}
+
+export class BulkConnection implements FrameChannel {
+  readonly remotePeer: string
+  readonly #server: RangeServer
+  readonly #post: Post
+  readonly #ready = Promise.withResolvers<boolean>()
+  readonly #closed = Promise.withResolvers<void>()
+  readonly #downloads = new Map<number, Download>()
+  readonly #sending: PromiseWithResolvers<void>[] = []
+  /** The thread bounds this queue. */
+  readonly #received: Uint8Array[] = []
+  #wakeReceiver: (() => void) | undefined
+  #lastRequest = 0
+  /** Set once the connection has ended. */
+  reason: string | undefined
+
+  constructor(
+    deps: { readonly thread: BulkThread; readonly server: RangeServer },
+    peerId: string,
+    opening: Opening,
+  ) {
+    this.remotePeer = peerId
+    this.#server = deps.server
+    this.#post = deps.thread.use((event) => this.#onEvent(event))
+    this.#post({ type: 'open', opening }, 'handle' in opening ? [opening.handle] : [])
+  }
+
+  /** Resolves to false if the handshake fails. */
+  get ready(): Promise<boolean> {
+    return this.#ready.promise
+  }
+
+  get closed(): Promise<void> {
+    return this.#closed.promise
+  }
+
+  /** Resolves, also after an abort, only when the thread no longer writes to the file. */
+  async fetchChunks(
+    wanted: ChunkRequest,
+    onProgress: Download['onProgress'],
+    signal: AbortSignal,
+  ): Promise<RequestEnd> {
+    if (this.reason !== undefined || signal.aborted)
+      return { kind: 'failed', message: this.reason ?? 'was cancelled' }
+    const request = (this.#lastRequest = (this.#lastRequest + 1) >>> 0)
+    const { promise, resolve: onEnd } = Promise.withResolvers<RequestEnd>()
+    const cancel = (): void => this.#post({ type: 'cancel', request })
+    this.#downloads.set(request, { onProgress, onEnd })
+    this.#post({ type: 'get', request, ...wanted })
+    signal.addEventListener('abort', cancel)
+    const end = await promise
+    signal.removeEventListener('abort', cancel)
+    this.#downloads.delete(request)
+    return end
+  }
+
+  async send(frame: Uint8Array): Promise<void> {
+    if (this.reason !== undefined) throw new Error(this.reason)
+    const sending = Promise.withResolvers<void>()
+    const copy = new Uint8Array(frame)
+    this.#sending.push(sending)
+    this.#post({ type: 'send', frame: copy }, [copy.buffer])
+    await sending.promise
+  }
+
+  async receive(): Promise<Uint8Array | undefined> {
+    if (this.#received.length === 0 && this.reason === undefined)
+      await new Promise<void>((resolve) => (this.#wakeReceiver = resolve))
+    if (this.#received.length > 0) this.#post({ type: 'consumed' })
+    return this.#received.shift()
+  }
+
+  close(): void {
+    this.#post({ type: 'close' })
+  }
+
+  #onEvent(event: Event): void {
+    switch (event.type) {
+      case 'ready':
+        return this.#ready.resolve(true)
+      case 'asked':
+        void this.#server
+          .fileOf(this.remotePeer, event.range)
+          .then((path) => this.#post({ type: 'grant', request: event.request, path }))
+        return
+      case 'served':
+        return this.#server.served(this.remotePeer, event.range)
+      case 'progress': {
+        const download = this.#downloads.get(event.request)
+        download?.onProgress(event)
+        if (event.end !== undefined) download?.onEnd(event.end)
+        return
+      }
+      case 'message':
+        this.#received.push(event.frame)
+        return this.#wakeReceiver?.()
+      case 'sent':
+        return this.#sending.shift()?.resolve()
+      case 'closed':
+        return this.#end(event.reason)
+      case 'hashed':
+    }
+  }
+
+  #end(reason: string): void {
+    this.reason = reason
+    for (const { onEnd } of this.#downloads.values()) onEnd({ kind: 'failed', message: reason })
+    for (const { reject } of this.#sending.splice(0)) reject(new Error(reason))
+    this.#wakeReceiver?.()
+    this.#ready.resolve(false)
+    this.#closed.resolve()
+  }
+}

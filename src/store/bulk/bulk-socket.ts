@@ -1,0 +1,199 @@
+/** One bulk connection within the bulk thread: its TLS socket, and the frames in both directions. */
+import { Socket } from 'node:net'
+import { TLSSocket, type SecureContext } from 'node:tls'
+import { zstdDecompressSync } from 'node:zlib'
+import { exactMs, type Clock, type Timer } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import { certificateFault, connectPinned } from '../../io/net/pinned-tls.ts'
+import { ChunkReceiver } from './chunk-receiver.ts'
+import { RateMeter } from './compression.ts'
+import { DATA_BYTES_MAX, decodeGet, encodeGet, FRAME, frameOf, FrameReader } from './frames.ts'
+import type { ConnectionCommand, ConnectionEvent, Opening } from './messages.ts'
+import { RangeSender } from './range-sender.ts'
+
+const HANDSHAKE_MS = 10_000
+/** A connection that has received nothing and sent nothing for this long is closed. */
+const IDLE_MS = 30_000
+const TICK_MS = 1_000
+/** Unfinished requests are reported this often. */
+const REPORT_MS = 100
+/** Messages that the main thread has not consumed; with more, the socket is not read. */
+const UNCONSUMED_MAX = 16
+/** TLS hands over one record at a time, and each is consumed before the next read. */
+const readBuffer = Buffer.allocUnsafeSlow(64 * 1024)
+
+interface Deps {
+  readonly clock: Clock
+  readonly secureContext: SecureContext
+  readonly emit: (event: ConnectionEvent) => void
+  /** The sum of `bytesPerS` of the other connections. */
+  readonly othersBytesPerS: () => number
+}
+
+export class BulkSocket {
+  readonly #deps: Deps
+  readonly #socket: TLSSocket
+  readonly #sender: RangeSender
+  readonly #receiver: ChunkReceiver
+  readonly #reader = new FrameReader((type, request, body) => this.#onFrame(type, request, body))
+  readonly #rate = new RateMeter()
+  #state: 'handshake' | 'open' | 'closed' = 'handshake'
+  #isSending = false
+  #unconsumedCount = 0
+  #activeAtMs = exactMs()
+  #measuredAtMs = 0
+  #reportedAtMs = 0
+  #timer: Timer
+
+  constructor(deps: Deps, opening: Opening) {
+    this.#deps = deps
+    this.#sender = new RangeSender(deps.emit)
+    this.#receiver = new ChunkReceiver(deps.emit)
+    this.#socket = this.#open(opening)
+      .on('error', (error) => this.#close(messageOf(error)))
+      .on('close', () => this.#close('the connection ended'))
+      .once('secure', () => {
+        const fault = certificateFault(this.#socket, opening.certificate)
+        if (fault !== undefined) return this.#close(fault)
+        this.#state = 'open'
+        deps.emit({ type: 'ready' })
+      })
+    this.#timer = deps.clock.setTimer(TICK_MS, () => this.#tick())
+  }
+
+  /** The rate on the wire, while requests are open. */
+  get bytesPerS(): number {
+    return this.#receiver.isBusy ? this.#rate.bytesPerS : 0
+  }
+
+  #open(opening: Opening): TLSSocket {
+    const { secureContext } = this.#deps
+    const ALPNProtocols = [opening.protocol]
+    if ('host' in opening) {
+      const callback = (count: number): boolean => {
+        this.#onBytes(readBuffer, count)
+        return true
+      }
+      const { host, port } = opening
+      return connectPinned({
+        host,
+        port,
+        secureContext,
+        ALPNProtocols,
+        onread: { buffer: readBuffer, callback },
+      })
+    }
+    // The types of Node do not describe a TCP handle.
+    const adopted: object = { handle: opening.handle }
+    const raw = new Socket(adopted).on('error', (error) => this.#close(error.message))
+    raw.unshift(opening.hello)
+    const options = { isServer: true, requestCert: true, rejectUnauthorized: false }
+    return new TLSSocket(raw, { ...options, secureContext, ALPNProtocols }).on(
+      'data',
+      (bytes: Buffer) => this.#onBytes(bytes, bytes.byteLength),
+    )
+  }
+
+  run(command: ConnectionCommand): void {
+    switch (command.type) {
+      case 'get':
+        return this.#get(command)
+      case 'cancel':
+        this.#socket.write(frameOf(FRAME.cancel, command.request))
+        return this.#receiver.end(command.request, { kind: 'failed', message: 'was cancelled' })
+      case 'grant':
+        this.#sender.grant(command.request, command.path)
+        return this.#sendNext()
+      case 'send':
+        this.#socket.write(frameOf(FRAME.message, 0, command.frame), () => {
+          this.#activeAtMs = exactMs()
+          this.#deps.emit({ type: 'sent' })
+        })
+        return
+      case 'consumed':
+        if ((this.#unconsumedCount -= 1) === UNCONSUMED_MAX - 1) this.#socket.resume()
+        return
+      case 'close':
+        this.#close('the connection was closed here')
+    }
+  }
+
+  #get({ request, digest, chunks, file }: Extract<ConnectionCommand, { type: 'get' }>): void {
+    if (!this.#receiver.isBusy) this.#measuredAtMs = this.#reportedAtMs = exactMs()
+    this.#receiver.add(request, { digest, chunks, file })
+    const offset = chunks[0]?.offset ?? 0
+    const length = chunks.reduce((sum, chunk) => sum + chunk.length, 0)
+    const bytesPerS = this.bytesPerS + this.#deps.othersBytesPerS()
+    this.#socket.write(
+      frameOf(FRAME.get, request, encodeGet({ digest, offset, length, bytesPerS })),
+    )
+  }
+
+  #onBytes(bytes: Buffer, count: number): void {
+    if (this.#state !== 'open') return
+    this.#activeAtMs = exactMs()
+    try {
+      this.#reader.add(bytes, count)
+    } catch (error) {
+      this.#close(`the peer broke the protocol: ${messageOf(error)}`)
+    }
+    if (this.#activeAtMs - this.#reportedAtMs < REPORT_MS) return
+    this.#reportedAtMs = this.#activeAtMs
+    this.#receiver.reportAll()
+  }
+
+  #onFrame(type: number, request: number, body: Buffer): void {
+    switch (type) {
+      case FRAME.get:
+        return this.#sender.add(request, decodeGet(body))
+      case FRAME.cancel:
+        return this.#sender.cancel(request)
+      case FRAME.refusal:
+        return this.#receiver.end(request, { kind: 'refused' })
+      case FRAME.data:
+      case FRAME.compressed:
+        this.#rate.add(body.byteLength, this.#activeAtMs - this.#measuredAtMs)
+        this.#measuredAtMs = this.#activeAtMs
+        return this.#receiver.take(request, type === FRAME.data ? body : decompressed(body))
+      case FRAME.message:
+        if ((this.#unconsumedCount += 1) === UNCONSUMED_MAX) this.#socket.pause()
+        return this.#deps.emit({ type: 'message', frame: new Uint8Array(body) })
+      default:
+      // `wait` only shows that the peer is alive. Other types belong to newer versions.
+    }
+  }
+
+  /** One frame is written at a time. The kernel's buffer keeps the link busy meanwhile. */
+  #sendNext(): void {
+    const frame = this.#isSending ? undefined : this.#sender.nextFrame()
+    if (frame === undefined) return
+    this.#isSending = true
+    this.#socket.write(frame, () => {
+      this.#isSending = false
+      this.#activeAtMs = exactMs()
+      this.#sendNext()
+    })
+  }
+
+  #tick(): void {
+    const limitMs = this.#state === 'open' ? IDLE_MS : HANDSHAKE_MS
+    // The store may have to hash a large blob before it grants a range.
+    if (this.#sender.isBusy && !this.#isSending) this.#socket.write(frameOf(FRAME.wait, 0))
+    else if (exactMs() - this.#activeAtMs >= limitMs)
+      return this.#close(`the connection was silent for ${limitMs / 1000} s`)
+    this.#timer = this.#deps.clock.setTimer(TICK_MS, () => this.#tick())
+  }
+
+  #close(reason: string): void {
+    if (this.#state === 'closed') return
+    this.#state = 'closed'
+    this.#timer.cancel()
+    this.#socket.destroy()
+    this.#sender.close()
+    this.#receiver.close(reason)
+    this.#deps.emit({ type: 'closed', reason })
+  }
+}
+
+const decompressed = (body: Buffer): Buffer =>
+  zstdDecompressSync(body, { maxOutputLength: DATA_BYTES_MAX, chunkSize: DATA_BYTES_MAX + 1 })

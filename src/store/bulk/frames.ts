@@ -1,0 +1,110 @@
+/**
+ * The frames of a bulk connection, on which both ends request ranges of large blobs. A frame is a type (u8), the number of
+ * a request (u32), a length (u32) and a body. Pure, and without zod, which would double the start of the bulk thread.
+ */
+import { MeshError } from '../../base/errors.ts'
+import { CAS_FRAME_BYTES_MAX } from '../../wire/codec/frame-channel.ts'
+
+export const FRAME = {
+  get: 1,
+  /** The next bytes of a range. */
+  data: 2,
+  /** The same, compressed with zstd. */
+  compressed: 3,
+  /** The rest of the range will not come. */
+  refusal: 4,
+  cancel: 5,
+  /** The sender is still looking for a range. */
+  wait: 6,
+  /** A frame of `/mesh/cas/1`. */
+  message: 7,
+} as const
+
+export const HEAD_BYTES = 9
+export const DATA_BYTES_MAX = 256 * 1024
+/** The digest, and then the offset, the length and the rate as u48. */
+const GET_BYTES = 32 + 3 * 6
+
+export interface Range {
+  readonly digest: string
+  readonly offset: number
+  readonly length: number
+}
+
+export interface Get extends Range {
+  /** The rate at which the requester receives, from all peers together; 0 if it does not know yet. */
+  readonly bytesPerS: number
+}
+
+/** `frame` has room for the head before its body. */
+export function withHead(frame: Buffer, type: number, request: number): Buffer {
+  frame.writeUInt8(type, 0)
+  frame.writeUInt32BE(request, 1)
+  frame.writeUInt32BE(frame.byteLength - HEAD_BYTES, 5)
+  return frame
+}
+
+export const frameOf = (type: number, request: number, ...body: readonly Uint8Array[]): Buffer =>
+  withHead(Buffer.concat([Buffer.alloc(HEAD_BYTES), ...body]), type, request)
+
+export function encodeGet({ digest, offset, length, bytesPerS }: Get): Buffer {
+  const body = Buffer.alloc(GET_BYTES)
+  body.write(digest, 'hex')
+  for (const [at, value] of [offset, length, Math.round(bytesPerS)].entries())
+    body.writeUIntBE(value, 32 + 6 * at, 6)
+  return body
+}
+
+/** Throws MESH0210. */
+export function decodeGet(body: Buffer): Get {
+  if (body.byteLength !== GET_BYTES)
+    throw new MeshError('MESH0210', `a request has ${body.byteLength} bytes, not ${GET_BYTES}`)
+  const number = (at: number): number => body.readUIntBE(32 + 6 * at, 6)
+  return {
+    digest: body.toString('hex', 0, 32),
+    offset: number(0),
+    length: number(1),
+    bytesPerS: number(2),
+  }
+}
+
+/** Cuts a stream into frames, in one reused buffer. */
+export class FrameReader {
+  readonly #onFrame: (type: number, request: number, body: Buffer) => void
+  readonly #head = Buffer.alloc(HEAD_BYTES)
+  #space = Buffer.alloc(0)
+  #body: Buffer | undefined
+  #filled = 0
+
+  /** A body is valid until `onFrame` returns. */
+  constructor(onFrame: (type: number, request: number, body: Buffer) => void) {
+    this.#onFrame = onFrame
+  }
+
+  /** Throws MESH0210. */
+  add(bytes: Buffer, end = bytes.byteLength): void {
+    for (let at = 0; ; this.#filled = 0) {
+      const target = this.#body ?? this.#head
+      const count = bytes.copy(target, this.#filled, at, end)
+      at += count
+      this.#filled += count
+      if (this.#filled < target.byteLength) return
+      if (this.#body === undefined) this.#body = this.#spaceFor(this.#head.readUInt32BE(5))
+      else {
+        this.#body = undefined
+        this.#onFrame(this.#head.readUInt8(0), this.#head.readUInt32BE(1), target)
+      }
+    }
+  }
+
+  #spaceFor(size: number): Buffer {
+    if (size > CAS_FRAME_BYTES_MAX)
+      throw new MeshError(
+        'MESH0210',
+        `a frame has ${size} bytes, at most ${CAS_FRAME_BYTES_MAX} are allowed`,
+      )
+    if (size > this.#space.byteLength)
+      this.#space = Buffer.allocUnsafeSlow(Math.max(size, DATA_BYTES_MAX))
+    return this.#space.subarray(0, size)
+  }
+}

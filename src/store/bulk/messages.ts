@@ -1,0 +1,65 @@
+/** The messages between the main thread and the bulk thread. Connections and requests are numbered by the main thread. */
+import type { Transferable } from 'node:worker_threads'
+import type { Chunk } from '../../wire/chunk-list.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { Range } from './frames.ts'
+
+/** Adjacent chunks of a blob, and the open file that they belong in. */
+export interface ChunkRequest {
+  readonly digest: Digest
+  readonly chunks: readonly Chunk[]
+  readonly file: number
+}
+
+/** How a connection begins: by dialling, or with an accepted TCP handle and the bytes that were read from it. */
+export type Opening = { readonly certificate: Digest; readonly protocol: string } & (
+  | { readonly host: string; readonly port: number }
+  | { readonly handle: Transferable; readonly hello: Uint8Array }
+)
+
+export type ConnectionCommand =
+  | ({ readonly type: 'get'; readonly request: number } & ChunkRequest)
+  | { readonly type: 'cancel'; readonly request: number }
+  /** Answers `asked`: the file that has the range, if the peer may have it. */
+  | { readonly type: 'grant'; readonly request: number; readonly path: string | undefined }
+  | { readonly type: 'send'; readonly frame: Uint8Array }
+  /** The main thread has consumed one `message`. */
+  | { readonly type: 'consumed' }
+  | { readonly type: 'close' }
+
+export type Command = { readonly id: number } & (
+  | ConnectionCommand
+  | { readonly type: 'open'; readonly opening: Opening }
+  /** The file is final up to `endBytes`. */
+  | { readonly type: 'hash'; readonly file: number; readonly endBytes: number }
+  /** With `isWanted`, the hash first catches up. */
+  | { readonly type: 'endHash'; readonly isWanted: boolean }
+)
+
+export type RequestEnd =
+  | { readonly kind: 'done' | 'refused' }
+  | { readonly kind: 'wrong' | 'failed'; readonly message: string }
+  | { readonly kind: 'disk'; readonly message: string; readonly code: unknown }
+
+/** Both counts are new since the last report. The chunks are verified and written. */
+export interface Progress {
+  readonly byteCount: number
+  readonly chunkCount: number
+}
+
+export type ConnectionEvent =
+  | { readonly type: 'ready' }
+  | { readonly type: 'asked'; readonly request: number; readonly range: Range }
+  | { readonly type: 'served'; readonly range: Range }
+  /** After `end`, the thread no longer uses the file. */
+  | ({
+      readonly type: 'progress'
+      readonly request: number
+      readonly end: RequestEnd | undefined
+    } & Progress)
+  | { readonly type: 'message'; readonly frame: Uint8Array<ArrayBuffer> }
+  /** One frame of `send` has left. */
+  | { readonly type: 'sent' }
+  | { readonly type: 'closed'; readonly reason: string }
+
+export type Event = ConnectionEvent | { readonly type: 'hashed'; readonly digest: string }

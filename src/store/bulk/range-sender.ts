@@ -1,0 +1,117 @@
+/** The half of a bulk connection that answers requests, from files that the main thread names. */
+import { closeSync, constants, openSync, readSync } from 'node:fs'
+import { MeshError } from '../../base/errors.ts'
+import { Compressor } from './compression.ts'
+import { DATA_BYTES_MAX, FRAME, frameOf, HEAD_BYTES, withHead, type Get } from './frames.ts'
+import type { ConnectionEvent } from './messages.ts'
+
+/** Open requests of one peer; a peer that makes more is disconnected. */
+const REQUESTS_MAX = 128
+
+interface Answer {
+  readonly get: Get
+  /** The main thread has answered. */
+  isDecided: boolean
+  file: number | undefined
+  sentBytes: number
+  isCancelled: boolean
+}
+
+export class RangeSender {
+  readonly #emit: (event: ConnectionEvent) => void
+  readonly #compressor = new Compressor()
+  /** Ranges are sent in the order of their requests. */
+  readonly #answers = new Map<number, Answer>()
+  #buffer: Buffer | undefined
+  #linkBytesPerS = 0
+
+  constructor(emit: (event: ConnectionEvent) => void) {
+    this.#emit = emit
+  }
+
+  get isBusy(): boolean {
+    return this.#answers.size > 0
+  }
+
+  /** Throws MESH0210. */
+  add(request: number, get: Get): void {
+    if (this.#answers.size >= REQUESTS_MAX || this.#answers.has(request))
+      throw new MeshError(
+        'MESH0210',
+        `more than ${REQUESTS_MAX} requests are open, or one is repeated`,
+      )
+    this.#answers.set(request, {
+      get,
+      isDecided: false,
+      file: undefined,
+      sentBytes: 0,
+      isCancelled: false,
+    })
+    this.#linkBytesPerS = get.bytesPerS
+    this.#emit({ type: 'asked', request, range: get })
+  }
+
+  grant(request: number, path: string | undefined): void {
+    const answer = this.#answers.get(request)
+    if (answer === undefined) return
+    answer.isDecided = true
+    if (answer.isCancelled) return this.#end(request, answer)
+    try {
+      // The file is opened at once, since a partial blob is renamed when it is complete.
+      if (path !== undefined)
+        answer.file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
+    } catch {
+      // The blob was evicted. The request is refused in its turn.
+    }
+  }
+
+  /** A request counts as open until the main thread has answered, which bounds the work that a peer can cause there. */
+  cancel(request: number): void {
+    const answer = this.#answers.get(request)
+    if (answer === undefined) return
+    answer.isCancelled = true
+    if (answer.isDecided) this.#end(request, answer)
+  }
+
+  /** The frame is valid until the next call. */
+  nextFrame(): Buffer | undefined {
+    const [request, answer] = this.#answers.entries().find(([, { isDecided }]) => isDecided) ?? []
+    if (request === undefined || answer === undefined) return undefined
+    const buffer = (this.#buffer ??= Buffer.allocUnsafeSlow(HEAD_BYTES + DATA_BYTES_MAX))
+    const count = readPiece(answer, buffer)
+    answer.sentBytes += count
+    if (count === 0 || answer.sentBytes === answer.get.length) this.#end(request, answer)
+    if (count === 0) return frameOf(FRAME.refusal, request)
+    const frame = buffer.subarray(0, HEAD_BYTES + count)
+    const compressed = this.#compressor.compress(frame.subarray(HEAD_BYTES), this.#linkBytesPerS)
+    if (compressed === undefined) return withHead(frame, FRAME.data, request)
+    frame.set(compressed, HEAD_BYTES)
+    return withHead(
+      frame.subarray(0, HEAD_BYTES + compressed.byteLength),
+      FRAME.compressed,
+      request,
+    )
+  }
+
+  close(): void {
+    for (const [request, answer] of this.#answers) this.#end(request, answer)
+  }
+
+  #end(request: number, { get, file, sentBytes }: Answer): void {
+    this.#answers.delete(request)
+    if (file !== undefined) closeSync(file)
+    if (sentBytes > 0) this.#emit({ type: 'served', range: { ...get, length: sentBytes } })
+  }
+}
+
+/** Returns 0 where the file does not have the bytes, or cannot be read. */
+function readPiece({ get, file, sentBytes }: Answer, buffer: Buffer): number {
+  const length = Math.min(DATA_BYTES_MAX, get.length - sentBytes)
+  try {
+    return file === undefined
+      ? 0
+      : readSync(file, buffer, HEAD_BYTES, length, get.offset + sentBytes)
+  } catch {
+    return 0
+  }
+}

@@ -1,0 +1,30 @@
+/** The frames of bulk connections. */
+import {
+  decodeGet,
+  encodeGet,
+  FRAME,
+  frameOf,
+  FrameReader,
+} from '../../../src/store/bulk/frames.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+import { BYTES, type Decoder } from '../target.ts'
+
+const GET = encodeGet({ digest: sha256('blob'), offset: 1, length: 5, bytesPerS: 1e6 })
+
+export const BULK: readonly Decoder[] = [
+  {
+    name: 'bulk-frames',
+    form: BYTES,
+    samples: [
+      Buffer.concat([
+        frameOf(FRAME.get, 1, GET),
+        frameOf(FRAME.data, 1, Buffer.from('bytes')),
+        frameOf(FRAME.cancel, 1),
+      ]),
+    ],
+    run: (bytes) =>
+      new FrameReader((type, _request, body) => type === FRAME.get && decodeGet(body)).add(
+        Buffer.from(bytes),
+      ),
+  },
+]

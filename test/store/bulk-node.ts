@@ -1,0 +1,56 @@
+/** The bulk path of one node of swarm-mesh.ts: its certificate, its thread and its listener. */
+import { join } from 'node:path'
+import { systemClock, type Clock } from '../../src/base/clock.ts'
+import { systemRandom } from '../../src/base/random.ts'
+import { LISTENER_LIMITS, openListener } from '../../src/node/api/tls-or-plain.ts'
+import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
+import type { RangeServer } from '../../src/store/bulk/bulk-connection.ts'
+import { BulkPeers } from '../../src/store/bulk/bulk-peers.ts'
+import { BulkThread } from '../../src/store/bulk/bulk-thread.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { log, temporaryDirectory } from './support.ts'
+
+export type BulkKind = 'reachable' | 'nat' | 'impostor'
+
+/** The nodes of these tests are known by their names, which are no valid ids in a record. */
+const PEER_ID = `12D3KooW${'a'.repeat(44)}`
+
+export async function openBulkNode(
+  stack: AsyncDisposableStack,
+  { name, kind, clock }: { name: string; kind: BulkKind; clock: Clock },
+) {
+  const deps = { clock: systemClock(), random: systemRandom(), log }
+  const { path } = stack.use(temporaryDirectory())
+  const tls = await openTlsIdentity(deps, { directory: path, peerId: PEER_ID })
+  const thread = stack.use(new BulkThread(clock, tls))
+  const listen = async (server: RangeServer): Promise<BulkPeers> => {
+    const { port } = stack.use(
+      await openListener(
+        {
+          ...deps,
+          listener: () => undefined,
+          bulk: (socket, protocol) => kind === 'nat' || peers.accept(socket, protocol),
+        },
+        { host: '127.0.0.1', port: 0, tls, limits: LISTENER_LIMITS },
+      ),
+    )
+    const record = {
+      peerId: PEER_ID,
+      name,
+      roles: [],
+      addresses: [],
+      http: `https://127.0.0.1:${port}`,
+      tls: kind === 'impostor' ? sha256('other') : tls.digest,
+    }
+    const peers: BulkPeers = new BulkPeers({
+      ...deps,
+      clock,
+      thread,
+      server,
+      self: () => record,
+      find: (other) => ({ ...other, peerId: other.name }),
+    })
+    return peers
+  }
+  return { thread, listen, fileFor: (digest: string) => join(path, digest) }
+}

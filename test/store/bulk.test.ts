@@ -1,0 +1,131 @@
+/** Swarms over real bulk connections: TLS on loopback, and a thread for each node. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { collectBytes } from '../../src/io/async/collect-bytes.ts'
+import { Compressor } from '../../src/store/bulk/compression.ts'
+import { FRAME, frameOf, FrameReader } from '../../src/store/bulk/frames.ts'
+import { bytesOf, refOf } from '../contract/blob-store.ts'
+import { until } from './chunk-support.ts'
+import { never, StepClock } from './support.ts'
+import { bytesIn, SwarmMesh, type MeshNode } from './swarm-mesh.ts'
+
+const MIB = 1024 * 1024
+const TEXT = Buffer.from(Buffer.from(bytesOf(2 * MIB, 6)).toString('hex'))
+/** The blob has random bytes, text that compresses, and equal chunks. */
+const WHOLE = Buffer.concat([bytesOf(8 * MIB, 5), TEXT, Buffer.alloc(6 * MIB)])
+const REF = refOf(WHOLE)
+/** The frames on the libp2p link stay below this when they carry no blob. */
+const CONTROL_BYTES = 64 * 1024
+
+async function fetchFrom(node: MeshNode, ...holders: MeshNode[]): Promise<void> {
+  await node.fetcher.fetch(REF, { hints: holders.flatMap((one) => one.hints(node)), signal: never })
+  assert.deepEqual(refOf(await bytesIn(node, REF)), REF)
+}
+
+for (const [title, originBulk, readerBulk] of [
+  ['both nodes accept connections', 'reachable', 'reachable'],
+  ['the reader is behind NAT', 'reachable', 'nat'],
+  ['the origin is behind NAT', 'nat', 'reachable'],
+] as const)
+  test(`bulk: no blob crosses the libp2p link, and no timer fires, when ${title}`, async () => {
+    await using mesh = new SwarmMesh()
+    const clock = new StepClock()
+    const origin = await mesh.add('origin', { bulk: originBulk, clock })
+    const reader = await mesh.add('reader', { bulk: readerBulk, clock })
+    await origin.store.put(WHOLE)
+    await fetchFrom(reader, origin)
+    const unchunked = await origin.store.put(bytesOf(3 * MIB, 7))
+    const bytes = await origin.hints(reader)[0]?.fetch(unchunked, { offsetBytes: 0, signal: never })
+    assert.deepEqual(refOf(await collectBytes(bytes ?? assert.fail(), Infinity)), unchunked)
+    assert(origin.sentBytes() < CONTROL_BYTES, `${origin.sentBytes()} bytes`)
+  })
+
+for (const [title, bulk] of [
+  ['has no bulk path', undefined],
+  ['cannot be dialled either', 'nat'],
+  ['shows another certificate than its record has', 'impostor'],
+] as const)
+  test(`bulk: the libp2p link serves when the origin ${title}`, async () => {
+    await using mesh = new SwarmMesh()
+    const origin = await mesh.add('origin', bulk === undefined ? {} : { bulk })
+    await origin.store.put(WHOLE)
+    await fetchFrom(
+      await mesh.add('reader', { bulk: bulk === 'nat' ? 'nat' : 'reachable' }),
+      origin,
+    )
+    assert(origin.sentBytes() > 8 * MIB)
+  })
+
+test('bulk: nodes serve the verified ranges of partial blobs to each other', async () => {
+  await using mesh = new SwarmMesh()
+  const origin = await mesh.add('origin', { bulk: 'reachable' })
+  await origin.store.put(WHOLE)
+  const readers = await Promise.all(
+    ['a', 'b', 'c'].map((name) => mesh.add(name, { bulk: 'reachable' })),
+  )
+  // A reader has no file for a complete blob, so all that it serves by its thread comes from the partial one.
+  for (const reader of readers) reader.fileContent = () => undefined
+  await Promise.all(readers.map((reader) => fetchFrom(reader, origin)))
+  assert(readers.some((reader) => reader.servedBytes > 0))
+})
+
+test('bulk: a peer that sends a wrong chunk is banned, and another source gives the blob', async () => {
+  await using mesh = new SwarmMesh()
+  const clock = new StepClock()
+  const liar = await mesh.add('liar', { bulk: 'reachable' })
+  await liar.store.put(WHOLE)
+  liar.fileContent = (bytes) => Buffer.from(bytes).fill(1, 6 * MIB)
+  const mirror = {
+    name: 'mirror',
+    kind: 'mirror',
+    async fetch(_ref: unknown, { offsetBytes = 0, lengthBytes = Infinity }) {
+      await until(() => liar.servedBytes > 0 && liar.swarms.count === 0)
+      return ReadableStream.from([WHOLE.subarray(offsetBytes, offsetBytes + lengthBytes)])
+    },
+  } as const
+  const reader = await mesh.add('reader', { bulk: 'reachable', mirrors: [mirror], clock })
+  await fetchFrom(reader, liar)
+  assert(reader.health.isBanned(liar.hints(reader)[0] ?? assert.fail(), clock.nowMs()))
+  assert(!reader.health.isBanned(mirror, clock.nowMs()))
+})
+
+test('bulk: a download goes on when its thread dies', async () => {
+  await using mesh = new SwarmMesh()
+  const origin = await mesh.add('origin', { bulk: 'reachable' })
+  const reader = await mesh.add('reader', { bulk: 'reachable' })
+  await origin.store.put(WHOLE)
+  origin.fileContent = (bytes) => {
+    void reader.thread?.[Symbol.asyncDispose]()
+    return bytes
+  }
+  await fetchFrom(reader, origin)
+})
+
+test('bulk: frames are the same however the stream is cut, and an oversized one is refused', () => {
+  const frames = [
+    frameOf(FRAME.data, 1, TEXT.subarray(0, 40)),
+    frameOf(FRAME.cancel, 2),
+    frameOf(FRAME.wait, 0),
+  ]
+  const stream = Buffer.concat(frames)
+  for (let size = 1; size <= stream.byteLength; size++) {
+    const read: Buffer[] = []
+    const reader = new FrameReader((type, request, body) => read.push(frameOf(type, request, body)))
+    for (let at = 0; at < stream.byteLength; at += size) reader.add(stream.subarray(at, at + size))
+    assert.deepEqual(read, frames)
+  }
+  assert.throws(() => new FrameReader(() => undefined).add(Buffer.alloc(9, 0xff)), {
+    code: 'MESH0210',
+  })
+})
+
+test('bulk: pieces are compressed only for a link that is slower than the compressor', () => {
+  const countFor = (piece: Uint8Array, mbitPerS: number): number => {
+    let nowMs = 0
+    const compressor = new Compressor(() => (nowMs += 1))
+    const results = Array.from({ length: 66 }, () => compressor.compress(piece, mbitPerS * 125_000))
+    return results.filter((result) => result !== undefined).length
+  }
+  const [text, random] = [TEXT.subarray(0, MIB / 4), WHOLE.subarray(0, MIB / 4)]
+  assert.deepEqual([countFor(text, 100), countFor(text, 1000), countFor(random, 100)], [66, 2, 0])
+})
