@@ -437,6 +437,7 @@ async function openPorts(
     store: mirror ?? blobs.served,
     chunks,
     actions,
+    listings: blobs.listings,
     recheck: (digest) => store.recheck(digest),
     repair: (ref, signal) => blobs.obtainBlob(ref.digest, ref, signal),
     presignerFor: ({ socket }) =>

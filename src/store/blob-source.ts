@@ -9,6 +9,8 @@ import type { BlobRef, Digest } from '../wire/digest.ts'
 export const SMALL_BLOB_BYTES_MAX = 256 * 1024
 /** The most blobs of one batched request. */
 export const BATCH_ITEMS_MAX = 1024
+/** The most requests for blobs or batches that a node has open. */
+export const REQUESTS_AT_ONCE = 32
 /** A source that gives nothing for this long in the middle of an answer has stalled. */
 export const STALL_MS = 5_000
 export const CONNECT_MS = 2_000
@@ -22,6 +24,15 @@ export interface FetchRange {
   readonly offsetBytes: number
   readonly lengthBytes?: number
   readonly signal: AbortSignal
+}
+
+export interface BatchQuery {
+  readonly signal: AbortSignal
+  /**
+   * Set if the blobs are directories. The source may then add the listings below them, parents first and up to
+   * LISTINGS_BYTES_MAX, without the directories of these trees, which the caller has.
+   */
+  readonly bases?: readonly Digest[] | undefined
 }
 
 export interface BlobSource {
@@ -45,7 +56,7 @@ export interface BlobSource {
    */
   fetchMany?(
     refs: readonly BlobRef[],
-    options: { readonly signal: AbortSignal },
+    options: BatchQuery,
   ): AsyncIterable<{ readonly ref: BlobRef; readonly bytes: Uint8Array }>
   /** Only a source with a local index has this. An empty batch that comes at once would outrun slower sources. */
   lacksAll?(refs: readonly BlobRef[]): boolean

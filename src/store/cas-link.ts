@@ -15,6 +15,7 @@ import {
   encodeCasMessage,
   FEATURE_BULK,
   FEATURE_CHUNKS,
+  FEATURE_LISTINGS,
   FEATURE_SWARM,
   FEATURE_ZSTD,
   OFFER_ITEMS_MAX,
@@ -32,6 +33,7 @@ import { CasAsker } from './cas/asker.ts'
 import type { SwarmDoor, SwarmLink, SwarmMessage } from './cas/swarm-door.ts'
 import { unpacked } from './packing.ts'
 import { within } from './stall-limit.ts'
+import type { ListingSender } from './trees/listing-sender.ts'
 
 /** Control frames waiting to be sent; a peer that lets more pile up is cut off. */
 const CONTROL_FRAMES_MAX = 1024
@@ -63,6 +65,7 @@ export interface CasLinkOptions {
   readonly mayRead?: (digest: Digest) => boolean
   /** Encoded chunk lists of what is in the store, for peers that ask (wire/chunk-list.ts). */
   readonly encodedListOf?: ((digest: Digest) => Promise<Uint8Array | undefined>) | undefined
+  readonly listings?: ListingSender | undefined
   /** The swarms that this end takes part in. */
   readonly swarms?: SwarmDoor | undefined
   readonly bulk?: Pick<BulkPeers, 'add'> | undefined
@@ -126,7 +129,7 @@ class Link implements CasLink {
     this.peerId = deps.channel.remotePeer
     if (options.store !== undefined)
       this.#answerer = new CasAnswerer(
-        { store: options.store, log: deps.log, swarms: options.swarms },
+        { store: options.store, log: deps.log, swarms: options.swarms, listings: options.listings },
         { peerId: this.peerId, mayRead: options.mayRead, unpacks: () => this.#unpacks },
       )
     this.#asker = new CasAsker(
@@ -153,6 +156,7 @@ class Link implements CasLink {
       FEATURE_ZSTD,
       ...(options.swarms === undefined ? [] : [FEATURE_SWARM]),
       ...(options.encodedListOf === undefined ? [] : [FEATURE_CHUNKS]),
+      ...(options.listings === undefined ? [] : [FEATURE_LISTINGS]),
     ]
     this.#send({ type: 'hello', v: 1, features })
     this.closed = Promise.all([this.#receiveAll(), this.#sendAll(), deps.channel.closed]).then(
@@ -304,6 +308,9 @@ class Link implements CasLink {
         return this.#asker.onNo(message)
       case 'haveReply':
         return this.#asker.onHaveReply(message)
+      case 'listingsReply':
+        return this.#asker.onListingsReply(message)
+      case 'listings':
       case 'get':
       case 'have':
         if (this.#answerer === undefined) return this.#refuse(message)
@@ -336,10 +343,18 @@ class Link implements CasLink {
   }
 
   /** This end has no store. */
-  #refuse(message: Extract<CasMessage, { type: 'get' | 'have' }>): void {
+  #refuse(message: Extract<CasMessage, { type: 'get' | 'have' | 'listings' }>): void {
     const { id } = message
     if (message.type === 'get')
       this.#send({ type: 'no', id, items: [...message.items.keys()], why: 'absent' })
+    else if (message.type === 'listings')
+      this.#send({
+        type: 'listingsReply',
+        id,
+        bytes: new Uint8Array(),
+        isPacked: false,
+        isLast: true,
+      })
     else
       this.#send({
         type: 'haveReply',

@@ -13,14 +13,20 @@ import { mapLimited } from '../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { isChunked, type ChunkList } from '../wire/chunk-list.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/digest.ts'
-import { blobOf, decodeTree, TREE_DEPTH_MAX, type Entry, type Tree } from '../wire/tree.ts'
-import { LIST_MS, SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from './blob-source.ts'
+import { blobOf, decodeTree, type Entry, type Tree } from '../wire/tree.ts'
+import {
+  LIST_MS,
+  REQUESTS_AT_ONCE,
+  SMALL_BLOB_BYTES_MAX,
+  SourceError,
+  type BlobSource,
+} from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
 import { ByteWindow } from './byte-window.ts'
 import { asSourceError, LACKS_IT, Trail } from './fetch/trail.ts'
 import { BatchPuts } from './fetch/batch-puts.ts'
 import { batches } from './fetch/batches.ts'
-import type { CompleteTrees, WalkedDirectory } from './fetch/complete-trees.ts'
+import type { CompleteTrees } from './fetch/complete-trees.ts'
 import { firstAnswer, firstToBegin } from './fetch/hedge.ts'
 import { BrokenOff, bytesFromAny } from './fetch/side-by-side.ts'
 import { SourceHealth } from './fetch/source-health.ts'
@@ -28,15 +34,18 @@ import { remember } from '../base/oldest.ts'
 import { orAborted } from '../base/or-aborted.ts'
 import { within } from './stall-limit.ts'
 import type { Swarms } from './swarm/swarms.ts'
+import { ReceivedListings } from './trees/received-listings.ts'
+import { RecentTrees } from './trees/recent-trees.ts'
+import { TreeWalk, type Directory, type PlacedFile } from './trees/tree-walk.ts'
 
-/** Blobs, or batches of small ones, that are fetched at a time. */
-const FETCHES_AT_ONCE = 8
+/** A request for a blob or a batch takes one slot for each MiB, so that smaller requests fill a long link too. */
+const SLOTS = REQUESTS_AT_ONCE
+const SLOT_BYTES = 1024 * 1024
+const SLOTS_PER_REQUEST_MAX = 4
 /** The others are used meanwhile; then it is as if nobody had been located. */
 const LOCATE_MS = 2_000
 /** A mirror that gives no chunk list in this time is asked for the whole blob. */
 const MIRROR_LIST_MS = 2_000
-/** Blobs of the trees that are fetched together. */
-const TREE_BLOBS_MAX = 500_000
 /** Directories that are remembered, each of up to some 250 names: most jobs of a graph have the same ones. */
 const KNOWN_TREES_MAX = 200
 const KNOWN_TREE_BYTES_MAX = 16 * 1024
@@ -74,6 +83,16 @@ interface FetchOptions {
   readonly within?: BlobRef
   readonly signal: AbortSignal
   readonly meter?: FetchMeter | undefined
+  /** Gets the missing files of trees before any source is asked for them. */
+  readonly copyLocal?: CopyLocal | undefined
+}
+
+/** Stores those of the files that this machine has outside its store. */
+export type CopyLocal = (files: readonly PlacedFile[], signal: AbortSignal) => Promise<void>
+
+interface BatchOptions extends FetchOptions {
+  /** Set if the blobs are directories: peers then add the listings below them. */
+  readonly listings?: ReceivedListings
 }
 
 export interface Fetcher {
@@ -84,7 +103,7 @@ export interface Fetcher {
   fetch(ref: BlobRef, options: FetchOptions): Promise<FetchedBytes>
   /** All of them; what was fetched stays when one fails. */
   fetchAll(refs: readonly BlobRef[], options: FetchOptions): Promise<FetchedBytes>
-  /** The blobs of the entries and everything under those that are directories, with one question for each level. */
+  /** The blobs of the entries and everything under those that are directories, in two round trips: listings, then files. */
   fetchTrees(entries: readonly Entry[], options: FetchOptions): Promise<FetchedBytes>
   /** Bytes by where they came from, and blobs that came with wrong bytes. */
   readonly totals: { readonly peer: number; readonly mirror: number; readonly wrong: number }
@@ -127,10 +146,11 @@ class StoreFetcher implements Fetcher {
   readonly #store: BlobStore
   readonly #mirrors: readonly BlobSource[]
   readonly #health: SourceHealth
-  readonly #slots = new ByteWindow({ bytesMax: FETCHES_AT_ONCE })
+  readonly #slots = new ByteWindow({ bytesMax: SLOTS })
   /** What is being fetched. Its failure is its starter's: others that wait for it try themselves then. */
   readonly #flights = new Map<Digest, Promise<FetchedBytes>>()
   readonly #trees = new Map<Digest, Tree>()
+  readonly #recent = new RecentTrees()
 
   constructor(deps: FetcherDeps, mirrors: readonly BlobSource[]) {
     this.#deps = deps
@@ -192,7 +212,8 @@ class StoreFetcher implements Fetcher {
     results: ReadonlyMap<string, string>,
   ): Promise<FetchedBytes> {
     const { signal } = options
-    await this.#slots.acquire(1, signal)
+    const slots = slotsFor([ref], options)
+    await this.#slots.acquire(slots, signal)
     try {
       const inParts = await this.#fetchInParts(ref, options, located)
       if (inParts !== undefined) return inParts
@@ -223,7 +244,7 @@ class StoreFetcher implements Fetcher {
         }
       }
     } finally {
-      this.#slots.release(1)
+      this.#slots.release(slots)
     }
   }
 
@@ -325,7 +346,7 @@ class StoreFetcher implements Fetcher {
     })
   }
 
-  async fetchAll(refs: readonly BlobRef[], options: FetchOptions): Promise<FetchedBytes> {
+  async fetchAll(refs: readonly BlobRef[], options: BatchOptions): Promise<FetchedBytes> {
     const lacking = await this.#store.missing(refs)
     const missing = lacking.filter(({ digest, size }) => digest !== EMPTY_DIGEST || size > 0)
     if (missing.length < lacking.length) await this.#putEmpty()
@@ -343,9 +364,13 @@ class StoreFetcher implements Fetcher {
       ...batches(missing.filter((ref) => ref.size <= SMALL_BLOB_BYTES_MAX)),
       ...missing.filter((ref) => ref.size > SMALL_BLOB_BYTES_MAX).map((ref) => [ref]),
     ]
-    await mapLimited(work, FETCHES_AT_ONCE, async (batch) => {
+    await mapLimited(work, SLOTS, async (batch) => {
       const [first, ...others] = batch
-      if (first !== undefined && others.length === 0)
+      if (
+        first !== undefined &&
+        others.length === 0 &&
+        (options.listings === undefined || first.size > SMALL_BLOB_BYTES_MAX)
+      )
         add(await this.#fetchOnce(first, options, located))
       else for (const fetched of await this.#fetchBatch(batch, options, located)) add(fetched)
     })
@@ -355,7 +380,7 @@ class StoreFetcher implements Fetcher {
   /** Small blobs: together from the sources that can, then one by one from the others. */
   async #fetchBatch(
     batch: readonly BlobRef[],
-    options: FetchOptions,
+    options: BatchOptions,
     located: AskLocations,
   ): Promise<FetchedBytes[]> {
     const mine = batch.filter(({ digest }) => !this.#flights.has(digest))
@@ -378,7 +403,7 @@ class StoreFetcher implements Fetcher {
     await flight
     const rest = batch.filter(({ digest }) => !done.has(digest))
     // Sources that were asked for all of them are not asked again for each.
-    const later = await mapLimited(rest, FETCHES_AT_ONCE, (ref) =>
+    const later = await mapLimited(rest, SLOTS, (ref) =>
       this.#fetchOnce(ref, options, located, mineAsked.has(ref) ? trail.results : new Map()),
     )
     return [...done.values(), ...later]
@@ -388,11 +413,13 @@ class StoreFetcher implements Fetcher {
     refs: readonly BlobRef[],
     done: Map<Digest, FetchedBytes>,
     trail: Trail,
-    { signal, meter }: FetchOptions,
+    options: BatchOptions,
   ): Promise<void> {
+    const { signal, meter, listings } = options
     const rest = new Map(refs.map((ref) => [ref.digest, ref]))
     if (rest.size === 0) return
-    await this.#slots.acquire(1, signal)
+    const slots = slotsFor(refs, options)
+    await this.#slots.acquire(slots, signal)
     try {
       while (rest.size > 0) {
         const begun = await firstToBegin(
@@ -401,7 +428,8 @@ class StoreFetcher implements Fetcher {
           async (source, sourceSignal) => {
             const asked = [...rest.values()]
             if (source.lacksAll?.(asked) === true) return undefined
-            return source.fetchMany?.(asked, { signal: sourceSignal })
+            const bases = listings && this.#recent.basesFor(source.name)
+            return source.fetchMany?.(asked, { signal: sourceSignal, bases })
           },
           { signal },
         )
@@ -412,10 +440,11 @@ class StoreFetcher implements Fetcher {
           trail,
           signal,
           meter,
+          listings,
         }).finally(() => begun.close())
       }
     } finally {
-      this.#slots.release(1)
+      this.#slots.release(slots)
     }
   }
 
@@ -429,17 +458,19 @@ class StoreFetcher implements Fetcher {
       readonly trail: Trail
       readonly signal: AbortSignal
       readonly meter: FetchMeter | undefined
+      readonly listings: ReceivedListings | undefined
     },
   ): Promise<void> {
-    const { rest, done, trail, signal, meter } = state
+    const { rest, done, trail, signal, meter, listings } = state
     const iterator = items[Symbol.asyncIterator]()
     const puts = new BatchPuts(this.#store, (ref) => {
       rest.delete(ref.digest)
       done.set(ref.digest, allFrom(source.kind, ref))
     })
     let end: SourceError | 'all' | 'some' = 'all'
+    const expectsMore = (): boolean => listings !== undefined || rest.size > puts.count
     try {
-      while (rest.size > puts.count && puts.failure === undefined) {
+      while (expectsMore() && puts.failure === undefined) {
         const next = await iterator.next().catch((error: unknown) => asSourceError(error))
         signal.throwIfAborted()
         if (next instanceof SourceError || next.done === true) {
@@ -449,12 +480,16 @@ class StoreFetcher implements Fetcher {
         const { ref, bytes } = next.value
         this.totals[source.kind] += bytes.byteLength
         meter?.came(bytes.byteLength)
-        if (rest.has(ref.digest)) await puts.add(ref, bytes)
+        const isAsked = rest.get(ref.digest)?.size === ref.size
+        if (!isAsked && listings?.isExpected(ref) !== true) continue
+        listings?.add(source.name, next.value)
+        if (isAsked || !(await this.#store.has(ref.digest))) await puts.add(ref, bytes)
       }
     } finally {
       await puts.settle()
       await iterator.return?.()
     }
+    if (end === 'some' && rest.size === 0) end = 'all'
     const { failure } = puts
     if (failure !== undefined) {
       if (!hasCode(failure.error, 'MESH0502')) throw failure.error
@@ -468,54 +503,62 @@ class StoreFetcher implements Fetcher {
   }
 
   async fetchTrees(entries: readonly Entry[], options: FetchOptions): Promise<FetchedBytes> {
-    const sum = { local: 0, peer: 0, mirror: 0 }
-    // A file may have the bytes of a listing.
-    const seen = { dir: new Set<Digest>(), file: new Set<Digest>() }
-    const { complete } = this.#deps
-    const version = complete?.version ?? 0
-    const walked: WalkedDirectory[] = []
-    let trees: (BlobRef & WalkedDirectory)[] = []
-    let files: BlobRef[] = []
-    const want = (one: Entry, parent?: WalkedDirectory): void => {
-      if (one.kind === 'symlink' || seen[one.kind].has(one.digest)) return
-      const { digest, size } = one
-      seen[one.kind].add(digest)
-      if (seen.dir.size + seen.file.size > TREE_BLOBS_MAX)
-        throw new MeshError('MESH0211', `a tree has more than ${TREE_BLOBS_MAX} blobs`)
-      const knownBytes = one.kind === 'dir' ? complete?.bytesOf(digest) : undefined
-      if (knownBytes !== undefined) sum.local += knownBytes
-      else if (one.kind === 'dir') return void trees.push({ digest, size, parent, bytes: size })
-      else files.push({ digest, size })
-      if (parent !== undefined) parent.bytes += knownBytes ?? size
-    }
-    for (const entry of entries) want(entry)
+    const walk = new TreeWalk(entries, this.#deps.complete)
+    const moved = { peer: 0, mirror: 0 }
     // A node that has the root of a tree has the rest, so only the root is looked up.
     const [only, ...others] = entries
     const root = only === undefined || others.length > 0 ? undefined : blobOf(only)
-    // Level by level: the files of one go together with the directories of the next.
-    for (let depth = 0; trees.length + files.length > 0; depth++) {
-      if (depth > TREE_DEPTH_MAX)
-        throw new MeshError('MESH0210', `a tree is deeper than ${TREE_DEPTH_MAX} directories`)
-      const level = trees
-      const listings = level.map(({ digest, size }) => ({ digest, size }))
-      const fetched = await this.fetchAll([...listings, ...files], {
-        ...options,
-        ...(root === undefined || depth === 0 ? {} : { within: root }),
-      })
-      sum.local += fetched.local
-      sum.peer += fetched.peer
-      sum.mirror += fetched.mirror
-      trees = []
-      files = []
-      for (const directory of level) {
-        const { digest, size } = directory
-        walked.push(directory)
-        for (const { entry } of await this.#readTree({ digest, size }, options))
-          want(entry, directory)
-      }
+    const fetch = async (refs: readonly BlobRef[], how: BatchOptions): Promise<void> => {
+      const isBelowRoot = root !== undefined && refs[0]?.digest !== root.digest
+      const { peer, mirror } = await this.fetchAll(
+        refs,
+        isBelowRoot ? { ...how, within: root } : how,
+      )
+      moved.peer += peer
+      moved.mirror += mirror
     }
-    complete?.add(walked, { blobCount: seen.dir.size + seen.file.size, version })
-    return sum
+    const listings = new ReceivedListings()
+    const enter = async (directory: Directory): Promise<void> =>
+      walk.enter(
+        directory,
+        listings.decoded.get(directory.digest) ?? (await this.#readTree(directory.ref, options)),
+      )
+    // One turn fetches all listings from a peer, or one level of them from a mirror or an older node.
+    for (;;) {
+      const absent = await this.#walkStored(walk, enter)
+      if (absent.length === 0) break
+      await fetch(
+        absent.map(({ ref }) => ref),
+        { ...options, listings },
+      )
+      for (const directory of absent) await enter(directory)
+    }
+    listings.decoded.clear()
+    const roots = entries.flatMap((entry) => (entry.kind === 'dir' ? [entry.digest] : []))
+    this.#recent.add(roots, { isLarge: walk.isLarge, senders: listings.senders })
+    const files = await this.#store.missing(walk.files)
+    if (files.length > 0) {
+      await options.copyLocal?.(walk.placed(files), options.signal)
+      await fetch(files, options)
+    }
+    walk.finish()
+    return { local: Math.max(0, walk.bytes - moved.peer - moved.mirror), ...moved }
+  }
+
+  /** Walks as far as the store has the listings, and returns the directories at which it stopped. */
+  async #walkStored(
+    walk: TreeWalk,
+    enter: (directory: Directory) => Promise<void>,
+  ): Promise<Directory[]> {
+    const absent: Directory[] = []
+    for (let level = walk.takeFound(); level.length > 0; level = walk.takeFound()) {
+      const missing = await this.#store.missing(level.map(({ ref }) => ref))
+      const digests = new Set(missing.map(({ digest }) => digest))
+      for (const directory of level)
+        if (digests.has(directory.digest)) absent.push(directory)
+        else await enter(directory)
+    }
+    return absent
   }
 
   async #readTree(ref: BlobRef, options: FetchOptions): Promise<Tree> {
@@ -589,6 +632,13 @@ class StoreFetcher implements Fetcher {
     }
     return () => (answer ??= ask())
   }
+}
+
+/** Without a known peer the source may be a public mirror, which gets few requests at a time. */
+function slotsFor(refs: readonly BlobRef[], { hints = [] }: FetchOptions): number {
+  if (!hints.some(({ kind }) => kind === 'peer')) return SLOTS_PER_REQUEST_MAX
+  const byteCount = refs.reduce((sum, { size }) => sum + size, 0)
+  return Math.min(SLOTS_PER_REQUEST_MAX, Math.max(1, Math.ceil(byteCount / SLOT_BYTES)))
 }
 
 function allFrom(from: keyof FetchedBytes, { size }: BlobRef): FetchedBytes {

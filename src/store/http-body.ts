@@ -2,7 +2,7 @@
 import { createBrotliDecompress, createGunzip, createInflate } from 'node:zlib'
 import { pipeline, type Readable } from 'node:stream'
 import { unzstd } from '../formats/unzstd.ts'
-import { BatchCutter, type BatchBlob } from '../wire/blob-batch.ts'
+import { BATCH_HEAD_BYTES, BatchCutter, type BatchBlob } from '../wire/blob-batch.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError } from './blob-source.ts'
 
@@ -48,19 +48,23 @@ export async function* exactly(
     throw new SourceError('failed', `ended after ${given} of ${lengthBytes} bytes`)
 }
 
-/** Blobs of a batch; refuses what was not asked for. */
+/** Blobs of a batch; refuses more than `extraBytesMax` of blobs that were not asked for. */
 export async function* parseBatch(
-  source: AsyncIterable<Uint8Array>,
+  source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
   wanted: ReadonlyMap<Digest, BlobRef>,
+  extraBytesMax = 0,
 ): AsyncGenerator<BatchBlob> {
   const rest = new Set(wanted.keys())
+  let extraBytes = 0
   const batch = new BatchCutter(({ digest, size }) => {
-    if (!rest.delete(digest) || size > SMALL_BLOB_BYTES_MAX)
+    const isAsked = rest.delete(digest)
+    if (!isAsked) extraBytes += BATCH_HEAD_BYTES + size
+    if (isAsked ? size > SMALL_BLOB_BYTES_MAX : extraBytes > extraBytesMax)
       throw new SourceError('wrong', `sent ${digest} of ${size} bytes in a batch`)
   })
   for await (const piece of source)
     for (const blob of batch.add(piece))
       // Another size is another blob: as good as absent.
-      if (blob.ref.size === wanted.get(blob.ref.digest)?.size) yield blob
+      if (blob.ref.size === (wanted.get(blob.ref.digest) ?? blob.ref).size) yield blob
   if (batch.heldBytes > 0) throw new SourceError('failed', 'a batch ended in the middle of a blob')
 }

@@ -13,11 +13,16 @@ import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
 import { whenClientLeaves } from '../io/async/client-left.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { sent } from '../io/async/drained.ts'
-import { batchHead } from '../wire/blob-batch.ts'
+import { batchPieces, type BatchBlob } from '../wire/blob-batch.ts'
 import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
 import { encodeObject } from '../wire/codec/cbor.ts'
 import { CHUNKED_BYTES_MIN } from '../wire/chunk-list.ts'
-import { BATCH_REQUEST_BYTES_MAX, decodeBatchRequest } from '../wire/cas-messages.ts'
+import {
+  BASES_HEADER,
+  BATCH_REQUEST_BYTES_MAX,
+  decodeBases,
+  decodeBatchRequest,
+} from '../wire/cas-messages.ts'
 import { isDigest, VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/digest.ts'
 import { encodeSignedResult } from '../wire/result.ts'
 import type { ActionCache } from './action-cache.ts'
@@ -27,6 +32,7 @@ import type { Presigner } from './bucket/presigner.ts'
 import type { ChunkIndex } from './chunks/chunk-index.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
 import { BlobPacker, zstd } from './packing.ts'
+import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 
 /** What is sent of a batch in one write. */
@@ -47,6 +53,7 @@ interface Deps {
   readonly store: ReadableStore
   readonly actions: Pick<ActionCache, 'find'>
   readonly chunks?: Pick<ChunkIndex, 'encodedListOf'> | undefined
+  readonly listings?: ListingSender | undefined
   /** Hashes a blob of this store after a client has reported wrong bytes. */
   readonly recheck?: ((digest: Digest) => Promise<void>) | undefined
   /** Fetches an intact copy of a blob that this store has dropped as damaged. */
@@ -189,7 +196,7 @@ async function sendBlob(
   const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
   const whole = isSmall ? await store.read(digest, sizeBytes) : undefined
   const body = isPacked
-    ? await packer.pack(async () => whole ?? store.read(digest, sizeBytes))
+    ? await packer.pack(sizeBytes, async () => whole ?? store.read(digest, sizeBytes))
     : undefined
   if (body !== undefined) {
     const encoding = { 'content-encoding': 'zstd', 'content-length': body.byteLength }
@@ -284,7 +291,7 @@ async function sendChunkList(
   response.end(request.method === 'GET' ? bytes : undefined)
 }
 
-/** Repeats [digest, u64 size, bytes] for those blobs that are here and small. */
+/** Repeats [digest, u64 size, bytes] for those blobs that are here and small, and on request for the listings below them. */
 async function sendBatch(
   deps: Deps,
   request: IncomingMessage,
@@ -295,6 +302,9 @@ async function sendBatch(
     return
   }
   const digests = decodeBatchRequest(await collectBytes(request, BATCH_REQUEST_BYTES_MAX))
+  const header = request.headers[BASES_HEADER]
+  const below =
+    typeof header === 'string' ? deps.listings?.below(digests, decodeBases(header)) : undefined
   const presigner = presignerOf(deps, request)
   const places = presigner && (await presigner.ofBatch(digests))
   if (places !== undefined) return sendPlaces(response, places)
@@ -306,25 +316,20 @@ async function sendBatch(
     'content-type': 'application/octet-stream',
     ...(isPacked ? { 'content-encoding': 'zstd' } : {}),
   })
-  let pieces: Uint8Array[] = []
-  let pieceBytes = 0
-  for await (const [digest, bytes] of readAhead(deps.store, digests)) {
-    const head = batchHead({ digest, size: bytes.byteLength })
-    pieces.push(head, bytes)
-    pieceBytes += head.byteLength + bytes.byteLength
-    if (pieceBytes < BATCH_WRITE_BYTES) continue
-    await write(response, await encode(Buffer.concat(pieces)))
-    pieces = []
-    pieceBytes = 0
-  }
-  response.end(await encode(Buffer.concat(pieces)))
+  // The requested blobs leave first, so that the reader does not turn to another source during a long walk.
+  for (const blobs of [readAhead(deps.store, digests), ...(below === undefined ? [] : [below])])
+    for await (const piece of batchPieces(blobs, BATCH_WRITE_BYTES)) {
+      const isLast = piece.byteLength < BATCH_WRITE_BYTES && blobs === (below ?? blobs)
+      if (isLast) response.end(await encode(piece))
+      else await write(response, await encode(piece))
+    }
 }
 
 /** The small ones of the blobs that can be had, in order. */
 async function* readAhead(
   store: ReadableStore,
   digests: readonly Digest[],
-): AsyncGenerator<readonly [Digest, Uint8Array]> {
+): AsyncGenerator<BatchBlob> {
   const read = async (digest: Digest): Promise<Uint8Array | undefined> => {
     try {
       const sizeBytes = await store.sizeOf(digest)
@@ -341,7 +346,7 @@ async function* readAhead(
     const found = await Promise.all(part.map(read))
     for (const [index, digest] of part.entries()) {
       const bytes = found[index]
-      if (bytes !== undefined) yield [digest, bytes]
+      if (bytes !== undefined) yield { ref: { digest, size: bytes.byteLength }, bytes }
     }
   }
 }

@@ -10,7 +10,12 @@ import { sleep, type Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
-import { encodeBatchRequest } from '../wire/cas-messages.ts'
+import {
+  BASES_HEADER,
+  encodeBases,
+  encodeBatchRequest,
+  LISTINGS_BYTES_MAX,
+} from '../wire/cas-messages.ts'
 import { decodeObject, OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { ChunkList } from '../wire/chunk-list.ts'
 import { VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/digest.ts'
@@ -19,8 +24,10 @@ import {
   CONNECT_MS,
   LIST_MS,
   OnlyWhole,
+  REQUESTS_AT_ONCE,
   SourceError,
   STALL_MS,
+  type BatchQuery,
   type BlobSource,
   type FetchRange,
 } from './blob-source.ts'
@@ -31,7 +38,6 @@ import { openOutward, withoutPassword } from './outward.ts'
 import { pinnedConnector, type PeerAccess } from './pinned-connector.ts'
 import { within, withStallLimit } from './stall-limit.ts'
 
-const CONNECTIONS_MAX = 8
 const BACKSTOP_MS = 30_000
 /** After an answer that says "too many requests" without a time: twice as long after each. */
 const BUSY_MS = 500
@@ -89,7 +95,7 @@ class Http implements HttpSource {
     this.#base = url.pathname.replace(/\/+$/, '')
     // The limits on silence are ours (stall-limit.ts); those of the pool end what nobody reads any more.
     const limits = {
-      connections: CONNECTIONS_MAX,
+      connections: REQUESTS_AT_ONCE,
       headersTimeout: BACKSTOP_MS,
       bodyTimeout: BACKSTOP_MS,
     }
@@ -109,7 +115,7 @@ class Http implements HttpSource {
     // A mirror has no batches: it may be a plain directory.
     if (options.kind === 'peer') {
       this.#direct = new DirectReads(deps.clock)
-      this.fetchMany = (refs, { signal }) => this.#fetchMany(refs, signal)
+      this.fetchMany = (refs, query) => this.#fetchMany(refs, query)
     }
   }
 
@@ -233,7 +239,7 @@ class Http implements HttpSource {
 
   async *#fetchMany(
     refs: readonly BlobRef[],
-    signal: AbortSignal,
+    { signal, bases }: BatchQuery,
   ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
     for (let at = 0; at < refs.length; at += BATCH_ITEMS_MAX) {
       const wanted = new Map(refs.slice(at, at + BATCH_ITEMS_MAX).map((ref) => [ref.digest, ref]))
@@ -245,6 +251,7 @@ class Http implements HttpSource {
             headers: {
               'content-type': 'application/cbor',
               'accept-encoding': this.#encoding,
+              ...(bases && { [BASES_HEADER]: encodeBases(bases) }),
               ...more,
             },
             body: Buffer.from(encodeBatchRequest([...wanted.keys()])),
@@ -262,7 +269,7 @@ class Http implements HttpSource {
         throw new SourceError('failed', `answered ${response.statusCode} for a batch`)
       }
       const body = decoded(response.body, encodingOf(response))
-      yield* parseBatch(this.#guard(body, signal), wanted)
+      yield* parseBatch(this.#guard(body, signal), wanted, bases && LISTINGS_BYTES_MAX)
     }
   }
 

@@ -9,7 +9,7 @@ const compress = promisify(zstdCompress)
 const PACKED_BYTES_MIN = 1024
 /** What shrinks by less is sent as it is. */
 const SHARE_MAX = 0.9
-const BLOBS_AT_ONCE = 16
+const HELD_BYTES_MAX = 64 * 1024 * 1024
 /** After a try in vain so many more are saved: big blobs that do not shrink have many pieces. */
 const TRIES_SAVED = 15
 
@@ -21,19 +21,22 @@ const isWorthIt = (result: Uint8Array, bytes: Uint8Array): boolean =>
 
 /** Whole blobs, a few at a time: they are held in memory meanwhile. */
 export class BlobPacker {
-  #count = 0
+  #heldBytes = 0
 
   /** Undefined where it would be hardly smaller, or others are being compressed. */
-  async pack(read: () => Promise<Uint8Array | undefined>): Promise<Uint8Array | undefined> {
-    if (this.#count >= BLOBS_AT_ONCE) return undefined
-    this.#count += 1
+  async pack(
+    sizeBytes: number,
+    read: () => Promise<Uint8Array | undefined>,
+  ): Promise<Uint8Array | undefined> {
+    if (this.#heldBytes + sizeBytes > HELD_BYTES_MAX) return undefined
+    this.#heldBytes += sizeBytes
     try {
       const bytes = await read()
       if (bytes === undefined || bytes.byteLength < PACKED_BYTES_MIN) return undefined
       const result = await zstd(bytes)
       return isWorthIt(result, bytes) ? result : undefined
     } finally {
-      this.#count -= 1
+      this.#heldBytes -= sizeBytes
     }
   }
 }

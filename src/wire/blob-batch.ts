@@ -17,6 +17,26 @@ export interface BatchBlob {
   readonly bytes: Uint8Array
 }
 
+/** Encodes a batch in pieces of `pieceBytes`. The last piece, and only that, is shorter; it may be empty. */
+export async function* batchPieces(
+  blobs: AsyncIterable<BatchBlob>,
+  pieceBytes: number,
+): AsyncGenerator<Uint8Array> {
+  let held: Uint8Array[] = []
+  let heldBytes = 0
+  for await (const { ref, bytes } of blobs) {
+    held.push(batchHead(ref), bytes)
+    heldBytes += BATCH_HEAD_BYTES + bytes.byteLength
+    if (heldBytes < pieceBytes) continue
+    let rest = Buffer.concat(held)
+    for (; rest.byteLength >= pieceBytes; rest = rest.subarray(pieceBytes))
+      yield rest.subarray(0, pieceBytes)
+    held = [rest]
+    heldBytes = rest.byteLength
+  }
+  yield Buffer.concat(held)
+}
+
 /** Cuts a batch that comes in pieces of any length. */
 export class BatchCutter {
   readonly #onHead: (ref: BlobRef) => void

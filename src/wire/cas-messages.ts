@@ -8,7 +8,7 @@ import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
 import { decodeObject, encodeObject, OBJECT_BYTES_MAX } from './codec/cbor.ts'
 import { CHUNKS_MAX } from './chunk-list.ts'
-import { BlobRefWire, DigestBytes, Size, type Digest } from './digest.ts'
+import { BlobRefWire, DigestBytes, isDigest, Size, type Digest } from './digest.ts'
 import { PeerRecord } from './peer-record.ts'
 
 export const HAVE_ITEMS_MAX = 4096
@@ -20,6 +20,10 @@ export const DATA_BYTES_MAX = 256 * 1024
 const BITS_ADDED_MAX = 4096
 /** Bytes of a chunk list in one reply. */
 export const CHUNKS_REPLY_BYTES_MAX = 512 * 1024
+/** Bytes of the listings that follow one batch of directories, with their heads: about 100,000 entries. */
+export const LISTINGS_BYTES_MAX = 8 * 1024 * 1024
+/** Trees that a request for listings names as present. */
+export const BASES_MAX = 48
 
 /** In the hello of an end that takes part in swarms: join, bits, leave, and `later` as an answer. */
 export const FEATURE_SWARM = 'swarm'
@@ -29,6 +33,8 @@ export const FEATURE_CHUNKS = 'chunks'
 export const FEATURE_ZSTD = 'zstd'
 /** In the hello of an end that answers `bulk`. */
 export const FEATURE_BULK = 'bulk'
+/** In the hello of an end that answers `listings`. */
+export const FEATURE_LISTINGS = 'listings'
 
 /** Chosen by the asker, unique among its requests on the channel. */
 const RequestNumber = z.int().min(0).max(0xffffffff)
@@ -124,6 +130,19 @@ const MESSAGES = {
     ticket: z.string().regex(/^[\w-]{1,64}$/),
     isAnswer: z.boolean(),
   }),
+  /** Asks for the listings below the directories `roots`, without the directories of the trees `bases`. */
+  listings: z.object({
+    id: RequestNumber,
+    roots: z.array(DigestBytes).min(1).max(GET_ITEMS_MAX),
+    bases: z.array(DigestBytes).max(BASES_MAX),
+  }),
+  /** The next bytes of a batch (wire/blob-batch.ts) of these listings. `isPacked`: compressed with zstd. */
+  listingsReply: z.object({
+    id: RequestNumber,
+    bytes: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= DATA_BYTES_MAX),
+    isPacked: z.boolean(),
+    isLast: z.boolean(),
+  }),
 } as const
 
 type Messages = { [Type in keyof typeof MESSAGES]: z.infer<(typeof MESSAGES)[Type]> }
@@ -151,6 +170,8 @@ const CODES = {
   chunksReply: 16,
   bulk: 18,
   neighbours: 19,
+  listings: 20,
+  listingsReply: 21,
 } as const
 const DATA_CODE = 5
 /** With FEATURE_ZSTD: what follows is the body of a DATA, compressed. */
@@ -250,6 +271,13 @@ export function decodeCasFrame(
       return { type: 'neighbours', ...decodeObject(MESSAGES.neighbours, body, 'cas neighbours') }
     case CODES.bulk:
       return { type: 'bulk', ...decodeObject(MESSAGES.bulk, body, 'cas bulk') }
+    case CODES.listings:
+      return { type: 'listings', ...decodeObject(MESSAGES.listings, body, 'cas listings') }
+    case CODES.listingsReply:
+      return {
+        type: 'listingsReply',
+        ...decodeObject(MESSAGES.listingsReply, body, 'cas listings reply'),
+      }
     case undefined:
       throw new MeshError('MESH0210', 'cas frame is empty')
     default:
@@ -289,3 +317,17 @@ export const encodeBatchRequest = (digests: readonly Digest[]): Uint8Array<Array
 /** Throws MESH0210. */
 export const decodeBatchRequest = (bytes: Uint8Array): Digest[] =>
   decodeObject(BatchRequest, bytes, 'batch request')
+
+/** On `POST /cas/batch`, asks for the listings below the blobs too. Older nodes ignore the header. */
+export const BASES_HEADER = 'mesh-tree-bases'
+
+export const encodeBases = (bases: readonly Digest[]): string => bases.join(',') || 'none'
+/** Throws MESH0210. */
+export function decodeBases(header: string): Digest[] {
+  const bases = header === 'none' ? [] : header.split(',')
+  if (bases.length <= BASES_MAX && bases.every(isDigest)) return bases
+  throw new MeshError(
+    'MESH0210',
+    `the header ${BASES_HEADER} is ${JSON.stringify(header.slice(0, 80))}; expected "none", or up to ${BASES_MAX} digests separated by commas`,
+  )
+}

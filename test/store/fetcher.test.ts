@@ -369,7 +369,7 @@ test('fetcher: who waits for another tries with its own sources when that one fa
   assert((await second).peer > 0)
 })
 
-test('fetcher: never more than eight at a time', async () => {
+test('fetcher: a peer gets 32 requests for mid-sized blobs at a time, and no more', async () => {
   const { fetcher } = setUp()
   let running = 0
   let most = 0
@@ -384,7 +384,7 @@ test('fetcher: never more than eight at a time', async () => {
   )
   const sum = await fetcher.fetchAll(contents.map(refOf), { hints: [source], signal: never })
   assert.deepEqual(sum, { local: 0, peer: 15_000_000, mirror: 0 })
-  assert.equal(most, 8)
+  assert.equal(most, 32)
 })
 
 test('fetcher: small blobs travel in batches, absent and wrong ones are looked for elsewhere', async () => {

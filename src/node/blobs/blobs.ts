@@ -18,6 +18,7 @@ import { SourceHealth } from '../../store/fetch/source-health.ts'
 import { LACKS_IT, notGiven, Trail } from '../../store/fetch/trail.ts'
 import {
   openFetcher,
+  type CopyLocal,
   type FetchedBytes,
   type Fetcher,
   type FetchMeter,
@@ -26,6 +27,7 @@ import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
 import type { PartialBlobs } from '../../store/partial/partial-blobs.ts'
 import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import { Swarms } from '../../store/swarm/swarms.ts'
+import { ListingSender } from '../../store/trees/listing-sender.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
@@ -72,6 +74,7 @@ export interface BlobParts {
 export class Blobs implements AsyncDisposable {
   /** For answering other nodes: counts what it gives. */
   readonly served: ReadMeter
+  readonly listings: ListingSender
   readonly fetcher: Fetcher
   readonly completeTrees: CompleteTrees
   readonly index: BlobIndexClient
@@ -99,6 +102,9 @@ export class Blobs implements AsyncDisposable {
     const wrap = (channel: FrameChannel): CasLink => this.#wrap(channel)
     this.#peers = new PeerSources({ ...this.#deps, wrap }, options.selfId)
     this.served = new ReadMeter(deps.bucket?.served ?? deps.store)
+    this.listings = new ListingSender(deps.store, (byteCount) => {
+      this.served.bytes += byteCount
+    })
     this.index = new BlobIndexClient({ ...deps, sourcesOf: (peers) => this.sourcesOf(peers) })
     this.mirrors = options.mirrors.map((url) =>
       openHttpSource({ clock: deps.clock }, { url, kind: 'mirror' }),
@@ -173,11 +179,18 @@ export class Blobs implements AsyncDisposable {
       readonly peers: readonly PeerRecord[]
       readonly signal: AbortSignal
       readonly meter?: FetchMeter | undefined
+      readonly copyLocal?: CopyLocal | undefined
     },
   ): Promise<FetchedBytes> {
-    const { signal, peers, meter } = options
+    const { signal, peers, meter, copyLocal } = options
     using relay = this.#openRelay(entries, signal)
-    return await this.#obtain(entries, { hints: this.sourcesOf(peers), relay, signal, meter })
+    return await this.#obtain(entries, {
+      hints: this.sourcesOf(peers),
+      relay,
+      signal,
+      meter,
+      copyLocal,
+    })
   }
 
   async #obtain(
@@ -187,18 +200,19 @@ export class Blobs implements AsyncDisposable {
       readonly relay: StoreRelay
       readonly signal: AbortSignal
       readonly meter?: FetchMeter | undefined
+      readonly copyLocal?: CopyLocal | undefined
     },
   ): Promise<FetchedBytes> {
-    const { hints, relay, signal, meter } = options
+    const { hints, relay, signal, meter, copyLocal } = options
     try {
-      return await this.#fetchTrees(entries, { hints, relay, signal, meter })
+      return await this.#fetchTrees(entries, { hints, relay, signal, meter, copyLocal })
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0501') throw error
       signal.throwIfAborted()
       const isTried = relay.isUsed
       const stores = await relay.use(hints)
       if (isTried || stores.length === 0) throw error
-      return await this.#fetchTrees(entries, { hints: stores, signal, meter })
+      return await this.#fetchTrees(entries, { hints: stores, signal, meter, copyLocal })
     }
   }
 
@@ -428,6 +442,7 @@ export class Blobs implements AsyncDisposable {
       {
         store: this.served,
         swarms: this.#swarms,
+        listings: this.listings,
         bulk: this.bulk,
         encodedListOf: parts && ((digest) => parts.chunks.encodedListOf(digest)),
         // Only a store node takes what others offer: no other role carries bytes that are not its own.

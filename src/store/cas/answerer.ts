@@ -6,6 +6,7 @@
  * A big blob stays open between two parts, one per request at the most.
  */
 import type { Logger } from 'pino'
+import { batchPieces, type BatchBlob } from '../../wire/blob-batch.ts'
 import {
   DATA_BYTES_MAX,
   encodeCasMessage,
@@ -18,6 +19,7 @@ import type { Digest } from '../../wire/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { Packer } from '../packing.ts'
+import type { ListingSender } from '../trees/listing-sender.ts'
 import type { SwarmDoor } from './swarm-door.ts'
 
 /** Open requests of one peer; one that asks more is cut off. */
@@ -27,6 +29,7 @@ const FRAME_FILL_BYTES = 128 * 1024
 
 type GetMessage = Extract<CasMessage, { type: 'get' }>
 type HaveMessage = Extract<CasMessage, { type: 'have' }>
+type ListingsMessage = Extract<CasMessage, { type: 'listings' }>
 type Why = Extract<CasMessage, { type: 'no' }>['why']
 interface OpenGet {
   readonly kind: 'get'
@@ -42,12 +45,18 @@ interface Reading {
   /** Read and not yet sent. */
   rest: Uint8Array
 }
-type Open = OpenGet | { readonly kind: 'have'; readonly message: HaveMessage }
+interface OpenListings {
+  readonly kind: 'listings'
+  readonly message: ListingsMessage
+  readonly pieces: AsyncIterator<Uint8Array, undefined>
+}
+type Open = OpenGet | OpenListings | { readonly kind: 'have'; readonly message: HaveMessage }
 
 export class CasAnswerer {
   readonly #store: BlobStore
   readonly #mayRead: (digest: Digest) => boolean
   readonly #swarms: SwarmDoor | undefined
+  readonly #listings: ListingSender | undefined
   readonly #peerId: string
   readonly #log: Logger
   readonly #unpacks: () => boolean
@@ -60,6 +69,7 @@ export class CasAnswerer {
     deps: {
       readonly store: BlobStore
       readonly log: Logger
+      readonly listings?: ListingSender | undefined
       readonly swarms?: SwarmDoor | undefined
     },
     options: {
@@ -71,6 +81,7 @@ export class CasAnswerer {
   ) {
     this.#store = deps.store
     this.#swarms = deps.swarms
+    this.#listings = deps.listings
     this.#peerId = options.peerId
     this.#log = deps.log
     this.#mayRead = options.mayRead ?? (() => true)
@@ -82,12 +93,9 @@ export class CasAnswerer {
   }
 
   /** False when the peer breaks the rules. */
-  add(message: GetMessage | HaveMessage): boolean {
+  add(message: GetMessage | HaveMessage | ListingsMessage): boolean {
     if (this.#open.size >= REQUESTS_OPEN_MAX || this.#open.has(message.id)) return false
-    const request: Open =
-      message.type === 'get'
-        ? { kind: 'get', message, nextItem: 0, sentBytes: 0, reading: undefined }
-        : { kind: 'have', message }
+    const request = this.#begin(message)
     this.#open.set(message.id, request)
     if (message.type === 'get')
       for (const { digest, offset, length } of message.items)
@@ -96,6 +104,13 @@ export class CasAnswerer {
     if (lane === undefined) this.#lanes.set(laneOf(request), [request])
     else lane.push(request)
     return true
+  }
+
+  #begin(message: GetMessage | HaveMessage | ListingsMessage): Open {
+    if (message.type === 'have') return { kind: 'have', message }
+    if (message.type === 'get')
+      return { kind: 'get', message, nextItem: 0, sentBytes: 0, reading: undefined }
+    return { kind: 'listings', message, pieces: batchPieces(this.#below(message), DATA_BYTES_MAX) }
   }
 
   cancel(id: number): void {
@@ -140,11 +155,40 @@ export class CasAnswerer {
       this.#remove(request)
       return [await this.#answerHave(request.message)]
     }
+    if (request.kind === 'listings') return this.#nextListings(request)
     const frames = await this.#serve(request)
     const isCancelled = this.#open.get(request.message.id) !== request
     if (isCancelled) this.#stopReading(request)
     else if (request.nextItem === request.message.items.length) this.#remove(request)
     return isCancelled ? [] : frames
+  }
+
+  async *#below({ roots, bases }: ListingsMessage): AsyncGenerator<BatchBlob> {
+    try {
+      for await (const blob of this.#listings?.below(roots.filter(this.#mayRead), bases) ?? [])
+        if (this.#mayRead(blob.ref.digest)) yield blob
+    } catch (error) {
+      this.#log.warn({ err: error }, 'listings could not be read for a peer')
+    }
+  }
+
+  async #nextListings(request: OpenListings): Promise<Uint8Array[]> {
+    const { id } = request.message
+    const { value: piece = new Uint8Array() } = await request.pieces.next()
+    if (this.#open.get(id) !== request) return []
+    const isLast = piece.byteLength < DATA_BYTES_MAX
+    if (isLast) this.#remove(request)
+    const packed = this.#unpacks() ? this.#packer.pack(piece) : undefined
+    const bytes = new Uint8Array(packed ?? piece)
+    return [
+      encodeCasMessage({
+        type: 'listingsReply',
+        id,
+        bytes,
+        isPacked: packed !== undefined,
+        isLast,
+      }),
+    ]
   }
 
   async #answerHave({ id, digests }: HaveMessage): Promise<Uint8Array> {

@@ -6,12 +6,16 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import {
+  DATA_BYTES_MAX,
   FEATURE_CHUNKS,
+  FEATURE_LISTINGS,
   GET_ITEMS_MAX,
   HAVE_ITEMS_MAX,
+  LISTINGS_BYTES_MAX,
   type CasMessage,
   type DataPiece,
 } from '../../wire/cas-messages.ts'
+import type { BatchBlob } from '../../wire/blob-batch.ts'
 import type { ChunkList } from '../../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import {
@@ -19,11 +23,14 @@ import {
   SMALL_BLOB_BYTES_MAX,
   SourceError,
   STALL_MS,
+  type BatchQuery,
   type BlobSource,
   type FetchRange,
 } from '../blob-source.ts'
 import { ByteWindow } from '../byte-window.ts'
 import { orAborted } from '../../base/or-aborted.ts'
+import { parseBatch } from '../http-body.ts'
+import { unpacked } from '../packing.ts'
 import { within } from '../stall-limit.ts'
 import { Get, type ItemEvent, type Range } from './get.ts'
 import { receivedChunkList } from './received-chunk-list.ts'
@@ -59,6 +66,9 @@ export class CasAsker implements BlobSource {
   readonly #gets = new Map<number, Get>()
   readonly #haves = new Replies<HaveReply>()
   readonly #lists = new Replies<ChunksReply>()
+  readonly #listings = new Replies<readonly Uint8Array[]>()
+  /** The pieces so far of each unfinished answer. */
+  readonly #listingPieces = new Map<number, Uint8Array[]>()
   #lastId = 0
   #lastDataAtMs = 0
   #ended: SourceError | undefined
@@ -110,8 +120,42 @@ export class CasAsker implements BlobSource {
 
   async *fetchMany(
     refs: readonly BlobRef[],
-    { signal }: { readonly signal: AbortSignal },
-  ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
+    { signal, bases }: BatchQuery,
+  ): AsyncGenerator<BatchBlob> {
+    if (bases === undefined || refs.length === 0) return yield* this.#wholeBlobs(refs, signal)
+    const left = new AbortController()
+    const roots = refs.slice(0, GET_ITEMS_MAX).map(({ digest }) => digest)
+    // Both requests leave at once.
+    const below = this.#askListings(
+      { roots, bases: [...bases] },
+      AbortSignal.any([signal, left.signal]),
+    )
+    below.catch(() => undefined) // the reader may leave before it gets there
+    try {
+      yield* this.#wholeBlobs(refs, signal)
+      yield* parseBatch(await below, new Map(), LISTINGS_BYTES_MAX)
+    } finally {
+      left.abort()
+    }
+  }
+
+  async #askListings(
+    query: { readonly roots: Digest[]; readonly bases: Digest[] },
+    signal: AbortSignal,
+  ): Promise<readonly Uint8Array[]> {
+    if (!(await orAborted(this.#supports(FEATURE_LISTINGS), signal))) return []
+    using cleanup = new DisposableStack()
+    const question = (id: number): CasMessage => {
+      this.#listingPieces.set(id, [])
+      cleanup.defer(() => {
+        if (this.#listingPieces.delete(id)) this.#sender.send({ type: 'cancel', id })
+      })
+      return { type: 'listings', id, ...query }
+    }
+    return await this.#ask(this.#listings, question, signal, (answer) => this.#wait(answer))
+  }
+
+  async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<BatchBlob> {
     const begun: Uint8Array[] = []
     for await (const { batch, event } of this.#inOrder(batches(refs), wholes, signal)) {
       if (event.kind === 'no') continue
@@ -315,12 +359,31 @@ export class CasAsker implements BlobSource {
     this.#lists.settle(message.id, message)
   }
 
+  /** Throws if the peer breaks the protocol. */
+  onListingsReply({
+    id,
+    bytes,
+    isPacked,
+    isLast,
+  }: Extract<CasMessage, { type: 'listingsReply' }>): void {
+    const pieces = this.#listingPieces.get(id)
+    if (pieces === undefined) return
+    if (pieces.length * DATA_BYTES_MAX > LISTINGS_BYTES_MAX)
+      throw new Error(`listings came in more than ${pieces.length} pieces`)
+    this.#lastDataAtMs = this.#clock.nowMs()
+    pieces.push(isPacked ? unpacked(bytes, DATA_BYTES_MAX) : new Uint8Array(bytes))
+    if (!isLast) return
+    this.#listingPieces.delete(id)
+    this.#listings.settle(id, pieces)
+  }
+
   /** The channel is over: everything open and everything later fails with `reason`. */
   end(reason: SourceError): void {
     this.#ended ??= reason
     for (const get of this.#gets.values()) get.fail(reason)
     this.#haves.fail(reason)
     this.#lists.fail(reason)
+    this.#listings.fail(reason)
   }
 }
 

@@ -1,0 +1,102 @@
+/**
+ * Chooses the listings that follow a batch of directories, so that the receiver learns whole trees in one round trip.
+ *
+ * The receiver names bases: trees that it has. They are walked beside the requested trees, path by path, and a directory
+ * that a base has too is skipped with everything below it. So the work grows with the difference, not with the tree.
+ */
+import { hasCode } from '../../base/errors.ts'
+import { nextTurn } from '../../io/async/map-limited.ts'
+import { BATCH_HEAD_BYTES, type BatchBlob } from '../../wire/blob-batch.ts'
+import { LISTINGS_BYTES_MAX } from '../../wire/cas-messages.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { BlobStore } from '../blob-store.ts'
+import { treeOrNone } from './tree-or-none.ts'
+
+/** One answer ends when it has read this much, bases included. */
+const READ_BYTES_MAX = 8 * LISTINGS_BYTES_MAX
+/** Each lookup counts as a read of this size too. */
+const LOOKUP_BYTES = 512
+const READ_BYTES_PER_TURN = 64 * 1024
+/** Directories and their subdirectories in the cache, which is emptied when it is full. */
+const CACHED_MAX = 20_000
+
+type Subdirectories = ReadonlyMap<string, Digest>
+interface Work {
+  readBytes: number
+  turnAtBytes: number
+}
+
+export class ListingSender {
+  readonly #store: Pick<BlobStore, 'read'>
+  readonly #onSent: (byteCount: number) => void
+  readonly #cache = new Map<Digest, Subdirectories>()
+  #cachedCount = 0
+
+  /** `store` must be local: a base that this node lacks is not worth a download. */
+  constructor(store: Pick<BlobStore, 'read'>, onSent: (byteCount: number) => void) {
+    this.#store = store
+    this.#onSent = onSent
+  }
+
+  /** The listings below `roots`, parents first, up to LISTINGS_BYTES_MAX. Absent ones are left out. */
+  async *below(roots: readonly Digest[], bases: readonly Digest[]): AsyncGenerator<BatchBlob> {
+    const skipped = new Set([...roots, ...bases])
+    const queue = [...new Set(roots)].map((digest) => ({ digest, bases, isRoot: true }))
+    const work = { readBytes: 0, turnAtBytes: 0 }
+    const compared = new Map<Digest, Subdirectories>()
+    let sentBytes = 0
+    for (const { digest, bases: counterparts, isRoot } of queue) {
+      const bytes = await this.#read(digest, work)
+      if (bytes === undefined) continue
+      if (!isRoot) {
+        sentBytes += BATCH_HEAD_BYTES + bytes.byteLength
+        if (sentBytes > LISTINGS_BYTES_MAX) return
+        this.#onSent(bytes.byteLength)
+        yield { ref: { digest, size: bytes.byteLength }, bytes }
+      }
+      const children = this.#cache.get(digest) ?? this.#decode(digest, bytes)
+      if (children.size === 0) continue
+      for (const base of counterparts) {
+        if (compared.has(base)) continue
+        const known = this.#cache.get(base) ?? this.#decode(base, await this.#read(base, work))
+        compared.set(base, known)
+        for (const child of known.values()) skipped.add(child)
+      }
+      for (const [name, child] of children) {
+        if (skipped.has(child) || queue.length * LOOKUP_BYTES > READ_BYTES_MAX) continue
+        skipped.add(child)
+        const atPath = counterparts.flatMap((base) => compared.get(base)?.get(name) ?? [])
+        queue.push({ digest: child, bases: [...new Set(atPath)], isRoot: false })
+      }
+    }
+  }
+
+  async #read(digest: Digest, work: Work): Promise<Uint8Array | undefined> {
+    if (work.readBytes > READ_BYTES_MAX) return undefined
+    if (work.readBytes - work.turnAtBytes >= READ_BYTES_PER_TURN) {
+      work.turnAtBytes = work.readBytes
+      await nextTurn()
+    }
+    const bytes = await this.#store.read(digest, OBJECT_BYTES_MAX).catch((error: unknown) => {
+      if (!hasCode(error, 'MESH0211')) throw error
+      return undefined
+    })
+    work.readBytes += LOOKUP_BYTES + (bytes?.byteLength ?? 0)
+    return bytes
+  }
+
+  #decode(digest: Digest, bytes: Uint8Array | undefined): Subdirectories {
+    const children = new Map<string, Digest>()
+    if (bytes === undefined) return children
+    for (const { name, entry } of treeOrNone(bytes) ?? [])
+      if (entry.kind === 'dir') children.set(name, entry.digest)
+    if (this.#cachedCount > CACHED_MAX) {
+      this.#cache.clear()
+      this.#cachedCount = 0
+    }
+    this.#cache.set(digest, children)
+    this.#cachedCount += 1 + children.size
+    return children
+  }
+}

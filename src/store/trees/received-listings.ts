@@ -1,0 +1,31 @@
+/** The listings that peers send during one fetch of trees. A listing is accepted only if a verified parent names it. */
+import type { BatchBlob } from '../../wire/blob-batch.ts'
+import { LISTINGS_BYTES_MAX } from '../../wire/cas-messages.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import type { Tree } from '../../wire/tree.ts'
+import { treeOrNone } from './tree-or-none.ts'
+
+export class ReceivedListings {
+  /** The names of the sources that sent any. */
+  readonly senders = new Set<string>()
+  /** Saves the walk from reading and decoding them again, for the first LISTINGS_BYTES_MAX. */
+  readonly decoded = new Map<Digest, Tree>()
+  readonly #expectedSizes = new Map<Digest, number>()
+  #bytes = 0
+
+  isExpected({ digest, size }: BlobRef): boolean {
+    return this.#expectedSizes.get(digest) === size
+  }
+
+  /** Ignores wrong bytes, which the store refuses and reports. */
+  add(sender: string, { ref, bytes }: BatchBlob): void {
+    const tree = sha256(bytes) === ref.digest ? treeOrNone(bytes) : undefined
+    if (tree === undefined) return
+    this.senders.add(sender)
+    this.#expectedSizes.delete(ref.digest)
+    this.#bytes += ref.size
+    if (this.#bytes <= LISTINGS_BYTES_MAX) this.decoded.set(ref.digest, tree)
+    for (const { entry } of tree)
+      if (entry.kind === 'dir') this.#expectedSizes.set(entry.digest, entry.size)
+  }
+}

@@ -1,0 +1,34 @@
+/** Trees whose listings this node had lately. A request names them as bases, and the sender omits their directories. */
+import { remember } from '../../base/oldest.ts'
+import { BASES_MAX } from '../../wire/cas-messages.ts'
+import type { Digest } from '../../wire/digest.ts'
+
+const PER_LIST_MAX = BASES_MAX / 3
+const SENDERS_MAX = 256
+
+export class RecentTrees {
+  readonly #latest = new Map<Digest, true>()
+  /** Many small jobs must not displace the one tree that is expensive to send again. */
+  readonly #large = new Map<Digest, true>()
+  /** A base helps only if the sender has it, so the jobs of other users must not displace it either. */
+  readonly #bySender = new Map<string, Map<Digest, true>>()
+
+  add(
+    roots: readonly Digest[],
+    { isLarge, senders }: { readonly isLarge: boolean; readonly senders: Iterable<string> },
+  ): void {
+    const lists = isLarge ? [this.#latest, this.#large] : [this.#latest]
+    for (const sender of senders) {
+      const list = this.#bySender.get(sender) ?? new Map<Digest, true>()
+      remember(this.#bySender, sender, list, SENDERS_MAX)
+      lists.push(list)
+    }
+    for (const list of lists)
+      for (const root of roots.slice(-PER_LIST_MAX)) remember(list, root, true, PER_LIST_MAX)
+  }
+
+  basesFor(sender: string): Digest[] {
+    const own = this.#bySender.get(sender)?.keys() ?? []
+    return [...new Set([...own, ...this.#large.keys(), ...this.#latest.keys()])]
+  }
+}

@@ -1,0 +1,103 @@
+/** Collects the distinct directories and files of some trees, in whatever order their listings become available. */
+import { MeshError } from '../../base/errors.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
+import { TREE_DEPTH_MAX, type Entry, type Tree } from '../../wire/tree.ts'
+import type { CompleteTrees, WalkedDirectory } from '../fetch/complete-trees.ts'
+
+/** Blobs of the trees that are fetched together. */
+const TREE_BLOBS_MAX = 500_000
+const LARGE_BLOBS_MIN = 1_000
+
+/** A blob, and the first place where the walk met it. */
+interface Place {
+  readonly ref: BlobRef
+  readonly name: string
+  readonly parent: Directory | undefined
+}
+export interface Directory extends Place, WalkedDirectory {
+  readonly parent: Directory | undefined
+  readonly depth: number
+}
+
+/** A file with its path from the root of its tree, such as `/usr/bin/as`. */
+export interface PlacedFile {
+  readonly ref: BlobRef
+  readonly path: string
+}
+
+const pathOf = ({ parent, name }: Place): string =>
+  parent === undefined ? '' : `${pathOf(parent)}/${name}`
+
+export class TreeWalk {
+  /** The size of all blobs met so far. */
+  bytes = 0
+  readonly #complete: CompleteTrees | undefined
+  readonly #version: number
+  // A file may have the bytes of a listing, so the two kinds are counted apart.
+  readonly #directories = new Set<Digest>()
+  readonly #files = new Map<Digest, Place>()
+  readonly #entered: Directory[] = []
+  readonly #found: Directory[] = []
+  #hasCompletePart = false
+
+  constructor(entries: readonly Entry[], complete: CompleteTrees | undefined) {
+    this.#complete = complete
+    this.#version = complete?.version ?? 0
+    for (const entry of entries) this.#meet(entry, '', undefined)
+  }
+
+  get files(): BlobRef[] {
+    return Array.from(this.#files.values(), ({ ref }) => ref)
+  }
+
+  /** Whether the trees are large, or share a directory with a large one. */
+  get isLarge(): boolean {
+    return this.#hasCompletePart || this.#blobCount >= LARGE_BLOBS_MIN
+  }
+
+  get #blobCount(): number {
+    return this.#directories.size + this.#files.size
+  }
+
+  placed(files: readonly BlobRef[]): PlacedFile[] {
+    return files
+      .flatMap(({ digest }) => this.#files.get(digest) ?? [])
+      .map((place) => ({ ref: place.ref, path: pathOf(place) }))
+  }
+
+  /** The directories found since the last call. The caller enters each. */
+  takeFound(): Directory[] {
+    return this.#found.splice(0)
+  }
+
+  /** Throws MESH0210 for too deep a tree, and MESH0211 for too large a one. */
+  enter(directory: Directory, listing: Tree): void {
+    this.#entered.push(directory)
+    for (const { name, entry } of listing) this.#meet(entry, name, directory)
+  }
+
+  /** Records that all blobs are in the store. */
+  finish(): void {
+    this.#complete?.add(this.#entered, { blobCount: this.#blobCount, version: this.#version })
+  }
+
+  #meet(entry: Entry, name: string, parent: Directory | undefined): void {
+    if (entry.kind === 'symlink') return
+    const { kind, digest, size } = entry
+    if ((kind === 'dir' ? this.#directories : this.#files).has(digest)) return
+    if (this.#blobCount >= TREE_BLOBS_MAX)
+      throw new MeshError('MESH0211', `a tree has more than ${TREE_BLOBS_MAX} blobs`)
+    const depth = parent === undefined ? 0 : parent.depth + 1
+    if (depth > TREE_DEPTH_MAX)
+      throw new MeshError('MESH0210', `a tree is deeper than ${TREE_DEPTH_MAX} directories`)
+    const place = { ref: { digest, size }, name, parent }
+    const knownBytes = kind === 'dir' ? this.#complete?.bytesOf(digest) : undefined
+    this.bytes += knownBytes ?? size
+    this.#hasCompletePart ||= knownBytes !== undefined
+    if (kind === 'dir') this.#directories.add(digest)
+    else this.#files.set(digest, place)
+    if (kind === 'dir' && knownBytes === undefined)
+      this.#found.push({ ...place, digest, depth, bytes: size })
+    else if (parent !== undefined) parent.bytes += knownBytes ?? size
+  }
+}
