@@ -16,6 +16,7 @@ import {
 import { acceptanceChecks } from '../../build/host/acceptance-checks.ts'
 import type { Executor } from '../../build/executor/executor.ts'
 import { CONTROLS } from '../../build/cgroups/group-places.ts'
+import { hostCopier } from '../../build/inputs/host-copies.ts'
 import { openMaterialized, type MaterializedTrees } from '../../build/inputs/materialized.ts'
 import { measureSpeed } from '../../build/host/measure-speed.ts'
 import { Shells, type ShellDeps } from '../../build/shells.ts'
@@ -130,7 +131,11 @@ export class NodeWorker implements AsyncDisposable {
   constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Parts) {
     const { clock, log, store, blobs, workers, executor, signer, credentials } = deps
     const directory = join(config.data, 'build')
-    const obtain: ShellDeps['obtain'] = (entries, options) => blobs.obtain(entries, options)
+    const copyLocal = hostCopier({ store, log })
+    const offersHost = (): boolean =>
+      machine.environments.some(({ isolation }) => isolation !== 'image')
+    const obtain: ShellDeps['obtain'] = (entries, options) =>
+      blobs.obtain(entries, { ...options, copyLocal: offersHost() ? copyLocal : undefined })
     const hold: ShellDeps['hold'] = (entries) =>
       store.leases.use(entries.filter((entry) => entry.kind !== 'symlink'))
     this.#log = log

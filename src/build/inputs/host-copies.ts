@@ -1,0 +1,109 @@
+/**
+ * Copies missing inputs from this machine's /usr. Images and the layers of `mesh cc` have their files at their usual paths,
+ * and a worker often has the same packages installed.
+ *
+ * The submitter chooses the path and the digest, and the daemon may be root. So a file counts only if every user may read
+ * it: otherwise a job could confirm a guess of a private file's contents.
+ */
+import { constants, type Stats } from 'node:fs'
+import { lstat, open, readlink } from 'node:fs/promises'
+import { dirname } from 'node:path'
+import type { Logger } from 'pino'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import { SMALL_BLOB_BYTES_MAX } from '../../store/blob-source.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { CopyLocal } from '../../store/fetcher.ts'
+import type { PlacedFile } from '../../store/trees/tree-walk.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
+import { hostMounts } from '../sandbox/sandbox-layout.ts'
+
+const COPIES_AT_ONCE = 8
+/** Most distributions have merged /bin and /lib into /usr; an image may still have them apart. */
+const BELOW_USR = /^\/usr(\/.+)$|^(\/(?:s?bin|lib(?:32|64|x32)?)\/.+)$/
+
+interface Deps {
+  readonly store: Pick<BlobStore, 'has' | 'put'>
+  readonly log: Logger
+}
+
+const isPublicFile = (stat: Stats, { size }: BlobRef): boolean =>
+  stat.isFile() && stat.size === size && (stat.mode & 0o444) === 0o444
+
+/** Undefined where builds do not see this machine's /usr, as on NixOS. */
+export function hostCopier(deps: Deps): CopyLocal | undefined {
+  if (!hostMounts().some(({ kind, from }) => kind === 'dir' && from === '/usr')) return undefined
+  const copies = new HostCopies(deps, '/usr')
+  return (files, signal) => copies.copy(files, signal)
+}
+
+export class HostCopies {
+  readonly #deps: Deps
+  readonly #usr: string
+  /** Jobs that start together need the same compiler. */
+  readonly #running = new Map<Digest, Promise<void>>()
+
+  /** `usr` is the real path of the directory that builds see as /usr. */
+  constructor(deps: Deps, usr: string) {
+    this.#deps = deps
+    this.#usr = usr
+  }
+
+  /** Stores those of the files that this machine has at the same path. Throws only the reason of `signal`. */
+  async copy(files: readonly PlacedFile[], signal: AbortSignal): Promise<void> {
+    const devices = new Map<string, Promise<number | undefined>>()
+    await mapLimited(files, COPIES_AT_ONCE, async ({ ref, path: inTree }) => {
+      signal.throwIfAborted()
+      const match = BELOW_USR.exec(inTree)
+      if (match === null) return
+      const path = `${this.#usr}${match[1] ?? match[2]}`
+      if ((await this.#publicDevice(dirname(path), devices)) === undefined) return
+      const running =
+        this.#running.get(ref.digest) ??
+        this.#copyOne(path, ref)
+          .catch((error: unknown) =>
+            this.#deps.log.debug({ err: error, path }, 'input was not copied from the host'),
+          )
+          .finally(() => this.#running.delete(ref.digest))
+      this.#running.set(ref.digest, running)
+      await running
+    })
+  }
+
+  /** The device of a directory that everybody can reach from /usr without crossing a link or entering another file system. */
+  #publicDevice(
+    path: string,
+    known: Map<string, Promise<number | undefined>>,
+  ): Promise<number | undefined> {
+    const check = async (): Promise<number | undefined> => {
+      const isTop = path === this.#usr
+      const above = isTop ? undefined : await this.#publicDevice(dirname(path), known)
+      if (!isTop && above === undefined) return undefined
+      const stat = await lstat(path).catch(() => undefined)
+      const isPublic = stat?.isDirectory() === true && (stat.mode & 0o555) === 0o555
+      return isPublic && (isTop || stat.dev === above) ? stat.dev : undefined
+    }
+    const device = known.get(path) ?? check()
+    known.set(path, device)
+    return device
+  }
+
+  async #copyOne(path: string, ref: BlobRef): Promise<void> {
+    const { store } = this.#deps
+    const stat = await lstat(path).catch(() => undefined)
+    if (stat === undefined || !isPublicFile(stat, ref) || (await store.has(ref.digest))) return
+    await using file = await open(path, constants.O_NOFOLLOW | constants.O_NONBLOCK)
+    // The file or a directory above it may have been replaced since the checks.
+    const [opened, realPath] = await Promise.all([
+      file.stat(),
+      readlink(`/proc/self/fd/${file.fd}`),
+    ])
+    if (realPath !== path || !isPublicFile(opened, ref)) return
+    // The store verifies the digest, as it does for a download.
+    await store.put(
+      ref.size <= SMALL_BLOB_BYTES_MAX
+        ? await file.readFile()
+        : file.createReadStream({ end: ref.size - 1, highWaterMark: SMALL_BLOB_BYTES_MAX }),
+      ref,
+    )
+  }
+}
