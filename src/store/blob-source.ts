@@ -48,7 +48,7 @@ export interface BlobSource {
   /** The chunk list of a blob; undefined when it has none. Throws SourceError. */
   chunkList?(
     digest: Digest,
-    options: { readonly signal: AbortSignal },
+    options: { readonly size?: number; readonly signal: AbortSignal },
   ): Promise<ChunkList | undefined>
   /**
    * Any number of blobs of at most SMALL_BLOB_BYTES_MAX bytes each, in any order; absent ones are left
@@ -62,6 +62,8 @@ export interface BlobSource {
   lacksAll?(refs: readonly BlobRef[]): boolean
   /** The size of a blob, as the source says; undefined when it does not have it, or does not tell. */
   sizeOf?(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
+  /** Whether a firewall seems to drop the requests, so that the next source should be asked at once. Never rejects. */
+  isBlocked?(): Promise<boolean>
   /** Reports that the source sent wrong bytes for the blob, so that it can check its copy. Never rejects. */
   complain?(digest: Digest): Promise<void>
   /** Which of `digests` it has, by position. */

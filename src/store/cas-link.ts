@@ -16,6 +16,7 @@ import {
   FEATURE_BULK,
   FEATURE_CHUNKS,
   FEATURE_LISTINGS,
+  FEATURE_FORWARD,
   FEATURE_SWARM,
   FEATURE_ZSTD,
   OFFER_ITEMS_MAX,
@@ -23,6 +24,7 @@ import {
 } from '../wire/cas-messages.ts'
 import type { BlobRef, Digest } from '../wire/digest.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../wire/codec/frame-channel.ts'
+import type { PeerRecord } from '../wire/peer-record.ts'
 import { SourceError, STALL_MS, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
 import type { BulkConnection } from './bulk/bulk-connection.ts'
@@ -38,7 +40,7 @@ import type { ListingSender } from './trees/listing-sender.ts'
 /** Control frames waiting to be sent; a peer that lets more pile up is cut off. */
 const CONTROL_FRAMES_MAX = 1024
 /** Offers of the peer that are being fetched at a time; more are refused. */
-const OFFERS_MAX = 8
+const OFFERS_MAX = 32
 /** An offer waits as long as the peer shows life: it may take hours to fetch. */
 const LIFE_MS = 15_000
 
@@ -47,13 +49,19 @@ const LISTS_MAX = 8
 /** A request for this many bytes is worth opening a bulk connection. Once there is one, all requests use it. */
 const BULK_BYTES_MIN = 1024 * 1024
 
+interface OfferOptions {
+  /** With FEATURE_FORWARD: the nodes that the peer fetches from instead. */
+  readonly from?: readonly PeerRecord[]
+  readonly signal: AbortSignal
+}
+
 export interface CasLink extends SwarmLink {
   /** Whether the peer announced the feature; false when the link ended before its hello. */
   supports(feature: string): Promise<boolean>
   /**
    * Asks the peer to fetch these from here; resolves once it has all of them. Throws SourceError.
    */
-  offer(refs: readonly BlobRef[], options: { readonly signal: AbortSignal }): Promise<void>
+  offer(refs: readonly BlobRef[], options: OfferOptions): Promise<void>
   /** Closes the channel; whatever waits fails. Idempotent. */
   close(): void
   readonly closed: Promise<void>
@@ -73,6 +81,12 @@ export interface CasLinkOptions {
   readonly onOffer?: (
     refs: readonly BlobRef[],
     source: BlobSource,
+    signal: AbortSignal,
+  ) => Promise<void>
+  /** Fetches blobs from other nodes for the peer, and resolves when the peer can begin to read them. */
+  readonly onForward?: (
+    refs: readonly BlobRef[],
+    from: readonly PeerRecord[],
     signal: AbortSignal,
   ) => Promise<void>
 }
@@ -101,6 +115,7 @@ class Link implements CasLink {
   readonly #mayRead: CasLinkOptions['mayRead']
   readonly #encodedListOf: CasLinkOptions['encodedListOf']
   readonly #onOffer: CasLinkOptions['onOffer']
+  readonly #onForward: CasLinkOptions['onForward']
   readonly #features = Promise.withResolvers<readonly string[]>()
   readonly #control: Uint8Array[] = []
   readonly #offers = new Map<number, { resolve: () => void; reject: (error: Error) => void }>()
@@ -123,6 +138,7 @@ class Link implements CasLink {
     this.#log = deps.log
     this.#lastFrameAtMs = deps.clock.nowMs()
     this.#onOffer = options.onOffer
+    this.#onForward = options.onForward
     this.#swarms = options.swarms
     this.#mayRead = options.mayRead
     this.#encodedListOf = options.encodedListOf
@@ -155,6 +171,7 @@ class Link implements CasLink {
       ...(options.bulk === undefined ? [] : [FEATURE_BULK]),
       FEATURE_ZSTD,
       ...(options.swarms === undefined ? [] : [FEATURE_SWARM]),
+      ...(options.onForward === undefined ? [] : [FEATURE_FORWARD]),
       ...(options.encodedListOf === undefined ? [] : [FEATURE_CHUNKS]),
       ...(options.listings === undefined ? [] : [FEATURE_LISTINGS]),
     ]
@@ -192,15 +209,12 @@ class Link implements CasLink {
     this.#send(message)
   }
 
-  async offer(
-    refs: readonly BlobRef[],
-    { signal }: { readonly signal: AbortSignal },
-  ): Promise<void> {
+  async offer(refs: readonly BlobRef[], options: OfferOptions): Promise<void> {
     for (let at = 0; at < refs.length; at += OFFER_ITEMS_MAX)
-      await this.#offer(refs.slice(at, at + OFFER_ITEMS_MAX), signal)
+      await this.#offer(refs.slice(at, at + OFFER_ITEMS_MAX), options)
   }
 
-  async #offer(refs: BlobRef[], signal: AbortSignal): Promise<void> {
+  async #offer(refs: BlobRef[], { from, signal }: OfferOptions): Promise<void> {
     signal.throwIfAborted()
     if (this.#end !== undefined) throw this.#end
     const id = ++this.#lastOffer
@@ -209,7 +223,7 @@ class Link implements CasLink {
     })
     const onAbort = (): void => this.#offers.get(id)?.reject(signal.reason)
     signal.addEventListener('abort', onAbort, { once: true })
-    this.#send({ type: 'offer', id, refs })
+    this.#send({ type: 'offer', id, refs, ...(from && { from: [...from] }) })
     const silence = new SourceError('stalled', `showed no life for ${LIFE_MS / 1000} s`)
     try {
       for (;;) {
@@ -330,7 +344,7 @@ class Link implements CasLink {
       case 'bulk':
         return this.#bulk?.receive(message)
       case 'offer':
-        return this.#takeOffer(message.id, message.refs)
+        return this.#takeOffer(message)
       case 'offerReply':
         return this.#endOffer(message)
       case 'ping':
@@ -384,14 +398,17 @@ class Link implements CasLink {
       .finally(() => this.#listsAnswered--)
   }
 
-  #takeOffer(id: number, refs: readonly BlobRef[]): void {
+  #takeOffer({ id, refs, from }: Extract<CasMessage, { type: 'offer' }>): void {
     const reply = (ok: boolean, text: string): void =>
       this.#send({ type: 'offerReply', id, ok, message: text.slice(0, 2000) })
     if (this.#onOffer === undefined) return reply(false, 'offers are not taken here')
     if (this.#offersTaken >= OFFERS_MAX)
       return reply(false, `${OFFERS_MAX} offers are being taken already`)
     this.#offersTaken++
-    this.#onOffer(refs, this.source, this.#ending.signal)
+    const { signal } = this.#ending
+    const taking =
+      (from && this.#onForward?.(refs, from, signal)) ?? this.#onOffer(refs, this.source, signal)
+    taking
       .then(
         () => reply(true, ''),
         (error: unknown) => reply(false, messageOf(error)),

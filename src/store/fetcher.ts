@@ -297,7 +297,7 @@ class StoreFetcher implements Fetcher {
     const answer = await firstAnswer(
       { clock: this.#deps.clock, health: this.#health },
       this.#trail([ref], options, located, new Map(), isFit),
-      (source, signal) => source.chunkList?.(ref.digest, { signal }),
+      (source, signal) => source.chunkList?.(ref.digest, { size: ref.size, signal }),
       {
         signal: options.signal,
         limitMs: (source) =>
@@ -603,12 +603,14 @@ class StoreFetcher implements Fetcher {
       (stage: () => Promise<readonly BlobSource[]>): (() => Promise<readonly BlobSource[]>) =>
       async () =>
         (await stage()).filter(isFit)
-    return new Trail(
+    const mayHave = ({ name }: BlobSource): boolean => trail.results.get(name) !== LACKS_IT
+    const trail: Trail = new Trail(
       { health: this.#health },
       [async () => [...(relay?.found ?? []), ...hints], others, async () => this.#mirrors].map(fit),
       results,
-      relay && fit(async () => relay.find([...hints, ...(await others())])),
+      relay && fit(async () => relay.find([...hints, ...(await others())].filter(mayHave))),
     )
+    return trail
   }
 
   /** Asks when first called. A failure to locate is nobody located. */

@@ -14,6 +14,7 @@ import { PeerRecord } from './peer-record.ts'
 export const HAVE_ITEMS_MAX = 4096
 export const GET_ITEMS_MAX = 1024
 export const OFFER_ITEMS_MAX = 4096
+export const FORWARD_HOLDERS_MAX = 16
 /** Bytes of blobs in one DATA frame. */
 export const DATA_BYTES_MAX = 256 * 1024
 /** Chunks of one BITS; of more a bitmap is sent. */
@@ -29,6 +30,8 @@ export const BASES_MAX = 48
 export const FEATURE_SWARM = 'swarm'
 /** In the hello of an end that answers `chunks`. */
 export const FEATURE_CHUNKS = 'chunks'
+/** In the hello of an end that takes offers with `from`. */
+export const FEATURE_FORWARD = 'forward'
 /** In the hello of an end that reads DATA compressed with zstd. */
 export const FEATURE_ZSTD = 'zstd'
 /** In the hello of an end that answers `bulk`. */
@@ -90,7 +93,12 @@ const MESSAGES = {
   /** The asker wants no more of a request. No answer; DATA under way is ignored. */
   cancel: z.object({ id: RequestNumber }),
   /** "Get these from me": a put in which the receiver pulls what it lacks. */
-  offer: z.object({ id: RequestNumber, refs: z.array(BlobRefWire).min(1).max(OFFER_ITEMS_MAX) }),
+  offer: z.object({
+    id: RequestNumber,
+    refs: z.array(BlobRefWire).min(1).max(OFFER_ITEMS_MAX),
+    /** The receiver gets the blobs from these nodes, for the sender. For one large blob it replies once it is in the swarm. */
+    from: z.array(PeerRecord).max(FORWARD_HOLDERS_MAX).optional(),
+  }),
   /** Sent when the receiver has all of them, or gave up. */
   offerReply: z.object({ id: RequestNumber, ok: z.boolean(), message: z.string().max(2000) }),
   ping: z.object({ id: RequestNumber }),

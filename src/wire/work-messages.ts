@@ -59,6 +59,8 @@ export const FEATURE_REFUSE = 'refuse'
 export const FEATURE_IMAGES = 'images'
 /** In the hello of a node that tells environments with `vm` from others. */
 export const FEATURE_VM = 'vm'
+/** In the hello of a node that asks holders which it cannot dial to dial it. */
+export const FEATURE_CALL_BACK = 'call-back'
 
 /** A lease runs this long after the last exchange; both sides count on their own monotonic clock. */
 export const LEASE_MS = 20_000
@@ -493,6 +495,8 @@ export const Question = z.object({
     .array(z.tuple([DigestBytes, PeerId]))
     .max(ABSENT_ITEMS_MAX)
     .optional(),
+  /** Instead of a lookup: the coordinator has this peer answer an echo, or dial the asker. */
+  contact: z.object({ peerId: PeerId, wish: z.enum(['echo', 'dial']) }).optional(),
 })
 export type Question = z.infer<typeof Question>
 
@@ -589,7 +593,7 @@ export const Call = z.discriminatedUnion('method', [
     entries: z.array(EntryWire).max(10_000),
     from: z.array(PeerRecord).max(16),
   }),
-  /** Down: offer these to a store node. Answer: Done. */
+  /** Down: offer these to a store node. Without entries: only connect to `to`. Answer: Done. */
   z.object({ method: z.literal('push'), entries: z.array(EntryWire).max(10_000), to: PeerRecord }),
   /** Down, with FEATURE_KEEP: which of these are here whole and undamaged? Answer: Checked. */
   z.object({ method: z.literal('check'), entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX) }),
@@ -658,6 +662,8 @@ export const BlobLocations = z.object({
     .array(z.tuple([DigestBytes, z.array(NodeName).max(8)]))
     .max(LOCATE_ITEMS_MAX)
     .optional(),
+  /** Whether the peer of `contact` did as it was asked; absent if it could not be asked. */
+  isContacted: z.boolean().optional(),
 })
 export type BlobLocations = z.infer<typeof BlobLocations>
 export const ApiAnswer = z.object({

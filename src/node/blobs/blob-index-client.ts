@@ -41,6 +41,7 @@ interface BlobIndexClientDeps {
 
 /** Stands in a question that asks for store nodes only. */
 const NOTHING = { digest: EMPTY_DIGEST, size: 0 }
+const STORES_MS = 10_000
 const NO_INDEX: BlobDirectory = { indexNodes: [], indexNodesOf: () => [] }
 
 export class BlobIndexClient implements Disposable {
@@ -48,10 +49,13 @@ export class BlobIndexClient implements Disposable {
   readonly announcer: Announcer
   readonly #finder: BlobLookups
   readonly #index: BlobIndex
+  readonly #clock: Clock
+  #stores: { readonly all: readonly PeerRecord[]; readonly untilMs: number } | undefined
   #directory = NO_INDEX
 
   constructor({ clock, random, log, index, sourcesOf }: BlobIndexClientDeps) {
     this.#index = index
+    this.#clock = clock
     this.announcer = new Announcer({
       clock,
       random,
@@ -65,7 +69,8 @@ export class BlobIndexClient implements Disposable {
       ask: (_indexNode, question, signal) => index.locate(question, signal),
       async has(store, digests, signal) {
         for (const source of sourcesOf([store]))
-          if (source.has !== undefined) return source.has(digests, { signal })
+          if (source.has !== undefined && (await source.isBlocked?.()) !== true)
+            return source.has(digests, { signal })
         throw new SourceError('failed', `${store.name} cannot be asked what it has`)
       },
     })
@@ -111,6 +116,14 @@ export class BlobIndexClient implements Disposable {
       signal,
     )
     return (located.stores ?? []).flatMap((at) => located.peers[at] ?? [])
+  }
+
+  /** Like `stores`, but the list may be some seconds old. */
+  async recentStores(signal: AbortSignal): Promise<readonly PeerRecord[]> {
+    const nowMs = this.#clock.nowMs()
+    if (this.#stores === undefined || this.#stores.untilMs <= nowMs)
+      this.#stores = { all: await this.stores(signal), untilMs: nowMs + STORES_MS }
+    return this.#stores.all
   }
 
   [Symbol.dispose](): void {

@@ -22,6 +22,7 @@ import {
   type FetchedBytes,
   type Fetcher,
   type FetchMeter,
+  type Relay,
 } from '../../store/fetcher.ts'
 import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
 import type { PartialBlobs } from '../../store/partial/partial-blobs.ts'
@@ -37,11 +38,22 @@ import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work-messages.ts'
 import { BlobIndexClient, type BlobIndex } from './blob-index-client.ts'
-import { PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
+import { noRoute } from './peer-routes.ts'
+import { firstOpen, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
 import { ReadMeter } from './read-meter.ts'
 import { StoreRelay } from './store-relay.ts'
+import { takeOffers } from './take-offers.ts'
 
 const ENTRIES_AT_ONCE = 8
+
+/** Ends a pull whose holders are all blocked, so that the coordinator can try another store node. */
+const FAIL_WITHOUT_ROUTE: Relay = {
+  found: [],
+  async find(others) {
+    if (others.length === 0 || (await firstOpen(others)) !== undefined) return []
+    throw noRoute(others.map(({ name }) => name).join(', '))
+  },
+}
 
 type ToldSize = readonly [sizeBytes: number, source: BlobSource]
 
@@ -209,22 +221,15 @@ export class Blobs implements AsyncDisposable {
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0501') throw error
       signal.throwIfAborted()
-      const isTried = relay.isUsed
       const stores = await relay.use(hints)
-      if (isTried || stores.length === 0) throw error
+      if (stores.length === 0) throw error
       return await this.#fetchTrees(entries, { hints: stores, signal, meter, copyLocal })
     }
   }
 
   #openRelay(entries: readonly Entry[], signal: AbortSignal): StoreRelay {
     return new StoreRelay(
-      {
-        ...this.#deps,
-        health: this.health,
-        index: this.index,
-        sourcesOf: (peers) => this.sourcesOf(peers),
-        peerIdOf: (source) => this.#peers.ownerOf(source)?.peerId,
-      },
+      { log: this.#deps.log, health: this.health, index: this.index, peers: this.#peers },
       // A question to the index names at most so many; the fetcher asks for the others one by one.
       { entries: entries.slice(0, LOCATE_ITEMS_MAX), signal },
     )
@@ -348,7 +353,7 @@ export class Blobs implements AsyncDisposable {
     return ref
   }
 
-  /** `peers` may have no source: this node has no way to some of them. Nobody for no digest. */
+  /** Without a digest there are no holders. */
   async #holdersOf(
     digest: Digest | undefined,
     signal: AbortSignal,
@@ -375,8 +380,7 @@ export class Blobs implements AsyncDisposable {
     using relay = this.#openRelay([{ kind: 'file', digest, size: 0, executable: false }], signal)
     const lastly = (): Promise<readonly BlobSource[]> => relay.find(near)
     yield* this.#sizesAt([...near, ...this.#outside], digest, { lastly, results, signal })
-    if (peers.length > 0 && !relay.isUsed)
-      yield* this.#sizesAt(await relay.use(near), digest, { results, signal })
+    if (peers.length > 0) yield* this.#sizesAt(await relay.use(near), digest, { results, signal })
   }
 
   async *#sizesAt(
@@ -437,6 +441,7 @@ export class Blobs implements AsyncDisposable {
 
   #wrap(channel: FrameChannel): CasLink {
     const { clock, log, parts } = this.#deps
+    const encodedListOf = parts?.chunks.encodedListOf.bind(parts.chunks)
     return openCasLink(
       { channel, clock, log },
       {
@@ -444,16 +449,16 @@ export class Blobs implements AsyncDisposable {
         swarms: this.#swarms,
         listings: this.listings,
         bulk: this.bulk,
-        encodedListOf: parts && ((digest) => parts.chunks.encodedListOf(digest)),
+        encodedListOf,
         // Only a store node takes what others offer: no other role carries bytes that are not its own.
         ...(this.#isStore
-          ? {
-              onOffer: async (refs, source, signal) => {
-                await this.fetcher.fetchAll(refs, { hints: [source], signal })
-                // The first blob is the offered entry, the others are its contents.
-                if (refs[0] !== undefined) this.#announceRoot(refs[0])
-              },
-            }
+          ? takeOffers({
+              fetcher: this.fetcher,
+              swarms: this.#swarms,
+              encodedListOf,
+              sourcesOf: (peers) => this.sourcesOf(peers),
+              announce: (root) => this.#announceRoot(root),
+            })
           : {}),
       },
     )
@@ -477,9 +482,11 @@ export class Blobs implements AsyncDisposable {
     const sized = await mapLimited(entries, ENTRIES_AT_ONCE, (entry) =>
       this.#withSize(entry, hints, signal),
     )
+    // A mirror or the bucket may be about to answer.
+    const relay = this.#outside.length === 0 ? { relay: FAIL_WITHOUT_ROUTE } : {}
     let bytes = 0
     await togetherOrAlone(sized, async (some) => {
-      const moved = await this.#fetchTrees(some, { hints, signal })
+      const moved = await this.#fetchTrees(some, { hints, signal, ...relay })
       bytes += moved.peer + moved.mirror
     })
     return bytes
@@ -495,6 +502,11 @@ export class Blobs implements AsyncDisposable {
     for await (const [size] of this.#sizesAt(sources, entry.digest, { signal }))
       return { ...entry, size }
     return entry
+  }
+
+  /** Dials a node that wants blobs of this one and cannot dial it. */
+  callBack(to: PeerRecord): Promise<void> {
+    return this.#peers.callBack(to)
   }
 
   /** Offers trees of this node to a store node, which takes what it lacks. */

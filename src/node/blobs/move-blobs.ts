@@ -10,6 +10,10 @@ export async function moveBlobs(
   signal: AbortSignal,
 ): Promise<Done> {
   try {
+    if (call.method === 'push' && call.entries.length === 0) {
+      await blobs.callBack(call.to)
+      return { ok: true, bytes: 0, message: '' }
+    }
     const bytes =
       call.method === 'pull'
         ? await blobs.pull(call.entries, call.from, signal)

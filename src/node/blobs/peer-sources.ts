@@ -10,22 +10,33 @@ import type { CasLink } from '../../store/cas-link.ts'
 import { lazySource } from '../../store/cas/lazy-source.ts'
 import type { HttpSource } from '../../store/http-source.ts'
 import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
-import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
-import { CAS_PROTOCOL } from '../../wire/work-messages.ts'
-import type { Host } from '../links/libp2p-host.ts'
 import type { DataPlane } from './data-plane.ts'
+import { noRoute, PeerRoutes, type PeerRoutesDeps } from './peer-routes.ts'
 
 /** HTTP sources and CAS links kept open; beyond it the one that was used longest ago is closed. */
 const SOURCES_MAX = 256
 
-export interface PeerSourcesDeps {
+export interface PeerSourcesDeps extends PeerRoutesDeps {
   readonly log: Logger
-  readonly host: Host
   /** The records of others as they may be used, and how their HTTP side is spoken to. */
   readonly peers: Pick<DataPlane, 'find' | 'openHttp'>
   /** Answers what the peer asks on the channel, and asks it. */
   readonly wrap: (channel: FrameChannel) => CasLink
+}
+
+interface Peer extends SwarmPeer {
+  /** The record as the peer signed it. */
+  readonly signed: PeerRecord
+  readonly http: readonly BlobSource[]
+  readonly linked: BlobSource
+}
+
+/** The first source whose route is not blocked. */
+export async function firstOpen(sources: readonly BlobSource[]): Promise<BlobSource | undefined> {
+  for (const source of sources) if ((await source.isBlocked?.()) !== true) return source
+  return undefined
 }
 
 export class PeerSources implements AsyncDisposable {
@@ -35,23 +46,30 @@ export class PeerSources implements AsyncDisposable {
   readonly #links = new Map<string, CasLink>()
   readonly #opening = new Map<string, Promise<CasLink>>()
   readonly #accepted = new Set<CasLink>()
-  readonly #swarmPeers = new WeakMap<BlobSource, SwarmPeer>()
+  readonly #swarmPeers = new WeakMap<BlobSource, Peer>()
+  readonly #routes: PeerRoutes
   readonly #closing = new AbortController()
 
   constructor(deps: PeerSourcesDeps, selfId: string) {
     this.#deps = deps
     this.#selfId = selfId
+    this.#routes = new PeerRoutes(deps, this.#closing.signal)
   }
 
-  /** HTTP first where a peer has it: a third of the cost. */
+  /** HTTP comes first, at a third of the cost, unless its port is blocked. */
   of(peers: readonly PeerRecord[]): BlobSource[] {
-    const others = this.#others(peers).map((peer) => this.#swarmPeer(peer))
-    return [...others.flatMap(({ http }) => http), ...others.flatMap(({ linked }) => linked)]
+    const others = this.#others(peers)
+    const all = [
+      ...others.flatMap(({ sources }) => sources.slice(0, -1)),
+      ...others.map(({ linked }) => linked),
+      ...others.flatMap(({ http }) => http),
+    ]
+    return [...new Set(all)]
   }
 
   /** The same peers for an exchange of parts. `hasAll`: they have the whole blob. */
   swarmPeers(peers: readonly PeerRecord[], hasAll: boolean): SwarmPeer[] {
-    return this.#others(peers).map((peer) => this.#swarmPeer(peer, hasAll))
+    return this.#others(peers, hasAll)
   }
 
   /** Whose source it is. */
@@ -59,37 +77,67 @@ export class PeerSources implements AsyncDisposable {
     return this.#swarmPeers.get(source)
   }
 
-  /** Throws MESH0210 for a peer that did not sign its record, and SourceError for one that is not reached. */
+  /** Makes the peer the owner of a source that was made elsewhere. */
+  attribute(source: BlobSource, to: PeerRecord): void {
+    for (const peer of this.#others([to])) this.#swarmPeers.set(source, peer)
+  }
+
+  /** The signed records of the owners, each once. */
+  recordsOf(sources: readonly BlobSource[]): PeerRecord[] {
+    const owners = sources.flatMap((source) => this.#swarmPeers.get(source) ?? [])
+    return [...new Map(owners.map(({ peerId, signed }) => [peerId, signed])).values()]
+  }
+
+  /** Throws MESH0210 for a peer that did not sign its record, MESH0120 without a route, SourceError for a failed dial. */
   async linkTo(to: PeerRecord, signal: AbortSignal): Promise<CasLink> {
-    const [peer] = this.#others([to])
-    if (peer === undefined)
-      throw new MeshError('MESH0210', `${to.name} did not sign its record: nothing is sent there`)
-    return this.#link(peer, signal)
+    const peer = this.#verified(to)
+    const link = this.#link(peer, signal)
+    if ((await Promise.race([link, this.#routes.isLinkBlocked(peer)])) === true)
+      throw noRoute(peer.name)
+    return link
   }
 
-  #swarmPeer(
-    peer: PeerRecord,
-    hasAll = true,
-  ): SwarmPeer & {
-    readonly http: readonly BlobSource[]
-    readonly linked: readonly BlobSource[]
-  } {
-    const { peerId, addresses } = peer
-    const http = peer.http === null ? [] : [this.#httpSource(peer, peer.http)]
-    const isInReach = addresses.length > 0 || this.#deps.host.isConnected(peerId)
-    const linked = isInReach ? [this.#peerSource(peer)] : []
-    const sources = [...http, ...linked]
-    const link = (signal: AbortSignal): Promise<CasLink> => this.#link(peer, signal)
-    const swarmPeer = { peerId, hasAll, sources, link, http, linked }
-    for (const source of sources) this.#swarmPeers.set(source, swarmPeer)
-    return swarmPeer
+  /** Dials a peer that cannot dial this node. Throws MESH0210 and MESH0120. */
+  callBack(to: PeerRecord): Promise<void> {
+    return this.#routes.answer(this.#verified(to))
   }
 
-  /** Without this node, and without those whose records they did not sign. */
-  #others(peers: readonly PeerRecord[]): PeerRecord[] {
-    return peers.flatMap((peer) =>
-      peer.peerId === this.#selfId ? [] : (this.#deps.peers.find(peer) ?? []),
-    )
+  #verified(record: PeerRecord): PeerRecord {
+    const peer = this.#usable(record)
+    if (peer !== undefined) return peer
+    throw new MeshError('MESH0210', `${record.name} did not sign its record: nothing is sent there`)
+  }
+
+  /** Undefined for this node, and for a record that its node did not sign. */
+  #usable(record: PeerRecord): PeerRecord | undefined {
+    return record.peerId === this.#selfId ? undefined : this.#deps.peers.find(record)
+  }
+
+  #others(records: readonly PeerRecord[], hasAll = true): Peer[] {
+    const routes = this.#routes
+    return records.flatMap((signed) => {
+      const record = this.#usable(signed)
+      if (record === undefined) return []
+      const isBlocked = (): Promise<boolean> => routes.isHttpBlocked(record)
+      const http =
+        record.http === null
+          ? []
+          : [Object.assign(this.#httpSource(record, record.http), { isBlocked })]
+      const linked = { ...this.#peerSource(record), isBlocked: () => routes.isLinkBlocked(record) }
+      const peer: Peer = {
+        peerId: record.peerId,
+        signed,
+        hasAll,
+        http,
+        linked,
+        link: (signal) => this.#link(record, signal),
+        get sources() {
+          return routes.wasHttpBlocked(record) ? [linked] : [...http, linked]
+        },
+      }
+      for (const source of [...http, linked]) this.#swarmPeers.set(source, peer)
+      return [peer]
+    })
   }
 
   #httpSource(peer: PeerRecord, url: string): HttpSource {
@@ -138,14 +186,9 @@ export class PeerSources implements AsyncDisposable {
   }
 
   async #openLink(peer: PeerRecord): Promise<CasLink> {
-    const { host } = this.#deps
-    const { signal } = this.#closing
     let channel: FrameChannel
     try {
-      channel = await host.open({ peerId: peer.peerId, addresses: peer.addresses }, CAS_PROTOCOL, {
-        frameBytesMax: CAS_FRAME_BYTES_MAX,
-        signal,
-      })
+      channel = await this.#routes.open(peer)
     } catch (error) {
       throw new SourceError('failed', `cannot reach ${peer.name}: ${messageOf(error)}`, {
         cause: error,

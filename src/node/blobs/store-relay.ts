@@ -1,33 +1,45 @@
-/** The way of blobs whose holders are behind a firewall: a store node that both sides reach gets them. */
+/**
+ * Reads blobs through a store node when this node and their holders cannot connect. The coordinator has the entries copied
+ * to the store node, and this node reads each blob from there as soon as it arrives.
+ */
 import type { Logger } from 'pino'
-import type { Clock } from '../../base/clock.ts'
-import type { BlobSource } from '../../store/blob-source.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { SourceError, type BlobSource } from '../../store/blob-source.ts'
+import { lazySource } from '../../store/cas/lazy-source.ts'
 import type { SourceHealth } from '../../store/fetch/source-health.ts'
 import type { Relay } from '../../store/fetcher.ts'
+import { FEATURE_FORWARD, FORWARD_HOLDERS_MAX } from '../../wire/cas-messages.ts'
+import { isChunked } from '../../wire/chunk-list.ts'
+import type { BlobRef } from '../../wire/digest.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/tree.ts'
 import type { BlobIndexClient } from './blob-index-client.ts'
-import { isOutOfReach } from './out-of-reach.ts'
+import { firstOpen, type PeerSources } from './peer-sources.ts'
 
 /** Store nodes that are asked one after the other until this node can read from one. */
 const STORES_TRIED_MAX = 4
 
 interface StoreRelayDeps {
-  readonly clock: Clock
   readonly log: Logger
   readonly health: SourceHealth
-  readonly index: Pick<BlobIndexClient, 'locate'>
-  readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
-  readonly peerIdOf: (source: BlobSource) => string | undefined
+  readonly index: Pick<BlobIndexClient, 'locate' | 'recentStores'>
+  readonly peers: PeerSources
 }
 
-/** For these entries, once. Disposing of it keeps the way from being begun. */
+interface Copy {
+  /** Sources that can be asked while the copy is under way. */
+  readonly early: readonly BlobSource[]
+  /** The sources of the store node that has got all entries; empty if none has. */
+  readonly done: Promise<readonly BlobSource[]>
+}
+
+/** Serves one fetch of these entries. No copy begins after its disposal. */
 export class StoreRelay implements Relay, Disposable {
   readonly #deps: StoreRelayDeps
   readonly #entries: readonly Entry[]
   readonly #signal: AbortSignal
   #isOver = false
-  #used: Promise<readonly BlobSource[]> | undefined
+  #copy: Promise<Copy> | undefined
   found: readonly BlobSource[] = []
 
   constructor(
@@ -40,43 +52,100 @@ export class StoreRelay implements Relay, Disposable {
   }
 
   get isUsed(): boolean {
-    return this.#used !== undefined
+    return this.#copy !== undefined
   }
 
   async find(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
-    if (!(await isOutOfReach(this.#deps, others, this.#signal)) || this.#isOver) return []
+    const hopeful = others.filter((source) => !this.#deps.health.isDoubtful(source))
+    if (others.length === 0 || (await firstOpen(hopeful)) !== undefined || this.#isOver) return []
+    const { early, done } = await (this.#copy ??= this.#begin(others))
     // The others may give it after all, also where the index cannot be asked.
-    return await this.use(others).catch(() => [])
+    return early.length > 0 ? early : await done.catch(() => [])
   }
 
-  /** Without waiting for the others, which cannot be used. */
-  use(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
-    this.#used ??= this.#ask(others).catch((error: unknown) => {
-      this.#used = undefined
-      throw error
+  /** Waits until a store node has all entries, for a caller to whom the others gave nothing. */
+  async use(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
+    return (await (this.#copy ??= this.#begin(others))).done
+  }
+
+  async #begin(others: readonly BlobSource[]): Promise<Copy> {
+    const { index, peers } = this.#deps
+    const holders = peers.recordsOf(others)
+    const failed = holders.map(({ peerId }) => peerId)
+    const stores = await index.recentStores(this.#signal).catch(() => [])
+    let chosen: PeerRecord | undefined
+    const blocked: string[] = []
+    for (const store of stores.filter(({ peerId }) => !failed.includes(peerId))) {
+      if ((await firstOpen(peers.of([store]))) !== undefined) {
+        chosen = store
+        break
+      }
+      blocked.push(store.peerId)
+    }
+    // The coordinator takes the first store node that has not failed, which is the chosen one.
+    const done = this.#copyAll(chosen === undefined ? failed : [...failed, ...blocked])
+    done.catch(() => {
+      this.#copy = undefined
+      this.found = []
     })
-    return this.#used
+    if (chosen === undefined || holders.length === 0) return { early: [], done }
+    this.found = [this.#through(chosen, holders.slice(0, FORWARD_HOLDERS_MAX), done)]
+    return { early: this.found, done }
   }
 
-  async #ask(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
-    const { log, index, sourcesOf, peerIdOf } = this.#deps
+  async #copyAll(failed: string[]): Promise<readonly BlobSource[]> {
+    const { log, index } = this.#deps
     const refs = this.#entries.flatMap((entry) => blobOf(entry) ?? [])
-    const failed = [...new Set(others.flatMap((other) => peerIdOf(other) ?? []))]
-    const names = others.map(({ name }) => name)
     for (let tries = 0; tries < STORES_TRIED_MAX; tries += 1) {
-      const question = { refs, entries: this.#entries, failed }
-      const { peers } = await index.locate(question, this.#signal)
-      const by = peers.map(({ name }) => name)
+      const { peers } = await index.locate({ refs, entries: this.#entries, failed }, this.#signal)
       log.debug(
-        { sources: names, by },
+        { failed, by: peers.map(({ name }) => name) },
         'sources are out of reach: a store node was asked to get their blobs',
       )
-      this.found = sourcesOf(peers)
-      if (this.found.length > 0 || peers.length === 0) break
-      // A store without an address that this node could use, such as the holder itself: the index cannot know that.
+      this.found = this.#deps.peers.of(peers)
+      if (peers.length === 0 || (await firstOpen(this.found)) !== undefined) break
       failed.push(...peers.map(({ peerId }) => peerId))
     }
     return this.found
+  }
+
+  /** A source whose requests wait until the store node can answer them. One of version 0.1 must complete the copy first. */
+  #through(store: PeerRecord, from: readonly PeerRecord[], done: Copy['done']): BlobSource {
+    const { peers } = this.#deps
+    const name = `${from.map((holder) => holder.name).join(', ')} (through ${store.name})`
+    const copied = async (): Promise<BlobSource> => {
+      const source = await firstOpen(await done)
+      if (source === undefined) throw new SourceError('failed', 'no store node could get it')
+      return source
+    }
+    const forwarded = async (
+      refs: readonly BlobRef[],
+      signal: AbortSignal,
+    ): Promise<BlobSource> => {
+      const link = await peers.linkTo(store, signal)
+      if (!(await link.supports(FEATURE_FORWARD))) return copied()
+      await link.offer(refs, { from, signal })
+      return link.source
+    }
+    const holding = (refs: readonly BlobRef[], signal: AbortSignal): Promise<BlobSource> =>
+      orAborted(Promise.any([copied(), forwarded(refs, signal)]).catch(copied), signal)
+    const whole = lazySource(name, (signal) => orAborted(copied(), signal))
+    const source: BlobSource = {
+      ...whole,
+      async fetch(ref, range) {
+        // Only the swarm reads a partial blob.
+        return (isChunked(ref.size) ? whole : await holding([ref], range.signal)).fetch(ref, range)
+      },
+      async chunkList(digest, { size, signal }) {
+        const holder = size === undefined ? whole : await holding([{ digest, size }], signal)
+        return holder.chunkList?.(digest, { signal })
+      },
+      async *fetchMany(refs, options) {
+        yield* (await holding(refs, options.signal)).fetchMany?.(refs, options) ?? []
+      },
+    }
+    peers.attribute(source, store)
+    return source
   }
 
   [Symbol.dispose](): void {

@@ -9,6 +9,7 @@ import { imageFor, variantFor, type Place } from '../../wire/derivation.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/tree.ts'
+import { FEATURE_CALL_BACK } from '../../wire/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from './queue.ts'
 import { NOWHERE, runnerOf, type Job, type Step } from '../state/model.ts'
@@ -136,6 +137,8 @@ export class Reach {
     const [holder, node] = [this.#ledger.recordOf(from), this.#ledger.recordOf(to)]
     if (holder === undefined || node === undefined) return false
     if (canDial(node, holder)) return true
+    const asksCallBack = nodes.get(to)?.version.features?.includes(FEATURE_CALL_BACK) === true
+    if (asksCallBack && canDial(holder, { ...node, http: null })) return true
     for (const record of this.#ledger.storeRecords()) {
       if (record.peerId === from) continue
       if (record.peerId === selfId || (canDial(node, record) && canDial(holder, record)))

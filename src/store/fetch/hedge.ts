@@ -55,6 +55,7 @@ export async function firstToBegin<T>(
   let isOver = false
   /** When the one that was asked last gets company. */
   let hedgeAtMs = Infinity
+  let blocked: Promise<Outcome<T>> | undefined
   try {
     for (;;) {
       signal.throwIfAborted()
@@ -70,6 +71,7 @@ export async function firstToBegin<T>(
       const waits = [...running.values()].map(({ outcome }) => outcome)
       if (candidate !== undefined) waits.push(candidate)
       if (waits.length === 0) return undefined
+      if (blocked !== undefined && candidate === undefined && !isAtEnd) waits.push(blocked)
       const outcome = await orAborted(
         raceWithHedge(clock, waits, candidate === undefined && !isAtEnd ? hedgeAtMs : Infinity),
         signal,
@@ -86,6 +88,7 @@ export async function firstToBegin<T>(
             if (isBlob) health.noteAsked(outcome.source)
             running.set(outcome.source, begin(deps, outcome.source, open, signal))
             hedgeAtMs = clock.nowMs() + health.hedgeMs(outcome.source)
+            blocked = hedgeIfBlocked(outcome.source)
           }
           break
         case 'refused': {
@@ -147,6 +150,13 @@ export async function firstAnswer<T>(
 
 async function* onlyItem<T>(item: T): AsyncGenerator<T> {
   yield item
+}
+
+/** Never settles for a source that can be reached. */
+function hedgeIfBlocked(source: BlobSource): Promise<{ readonly kind: 'hedge' }> {
+  return new Promise((resolve) => {
+    void source.isBlocked?.().then((is) => (is ? resolve({ kind: 'hedge' }) : undefined))
+  })
 }
 
 async function raceWithHedge<T>(

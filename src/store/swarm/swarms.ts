@@ -49,6 +49,7 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
   readonly #swarms = new Map<Digest, Swarm>()
   /** Swarms that are being entered because somebody came. */
   readonly #entering = new Map<Digest, Promise<Swarm | undefined>>()
+  readonly #listeners = new Set<(list: ChunkList) => void>()
 
   constructor(deps: SwarmsDeps) {
     this.#deps = deps
@@ -80,6 +81,16 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
       const end = await this.#complete({ partial, have, liars }, options)
       if (end !== 'no sources') return { end, localBytes }
     }
+  }
+
+  /** Calls back when peers can join this node in the swarm of the blob, which may be at once. */
+  onEntered(digest: Digest, callback: (list: ChunkList) => void): Disposable {
+    const listener = (list: ChunkList): void =>
+      list.digest === digest ? callback(list) : undefined
+    const swarm = this.#swarms.get(digest)
+    if (swarm !== undefined) callback(swarm.list)
+    this.#listeners.add(listener)
+    return { [Symbol.dispose]: () => void this.#listeners.delete(listener) }
   }
 
   /** One round: fetches the missing chunks until all are here or no source is left. */
@@ -122,6 +133,7 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
       },
     })
     this.#swarms.set(list.digest, swarm)
+    for (const listener of this.#listeners) listener(list)
     return swarm
   }
 

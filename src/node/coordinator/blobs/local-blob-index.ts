@@ -20,7 +20,7 @@ import type { ActionResult } from '../../../wire/result.ts'
 import { blobOf, type Entry } from '../../../wire/tree.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations, type Question } from '../../../wire/work-messages.ts'
-import { carry, type CallCarrier } from './carry.ts'
+import { carry, type CallCarrier, type Carry } from './carry.ts'
 import type { Event } from '../../../wire/api.ts'
 import type { RequestWire } from '../../../wire/facts.ts'
 
@@ -229,6 +229,7 @@ export class LocalBlobIndex {
 
   /** Answers `asker`. With `entries` the providers could not be used: a store node gets them first. */
   async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
+    if (question.contact !== undefined) return this.#contact(question.contact, asker, signal)
     const { refs, entries, asksStores = false, absent = [] } = question
     const nowMs = this.#deps.clock.nowMs()
     for (const [digest, peerId] of absent)
@@ -298,6 +299,23 @@ export class LocalBlobIndex {
     if (!isChunked(size) || (!hasProvider && !this.#swarms.isOn(digest, nowMs))) return []
     this.#swarms.join(digest, asker, nowMs)
     return this.#recordsOf(this.#swarms.others(digest, asker, nowMs))
+  }
+
+  /** An empty pull is an echo and an empty push is a call-back, so nodes of version 0.1 answer both. */
+  async #contact(
+    { peerId, wish }: NonNullable<Question['contact']>,
+    asker: string,
+    signal: AbortSignal,
+  ): Promise<BlobLocations> {
+    const to = this.#recordOf(asker)
+    if (to === undefined || this.#recordOf(peerId) === undefined)
+      return { peers: [], providers: [] }
+    const call: Carry =
+      wish === 'echo'
+        ? { method: 'pull', entries: [], from: [] }
+        : { method: 'push', entries: [], to }
+    const { ok } = await this.#deps.callDown(peerId, call, signal)
+    return { peers: [], providers: [], isContacted: ok }
   }
 
   /** Gets the entries to a store node that the asker can use; undefined when no way is found. */

@@ -1,0 +1,202 @@
+/**
+ * Finds out how this node and a peer can connect, and has a peer behind NAT dial this node.
+ *
+ * A firewall drops packets silently. So a TCP handshake races an echo that travels to the peer through the coordinator: the
+ * direct path is the shorter one, and a port that is still silent when the echo returns counts as blocked. That can be
+ * wrong, as after a lost packet, so a blocked route is still dialled.
+ */
+import { deadline, type Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import { remember } from '../../base/oldest.ts'
+import { within } from '../../store/stall-limit.ts'
+import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import { CAS_PROTOCOL } from '../../wire/work-messages.ts'
+import { isLoopback } from '../config/config-values.ts'
+import type { Host } from '../links/libp2p-host.ts'
+import { isListening } from '../links/probe.ts'
+import type { BlobIndex } from './blob-index-client.ts'
+
+/** Peers whose routes are remembered; beyond it the oldest is probed again when it is needed. */
+const ROUTES_MAX = 4_096
+/** A peer with a blocked route is probed again after the first time, any other after the second. */
+const BLOCKED_MS = 30_000
+const OPEN_MS = 600_000
+const CONTACT_MS = 5_000
+/** A peer of version 0.1 reports a failed call-back only after its dial has timed out. */
+const CALL_BACK_MS = 1_000
+
+export interface PeerRoutesDeps {
+  readonly clock: Clock
+  readonly host: Host
+  readonly index: Pick<BlobIndex, 'locate'>
+}
+
+interface Probe {
+  readonly decided: Promise<void>
+  isBlocked: boolean
+  /** The address that answered first. */
+  address?: string
+}
+
+interface Route {
+  readonly seq: number | undefined
+  readonly atMs: number
+  http?: Probe
+  libp2p?: Probe
+  /** A call-back that is under way or has failed. */
+  callBack?: { readonly ended: Promise<unknown>; readonly decided: Promise<unknown> } | undefined
+}
+
+export class PeerRoutes {
+  readonly #deps: PeerRoutesDeps
+  readonly #signal: AbortSignal
+  readonly #routes = new Map<string, Route>()
+
+  constructor(deps: PeerRoutesDeps, signal: AbortSignal) {
+    this.#deps = deps
+    this.#signal = signal
+  }
+
+  /** The result of the last probe, however old. */
+  wasHttpBlocked({ peerId, proof }: PeerRecord): boolean {
+    const route = this.#routes.get(peerId)
+    return route?.seq === proof?.seq && route?.http?.isBlocked === true
+  }
+
+  async isHttpBlocked(peer: PeerRecord): Promise<boolean> {
+    if (peer.http === null) return true
+    const wasBlocked = this.wasHttpBlocked(peer)
+    const route = this.#routeOf(peer)
+    // The last result orders the sources until the new one is there.
+    route.http ??= Object.assign(this.#probe(peer, [addressOf(peer.http)]), {
+      isBlocked: wasBlocked,
+    })
+    await route.http.decided
+    return route.http.isBlocked
+  }
+
+  /** Whether neither node can dial the other. */
+  async isLinkBlocked(peer: PeerRecord): Promise<boolean> {
+    // The link may be all that is used, and a port that was opened since should be noticed.
+    if (this.wasHttpBlocked(peer)) void this.isHttpBlocked(peer)
+    if (!(await this.#isDialBlocked(peer))) return false
+    await this.#callBack(peer).decided
+    return this.#isDialBlocked(peer)
+  }
+
+  /** Opens a CAS channel on a connection that either node dials. Throws the error of this node's dial. */
+  async open(peer: PeerRecord): Promise<FrameChannel> {
+    const isBlocked = await this.#isDialBlocked(peer)
+    const calledBack = new AbortController()
+    const dial = this.#dial(peer, AbortSignal.any([this.#signal, calledBack.signal]))
+    const callBack = async (): Promise<void> => {
+      await this.#callBack(peer).ended
+      if (this.#deps.host.isConnected(peer.peerId)) calledBack.abort()
+    }
+    const calling = isBlocked ? callBack() : undefined
+    try {
+      return await dial
+    } catch (error) {
+      await (calling ?? callBack())
+      if (!calledBack.signal.aborted) throw error
+      return await this.#dial(peer, this.#signal)
+    }
+  }
+
+  /** Dials a peer that asked for a call-back. Throws MESH0120 as soon as the route seems blocked. */
+  async answer(peer: PeerRecord): Promise<void> {
+    const isBlocked = await this.#isDialBlocked(peer)
+    // The connection stays, and the peer opens its own channel on it.
+    const dial = this.#dial(peer, this.#signal).then((channel) => channel.close())
+    if (!isBlocked) return dial
+    dial.catch(() => undefined)
+    throw noRoute(peer.name)
+  }
+
+  #dial({ peerId, addresses }: PeerRecord, signal: AbortSignal): Promise<FrameChannel> {
+    const best = this.#routes.get(peerId)?.libp2p?.address
+    const ordered = addresses.toSorted((a, b) => Number(b === best) - Number(a === best))
+    const options = { frameBytesMax: CAS_FRAME_BYTES_MAX, signal }
+    return this.#deps.host.open({ peerId, addresses: ordered }, CAS_PROTOCOL, options)
+  }
+
+  async #isDialBlocked(peer: PeerRecord): Promise<boolean> {
+    if (this.#deps.host.isConnected(peer.peerId)) return false
+    const route = this.#routeOf(peer)
+    route.libp2p ??= this.#probe(peer, peer.addresses)
+    await route.libp2p.decided
+    return route.libp2p.isBlocked
+  }
+
+  #callBack(peer: PeerRecord): NonNullable<Route['callBack']> {
+    const { clock, host } = this.#deps
+    const route = this.#routeOf(peer)
+    if (route.callBack !== undefined) return route.callBack
+    const ask = async (): Promise<void> => {
+      if (host.listenAddresses().length === 0) return
+      if ((await this.#contact(peer, 'dial')) !== false) route.callBack = undefined
+    }
+    const ended = ask()
+    const decided = within(clock, ended, CALL_BACK_MS, () => noRoute(peer.name))
+    route.callBack = { ended, decided: decided.catch(() => undefined) }
+    return route.callBack
+  }
+
+  #probe(peer: PeerRecord, addresses: readonly string[]): Probe {
+    const { promise: decided, resolve } = Promise.withResolvers<void>()
+    const probe: Probe = { decided, isBlocked: addresses.length === 0 }
+    if (probe.isBlocked || addresses.some((address) => isLoopback(address.split('/')[2] ?? ''))) {
+      resolve()
+      return probe
+    }
+    const decide = (): void => {
+      probe.isBlocked = probe.address === undefined
+      resolve()
+    }
+    const handshakes = addresses.map(async (address) => {
+      if (!(await isListening(address))) return
+      probe.address ??= address
+      decide()
+    })
+    void Promise.allSettled(handshakes).then(decide)
+    void this.#contact(peer, 'echo').then((isBack) => (isBack === true ? decide() : undefined))
+    return probe
+  }
+
+  /** Undefined if the message did not get to the peer, as through a coordinator or relay of version 0.1. */
+  async #contact(peer: PeerRecord, wish: 'echo' | 'dial'): Promise<boolean | undefined> {
+    const { clock, index } = this.#deps
+    using limit = deadline(clock, CONTACT_MS, () => noRoute(peer.name), this.#signal)
+    const question = { refs: [], entries: [], failed: [], contact: { peerId: peer.peerId, wish } }
+    try {
+      return (await index.locate(question, limit.signal)).isContacted
+    } catch {
+      return undefined
+    }
+  }
+
+  #routeOf({ peerId, proof }: PeerRecord): Route {
+    const nowMs = this.#deps.clock.nowMs()
+    const known = this.#routes.get(peerId)
+    const isBlocked =
+      known?.http?.isBlocked === true ||
+      known?.libp2p?.isBlocked === true ||
+      known?.callBack !== undefined
+    const isFresh = known !== undefined && nowMs - known.atMs < (isBlocked ? BLOCKED_MS : OPEN_MS)
+    if (isFresh && known.seq === proof?.seq) return known
+    const route = { seq: proof?.seq, atMs: nowMs }
+    remember(this.#routes, peerId, route, ROUTES_MAX)
+    return route
+  }
+}
+
+export const noRoute = (name: string): MeshError =>
+  new MeshError('MESH0120', `there is no route between this node and ${name}`, {
+    hints: ['open a port on one of them, or start a node with role store that both can dial'],
+  })
+
+function addressOf(url: string): string {
+  const { hostname, port } = new URL(url)
+  return `/dns/${hostname.replace(/^\[|\]$/g, '')}/tcp/${port || 443}`
+}

@@ -1,0 +1,47 @@
+/** The store node's side of offers on one CAS link: blobs that the peer uploads, and blobs that it wants passed on. */
+import type { BlobSource } from '../../store/blob-source.ts'
+import type { CasLinkOptions } from '../../store/cas-link.ts'
+import type { Fetcher } from '../../store/fetcher.ts'
+import type { Swarms } from '../../store/swarm/swarms.ts'
+import { encodeChunkList, isChunked, type ChunkList } from '../../wire/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+
+interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
+  readonly fetcher: Fetcher
+  readonly swarms: Swarms | undefined
+  readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
+  readonly announce: (root: BlobRef) => void
+}
+
+export function takeOffers(
+  deps: Deps,
+): Pick<CasLinkOptions, 'onOffer' | 'onForward' | 'encodedListOf'> {
+  const { fetcher, swarms } = deps
+  // The lists of running downloads, which the fetcher bounds. They are unverified, so other peers do not get them: those
+  // would blame this node for a wrong one.
+  const lists = new Map<Digest, ChunkList>()
+  return {
+    async onOffer(refs, source, signal) {
+      await fetcher.fetchAll(refs, { hints: [source], signal })
+      // The first blob is the offered entry, the others are its contents.
+      if (refs[0] !== undefined) deps.announce(refs[0])
+    },
+    async onForward(refs, from, signal) {
+      const large = refs.length === 1 ? refs.find(({ size }) => isChunked(size)) : undefined
+      if (large !== undefined && lists.has(large.digest)) return
+      const fetched = fetcher.fetchAll(refs, { hints: deps.sourcesOf(from), signal })
+      const entered = Promise.withResolvers<ChunkList>()
+      using _ = large && swarms?.onEntered(large.digest, entered.resolve)
+      const list = await Promise.race([entered.promise, fetched.then(() => undefined)])
+      if (list === undefined) return
+      lists.set(list.digest, list)
+      const forget = (): boolean => lists.delete(list.digest)
+      void fetched.then(forget, forget)
+    },
+    async encodedListOf(digest) {
+      const list = lists.get(digest)
+      return list === undefined ? deps.encodedListOf?.(digest) : encodeChunkList(list)
+    },
+  }
+}

@@ -1,0 +1,130 @@
+/** Blobs of nodes behind NAT, whose firewalls drop packets silently. */
+import assert from 'node:assert/strict'
+import { randomBytes } from 'node:crypto'
+import { test, type TestContext } from 'node:test'
+import { fetchInto } from '../../bench/daemon-api.ts'
+import type { DaemonOptions } from '../../scripts/cluster.ts'
+import { openLan, type Lan } from '../../scripts/lan.ts'
+import { messageOf } from '../../src/base/errors.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { olderPrograms } from '../compat/released.ts'
+import { lacks } from '../support/needs.ts'
+import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
+
+const MIB = 2 ** 20
+const OPTIONS = { skip: lacks('ip', 'nft'), timeout: 180_000 }
+const AT = { root: 0, middle: 1, holder: 2, reader: 3, old: 4 } as const
+const GRAPH = `mesh = 1
+[derivation.count]
+builder = "/bin/sh"
+args = ["-c", 'cat $tree/deep/* | wc -c > $out']
+inputs.tree = { path = "./tree" }
+run.retries = 0
+`
+
+function lanFor(t: TestContext): Lan | undefined {
+  try {
+    const lan = openLan({ hosts: Object.keys(AT).length, mbitPerS: 100 })
+    t.after(() => lan[Symbol.dispose]())
+    return lan
+  } catch (error) {
+    t.skip(`no network namespaces can be made here: ${messageOf(error)}`)
+    return undefined
+  }
+}
+
+const starter =
+  (mesh: Mesh, lan: Lan) =>
+  (name: keyof typeof AT, role: string, more: Partial<DaemonOptions> = {}): Promise<Daemon> =>
+    mesh.start({
+      name,
+      role,
+      within: lan.at(AT[name]),
+      listen: `/ip4/${lan.address(AT[name])}/tcp/0`,
+      args: ['--http', `${lan.address(AT[name])}:0`, '--allow', 'any'],
+      ...more,
+    })
+
+/** Stores a new blob at one node, and has another fetch it. */
+async function transfer(mesh: Mesh, from: Daemon, to: Daemon, size: number): Promise<void> {
+  const desk = mesh.desk(from)
+  const bytes = randomBytes(size)
+  const put = await desk.mesh('put', desk.write('blob', bytes))
+  assert.equal(put.code, 0, put.stderr)
+  const entry = { kind: 'file', digest: sha256(bytes), size, executable: false } as const
+  await until('the blob to be announced', () =>
+    fetchInto(to, entry).then(
+      () => true,
+      (error: unknown) => assert.match(messageOf(error), /no source is known|does not have it/),
+    ),
+  )
+}
+
+/** Builds from a tree of new files of 100 kB each. */
+async function build(mesh: Mesh, at: Daemon, fileCount: number): Promise<void> {
+  const desk = mesh.desk(at)
+  for (let file = 0; file < fileCount; file++) desk.write(`tree/deep/${file}`, randomBytes(100_000))
+  const { code, stderr } = await desk.mesh('submit', desk.write('graph.mesh.toml', GRAPH))
+  assert.equal(code, 0, stderr)
+  assert.equal(Number(desk.read('result/count')), fileCount * 100_000)
+}
+
+test('nat: the holder dials the reader, in a mesh without a store node', OPTIONS, async (t) => {
+  const lan = lanFor(t)
+  if (lan === undefined) return
+  await using mesh = await openMesh(t)
+  const start = starter(mesh, lan)
+  lan.hide(AT.old)
+  const root = await start('root', 'root')
+  const middle = await start('middle', 'relay', { parents: [root] })
+  const [holder, reader, old] = await Promise.all([
+    start('holder', 'client', { parents: [middle], listen: 'none', args: ['--allow', 'any'] }),
+    start('reader', 'worker', { parents: [root] }),
+    start('old', 'client', { parents: [middle], programs: await olderPrograms() }),
+  ])
+  await mesh.desk(root).untilReady('middle', 'reader')
+  await build(mesh, holder, 20)
+  await transfer(mesh, holder, reader, 5 * MIB)
+  await transfer(mesh, old, reader, 5 * MIB)
+  assert(lan.sentBytes(AT.root) + lan.sentBytes(AT.middle) < MIB)
+})
+
+test('nat: a store node passes bytes on while it receives them', OPTIONS, async (t) => {
+  const lan = lanFor(t)
+  if (lan === undefined) return
+  await using mesh = await openMesh(t)
+  const start = starter(mesh, lan)
+  for (const host of [AT.holder, AT.reader, AT.old]) lan.hide(host)
+  const root = await start('root', 'root')
+  const parents = [root]
+  const [holder, reader, old, middle] = await Promise.all([
+    start('holder', 'client', { parents }),
+    start('reader', 'worker', { parents }),
+    start('old', 'client', { parents, programs: await olderPrograms() }),
+    start('middle', 'store', { parents }),
+  ])
+  await mesh.desk(root).untilReady('holder', 'reader', 'old', 'middle')
+  const overlaps = async (size: number, work: () => Promise<void>): Promise<void> => {
+    const [ofHolder, ofStore] = [lan.sentBytes(AT.holder), lan.sentBytes(AT.middle)]
+    const [received] = await Promise.all([
+      until('the store node to send', async () =>
+        lan.sentBytes(AT.middle) - ofStore > 2 * MIB
+          ? lan.sentBytes(AT.holder) - ofHolder
+          : undefined,
+      ),
+      work(),
+    ])
+    assert(received < size, `the store node had received ${received} of ${size} bytes`)
+    assert(lan.sentBytes(AT.holder) - ofHolder < 1.5 * size, 'the holder sends one copy')
+  }
+  await overlaps(40 * MIB, () => transfer(mesh, holder, reader, 40 * MIB))
+  await overlaps(50_000_000, () => build(mesh, holder, 500))
+  await transfer(mesh, old, reader, 5 * MIB)
+  await transfer(mesh, holder, old, 5 * MIB)
+
+  await middle.stop()
+  await start('middle', 'store', { name: 'old-store', parents, programs: await olderPrograms() })
+  await mesh.desk(root).untilReady('old-store')
+  await transfer(mesh, holder, reader, 5 * MIB)
+  assert(lan.sentBytes(AT.root) < MIB)
+})

@@ -1,0 +1,26 @@
+/** Hedging when a firewall drops the requests to a source. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import type { BlobSource } from '../../src/store/blob-source.ts'
+import { firstAnswer } from '../../src/store/fetch/hedge.ts'
+import { SourceHealth } from '../../src/store/fetch/source-health.ts'
+import { Trail } from '../../src/store/fetch/trail.ts'
+import { never, random, StepClock } from './support.ts'
+
+const blocked = (name: string): BlobSource => ({
+  name,
+  kind: 'peer',
+  fetch: async () => undefined,
+  isBlocked: async () => true,
+})
+
+test('hedge: blocked sources are all asked while the clock stands still, and one may answer', async () => {
+  const health = new SourceHealth({ random })
+  const answer = await firstAnswer(
+    { clock: new StepClock(), health },
+    new Trail({ health }, [async () => ['a', 'b', 'c'].map(blocked)]),
+    ({ name }) => (name === 'c' ? Promise.resolve(name) : new Promise<string>(() => undefined)),
+    { signal: never, limitMs: () => 5_000 },
+  )
+  assert.equal(answer?.[0], 'c')
+})
