@@ -42,6 +42,8 @@ import { TreeWalk, type Directory, type PlacedFile } from './trees/tree-walk.ts'
 const SLOTS = REQUESTS_AT_ONCE
 const SLOT_BYTES = 1024 * 1024
 const SLOTS_PER_REQUEST_MAX = 4
+/** A blob counts as at least this size: more batches of tiny blobs would only queue up at both stores. */
+const BLOB_BYTES_MIN = 4096
 /** The others are used meanwhile; then it is as if nobody had been located. */
 const LOCATE_MS = 2_000
 /** A mirror that gives no chunk list in this time is asked for the whole blob. */
@@ -639,8 +641,8 @@ class StoreFetcher implements Fetcher {
 /** Without a known peer the source may be a public mirror, which gets few requests at a time. */
 function slotsFor(refs: readonly BlobRef[], { hints = [] }: FetchOptions): number {
   if (!hints.some(({ kind }) => kind === 'peer')) return SLOTS_PER_REQUEST_MAX
-  const byteCount = refs.reduce((sum, { size }) => sum + size, 0)
-  return Math.min(SLOTS_PER_REQUEST_MAX, Math.max(1, Math.ceil(byteCount / SLOT_BYTES)))
+  const byteCount = refs.reduce((sum, { size }) => sum + Math.max(size, BLOB_BYTES_MIN), 0)
+  return Math.min(SLOTS_PER_REQUEST_MAX, Math.ceil(byteCount / SLOT_BYTES))
 }
 
 function allFrom(from: keyof FetchedBytes, { size }: BlobRef): FetchedBytes {
