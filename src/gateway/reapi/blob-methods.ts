@@ -4,6 +4,7 @@ import { hasCode } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
+import type { Uploads } from '../../store/uploads.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { around, encode, Message, set } from '../grpc/protobuf.ts'
@@ -29,18 +30,15 @@ import {
   GET_TREE,
   GET_TREE_ANSWER,
   INSTANCE,
-  QUERY_WRITE,
-  QUERY_WRITE_ANSWER,
   READ,
   READ_ANSWER,
   refOf,
   STATUS_MESSAGE,
   withSha256,
-  WRITE,
-  WRITE_ANSWER,
 } from './messages.ts'
-import { blobToRead, blobToWrite } from './resource-name.ts'
-import { DIRECTORY_BYTES_MAX, isStored, missingOf } from './stored-blobs.ts'
+import { blobToRead } from './resource-name.ts'
+import { DIRECTORY_BYTES_MAX, missingOf } from './stored-blobs.ts'
+import { queryWrite, write } from './stream-uploads.ts'
 import type { ToldBlobs } from './told-blobs.ts'
 
 /** What a batch may hold. Messages of 4 MiB are what clients take. */
@@ -87,6 +85,7 @@ interface Packing extends ClientBlobs {
 /** `blobsOf` gives the blobs for a call with that instance name. */
 export function blobMethods(
   blobsOf: (call: Call, instance: string) => Promise<ClientBlobs>,
+  uploads: Uploads,
 ): [path: string, Method][] {
   const cas = `/${API}.ContentAddressableStorage`
   const compressed = new CompressedBlobs()
@@ -106,10 +105,13 @@ export function blobMethods(
     [`${cas}/BatchReadBlobs`, batch(readBatch)],
     [`${cas}/GetTree`, (call) => getTree(packingOf, call)],
     ['/google.bytestream.ByteStream/Read', (call) => read(packingOf, call)],
-    ['/google.bytestream.ByteStream/Write', (call) => write(packingOf, call)],
+    [
+      '/google.bytestream.ByteStream/Write',
+      (call) => write({ uploads, compressed, blobsOf }, call),
+    ],
     [
       '/google.bytestream.ByteStream/QueryWriteStatus',
-      unary((request, call) => queryWrite(packingOf, request, call)),
+      unary((request, call) => queryWrite({ uploads, compressed, blobsOf }, request, call)),
     ],
   ]
 }
@@ -329,76 +331,4 @@ async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly 
   for await (const piece of pieces)
     for (let at = 0; at < piece.byteLength; at += PIECE_BYTES_MAX)
       yield around(READ_ANSWER.data, piece.subarray(at, at + PIECE_BYTES_MAX))
-}
-
-async function* write(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8Array> {
-  const messages = call.messages[Symbol.asyncIterator]()
-  const next = async (): Promise<Message | undefined> => {
-    const { done, value } = await messages.next()
-    return done === true ? undefined : new Message(value)
-  }
-  const first = await next()
-  if (first === undefined) throw new GrpcError(STATUS.invalidArgument, 'the upload has no message')
-  const name = first.get(WRITE.resource)
-  const { instance, blob: ref, isCompressed } = blobToWrite(name)
-  const blobs = await packingOf(call, instance)
-  // By -1 a client is told that its compressed blob was here already.
-  let sentBytes = isCompressed ? -1 : ref.size
-  if (!(await isStored(blobs.store, ref))) {
-    if (first.get(WRITE.offset) !== 0)
-      throw new GrpcError(
-        STATUS.invalidArgument,
-        `an upload begins at byte 0, and this one at ${first.get(WRITE.offset)}`,
-      )
-    if (isCompressed) {
-      sentBytes = 0
-      const counted = async function* (): AsyncGenerator<Uint8Array> {
-        for await (const data of dataOf(name, first, next)) {
-          sentBytes += data.byteLength
-          yield data
-        }
-      }
-      await blobs.store.put(blobs.compressed.unpacked(counted(), ref, call.signal), ref)
-    } else {
-      // One piece is a small file: it needs no stream.
-      const isWhole = first.get(WRITE.isLast)
-      await blobs.store.put(isWhole ? first.get(WRITE.data) : dataOf(name, first, next), ref)
-    }
-  }
-  yield encode(set(WRITE_ANSWER.committedBytes, sentBytes))
-}
-
-/** Throws where the client ends before it has said that all is sent, or does not go on where it was. */
-async function* dataOf(
-  name: string,
-  first: Message,
-  next: () => Promise<Message | undefined>,
-): AsyncGenerator<Uint8Array> {
-  let sentBytes = 0
-  let message: Message | undefined = first
-  for (;;) {
-    if (message === undefined)
-      throw new GrpcError(STATUS.invalidArgument, 'the upload ended before its last message')
-    const resource = message.get(WRITE.resource)
-    if (message.get(WRITE.offset) !== sentBytes || (resource !== '' && resource !== name))
-      throw new GrpcError(
-        STATUS.invalidArgument,
-        `the upload goes on at byte ${message.get(WRITE.offset)} of ${resource}, not at ${sentBytes}`,
-      )
-    const data = message.get(WRITE.data)
-    sentBytes += data.byteLength
-    yield data
-    if (message.get(WRITE.isLast)) return
-    message = await next()
-  }
-}
-
-async function queryWrite(packingOf: PackingOf, request: Message, call: Call): Promise<Uint8Array> {
-  const { instance, blob: ref } = blobToWrite(request.get(QUERY_WRITE.resource))
-  const blobs = await packingOf(call, instance)
-  if (!(await isStored(blobs.store, ref))) return encode()
-  return encode(
-    set(QUERY_WRITE_ANSWER.committedBytes, ref.size),
-    set(QUERY_WRITE_ANSWER.isComplete, true),
-  )
 }

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { OpenCache } from '../cache/open-cache.ts'
+import type { Uploads } from '../../store/uploads.ts'
 import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
@@ -61,10 +62,11 @@ interface Admitted {
 export interface ReapiDeps extends ExecutionDeps, Pick<DownloadDeps, 'fetch'> {
   /** Rejects for a member that lacks the right, and for a caller that is not authenticated. */
   readonly admit: (call: Call, needs: OperationName) => Promise<Admitted>
+  readonly uploads: Uploads
 }
 
 export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
-  const { store } = deps
+  const { store, uploads } = deps
   const executions = new Executions(deps)
   const ofMesh: ClientBlobs = { ...deps, told: executions.told }
   const callers = new WeakMap<Call, Admitted>()
@@ -168,7 +170,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
       const cache = await cacheNamed(instance)
       assert(cache !== undefined)
       return blobsOfCache({ store, cache })
-    }),
+    }, uploads),
     ...downloadMethods({ ...deps, clientOf }),
   ]
   return new Map(

@@ -15,6 +15,7 @@ import { CACHE_PATH } from '../../wire/caches.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { Config } from '../config/config.ts'
 import { isLoopback, type HostPort } from '../config/config-values.ts'
+import { Uploads } from '../../store/uploads.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
 import type { LateCaches } from '../caches/late-caches.ts'
 import type { Members } from '../trust/open-members.ts'
@@ -67,6 +68,7 @@ export interface Listeners extends AsyncDisposable {
 export async function openListeners(deps: ListenersDeps, config: Config): Promise<Listeners> {
   const { clock, random, log, plane, members } = deps
   await using stack = new AsyncDisposableStack()
+  const uploads = stack.use(new Uploads(deps))
   let opened: ListenerParts | undefined
   /** Loaded for the first client that speaks it. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
@@ -185,7 +187,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       })
       const api = closing.use(lateApi(backend))
       reapi = onDemand(async () =>
-        (await import('./reapi.ts')).openReapi(backend, await endpoint()),
+        (await import('./reapi.ts')).openReapi(backend, await endpoint(), uploads),
       ).get
       web.api = api
       closing.use(await listenOnSocket(withCaches(api.own, 'own'), { path: socket }))

@@ -11,6 +11,7 @@ import { systemOfKernel } from '../../build/probe/systems.ts'
 import { answered } from '../../wire/answered.ts'
 import { CacheStamp, NodeView } from '../../wire/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
+import type { Uploads } from '../../store/uploads.ts'
 import type { Endpoint } from './endpoint.ts'
 import { requestsOf, type ApiBackend, type Incoming } from './http-server.ts'
 import { isForwarded, isOwnPeer } from './local-peer.ts'
@@ -34,7 +35,11 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
   return [...new Set(bases)].toSorted().join()
 }
 
-export function openReapi(backend: ApiBackend, endpoint: Endpoint): (socket: Socket) => void {
+export function openReapi(
+  backend: ApiBackend,
+  endpoint: Endpoint,
+  uploads: Uploads,
+): (socket: Socket) => void {
   const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
   /** Undefined for a token that is only for caches. */
@@ -90,6 +95,7 @@ export function openReapi(backend: ApiBackend, endpoint: Endpoint): (socket: Soc
       clock,
       random,
       store,
+      uploads,
       system: systemOfKernel(),
       async obtain(digest, options, signal) {
         const { size, isTree } = options

@@ -36,6 +36,7 @@ import {
 } from '../../../src/gateway/reapi/messages.ts'
 import { ToldBlobs } from '../../../src/gateway/reapi/told-blobs.ts'
 import type { FsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { Uploads } from '../../../src/store/uploads.ts'
 import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../../src/wire/digest.ts'
 import { framed, openClient, type GrpcClient } from './grpc-client.ts'
 import { openStore } from './real-store.ts'
@@ -67,7 +68,8 @@ async function open(clock?: ManualClock): Promise<Place> {
     return true
   }
   const blobs = { store, obtain, told, gather: async () => false }
-  const client = await openClient(new Map(blobMethods(async () => blobs)))
+  const uploads = new Uploads({ clock: new ManualClock(), store })
+  const client = await openClient(new Map(blobMethods(async () => blobs, uploads)))
   return {
     client,
     store,
@@ -75,6 +77,7 @@ async function open(clock?: ManualClock): Promise<Place> {
     told,
     async [Symbol.asyncDispose]() {
       await client[Symbol.asyncDispose]()
+      uploads[Symbol.dispose]()
       await here[Symbol.asyncDispose]()
     },
   }
@@ -154,6 +157,44 @@ test('reapi: what is not the blob that it is called is refused, and nothing of i
 
 const compressedOf = ({ digest, size }: BlobRef, before = ''): string =>
   `${before}compressed-blobs/zstd/${digest}/${size}`
+
+for (const isCompressed of [false, true])
+  test(`reapi: an interrupted ${isCompressed ? 'compressed ' : ''}upload resumes at the committed byte`, async () => {
+    await using place = await open()
+    const { call } = place.client
+    const bytes = Buffer.from(randomBytes(1_500_000).toString('hex'))
+    const ref = refOfBytes(bytes)
+    const name = (isCompressed ? compressedOf : nameOf)(ref, 'uploads/1b7c/')
+    const from = (at: number) =>
+      isCompressed ? zstdCompressSync(bytes.subarray(at)) : bytes.subarray(at)
+    const committed = async (resource = name) => {
+      const { messages } = await call(
+        `${BYTES}/QueryWriteStatus`,
+        encode(set(QUERY_WRITE.resource, resource)),
+      )
+      return new Message(messages[0] ?? assert.fail()).get(QUERY_WRITE_ANSWER.committedBytes)
+    }
+    await call(`${BYTES}/Write`, piece(name, 0, from(0).subarray(0, 1_000_000), false))
+    const at = await committed()
+    assert(at >= 1_000_000 && at < ref.size, `${at}`)
+    assert.equal(await committed(name.replace('1b7c', 'other')), 0)
+    assert.equal(
+      (await call(`${BYTES}/Write`, piece(name, at + 1, from(at + 1), true))).status,
+      STATUS.aborted,
+    )
+    // More may have arrived between the client's query and its next request.
+    const rest = from(at - 100)
+    const { status, text, messages } = await call(
+      `${BYTES}/Write`,
+      piece(name, at - 100, rest, true),
+    )
+    assert.equal(status, STATUS.ok, text)
+    assert.equal(
+      new Message(messages[0] ?? bytes).get(WRITE_ANSWER.committedBytes),
+      at - 100 + rest.byteLength,
+    )
+    assert(bytes.equals((await place.store.read(ref.digest, Infinity)) ?? assert.fail()))
+  })
 
 test('reapi: a blob that comes compressed is stored as it is, and read back in either form', async () => {
   await using place = await open()

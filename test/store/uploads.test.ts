@@ -4,10 +4,10 @@ import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { test } from 'node:test'
-import { Uploads } from '../../../src/node/api/uploads.ts'
-import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { log, StepClock, temporaryDirectory, turnOver } from '../../store/support.ts'
+import { Uploads } from '../../src/store/uploads.ts'
+import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { log, StepClock, temporaryDirectory, turnOver } from './support.ts'
 
 const BYTES = randomBytes(3_000_000)
 const REF = { digest: sha256(BYTES), size: BYTES.byteLength }

@@ -2,16 +2,16 @@
  * Uploads of big blobs from clients. When a connection breaks, the received bytes are kept for a while and the client
  * resumes where it stopped: the store reads one stream, however many requests deliver it.
  */
-import { once } from 'node:events'
-import { PassThrough, type Readable } from 'node:stream'
-import { sleep, type Clock, type Timer } from '../../base/clock.ts'
-import { MeshError } from '../../base/errors.ts'
-import { formatDuration } from '../../base/units.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import { PassThrough, Readable } from 'node:stream'
+import { sleep, type Clock, type Timer } from '../base/clock.ts'
+import { MeshError } from '../base/errors.ts'
+import { formatDuration } from '../base/units.ts'
+import { drained } from '../io/async/drained.ts'
+import type { BlobStore } from './blob-store.ts'
+import type { BlobRef } from '../wire/digest.ts'
 
 /** How many interrupted uploads wait for their clients; beyond that the one that was interrupted first is dropped. */
-const WAITING_MAX = 16
+const WAITING_MAX = 64
 const WAITING_MS = 3600_000
 /**
  * A request that delivers no byte for this long, while another one asks where to resume, counts as abandoned by its
@@ -19,14 +19,22 @@ const WAITING_MS = 3600_000
  */
 const QUIET_MS = 5_000
 
-interface Upload {
+type Body = AsyncIterable<Uint8Array>
+
+interface Target {
+  /** The digest, for an upload that any client may continue. */
+  readonly id: string
   readonly ref: BlobRef
+  readonly store: Pick<BlobStore, 'put'>
+}
+
+interface Upload extends Target {
   /** The stream that the store reads. */
   readonly stream: PassThrough
   readonly stored: Promise<unknown>
   receivedBytes: number
   /** The request that delivers bytes now. */
-  sender: Readable | undefined
+  sender: Body | undefined
   /** Ends the upload if its client does not come back. */
   timer: Timer | undefined
 }
@@ -34,8 +42,8 @@ interface Upload {
 export class Uploads implements Disposable {
   readonly #clock: Clock
   readonly #store: Pick<BlobStore, 'put'>
-  /** Uploads by digest; an upload that was interrupted later comes later. */
-  readonly #uploads = new Map<Digest, Upload>()
+  /** Uploads by id; an upload that was interrupted later comes later. */
+  readonly #uploads = new Map<string, Upload>()
 
   constructor({ clock, store }: { readonly clock: Clock; readonly store: Pick<BlobStore, 'put'> }) {
     this.#clock = clock
@@ -50,7 +58,7 @@ export class Uploads implements Disposable {
       const { receivedBytes, sender } = upload
       await sleep(this.#clock, QUIET_MS)
       if (upload.receivedBytes !== receivedBytes) return 0
-      sender.destroy()
+      if (sender instanceof Readable) sender.destroy()
       this.#wait(upload)
     }
     return this.#uploads.get(digest)?.receivedBytes ?? 0
@@ -67,16 +75,32 @@ export class Uploads implements Disposable {
       await this.#store.put(body, ref)
       return
     }
-    const upload = startBytes === 0 ? this.#begin(ref) : known
-    if (upload?.receivedBytes !== startBytes || upload.sender !== undefined)
-      throw new MeshError(
-        'MESH0604',
-        `the upload of ${ref.digest} goes on at byte ${upload?.receivedBytes ?? 0}, not ${startBytes}`,
-      )
+    if (known !== undefined && (known.sender !== undefined || known.receivedBytes !== startBytes))
+      throw wrongOffset(ref, known, startBytes)
+    await this.receiveNamed({ id: ref.digest, ref, store: this.#store }, body, startBytes)
+  }
+
+  /** The bytes that an unfinished upload has so far; 0 for any other. */
+  async receivedOf(id: string): Promise<number> {
+    const upload = this.#uploads.get(id)
+    if (upload === undefined || upload.receivedBytes < upload.ref.size)
+      return upload?.receivedBytes ?? 0
+    // A client would take the full size for success, so the blob has to be stored first.
+    upload.stream.end()
+    await Promise.allSettled([upload.stored])
+    return 0
+  }
+
+  /** Like `receive`, for an upload of one client. The request replaces an earlier one, and may repeat some of its bytes. */
+  async receiveNamed(target: Target, body: Body, startBytes: number): Promise<void> {
+    const { id, ref } = target
+    const upload = this.#uploads.get(id) ?? (startBytes === 0 ? this.#begin(target) : undefined)
+    if (upload === undefined || startBytes < 0 || startBytes > upload.receivedBytes)
+      throw wrongOffset(ref, upload, startBytes)
     upload.timer?.cancel()
     upload.sender = body
     try {
-      await Promise.race([this.#pass(body, upload), upload.stored])
+      await Promise.race([this.#pass(body, upload, startBytes), upload.stored])
     } catch (error) {
       if (upload.sender === body) this.#wait(upload)
       throw error
@@ -84,21 +108,23 @@ export class Uploads implements Disposable {
     await upload.stored
   }
 
-  #begin(ref: BlobRef): Upload {
+  #begin(target: Target): Upload {
+    const { id, ref, store } = target
     const stream = new PassThrough()
-    const stored = this.#store.put(stream, ref)
+    const stored = store.put(stream, ref)
     const upload: Upload = {
-      ref,
+      ...target,
       stream,
       stored,
       receivedBytes: 0,
       sender: undefined,
       timer: undefined,
     }
-    this.#uploads.set(ref.digest, upload)
+    this.#uploads.set(id, upload)
     const forget = (): void => {
       upload.timer?.cancel()
-      if (this.#uploads.get(ref.digest) === upload) this.#uploads.delete(ref.digest)
+      stream.destroy()
+      if (this.#uploads.get(id) === upload) this.#uploads.delete(id)
     }
     stored.then(forget, forget)
     // `stored` rejects with the reason why the store stopped reading.
@@ -106,22 +132,31 @@ export class Uploads implements Disposable {
     return upload
   }
 
-  async #pass(body: Readable, upload: Upload): Promise<void> {
+  async #pass(body: Body, upload: Upload, startBytes: number): Promise<void> {
+    let atBytes = startBytes
     for await (const piece of body) {
-      if (!(piece instanceof Uint8Array)) continue
-      upload.receivedBytes += piece.byteLength
-      if (!upload.stream.write(piece)) await once(upload.stream, 'drain')
+      if (upload.sender !== body) throw wrongOffset(upload.ref, upload, atBytes)
+      if (upload.stream.destroyed) return
+      const fresh = piece.subarray(upload.receivedBytes - atBytes)
+      atBytes += piece.byteLength
+      upload.receivedBytes += fresh.byteLength
+      if (fresh.byteLength > 0 && !upload.stream.write(fresh)) await drained(upload.stream)
     }
-    if (upload.receivedBytes < upload.ref.size) throw new Error('the body ended early')
+    const { receivedBytes, ref } = upload
+    if (receivedBytes < ref.size)
+      throw new MeshError(
+        'MESH0502',
+        `the upload of ${ref.digest} ended after ${receivedBytes} of ${ref.size} bytes`,
+      )
     upload.stream.end()
   }
 
   #wait(upload: Upload): void {
-    const { digest } = upload.ref
+    const { id } = upload
     upload.sender = undefined
-    if (this.#uploads.get(digest) !== upload) return
-    this.#uploads.delete(digest)
-    this.#uploads.set(digest, upload)
+    if (this.#uploads.get(id) !== upload) return
+    this.#uploads.delete(id)
+    this.#uploads.set(id, upload)
     upload.timer?.cancel()
     upload.timer = this.#clock.setTimer(WAITING_MS, () =>
       drop(upload, `its client did not come back within ${formatDuration(WAITING_MS)}`),
@@ -135,6 +170,16 @@ export class Uploads implements Disposable {
     for (const upload of this.#uploads.values()) drop(upload, 'the node is stopping')
   }
 }
+
+const wrongOffset = (
+  { digest }: BlobRef,
+  upload: Upload | undefined,
+  startBytes: number,
+): MeshError =>
+  new MeshError(
+    'MESH0604',
+    `the upload of ${digest} goes on at byte ${upload?.receivedBytes ?? 0}, not ${startBytes}`,
+  )
 
 /** Ends the upload; the store then removes the bytes that it has received. */
 function drop({ stream }: Upload, why: string): void {

@@ -1,0 +1,110 @@
+/**
+ * Uploads by ByteStream. After a timeout, a client asks how many bytes have arrived and sends the rest. For a compressed
+ * upload that number counts uncompressed bytes, and the rest is a new zstd stream.
+ */
+import { hasCode, messageOf } from '../../base/errors.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { Uploads } from '../../store/uploads.ts'
+import { sha256 } from '../../wire/digest.ts'
+import { encode, Message, set } from '../grpc/protobuf.ts'
+import type { Call } from '../grpc/server.ts'
+import { GrpcError, STATUS } from '../grpc/status.ts'
+import type { CompressedBlobs } from './compressed-blobs.ts'
+import { QUERY_WRITE, QUERY_WRITE_ANSWER, WRITE, WRITE_ANSWER } from './messages.ts'
+import { blobToWrite } from './resource-name.ts'
+import { isStored } from './stored-blobs.ts'
+
+/** A smaller blob is sent again from its start. */
+const RESUMED_BYTES_MIN = 1024 * 1024
+
+interface Deps {
+  readonly uploads: Uploads
+  readonly compressed: CompressedBlobs
+  readonly blobsOf: (
+    call: Call,
+    instance: string,
+  ) => Promise<{ readonly store: Pick<BlobStore, 'sizeOf' | 'missing' | 'put'> }>
+}
+
+/** Only the client that began an upload can continue it, since the blob is stored with that client's rights. */
+const idOf = (call: Call, resource: string): string =>
+  sha256(`${call.headers.authorization} ${resource}`)
+
+export async function* write(
+  { uploads, compressed, blobsOf }: Deps,
+  call: Call,
+): AsyncGenerator<Uint8Array> {
+  const messages = call.messages[Symbol.asyncIterator]()
+  const next = async (): Promise<Message | undefined> => {
+    const { done, value } = await messages.next()
+    return done === true ? undefined : new Message(value)
+  }
+  const first = await next()
+  if (first === undefined) throw new GrpcError(STATUS.invalidArgument, 'the upload has no message')
+  const name = first.get(WRITE.resource)
+  const { instance, blob: ref, isCompressed } = blobToWrite(name)
+  const { store } = await blobsOf(call, instance)
+  if (await isStored(store, ref)) {
+    // By -1 a client is told that its compressed blob was here already.
+    yield encode(set(WRITE_ANSWER.committedBytes, isCompressed ? -1 : ref.size))
+    return
+  }
+  const startBytes = first.get(WRITE.offset)
+  const position = { bytes: startBytes }
+  const data = dataOf(first, next, position)
+  const body = isCompressed ? compressed.unpacked(data, ref, call.signal) : data
+  if (ref.size >= RESUMED_BYTES_MIN)
+    await uploads
+      .receiveNamed({ id: idOf(call, name), ref, store }, body, startBytes)
+      .catch((error: unknown) => {
+        // The client asks again where to continue. Another endpoint may have answered its last query.
+        throw hasCode(error, 'MESH0604') ? new GrpcError(STATUS.aborted, messageOf(error)) : error
+      })
+  else if (startBytes !== 0)
+    throw new GrpcError(
+      STATUS.invalidArgument,
+      `a small upload begins at byte 0, and this one at ${startBytes}`,
+    )
+  // One piece is a small file: it needs no stream.
+  else await store.put(!isCompressed && first.get(WRITE.isLast) ? first.get(WRITE.data) : body, ref)
+  yield encode(set(WRITE_ANSWER.committedBytes, isCompressed ? position.bytes : ref.size))
+}
+
+/** Advances `position`. Throws where the client ends before its last message, or does not go on where it was. */
+async function* dataOf(
+  first: Message,
+  next: () => Promise<Message | undefined>,
+  position: { bytes: number },
+): AsyncGenerator<Uint8Array> {
+  const name = first.get(WRITE.resource)
+  for (let message: Message | undefined = first; ; message = await next()) {
+    if (message === undefined)
+      throw new GrpcError(STATUS.invalidArgument, 'the upload ended before its last message')
+    const resource = message.get(WRITE.resource)
+    if (message.get(WRITE.offset) !== position.bytes || (resource !== '' && resource !== name))
+      throw new GrpcError(
+        STATUS.invalidArgument,
+        `the upload goes on at byte ${message.get(WRITE.offset)} of ${resource}, not at ${position.bytes}`,
+      )
+    const data = message.get(WRITE.data)
+    position.bytes += data.byteLength
+    yield data
+    if (message.get(WRITE.isLast)) return
+  }
+}
+
+export async function queryWrite(
+  { uploads, blobsOf }: Deps,
+  request: Message,
+  call: Call,
+): Promise<Uint8Array> {
+  const name = request.get(QUERY_WRITE.resource)
+  const { instance, blob: ref } = blobToWrite(name)
+  const { store } = await blobsOf(call, instance)
+  const receivedBytes = await uploads.receivedOf(idOf(call, name))
+  const isComplete = await isStored(store, ref)
+  return encode(
+    set(QUERY_WRITE_ANSWER.committedBytes, isComplete ? ref.size : receivedBytes),
+    set(QUERY_WRITE_ANSWER.isComplete, isComplete),
+  )
+}
