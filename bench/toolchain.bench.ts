@@ -9,21 +9,11 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, run, until, type Daemon } from '../scripts/cluster.ts'
 import { openLan } from '../scripts/lan.ts'
 import { MESH, PROGRAMS } from '../test/support/programs.ts'
+import { WITHOUT_COMPILER } from '../test/support/without-compiler.ts'
 import { figure, timed, type Context, type Figures, type Subject } from './subject.ts'
 
 const [ROOT, STORE, LAPTOP, ...WORKERS] = [0, 1, 2, 3, 4] as const
 const SOURCE = '#include <stdio.h>\n#include <stdlib.h>\nint main(void) { return puts("hello"); }\n'
-
-/** Hides the compiler, binutils, their libraries and the headers in a mount namespace. The C library and the shell stay. */
-const WITHOUT_COMPILER = [
-  ...['unshare', '--mount', '--propagation', 'private', 'sh', '-ec'],
-  `for dir in /usr/lib/gcc /usr/libexec/gcc /usr/include; do [ ! -d $dir ] || mount -t tmpfs none $dir; done
-  for file in /usr/bin/gcc /usr/bin/as $(for name in isl mpc mpfr bfd sframe; do echo /usr/lib/*/lib$name[.-]*; done); do
-    [ ! -f $file ] || mount --bind /dev/null $file
-  done
-  exec "$@"`,
-  'sh',
-]
 
 const blobBytesIn = (directory: string): number =>
   readdirSync(directory, { recursive: true, encoding: 'utf8' })

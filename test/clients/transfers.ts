@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { WITHOUT_COMPILER } from '../support/without-compiler.ts'
 import { openLan } from '../../scripts/lan.ts'
 import { Status } from '../../src/wire/api.ts'
 import { releasedPrograms } from '../compat/released.ts'
@@ -37,7 +38,7 @@ for (const released of [undefined, 'open2', 'nat2'])
           role,
           parents,
           programs: name === released ? await releasedPrograms() : PROGRAMS,
-          within: lan.at(host),
+          within: [...lan.at(host), ...(role === 'worker' ? WITHOUT_COMPILER : [])],
           listen: `/ip4/${lan.address(host)}/tcp/7421`,
           args: [
             '--http',

@@ -138,15 +138,29 @@ test('swarm-core: a seed shows everything to one, and to two never the same at f
   assert(core.mayGive('stranger', 0), 'others than members are not refused')
 })
 
-test('swarm-core: members are told four times a second at the most', () => {
+test('swarm-core: a refusal that a newer report has overtaken does not hide the chunk', () => {
+  const have = ChunkSet.full(CHUNKS)
+  have.delete(3)
+  const core = coreWith(have)
+  core.addMember('a', ChunkSet.full(CHUNKS), undefined, 0)
+  const nextAsk = () => core.step(0).find((effect) => effect.type === 'ask')
+  const first = nextAsk() ?? assert.fail()
+  core.heard('a', { bitmap: ChunkSet.full(CHUNKS).toBytes() }, 0)
+  core.ended('a', first.ask, 'refused', 0)
+  const second = nextAsk() ?? assert.fail('the chunk is not requested again')
+  core.ended('a', second.ask, 'refused', 0)
+  assert.equal(nextAsk(), undefined)
+})
+
+test('swarm-core: each of many members is told four times a second at the most', () => {
   const core = coreWith(new ChunkSet(CHUNKS))
-  core.addMember('a', new ChunkSet(CHUNKS), undefined, 0)
+  for (const id of 'acdefghijk') core.addMember(id, new ChunkSet(CHUNKS), undefined, 0)
   let told = 0
   for (let nowMs = 0; nowMs < 1_000; nowMs += 25) {
     core.got(nowMs / 25, 'b')
     told += core.step(nowMs).filter(({ type }) => type === 'bits').length
   }
-  assert.equal(told, 4)
+  assert.equal(told, 10 * 4)
 })
 
 test('swarm-core: who has everything leaves those who have it too, and stays for the others', () => {

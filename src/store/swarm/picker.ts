@@ -10,10 +10,10 @@ import type { ChunkSet } from './chunk-set.ts'
 
 /** A neighbour is asked for the next run while one is on its way. */
 const ASKS_PER_NEIGHBOUR_MAX = 2
-/** Bytes of one ask among many; smaller for small blobs, so that their parts spread as well. */
-const UNIT_BYTES_MAX = 1024 * 1024
+/** Bytes of one ask among many; smaller for small blobs and large swarms, so that parts spread through all nodes in time. */
+const UNIT_BYTES_MAX = 2 * 1024 * 1024
 const UNIT_BYTES_MIN = 128 * 1024
-const UNITS_PER_BLOB = 256
+const UNITS_PER_NEIGHBOUR = 16
 /**
  * Bytes of one ask when the others have everything: at first and, doubling, at the most. A crowd mostly comes
  * at once, and what the first has under way then is sent twice. Two of the longest are what a CAS link takes.
@@ -52,25 +52,32 @@ interface Ask {
   readonly first: number
   readonly count: number
   readonly startedAtMs: number
+  /** The supplier's `reportCount` when it was asked. */
+  readonly reportCount: number
 }
 interface Supplier {
   readonly kind: NeighbourKind
   readonly has: ChunkSet
   readonly asks: Map<number, Ask>
+  /** Grows with each report of its chunks. */
+  reportCount: number
   runBytes: number
   progressAtMs: number
   quietUntilMs: number
   failures: number
 }
 
-export function unitBytesOf(sizeBytes: number): number {
-  return Math.min(UNIT_BYTES_MAX, Math.max(UNIT_BYTES_MIN, sizeBytes / UNITS_PER_BLOB))
+export function unitBytesOf(sizeBytes: number, neighbourCount: number): number {
+  return Math.min(
+    UNIT_BYTES_MAX,
+    Math.max(UNIT_BYTES_MIN, sizeBytes / (UNITS_PER_NEIGHBOUR * neighbourCount)),
+  )
 }
 
 export class Picker {
   readonly #random: Random
   readonly #lengths: readonly number[]
-  readonly #unitBytes: number
+  readonly #sizeBytes: number
   /** Shared with the core, which adds to it before it calls `got`. */
   readonly #have: ChunkSet
   readonly #suppliers = new Map<string, Supplier>()
@@ -89,7 +96,7 @@ export class Picker {
     this.#random = deps.random
     this.#lengths = options.lengths
     this.#have = options.have
-    this.#unitBytes = unitBytesOf(options.lengths.reduce((sum, length) => sum + length, 0))
+    this.#sizeBytes = options.lengths.reduce((sum, length) => sum + length, 0)
     this.#asked = new Uint8Array(options.lengths.length)
     this.#holders = new Uint16Array(options.lengths.length)
   }
@@ -100,6 +107,7 @@ export class Picker {
       kind,
       has,
       asks: new Map(),
+      reportCount: 0,
       runBytes: RUN_BYTES_MIN,
       progressAtMs: nowMs,
       quietUntilMs: nowMs,
@@ -124,7 +132,9 @@ export class Picker {
   /** It has this as well. */
   learn(id: string, chunk: number): void {
     const supplier = this.#suppliers.get(id)
-    if (supplier?.has.add(chunk) === true) bump(this.#holders, chunk, 1)
+    if (supplier === undefined) return
+    supplier.reportCount++
+    if (supplier.has.add(chunk)) bump(this.#holders, chunk, 1)
   }
 
   /** It has, or shows, just these. What it was asked before it may still give. */
@@ -169,6 +179,8 @@ export class Picker {
     if (outcome === 'failed') this.#noteFailure(id, supplier, nowMs, 'failed')
     if (outcome !== 'refused') return
     if (supplier.kind === 'source') this.#drop(id, 'does not have it')
+    // Reports travel on another connection than refusals, so a report may be newer than this refusal.
+    if (supplier.reportCount !== ask.reportCount) return
     for (const chunk of this.#missingOf(ask)) this.#unlearn(supplier, chunk)
   }
 
@@ -232,7 +244,7 @@ export class Picker {
   #ask(to: string, supplier: Supplier, { first, count }: Run, nowMs: number): void {
     const ask = ++this.#lastAsk
     if (supplier.asks.size === 0) supplier.progressAtMs = nowMs
-    supplier.asks.set(ask, { first, count, startedAtMs: nowMs })
+    supplier.asks.set(ask, { first, count, startedAtMs: nowMs, reportCount: supplier.reportCount })
     for (let chunk = first; chunk < first + count; chunk++) bump(this.#asked, chunk, 1)
     this.#effects.push({ type: 'ask', to, ask, first, count })
   }
@@ -289,7 +301,9 @@ export class Picker {
       bestHolders = holders
       bestTie = tie
     }
-    return best === undefined ? undefined : this.#extend(supplier, best, this.#unitBytes)
+    return best === undefined
+      ? undefined
+      : this.#extend(supplier, best, unitBytesOf(this.#sizeBytes, this.#suppliers.size))
   }
 
   /** Adjacent wanted chunks that are no more common than the first. */

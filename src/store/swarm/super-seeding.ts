@@ -17,6 +17,7 @@ import { unitBytesOf } from './picker.ts'
  */
 const AHEAD_UNITS_MIN = 1
 const AHEAD_BYTES_MAX = 32 * 1024 * 1024
+const CROWD = 16
 /** A neighbour that got nothing from others for this long, while they had something, depends on us. */
 const ISOLATED_MS = 5_000
 /** The same for a neighbour that never got anything from others, once every chunk is out and this node would be idle. */
@@ -50,6 +51,8 @@ export type Shown = { readonly added: number[] } | { readonly set: ChunkSet }
 export class SuperSeeding {
   readonly #random: Random
   readonly #lengths: readonly number[]
+  readonly #sizeBytes: number
+  /** The smallest offer. It suits a crowd, which may still be arriving. */
   readonly #unitBytes: number
   readonly #viewers = new Map<string, Viewer>()
   /** By chunk: neighbours that have it or were shown it. */
@@ -62,7 +65,8 @@ export class SuperSeeding {
     this.#random = deps.random
     this.#lengths = options.lengths
     this.#unseenBytes = options.lengths.reduce((sum, length) => sum + length, 0)
-    this.#unitBytes = unitBytesOf(this.#unseenBytes)
+    this.#sizeBytes = this.#unseenBytes
+    this.#unitBytes = unitBytesOf(this.#sizeBytes, CROWD)
     this.#out = new Uint16Array(options.lengths.length)
   }
 
@@ -224,8 +228,9 @@ export class SuperSeeding {
     const share = group === undefined ? this.#unseenBytes / this.#viewers.size : Infinity
     const aheadBytesMax = Math.max(this.#unitBytes, Math.min(viewer.aheadBytesMax, share))
     const added: number[] = []
+    const runBytes = Math.min(aheadBytesMax, unitBytesOf(this.#sizeBytes, this.#viewers.size))
     while (viewer.aheadBytes < aheadBytesMax) {
-      const run = this.#nextRun(viewer, group)
+      const run = this.#nextRun(viewer, group, runBytes)
       if (run.length === 0) break
       for (const chunk of run) {
         viewer.shown.add(chunk)
@@ -247,7 +252,7 @@ export class SuperSeeding {
   }
 
   /** Up to a unit of adjacent chunks that nobody was shown; for a group that depends on this node, the rarest that it lacks. */
-  #nextRun(viewer: Viewer, group: readonly Viewer[] | undefined): number[] {
+  #nextRun(viewer: Viewer, group: readonly Viewer[] | undefined, bytesMax: number): number[] {
     const members = group ?? [viewer]
     const isLacking = (chunk: number): boolean => members.every((one) => this.#lacks(one, chunk))
     const salt = Math.floor(randomFraction(this.#random) * this.#lengths.length)
@@ -265,7 +270,7 @@ export class SuperSeeding {
     for (let chunk = best; chunk < this.#lengths.length; chunk++) {
       bytes += this.#lengths[chunk] ?? 0
       const isAlike = this.#outOf(chunk) <= bestOut && isLacking(chunk)
-      if (run.length > 0 && (bytes > this.#unitBytes || !isAlike)) break
+      if (run.length > 0 && (bytes > bytesMax || !isAlike)) break
       run.push(chunk)
     }
     return run

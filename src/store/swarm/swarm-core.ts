@@ -14,7 +14,8 @@ import { SuperSeeding } from './super-seeding.ts'
 
 /** Members that a node exchanges chunks with; more are turned away, and come again. */
 const NEIGHBOURS_MAX = 16
-/** A neighbour is told of chunks four times a second at the most. */
+/** The pause between two reports of new chunks to one member grows with the number of members, up to `TELL_MS`. */
+const TELL_MS_PER_MEMBER = 30
 const TELL_MS = 250
 
 /** Chunks that came since the last time, or all that may be asked for from now on. */
@@ -231,10 +232,16 @@ export class SwarmCore {
     return effects
   }
 
+  get #tellMs(): number {
+    return Math.min(TELL_MS, TELL_MS_PER_MEMBER * this.#members.size)
+  }
+
   /** The first time at once; and one that used up what it was shown does not wait for the next turn. */
   #mayTell(id: string, { toldCount, toldAtMs }: Member, nowMs: number): boolean {
     return (
-      toldCount === undefined || nowMs - toldAtMs >= TELL_MS || this.#reveals?.isUsedUp(id) === true
+      toldCount === undefined ||
+      nowMs - toldAtMs >= this.#tellMs ||
+      this.#reveals?.isUsedUp(id) === true
     )
   }
 
@@ -247,7 +254,7 @@ export class SwarmCore {
     ]
     for (const { toldCount, toldAtMs } of this.#members.values())
       if (this.#reveals !== undefined || toldCount !== this.#gained.length)
-        if (toldAtMs + TELL_MS > nowMs) deadlines.push(toldAtMs + TELL_MS)
+        if (toldAtMs + this.#tellMs > nowMs) deadlines.push(toldAtMs + this.#tellMs)
     const due = deadlines.filter((atMs) => atMs !== undefined)
     return due.length === 0 ? undefined : Math.min(...due)
   }
