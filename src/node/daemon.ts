@@ -233,7 +233,10 @@ function keepInStep(
       log: log.child({ component: 'results' }),
       actions,
       name: config.name,
-      askOwner: config.parents.length === 0 ? undefined : (path, body) => port.ask(path, body),
+      askOwner:
+        config.parents.length === 0 || worker === undefined
+          ? undefined
+          : (path, body) => port.ask(path, body),
     }),
   )
   stack.use(

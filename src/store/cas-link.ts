@@ -62,6 +62,8 @@ export interface CasLink extends SwarmLink {
    * Asks the peer to fetch these from here; resolves once it has all of them. Throws SourceError.
    */
   offer(refs: readonly BlobRef[], options: OfferOptions): Promise<void>
+  /** Has a peer with FEATURE_FORWARD ask the nodes of `from` for the size of a blob. Throws SourceError. */
+  forwardedSizeOf(digest: Digest, options: Required<OfferOptions>): Promise<number | undefined>
   /** Closes the channel; whatever waits fails. Idempotent. */
   close(): void
   readonly closed: Promise<void>
@@ -83,12 +85,12 @@ export interface CasLinkOptions {
     source: BlobSource,
     signal: AbortSignal,
   ) => Promise<void>
-  /** Fetches blobs from other nodes for the peer, and resolves when the peer can begin to read them. */
+  /** Fetches blobs from other nodes for the peer, and resolves when the peer can begin to read them, or to the size that it asked for. */
   readonly onForward?: (
     refs: readonly BlobRef[],
     from: readonly PeerRecord[],
     signal: AbortSignal,
-  ) => Promise<void>
+  ) => Promise<number | undefined>
 }
 
 /** Takes the channel over. */
@@ -118,7 +120,10 @@ class Link implements CasLink {
   readonly #onForward: CasLinkOptions['onForward']
   readonly #features = Promise.withResolvers<readonly string[]>()
   readonly #control: Uint8Array[] = []
-  readonly #offers = new Map<number, { resolve: () => void; reject: (error: Error) => void }>()
+  readonly #offers = new Map<
+    number,
+    { resolve: (size: number | undefined) => void; reject: (error: Error) => void }
+  >()
   readonly #ending = new AbortController()
   #offersTaken = 0
   #listsAnswered = 0
@@ -214,11 +219,15 @@ class Link implements CasLink {
       await this.#offer(refs.slice(at, at + OFFER_ITEMS_MAX), options)
   }
 
-  async #offer(refs: BlobRef[], { from, signal }: OfferOptions): Promise<void> {
+  forwardedSizeOf(digest: Digest, options: OfferOptions): Promise<number | undefined> {
+    return this.#offer([{ digest, size: 0 }], options)
+  }
+
+  async #offer(refs: BlobRef[], { from, signal }: OfferOptions): Promise<number | undefined> {
     signal.throwIfAborted()
     if (this.#end !== undefined) throw this.#end
     const id = ++this.#lastOffer
-    const answer = new Promise<void>((resolve, reject) => {
+    const answer = new Promise<number | undefined>((resolve, reject) => {
       this.#offers.set(id, { resolve, reject })
     })
     const onAbort = (): void => this.#offers.get(id)?.reject(signal.reason)
@@ -228,8 +237,7 @@ class Link implements CasLink {
     try {
       for (;;) {
         try {
-          await within(this.#clock, answer, STALL_MS, () => silence)
-          return
+          return await within(this.#clock, answer, STALL_MS, () => silence)
         } catch (error) {
           if (error !== silence || this.#clock.nowMs() - this.#lastFrameAtMs >= LIFE_MS) throw error
           this.#send({ type: 'ping', id })
@@ -399,26 +407,33 @@ class Link implements CasLink {
   }
 
   #takeOffer({ id, refs, from }: Extract<CasMessage, { type: 'offer' }>): void {
-    const reply = (ok: boolean, text: string): void =>
-      this.#send({ type: 'offerReply', id, ok, message: text.slice(0, 2000) })
+    const reply = (ok: boolean, text: string, size?: number): void =>
+      this.#send({
+        type: 'offerReply',
+        id,
+        ok,
+        message: text.slice(0, 2000),
+        ...(size === undefined ? {} : { size }),
+      })
     if (this.#onOffer === undefined) return reply(false, 'offers are not taken here')
     if (this.#offersTaken >= OFFERS_MAX)
       return reply(false, `${OFFERS_MAX} offers are being taken already`)
     this.#offersTaken++
     const { signal } = this.#ending
     const taking =
-      (from && this.#onForward?.(refs, from, signal)) ?? this.#onOffer(refs, this.source, signal)
+      (from && this.#onForward?.(refs, from, signal)) ??
+      this.#onOffer(refs, this.source, signal).then(() => undefined)
     taking
       .then(
-        () => reply(true, ''),
+        (size) => reply(true, '', size),
         (error: unknown) => reply(false, messageOf(error)),
       )
       .finally(() => this.#offersTaken--)
   }
 
-  #endOffer({ id, ok, message }: Extract<CasMessage, { type: 'offerReply' }>): void {
+  #endOffer({ id, ok, message, size }: Extract<CasMessage, { type: 'offerReply' }>): void {
     const offer = this.#offers.get(id)
-    if (ok) offer?.resolve()
+    if (ok) offer?.resolve(size)
     else offer?.reject(new SourceError('failed', `did not take the offer: ${message}`))
   }
 

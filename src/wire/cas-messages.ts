@@ -99,8 +99,13 @@ const MESSAGES = {
     /** The receiver gets the blobs from these nodes, for the sender. For one large blob it replies once it is in the swarm. */
     from: z.array(PeerRecord).max(FORWARD_HOLDERS_MAX).optional(),
   }),
-  /** Sent when the receiver has all of them, or gave up. */
-  offerReply: z.object({ id: RequestNumber, ok: z.boolean(), message: z.string().max(2000) }),
+  /** Sent when the receiver has all of them, or gave up. An offer with `from` and one blob of size 0 only asks for its `size`. */
+  offerReply: z.object({
+    id: RequestNumber,
+    ok: z.boolean(),
+    message: z.string().max(2000),
+    size: Size.optional(),
+  }),
   ping: z.object({ id: RequestNumber }),
   pong: z.object({ id: RequestNumber }),
   /**

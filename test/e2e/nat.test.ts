@@ -117,7 +117,15 @@ test('nat: a store node passes bytes on while it receives them', OPTIONS, async 
     assert(received < size, `the store node had received ${received} of ${size} bytes`)
     assert(lan.sentBytes(AT.holder) - ofHolder < 1.5 * size, 'the holder sends one copy')
   }
-  await overlaps(40 * MIB, () => transfer(mesh, holder, reader, 40 * MIB))
+  // `mesh get` knows only the digest, so the store node has to find the size out first.
+  await overlaps(40 * MIB, async () => {
+    const [from, to] = [mesh.desk(holder), mesh.desk(reader)]
+    const cid = (await from.mesh('put', from.write('blob', randomBytes(40 * MIB)))).stdout.trim()
+    await until(
+      'the download',
+      async () => (await to.mesh('get', cid, '-o', 'copy')).code === 0 || undefined,
+    )
+  })
   await overlaps(50_000_000, () => build(mesh, holder, 500))
   await transfer(mesh, old, reader, 5 * MIB)
   await transfer(mesh, holder, old, 5 * MIB)

@@ -1,12 +1,20 @@
 /** Swarms over real bulk connections: TLS on loopback, and a thread for each node. */
 import assert from 'node:assert/strict'
+import { once } from 'node:events'
 import { test } from 'node:test'
+import { createServer } from 'node:tls'
+import { freePort } from '../../scripts/free-port.ts'
+import { systemClock } from '../../src/base/clock.ts'
+import { systemRandom } from '../../src/base/random.ts'
+import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
+import { BulkConnection } from '../../src/store/bulk/bulk-connection.ts'
+import { BulkThread } from '../../src/store/bulk/bulk-thread.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
 import { Compressor } from '../../src/store/bulk/compression.ts'
 import { FRAME, frameOf, FrameReader } from '../../src/store/bulk/frames.ts'
 import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { until } from './chunk-support.ts'
-import { never, StepClock } from './support.ts'
+import { never, StepClock, temporaryDirectory } from './support.ts'
 import { bytesIn, SwarmMesh, type MeshNode } from './swarm-mesh.ts'
 
 const MIB = 1024 * 1024
@@ -99,6 +107,38 @@ test('bulk: a download goes on when its thread dies', async () => {
     return bytes
   }
   await fetchFrom(reader, origin)
+})
+
+test('bulk: a connection whose peer falls silent fails its requests, long before it would be idle', async () => {
+  using directory = temporaryDirectory()
+  const clock = systemClock()
+  const tls = await openTlsIdentity(
+    { clock, random: systemRandom() },
+    { directory: directory.path, peerId: 'silent' },
+  )
+  await using silent = createServer({ key: tls.key, cert: tls.certificate }, (socket) =>
+    socket.on('error', () => undefined).resume(),
+  )
+  const port = await freePort()
+  await once(silent.listen(port, '127.0.0.1'), 'listening')
+  await using thread = new BulkThread(clock, tls)
+  const server = { fileOf: async () => undefined, served: () => undefined }
+  const connection = new BulkConnection({ thread, server }, 'silent', {
+    host: '127.0.0.1',
+    port,
+    certificate: tls.digest,
+    protocol: 'any',
+  })
+  assert(await connection.ready)
+  const wanted = {
+    digest: REF.digest,
+    chunks: [{ digest: REF.digest, offset: 0, length: 1 }],
+    file: -1,
+  }
+  assert.deepEqual(await connection.fetchChunks(wanted, () => undefined, never), {
+    kind: 'failed',
+    message: 'the peer does not answer its requests',
+  })
 })
 
 test('bulk: frames are the same however the stream is cut, and an oversized one is refused', () => {

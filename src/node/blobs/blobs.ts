@@ -457,6 +457,7 @@ export class Blobs implements AsyncDisposable {
               swarms: this.#swarms,
               encodedListOf,
               sourcesOf: (peers) => this.sourcesOf(peers),
+              sizeAt: (sources, digest, signal) => this.#sizeAt(sources, digest, signal),
               announce: (root) => this.#announceRoot(root),
             })
           : {}),
@@ -499,9 +500,16 @@ export class Blobs implements AsyncDisposable {
     signal: AbortSignal,
   ): Promise<Entry> {
     if (entry.kind !== 'file' || entry.size > 0 || entry.digest === EMPTY_DIGEST) return entry
-    for await (const [size] of this.#sizesAt(sources, entry.digest, { signal }))
-      return { ...entry, size }
-    return entry
+    return { ...entry, size: (await this.#sizeAt(sources, entry.digest, signal)) ?? 0 }
+  }
+
+  async #sizeAt(
+    sources: readonly BlobSource[],
+    digest: Digest,
+    signal: AbortSignal,
+  ): Promise<number | undefined> {
+    for await (const [size] of this.#sizesAt(sources, digest, { signal })) return size
+    return undefined
   }
 
   /** Dials a node that wants blobs of this one and cannot dial it. */

@@ -136,6 +136,15 @@ export class StoreRelay implements Relay, Disposable {
         // Only the swarm reads a partial blob.
         return (isChunked(ref.size) ? whole : await holding([ref], range.signal)).fetch(ref, range)
       },
+      async sizeOf(digest, { signal }) {
+        const ask = async (): Promise<number | undefined> => {
+          const link = await peers.linkTo(store, signal)
+          return (await link.supports(FEATURE_FORWARD))
+            ? link.forwardedSizeOf(digest, { from, signal })
+            : undefined
+        }
+        return (await ask().catch(() => undefined)) ?? whole.sizeOf?.(digest, { signal })
+      },
       async chunkList(digest, { size, signal }) {
         const holder = size === undefined ? whole : await holding([{ digest, size }], signal)
         return holder.chunkList?.(digest, { signal })

@@ -11,6 +11,11 @@ interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
   readonly fetcher: Fetcher
   readonly swarms: Swarms | undefined
   readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
+  readonly sizeAt: (
+    sources: readonly BlobSource[],
+    digest: Digest,
+    signal: AbortSignal,
+  ) => Promise<number | undefined>
   readonly announce: (root: BlobRef) => void
 }
 
@@ -28,16 +33,19 @@ export function takeOffers(
       if (refs[0] !== undefined) deps.announce(refs[0])
     },
     async onForward(refs, from, signal) {
-      const large = refs.length === 1 ? refs.find(({ size }) => isChunked(size)) : undefined
-      if (large !== undefined && lists.has(large.digest)) return
+      const only = refs.length === 1 ? refs[0] : undefined
+      if (only?.size === 0) return deps.sizeAt(deps.sourcesOf(from), only.digest, signal)
+      const large = only !== undefined && isChunked(only.size) ? only : undefined
+      if (large !== undefined && lists.has(large.digest)) return undefined
       const fetched = fetcher.fetchAll(refs, { hints: deps.sourcesOf(from), signal })
       const entered = Promise.withResolvers<ChunkList>()
       using _ = large && swarms?.onEntered(large.digest, entered.resolve)
       const list = await Promise.race([entered.promise, fetched.then(() => undefined)])
-      if (list === undefined) return
+      if (list === undefined) return undefined
       lists.set(list.digest, list)
       const forget = (): boolean => lists.delete(list.digest)
       void fetched.then(forget, forget)
+      return undefined
     },
     async encodedListOf(digest) {
       const list = lists.get(digest)

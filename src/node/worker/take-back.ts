@@ -19,7 +19,7 @@ export interface TakeBackDeps {
   readonly actions: Pick<ActionCache, 'forgetBuilt'>
   /** The name of this node in action results. */
   readonly name: string
-  /** Undefined for a node without parents, which owns its results itself. */
+  /** Undefined for a node without parents, which owns its results itself, and for one that builds nothing. */
   readonly askOwner: ((path: string, body: string) => Promise<unknown>) | undefined
 }
 

@@ -15,6 +15,8 @@ const HANDSHAKE_MS = 10_000
 /** A connection that has received nothing and sent nothing for this long is closed. */
 const IDLE_MS = 30_000
 const TICK_MS = 1_000
+/** With open requests, this many silent ticks end the connection, so that another route is tried before the swarm gives up. */
+const SILENT_TICKS_MAX = 4
 /** Unfinished requests are reported this often. */
 const REPORT_MS = 100
 /** Messages that the main thread has not consumed; with more, the socket is not read. */
@@ -40,6 +42,7 @@ export class BulkSocket {
   #state: 'handshake' | 'open' | 'closed' = 'handshake'
   #isSending = false
   #unconsumedCount = 0
+  #silentTicks = 0
   #activeAtMs = exactMs()
   #measuredAtMs = 0
   #reportedAtMs = 0
@@ -131,6 +134,7 @@ export class BulkSocket {
 
   #onBytes(bytes: Buffer, count: number): void {
     if (this.#state !== 'open') return
+    this.#silentTicks = 0
     this.#activeAtMs = exactMs()
     try {
       this.#reader.add(bytes, count)
@@ -176,6 +180,8 @@ export class BulkSocket {
   }
 
   #tick(): void {
+    if (this.#receiver.isBusy && (this.#silentTicks += 1) >= SILENT_TICKS_MAX)
+      return this.#close('the peer does not answer its requests')
     const limitMs = this.#state === 'open' ? IDLE_MS : HANDSHAKE_MS
     // The store may have to hash a large blob before it grants a range.
     if (this.#sender.isBusy && !this.#isSending) this.#socket.write(frameOf(FRAME.wait, 0))

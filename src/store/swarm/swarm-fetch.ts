@@ -384,6 +384,9 @@ export class SwarmFetch implements Seeker {
         if (chunkCount > 0 && next < first + count) this.#swarm.step()
       },
     })
+    // The link opens another bulk connection, or carries the bytes itself.
+    if (end.kind === 'failed' && !signal.aborted)
+      return this.#fetchFrom(source, to, { first, count }, signal)
     if ('message' in end)
       throw new SourceError(end.kind === 'wrong' ? 'wrong' : 'failed', end.message)
     return end.kind

@@ -26,7 +26,8 @@ function grpcDownloads(grpc: GrpcClient): Record<string, Download> {
     const name = `main/${kind}/${sha256(value)}/${value.byteLength}`
     const request = encode(set(m.READ.resource, name), set(m.READ.offset, SKIPPED))
     const { status, messages } = await grpc.call('/google.bytestream.ByteStream/Read', request)
-    if (status !== 0) return void assert.equal(status, 5)
+    if (status === 5) return undefined
+    assert.equal(status, 0)
     const data = Buffer.concat(messages.map((one) => new Message(one).get(m.READ_ANSWER.data)))
     return Buffer.concat([
       value.subarray(0, SKIPPED),

@@ -101,7 +101,7 @@ export class ApiRules {
   }
 }
 
-/** Of what `submitter` has asked for. Throws MESH0603. */
+/** Checks access to a request of `submitter`. Throws MESH0603. */
 export function checkSteer(principal: Principal, submitter: Submitter): void {
   const isOwn = isSubmitter(submitter, principal)
   if (may(principal.roles, 'steerOthers') || (isOwn && may(principal.roles, 'own'))) return
