@@ -443,7 +443,8 @@ const HALF_HELLO = Buffer.from('160301020001', 'hex')
 
 test('tls-or-plain: a key that OpenSSL refuses ends the handshake, and not the server', async (t) => {
   const { port } = await door(t, {}, { ...SERVER_TLS, key: 'no key' })
-  const { closed } = await stall(port, HALF_HELLO)
+  // The listener waits for a whole record. This one has only the first byte of a ClientHello, so OpenSSL would wait for more.
+  const { closed } = await stall(port, Buffer.from('160301000101', 'hex'))
   await closed
   assert.equal((await ask(port, '/')).text, 'hello')
 })
