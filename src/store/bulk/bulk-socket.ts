@@ -19,6 +19,7 @@ const TICK_MS = 1_000
 const SILENT_TICKS_MAX = 4
 /** Unfinished requests are reported this often. */
 const REPORT_MS = 100
+const RATE_WINDOW_MS = 500
 /** Messages that the main thread has not consumed; with more, the socket is not read. */
 const UNCONSUMED_MAX = 16
 /** TLS hands over one record at a time, and each is consumed before the next read. */
@@ -38,7 +39,7 @@ export class BulkSocket {
   readonly #sender: RangeSender
   readonly #receiver: ChunkReceiver
   readonly #reader = new FrameReader((type, request, body) => this.#onFrame(type, request, body))
-  readonly #rate = new RateMeter()
+  readonly #rate = new RateMeter(RATE_WINDOW_MS)
   #state: 'handshake' | 'open' | 'closed' = 'handshake'
   #isSending = false
   #unconsumedCount = 0

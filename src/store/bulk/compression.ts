@@ -1,25 +1,32 @@
 /** Compresses the pieces of large blobs for receivers whose link is slower than the compressor. */
-import { zstdCompressSync } from 'node:zlib'
+import { constants, zstdCompressSync } from 'node:zlib'
 import { exactMs } from '../../base/clock.ts'
 
 /**
  * The compressor's output must be this many times faster than the link. A receiver that waits for the compressor measures
  * the compressor's own rate, so it never qualifies, and compression stops.
  */
-const HEADROOM = 3
+const HEADROOM = 2
 /** A piece that shrinks by less is sent as it is, and so are the next ones. */
 const SHARE_MAX = 0.9
+const COUNTED_SHARE_MIN = 1 / 3
 const PIECES_SKIPPED_MAX = 32
-/** Measurements cover about this much time. */
-const WINDOW_MS = 500
+/** The compressor's rate is that of its last few pieces, so one slow piece does not turn it off for long. */
+const WINDOW_MS = 20
+const FASTEST = { [constants.ZSTD_c_compressionLevel]: 1 }
 
 /** A rate over the recent time in which there was work. */
 export class RateMeter {
+  readonly #windowMs: number
   #bytes = 0
   #ms = 0
 
+  constructor(windowMs: number) {
+    this.#windowMs = windowMs
+  }
+
   add(byteCount: number, ms: number): void {
-    const kept = Math.exp(-ms / WINDOW_MS)
+    const kept = Math.exp(-ms / this.#windowMs)
     this.#bytes = this.#bytes * kept + byteCount
     this.#ms = this.#ms * kept + ms
   }
@@ -32,7 +39,7 @@ export class RateMeter {
 
 export class Compressor {
   readonly #nowMs: () => number
-  readonly #output = new RateMeter()
+  readonly #output = new RateMeter(WINDOW_MS)
   #skipCount = 0
   #nextSkipCount = 1
 
@@ -47,14 +54,17 @@ export class Compressor {
     // A piece is tried now and then in any case, since the data and the load change.
     if ((this.#skipCount -= 1) >= (isLinkFast ? -PIECES_SKIPPED_MAX : 0)) return undefined
     const startMs = this.#nowMs()
-    const result = zstdCompressSync(piece, { chunkSize: Math.max(piece.byteLength >> 1, 1024) })
+    const result = zstdCompressSync(piece, {
+      params: FASTEST,
+      chunkSize: Math.max(piece.byteLength >> 1, 1024),
+    })
     const shrinks = result.byteLength < piece.byteLength * SHARE_MAX
     this.#skipCount = shrinks ? 0 : this.#nextSkipCount
     this.#nextSkipCount = shrinks ? 1 : Math.min(2 * this.#nextSkipCount, PIECES_SKIPPED_MAX)
     if (!shrinks) return undefined
     // Data that shrinks to nearly nothing gives little output, and is worth compressing all the same.
     this.#output.add(
-      Math.max(result.byteLength, piece.byteLength / HEADROOM),
+      Math.max(result.byteLength, piece.byteLength * COUNTED_SHARE_MIN),
       this.#nowMs() - startMs,
     )
     return result
