@@ -98,6 +98,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
       onParent() {
         plane.tokens.renew()
         parts.catalog.wake()
+        parts.replicator.nodesChanged()
       },
     },
     config,
@@ -342,7 +343,16 @@ async function publish(
 
 function daemonOf(
   { clock, log, config, stack }: Ground,
-  { directory, members, worker, ownNode, copies, storeNodes, power }: NodeParts,
+  {
+    directory,
+    members,
+    worker,
+    ownNode,
+    replicator,
+    storeNodes,
+    power,
+    signal: lifetime,
+  }: NodeParts,
   { local }: OpenedCoordinator,
   ready: NodeFile,
 ): Daemon {
@@ -379,8 +389,11 @@ function daemonOf(
     running: () => worker?.builds.running.length ?? 0,
     async handBack() {
       await ownNode.handBack()
-      await copies.bring(worker?.builds.recentOutputs ?? [])
-      await copies.flush()
+      await replicator.copy(
+        { reason: 'hand-over', entries: worker?.builds.recentOutputs ?? [] },
+        lifetime,
+      )
+      await replicator.flush(lifetime)
     },
     stop() {
       stopped ??= rm(join(directory.path, NODE_FILE), { force: true }).then(() =>

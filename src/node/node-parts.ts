@@ -33,7 +33,6 @@ import { openListeners, type Listeners } from './api/open-listeners.ts'
 import { openHost, type Host } from './links/libp2p-host.ts'
 import { forOthers, openOwnHosts } from './links/own-hosts.ts'
 import type { StoreNodes } from './blobs/hand-over.ts'
-import { LogCopies } from './logs/log-copies.ts'
 import { askObjects } from './coordinator/calls/query-objects.ts'
 import { askSecrets } from './coordinator/calls/query-secrets.ts'
 import type { Roots } from './coordinator/fleet/roots.ts'
@@ -63,6 +62,8 @@ import { StoreRoom } from './worker/store-room.ts'
 const PROGRAMS = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
 /** As many addresses as a node record holds. */
 const ADDRESSES_TOLD_MAX = 16
+/** A worker does not upload larger logs. */
+const COPIED_LOG_BYTES_MAX = 64 * 1024 * 1024
 const CONNECTIONS_MAX = 4_000
 /** A relay or a node that serves caches speaks for others, and may use as much of this node's time as so many other nodes. */
 const RELAY_WEIGHT = 8
@@ -104,8 +105,10 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
   const [self, stores] = await allEnded([openSelf(ground, directory), openStores(ground)])
   const base = await openBase(ground, self, stores)
   const { plane: peers, port: index } = self
+  const isKeeper = (peerId: string): boolean =>
+    self.catalog.current?.nodes.get(peerId)?.isKeeper === true
   const blobs = await openBlobs(
-    { ...ground, ...base, peers, index, self: () => record() },
+    { ...ground, ...base, peers, index, isKeeper, self: () => record() },
     config,
     stack,
   )
@@ -376,8 +379,6 @@ interface Work {
   readonly worker: NodeWorker | undefined
   readonly ownNode: OwnNode
   readonly room: StoreRoom
-  /** Copies of the logs of this node, at store nodes. */
-  readonly copies: LogCopies
   readonly storeNodes: StoreNodes
 }
 
@@ -385,16 +386,13 @@ async function openWork(
   ground: Ground,
   { signer, port }: Self,
   { workers, store }: Base,
-  { blobs, machine }: NodeBlobs & { readonly machine: OpeningMachine | undefined },
+  { blobs, replicator, machine }: NodeBlobs & { readonly machine: OpeningMachine | undefined },
 ): Promise<Work> {
   const { clock, log, config, stack } = ground
   const storeNodes: StoreNodes = {
     stores: (signal) => blobs.index.stores(signal),
     push: (entries, to, signal) => blobs.push(entries, to, signal),
   }
-  const copies = stack.use(
-    new LogCopies({ clock, log: log.child({ component: 'logs' }), ...storeNodes }),
-  )
   const worker =
     machine &&
     (await openNodeWorker(
@@ -410,7 +408,8 @@ async function openWork(
         credentials: askSecrets((path, body) => port.ask(path, JSON.stringify(body))),
         order: (path, body) => port.order(path, body),
         onRecord({ log: ref, kept }) {
-          copies.add(ref)
+          if (ref.size <= COPIED_LOG_BYTES_MAX)
+            replicator.add('log', [{ kind: 'file', ...ref, executable: false }])
           if (kept !== null) blobs.index.announcer.add(kept.digest, kept.size, 'root')
         },
       },
@@ -418,7 +417,7 @@ async function openWork(
       stack,
     ))
   const room = stack.use(new StoreRoom(store, config.data))
-  return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room, copies, storeNodes }
+  return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room, storeNodes }
 }
 
 // ---- how others reach this node

@@ -15,6 +15,8 @@ import type { BlobIndex } from './blob-index-client.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { openMirrorRole } from './mirrors.ts'
 import { Blobs, type BlobsDeps } from './blobs.ts'
+import { pushRoute } from './copy-routes.ts'
+import { Replicator } from './replicator.ts'
 
 export interface OpenBlobsDeps {
   readonly clock: Clock
@@ -26,12 +28,14 @@ export interface OpenBlobsDeps {
   readonly peers: DataPlane
   readonly self: () => PeerRecord
   readonly index: BlobIndex
+  readonly isKeeper: (peerId: string) => boolean
   readonly bucket: BlobsDeps['bucket']
 }
 
 export interface NodeBlobs {
   readonly chunks: ChunkIndex
   readonly blobs: Blobs
+  readonly replicator: Replicator
   /** For a node with the role `mirror`. */
   readonly mirror: ReturnType<typeof openMirrorRole> | undefined
 }
@@ -77,7 +81,14 @@ export async function openBlobs(
       { selfId: host.peerId, isStore: config.roles.includes('store'), mirrors: config.mirrors },
     ),
   )
-  if (!config.roles.includes('mirror')) return { chunks, blobs, mirror: undefined }
+  const rankOf = ({ peerId }: PeerRecord): number => (deps.isKeeper(peerId) ? 0 : 1)
+  const toStore = pushRoute({ store, blobs }, async (signal) =>
+    (await blobs.index.stores(signal)).toSorted((a, b) => rankOf(a) - rankOf(b)),
+  )
+  const replicator = stack.use(
+    new Replicator({ clock, log: log.child({ component: 'replicator' }), toStore }, config.name),
+  )
+  if (!config.roles.includes('mirror')) return { chunks, blobs, replicator, mirror: undefined }
   const mirror = stack.use(
     openMirrorRole(
       {
@@ -91,5 +102,5 @@ export async function openBlobs(
       { directory: at('mirror') },
     ),
   )
-  return { chunks, blobs, mirror }
+  return { chunks, blobs, replicator, mirror }
 }

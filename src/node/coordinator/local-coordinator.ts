@@ -52,7 +52,8 @@ import { mayUseSecret } from './pulls/registry-access.ts'
 import type { RegistryConfig } from '../config/registry-settings.ts'
 import { KnownNodes } from './journal/known-nodes.ts'
 import { LeaseSets } from './blobs/lease-sets.ts'
-import { Replicator, type ReplicatorDeps } from './blobs/replicator.ts'
+import type { Replicator } from '../blobs/replicator.ts'
+import { Replicator as BlobEffects, type ReplicatorDeps } from './blobs/replicator.ts'
 import { saveOutputs, wantedEntries } from './blobs/save-outputs.ts'
 import { Survey } from './children/survey.ts'
 import { problemAnswer } from '../process/problem.ts'
@@ -90,6 +91,7 @@ export interface LocalDeps {
   readonly objects: ObjectIndex
   readonly storeObjects: StoreObjects
   readonly blobs: Blobs
+  readonly replicator: Replicator
   readonly store: FsBlobStore
   /** A directory on the disk of the store, which is emptied at each start. */
   readonly temporary: string
@@ -165,7 +167,7 @@ class LocalCoordinator implements Coordinator {
   readonly #results: SharedResults
   readonly #objects: BuiltObjects
   readonly #sourceCopies: SourceCopies
-  readonly #replicator: Replicator
+  readonly #replicator: BlobEffects
   readonly #leaseSets: LeaseSets
   readonly #imageKeeper: ImageController
   readonly #children: Children
@@ -277,7 +279,7 @@ class LocalCoordinator implements Coordinator {
       carry: (peerId, call, limit) => this.calls.carry(peerId, call, limit),
       check: (peerId, entries, limit) => this.calls.check(peerId, entries, limit),
     }
-    this.#replicator = new Replicator({
+    this.#replicator = new BlobEffects({
       ...{ clock, ...copying },
       log: log.child({ component: 'replicator' }),
       apply: (event) => this.driver.apply(event),

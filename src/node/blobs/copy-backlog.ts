@@ -1,0 +1,56 @@
+/** The goal for blobs that no table lists, such as the logs of failed jobs: each is uploaded to a store node once. */
+import { COPY_TRIES_MAX } from '../../base/copy-retry.ts'
+import { remember } from '../../base/oldest.ts'
+import { hasBytes, type BlobEntry } from '../../store/whole-entries.ts'
+import type { CopyReason } from '../../wire/copies.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { Entry } from '../../wire/tree.ts'
+import { GATHER_MS, type Goal, type Shortfall } from './copy-goal.ts'
+import { NO_STORE, NOT_HERE, type Missing, type Route } from './copy-routes.ts'
+
+/** Beyond this number the oldest entries stay on this node alone. */
+export const COPY_BACKLOG_MAX = 4_096
+
+export class CopyBacklog implements Goal {
+  readonly reason: CopyReason
+  readonly gatherMs = GATHER_MS
+  readonly #copy: Route
+  readonly #waiting = new Map<Digest, { readonly entry: BlobEntry; failureCount: number }>()
+  #problem: string | undefined
+
+  constructor(reason: CopyReason, copy: Route) {
+    this.reason = reason
+    this.#copy = copy
+  }
+
+  /** Returns true if the goal should run. After a failure, new entries wait for the retry. */
+  add(entries: readonly Entry[]): boolean {
+    for (const entry of entries.filter(hasBytes))
+      remember(this.#waiting, entry.digest, { entry, failureCount: 0 }, COPY_BACKLOG_MAX)
+    return this.#waiting.size > 0 && this.#problem === undefined
+  }
+
+  async repair(signal: AbortSignal): Promise<boolean> {
+    await this.send(signal)
+    return this.#waiting.size === 0
+  }
+
+  async send(signal: AbortSignal): Promise<Missing[]> {
+    const batch = [...this.#waiting.values()]
+    const missing = await this.#copy(
+      batch.map(({ entry }) => entry),
+      signal,
+    )
+    const failed = missing.filter(({ problem }) => problem !== NO_STORE && problem !== NOT_HERE)
+    const again = new Set(failed.map(({ entry }) => entry))
+    for (const one of batch)
+      if (!again.has(one.entry) || ++one.failureCount >= COPY_TRIES_MAX)
+        this.#waiting.delete(one.entry.digest)
+    this.#problem = this.#waiting.size === 0 ? undefined : failed[0]?.problem
+    return failed
+  }
+
+  shortfall(): Shortfall {
+    return { waiting: this.#waiting.size, problem: this.#problem }
+  }
+}

@@ -1,0 +1,34 @@
+/** The interface between the replicator and the parts of a node that know which copies should exist. */
+import type { CopyReason } from '../../wire/copies.ts'
+import type { Missing } from './copy-routes.ts'
+
+/** Background copies wait this long for others, and then travel together. */
+export const GATHER_MS = 1_000
+
+/** The fields are those of `CopiesState`. */
+export interface Shortfall {
+  readonly waiting: number
+  readonly unavailable?: number
+  readonly problem?: string | undefined
+}
+
+export interface Goal {
+  readonly reason: CopyReason
+  /** The delay before each run. */
+  readonly gatherMs?: number | undefined
+  /** The longest time between two runs; an hour by default. */
+  readonly roundMs?: number
+  /** Compares the present state with the wanted one, and copies the difference. Returns false to be retried. */
+  repair(signal: AbortSignal): Promise<boolean>
+  shortfall(): Shortfall
+}
+
+export interface Watched extends AsyncDisposable {
+  /** To be called when the wanted state has changed. */
+  wake(): void
+}
+
+export const shortfallOf = (missing: readonly Missing[]): Shortfall => ({
+  waiting: missing.length,
+  problem: missing[0]?.problem,
+})

@@ -1,0 +1,66 @@
+/** The ways in which a node copies blobs by itself: it uploads them to a store node, or downloads them. */
+import { hasCode, messageOf } from '../../base/errors.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { lackingOf } from '../../store/whole-entries.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { Entry } from '../../wire/tree.ts'
+import type { Blobs } from './blobs.ts'
+
+const ALONE_AT_ONCE = 8
+
+export const NO_STORE = 'no other store node is connected'
+export const NOT_HERE = 'this node does not have all of its blobs'
+
+export interface Missing {
+  readonly entry: Entry
+  readonly problem: string
+}
+
+/** Tries once to copy the entries, and returns those that have not arrived. An error stands for all of them. */
+export type Route = (entries: readonly Entry[], signal: AbortSignal) => Promise<readonly Missing[]>
+
+export const allMissing = (entries: readonly Entry[], problem: string): Missing[] =>
+  entries.map((entry) => ({ entry, problem }))
+
+/** Uploads to the first of the store nodes that accepts: one may be full, or have no address for this node. */
+export function pushRoute(
+  {
+    store,
+    blobs,
+  }: { readonly store: Pick<BlobStore, 'missing' | 'read'>; readonly blobs: Pick<Blobs, 'push'> },
+  storesOf: (signal: AbortSignal) => Promise<readonly PeerRecord[]>,
+): Route {
+  return async (entries, signal) => {
+    const lacking = new Set(await lackingOf(store, entries))
+    const absent = allMissing([...lacking], NOT_HERE)
+    const whole = entries.filter((entry) => !lacking.has(entry))
+    if (whole.length === 0) return absent
+    let problem: string | undefined
+    for (const to of await storesOf(signal))
+      try {
+        await blobs.push(whole, to, signal)
+        return absent
+      } catch (error) {
+        signal.throwIfAborted()
+        problem ??= `${to.name}: ${messageOf(error)}`
+      }
+    return [...absent, ...allMissing(whole, problem ?? NO_STORE)]
+  }
+}
+
+/** Downloads from these nodes, or else from any other. A lost blob fails only the entries that contain it. */
+export function pullRoute(blobs: Pick<Blobs, 'obtain'>, peers: readonly PeerRecord[]): Route {
+  const route: Route = async (entries, signal) => {
+    try {
+      await blobs.obtain(entries, { peers, signal })
+      return []
+    } catch (error) {
+      signal.throwIfAborted()
+      if (entries.length === 1 || !hasCode(error, 'MESH0501', 'MESH0210', 'MESH0211'))
+        return allMissing(entries, messageOf(error))
+      return (await mapLimited(entries, ALONE_AT_ONCE, (entry) => route([entry], signal))).flat()
+    }
+  }
+  return route
+}

@@ -1,0 +1,238 @@
+/**
+ * Makes all copies of blobs that this node is responsible for (ADR 34). A goal compares the copies that should exist with
+ * those that do, and asks for the difference. The replicator decides when goals run, and owns the queue, the time limits,
+ * the retries and the counts.
+ */
+import type { Logger } from 'pino'
+import { deadline, sleep, type Clock } from '../../base/clock.ts'
+import { copyRetryMs } from '../../base/copy-retry.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { shortened } from '../../base/shortened.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import {
+  COPY_PROBLEM_CHARS_MAX,
+  COPY_REASONS,
+  sumOfCopies,
+  type CopiesState,
+  type CopyReason,
+} from '../../wire/copies.ts'
+import type { Entry } from '../../wire/tree.ts'
+import { CopyBacklog } from './copy-backlog.ts'
+import { shortfallOf, type Goal, type Shortfall, type Watched } from './copy-goal.ts'
+import { CopyQueue } from './copy-queue.ts'
+import { allMissing, NO_STORE, NOT_HERE, type Missing, type Route } from './copy-routes.ts'
+import { transferMs } from './transfer-limit.ts'
+
+const COPY_BATCH_MAX = 1_000
+/** A transfer that takes longer fails. The next try keeps the blobs that have arrived. */
+const COPY_MS = 600_000
+/** The size of a directory's contents is not known beforehand. */
+const COPY_TREE_MS = 1_800_000
+const ROUND_MS = 3600_000
+
+export interface Want {
+  readonly reason: CopyReason
+  readonly entries: readonly Entry[]
+  /** By default the entries go from this node to another store node. */
+  readonly route?: Route
+}
+
+/** Numbers of files and directories. */
+export interface CopyCounts {
+  queued: number
+  copied: number
+  failed: number
+}
+
+interface ReplicatorDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly toStore: Route
+}
+
+export class Replicator implements Disposable {
+  readonly #deps: ReplicatorDeps
+  readonly #name: string
+  readonly #queue = new CopyQueue()
+  readonly #counts = new Map<CopyReason, CopyCounts>()
+  readonly #goals = new Map<Goal, Watched>()
+  readonly #backlogs = new Map<CopyReason, readonly [CopyBacklog, Watched]>()
+  /** The calls of `ensure` that wait for their next try. */
+  readonly #retrying = new Set<readonly [CopyReason, Shortfall]>()
+  readonly #nodesChanged: Alarm
+  #changeCount = 0
+  readonly #lifetime = new AbortController()
+
+  /** `name` is that of this node. */
+  constructor(deps: ReplicatorDeps, name: string) {
+    this.#deps = deps
+    this.#name = name
+    this.#nodesChanged = new Alarm(deps.clock)
+  }
+
+  /** Tries once, and returns the entries that have not arrived. Never rejects. */
+  async copy(want: Want, signal: AbortSignal): Promise<Missing[]> {
+    const { reason, entries, route = this.#deps.toStore } = want
+    const counts = this.#counts.get(reason) ?? { queued: 0, copied: 0, failed: 0 }
+    this.#counts.set(reason, counts)
+    counts.queued += entries.length
+    const both = AbortSignal.any([signal, this.#lifetime.signal])
+    const missing: Missing[] = []
+    for (let at = 0; at < entries.length; at += COPY_BATCH_MAX) {
+      const batch = entries.slice(at, at + COPY_BATCH_MAX)
+      const failed = await this.#queue
+        .run(reason, () => this.#transfer(route, batch, both), both)
+        .catch((error: unknown) => allMissing(batch, messageOf(error)))
+      counts.queued -= batch.length
+      counts.copied += batch.length - failed.length
+      counts.failed += failed.filter(({ problem }) => problem !== NO_STORE).length
+      missing.push(...failed)
+    }
+    if (missing[0] !== undefined)
+      this.#deps.log.debug(
+        { reason, count: missing.length, problem: missing[0].problem },
+        'blobs were not copied',
+      )
+    return missing
+  }
+
+  async #transfer(route: Route, entries: readonly Entry[], signal: AbortSignal): ReturnType<Route> {
+    const hasTree = entries.some(({ kind }) => kind === 'dir')
+    const limitMs = transferMs(hasTree ? COPY_TREE_MS : COPY_MS, entries)
+    const late = (): Error =>
+      new MeshError('MESH0505', `not copied within ${Math.floor(limitMs / 60_000)} min`)
+    using limit = deadline(this.#deps.clock, limitMs, late, signal)
+    return await orAborted(route(entries, limit.signal), limit.signal)
+  }
+
+  /** Like `copy`, but retries until the signal aborts. Entries that this node would upload and lacks are not retried. */
+  async ensure(want: Want, signal: AbortSignal): Promise<Missing[]> {
+    const both = AbortSignal.any([signal, this.#lifetime.signal])
+    let absent: Missing[] = []
+    for (let { entries } = want, failureCount = 1; ; failureCount++) {
+      const changeCount = this.#changeCount
+      const missing = await this.copy({ ...want, entries }, signal)
+      absent = absent.concat(missing.filter(({ problem }) => problem === NOT_HERE))
+      const failed = missing.filter(({ problem }) => problem !== NOT_HERE)
+      if (failed.length === 0) return absent
+      const retry = [want.reason, shortfallOf(failed)] as const
+      this.#retrying.add(retry)
+      const hasChanged = (): boolean => this.#changeCount !== changeCount
+      if (await this.#nodesChanged.until(hasChanged, copyRetryMs(failureCount), both))
+        failureCount = 0
+      this.#retrying.delete(retry)
+      if (both.aborted) return [...absent, ...failed]
+      entries = failed.map(({ entry }) => entry)
+    }
+  }
+
+  /** Uploads the entries to another store node in the background, if the mesh has one. */
+  add(reason: CopyReason, entries: readonly Entry[]): void {
+    const [backlog, watched] = this.#backlogs.get(reason) ?? this.#openBacklog(reason)
+    if (backlog.add(entries)) watched.wake()
+  }
+
+  #openBacklog(reason: CopyReason): readonly [CopyBacklog, Watched] {
+    const backlog = new CopyBacklog(reason, (entries, signal) =>
+      this.copy({ reason, entries }, signal),
+    )
+    const opened = [backlog, this.watch(backlog)] as const
+    this.#backlogs.set(reason, opened)
+    return opened
+  }
+
+  /** Tries the uploads of `add` now. Never rejects. */
+  async flush(signal: AbortSignal): Promise<Missing[]> {
+    return (
+      await Promise.all(this.#backlogs.values().map(([backlog]) => backlog.send(signal)))
+    ).flat()
+  }
+
+  /** Runs the goal now, when it is woken, when nodes change, after a failure, and once in each round. */
+  watch(goal: Goal): Watched {
+    const { clock } = this.#deps
+    const ended = new AbortController()
+    const signal = AbortSignal.any([ended.signal, this.#lifetime.signal])
+    const alarm = new Alarm(clock)
+    let isDue = false
+    const run = async (): Promise<void> => {
+      for (let failureCount = 0; !signal.aborted;) {
+        if (goal.gatherMs !== undefined)
+          await sleep(clock, goal.gatherMs, signal).catch(() => undefined)
+        isDue = false
+        failureCount = (await this.#repair(goal, signal)) ? 0 : failureCount + 1
+        const retryMs = failureCount === 0 ? Infinity : copyRetryMs(failureCount)
+        if (await alarm.until(() => isDue, Math.min(retryMs, goal.roundMs ?? ROUND_MS), signal))
+          failureCount = 0
+      }
+    }
+    // The goal may be in its constructor.
+    const running = Promise.resolve().then(run)
+    const watched: Watched = {
+      wake() {
+        isDue = true
+        alarm.ring()
+      },
+      [Symbol.asyncDispose]: async () => {
+        this.#goals.delete(goal)
+        ended.abort(new MeshError('MESH0108', 'the node is stopping'))
+        await running
+      },
+    }
+    this.#goals.set(goal, watched)
+    return watched
+  }
+
+  async #repair(goal: Goal, signal: AbortSignal): Promise<boolean> {
+    try {
+      signal.throwIfAborted()
+      return await goal.repair(signal)
+    } catch (error) {
+      if (!signal.aborted)
+        this.#deps.log.warn({ err: error, reason: goal.reason }, 'copies were not compared')
+      return false
+    }
+  }
+
+  /** To be called when a node has connected or left: copies may be lost, and failed ones may succeed now. */
+  nodesChanged(): void {
+    this.#changeCount += 1
+    this.#nodesChanged.ring()
+    for (const watched of this.#goals.values()) watched.wake()
+  }
+
+  get counts(): ReadonlyMap<CopyReason, Readonly<CopyCounts>> {
+    return this.#counts
+  }
+
+  /** The state for these reasons. */
+  state(reasons: readonly CopyReason[] = COPY_REASONS): CopiesState {
+    const ofGoals = this.#goals.keys().map((goal) => [goal.reason, goal.shortfall()] as const)
+    const byReason = Map.groupBy([...ofGoals, ...this.#retrying], ([reason]) => reason)
+    return sumOfCopies(
+      reasons.map((reason) => {
+        const sum = sumOfCopies(
+          (byReason.get(reason) ?? []).map(([, { waiting, unavailable = 0, problem }]) => ({
+            waiting,
+            unavailable,
+            problems: problem === undefined ? [] : [this.#describe(reason, problem)],
+          })),
+        )
+        // A goal's shortfall includes the entries that it has queued.
+        return { ...sum, waiting: Math.max(sum.waiting, this.#counts.get(reason)?.queued ?? 0) }
+      }),
+    )
+  }
+
+  #describe(reason: CopyReason, problem: string): string {
+    return shortened(
+      `${this.#name} (${reason}): ${problem}`,
+      COPY_PROBLEM_CHARS_MAX - 1,
+    ).toWellFormed()
+  }
+
+  [Symbol.dispose](): void {
+    this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
+  }
+}

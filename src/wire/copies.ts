@@ -1,0 +1,37 @@
+/** The reasons for which blobs are replicated, and the state of replication as `mesh status` shows it. */
+import * as z from 'zod'
+
+/** In the order of their priority. */
+export const COPY_REASONS = [
+  'hand-over',
+  'request',
+  'upload',
+  'cache',
+  'space',
+  'source',
+  'image',
+  'pin',
+  'output',
+  'bucket',
+  'log',
+] as const
+export type CopyReason = (typeof COPY_REASONS)[number]
+
+export const COPY_PROBLEMS_MAX = 16
+export const COPY_PROBLEM_CHARS_MAX = 1_024
+
+export const CopiesState = z.object({
+  /** Copies of files and directories that should exist, and do not yet. */
+  waiting: z.int().nonnegative(),
+  /** Copies that cannot be made, because no connected node has the original. */
+  unavailable: z.int().nonnegative(),
+  /** Why copies have failed. */
+  problems: z.array(z.string().max(COPY_PROBLEM_CHARS_MAX)).max(COPY_PROBLEMS_MAX),
+})
+export type CopiesState = z.infer<typeof CopiesState>
+
+export const sumOfCopies = (states: readonly CopiesState[]): CopiesState => ({
+  waiting: states.reduce((sum, { waiting }) => sum + waiting, 0),
+  unavailable: states.reduce((sum, { unavailable }) => sum + unavailable, 0),
+  problems: [...new Set(states.flatMap(({ problems }) => problems))].slice(0, COPY_PROBLEMS_MAX),
+})
