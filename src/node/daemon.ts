@@ -14,7 +14,7 @@ import { NODE_FILE, type NodeFile } from '../wire/node-file.ts'
 import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
 import { handOver, ROOT_AWAY_MS_MAX } from './blobs/hand-over.ts'
-import { MakeWay } from './blobs/make-way.ts'
+import { SpaceGoal } from './blobs/space-goal.ts'
 import type { BucketSaver } from './bucket/bucket-saver.ts'
 import { openLateCaches, type LateCaches } from './caches/late-caches.ts'
 import type { Config } from './config/config.ts'
@@ -165,6 +165,8 @@ async function openApi(
     lookups: () => blobs.index.counts,
     relayedBytes: () => local.relayedBytes,
     bucket: () => local.bucket.summary() ?? parts.saver?.state(),
+    copies: () => local.copies(),
+    copyCounts: () => parts.replicator.counts,
     caches: () => cachesApi?.list() ?? [],
     cacheTraffic: async () => (await parts.caches.ifOpen())?.reporter.totals ?? new Map(),
   }
@@ -263,16 +265,15 @@ async function takePart(
   parts: NodeParts,
   { coordinator, links, teller, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
-  const { signer, members, plane, host, store, blobs, worker, ownNode, room, signal } = parts
+  const { signer, members, plane, host, store, worker, ownNode, room, signal } = parts
   coordinator.start(parts.record())
   if (!config.roles.includes('store'))
     stack.use(
-      new MakeWay({
+      new SpaceGoal({
         clock,
-        log: log.child({ component: 'make-way' }),
+        log: log.child({ component: 'space-goal' }),
         store,
-        stores: (ending) => blobs.index.stores(ending),
-        push: (entry, to, ending) => blobs.push([entry], to, ending),
+        replicator: parts.replicator,
         onProblem: (problem, isStuck) => room.setProblem({ problem, isStuck }),
       }),
     )

@@ -1,6 +1,7 @@
 /** The JSON bodies of the HTTP API between a daemon and its clients. docs/openapi.json says which route uses which. */
 import * as z from 'zod'
 import { BucketState } from './bucket.ts'
+import { CopiesState } from './copies.ts'
 import { BlobRefJson, DigestHex } from './digest.ts'
 import { GraphJson, RunLimits } from './derivation.ts'
 import { EnvironmentJson } from './environment.ts'
@@ -388,6 +389,8 @@ export const Status = z.object({
   store: z.object({ blobs: count, bytes: count, freeBytes: count }),
   /** Left out in a mesh without one. Its problems are in `problems` too. */
   bucket: BucketState.optional(),
+  /** Replication at the root and the keepers; at this node alone while the root does not report it. */
+  copies: CopiesState.optional(),
   draining: z.boolean(),
   /** Who drained this node, and why; left out where nobody did. */
   drain: DrainMark.optional(),

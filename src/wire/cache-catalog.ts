@@ -9,6 +9,7 @@
  * | POST /api/oidc-grants | GrantOrder → GrantMade |
  */
 import * as z from 'zod'
+import { CopiesState } from './copies.ts'
 import { AgeMs, CacheName, CACHES_MAX, CacheUser, QuotaBytes, Tool, Traffic } from './caches.ts'
 import { OBJECT_BYTES_MAX } from './codec/cbor.ts'
 import { DigestBytes } from './digest.ts'
@@ -158,6 +159,8 @@ export const ReplicaState = z.object({
   copiedFrom: z.array(PeerId).max(CACHE_NODES_MAX),
   /** Nodes with an index to which this one has no connection. */
   unreached: z.array(PeerId).max(CACHE_NODES_MAX),
+  /** The values and outputs that this node lacks as a keeper. */
+  copies: CopiesState.optional(),
   /** Why this node cannot store entries or values now. */
   problem: text(1024).optional(),
 })

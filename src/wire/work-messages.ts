@@ -497,6 +497,8 @@ export const Question = z.object({
     .optional(),
   /** Instead of a lookup: the coordinator has this peer answer an echo, or dial the asker. */
   contact: z.object({ peerId: PeerId, wish: z.enum(['echo', 'dial']) }).optional(),
+  /** Instead of a lookup: the answer has the records of the connected ones among these peers. */
+  records: z.array(PeerId).max(256).optional(),
 })
 export type Question = z.infer<typeof Question>
 

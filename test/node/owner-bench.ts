@@ -113,6 +113,7 @@ export class Bench implements AsyncDisposable {
       onChange() {},
     })
     this.#api = new CoordinatorApi({
+      copies: () => ({ waiting: 0, unavailable: 0, problems: [] }),
       driver: owner,
       actions: new TrustedResults(actions, undefined),
       self,

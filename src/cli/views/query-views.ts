@@ -14,6 +14,7 @@ import type { SlotsMark } from '../../wire/slots.ts'
 import type { Context } from '../invocation/context.ts'
 import { paint, printableLine, type Style } from '../text/style.ts'
 import { table, type Column, type TableOptions } from '../text/table.ts'
+import type { CopiesState } from '../../wire/copies.ts'
 import { bucketText } from './bucket-text.ts'
 import { withoutAddress } from '../../base/connect-reason.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
@@ -195,6 +196,7 @@ export function statusLines(status: Status, style: Style): string[] {
           `  queue    ${status.jobs.waiting} waiting, ${status.jobs.running} running  ${plural(status.requests.active, 'active request')}${kept > 0 ? `, ${kept} kept here until the root answers` : ''}`,
         ]),
     `  store    ${plural(status.store.blobs, 'blob')}, ${formatSize(status.store.bytes)}; ${formatSize(status.store.freeBytes)} free on the disk`,
+    ...(status.copies === undefined ? [] : [`  copies   ${copiesText(status.copies)}`]),
     ...(status.bucket === undefined ? [] : [`  bucket   ${bucketText(status.bucket)}`]),
   ]
   for (const { address, connected, error, hints } of status.parents) {
@@ -209,4 +211,12 @@ export function statusLines(status: Status, style: Style): string[] {
   for (const problem of status.problems)
     lines.push(`${paint(style, 'warn', '!')} ${printableLine(problem)}`)
   return lines
+}
+
+function copiesText({ waiting, unavailable, problems }: CopiesState): string {
+  return [
+    waiting === 0 ? 'none waiting' : `${waiting} waiting`,
+    ...(unavailable === 0 ? [] : [`${unavailable} without a connected source`]),
+    ...problems.slice(0, 1).map((problem) => printableLine(problem)),
+  ].join('; ')
 }

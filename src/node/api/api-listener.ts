@@ -108,6 +108,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
         freeBytes: (await diskSpace(config.data)).freeBytes,
       },
       bucket: parts.bucket?.state(),
+      copies: parts.local.copies(),
       draining: worker?.isDraining ?? false,
       drain: parts.local.ownDrain,
       machineProblems: [

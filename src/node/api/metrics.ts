@@ -2,6 +2,8 @@
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
 import type { Durations, JobTally } from '../coordinator/driver/job-tally.ts'
 import type { Top } from '../../wire/api.ts'
+import type { CopiesState, CopyReason } from '../../wire/copies.ts'
+import type { CopyCounts } from '../blobs/replicator.ts'
 import type { BucketState } from '../../wire/bucket.ts'
 import type { CacheView, Tool, Traffic } from '../../wire/caches.ts'
 import type { PullStats } from '../../store/mirror/pull-through.ts'
@@ -44,6 +46,8 @@ export interface MetricsSource {
   mirror(): PullStats | undefined
   /** At the root, the bucket as all store nodes see it; elsewhere the node's own view. */
   bucket(): BucketState | undefined
+  copies(): CopiesState
+  copyCounts(): ReadonlyMap<CopyReason, CopyCounts>
   /** Only the root lists any. */
   caches(): readonly CacheView[]
   /** The traffic of this node's clients, by cache and tool. */
@@ -161,6 +165,27 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       if (state !== undefined)
         g.set({ bucket: state.url }, field === 'problems' ? state.problems.length : state[field])
     })
+  gauge(
+    'mesh_copies_missing',
+    'Copies of files and directories that should exist and do not.',
+    ['state'],
+    (g) => {
+      const copies = source.copies()
+      for (const state of ['waiting', 'unavailable'] as const) g.set({ state }, copies[state])
+    },
+  )
+  gauge(
+    'mesh_copies_queued',
+    'Copies that are queued or running at this node.',
+    ['reason'],
+    (g) => {
+      for (const [reason, { queued }] of source.copyCounts()) g.set({ reason }, queued)
+    },
+  )
+  counter(['mesh_copies_total'], 'Copies that this node has tried.', ['reason', 'result'], (c) => {
+    for (const [reason, counts] of source.copyCounts())
+      for (const result of ['copied', 'failed'] as const) c.inc({ reason, result }, counts[result])
+  })
   gauge('mesh_requests', 'Active requests of this coordinator.', [], (g) =>
     g.set(source.totals()?.activeRequests ?? 0),
   )

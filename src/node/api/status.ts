@@ -27,6 +27,7 @@ export const Totals = z.object({
   /** Problems with etcd or with other roots. */
   problems: z.array(z.string()).optional(),
   bucket: Status.shape.bucket,
+  copies: Status.shape.copies,
 })
 
 /** Of its answer to `GET /api/top`. */
@@ -54,6 +55,7 @@ export async function statusOf(
     readonly by: Caller
     readonly store: Status['store']
     readonly bucket?: Status['bucket']
+    readonly copies?: Status['copies']
     readonly draining: boolean
     /** By an operator, here or above. */
     readonly drain: Status['drain']
@@ -74,6 +76,7 @@ export async function statusOf(
   const { nodes, cpus, jobs, activeRequests } = totals ?? NOTHING
   const { lost = 0, broken = 0 } = nodes
   const bucket = totals?.bucket ?? own.bucket
+  const copies = totals?.copies ?? own.copies
   return {
     v: 1,
     name: own.record.name,
@@ -92,6 +95,7 @@ export async function statusOf(
     requests: { active: activeRequests, local: coordinator.waiting.size },
     store: own.store,
     ...(bucket && { bucket }),
+    ...(copies && { copies }),
     draining: own.draining || own.drain !== undefined,
     ...(own.drain === undefined ? {} : { drain: own.drain }),
     problems: [

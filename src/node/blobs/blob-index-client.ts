@@ -118,6 +118,14 @@ export class BlobIndexClient implements Disposable {
     return (located.stores ?? []).flatMap((at) => located.peers[at] ?? [])
   }
 
+  /** The connected ones among at most 256 peers. A root of version 0.1 names none. */
+  async recordsOf(peerIds: readonly string[], signal: AbortSignal): Promise<readonly PeerRecord[]> {
+    if (peerIds.length === 0) return []
+    return (
+      await this.#index.locate({ refs: [], entries: [], failed: [], records: [...peerIds] }, signal)
+    ).peers
+  }
+
   /** Like `stores`, but the list may be some seconds old. */
   async recentStores(signal: AbortSignal): Promise<readonly PeerRecord[]> {
     const nowMs = this.#clock.nowMs()

@@ -17,7 +17,7 @@ export interface Goal {
   /** The delay before each run. */
   readonly gatherMs?: number | undefined
   /** The longest time between two runs; an hour by default. */
-  readonly roundMs?: number
+  readonly roundMs?: number | undefined
   /** Compares the present state with the wanted one, and copies the difference. Returns false to be retried. */
   repair(signal: AbortSignal): Promise<boolean>
   shortfall(): Shortfall

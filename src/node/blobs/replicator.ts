@@ -4,7 +4,7 @@
  * the retries and the counts.
  */
 import type { Logger } from 'pino'
-import { deadline, sleep, type Clock } from '../../base/clock.ts'
+import { deadline, sleep, type Clock, type Timer } from '../../base/clock.ts'
 import { copyRetryMs } from '../../base/copy-retry.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
@@ -29,6 +29,8 @@ const COPY_BATCH_MAX = 1_000
 const COPY_MS = 600_000
 /** The size of a directory's contents is not known beforehand. */
 const COPY_TREE_MS = 1_800_000
+/** Nodes often connect by the hundred, and goals then run once for all of them. */
+const NODES_MS = 200
 const ROUND_MS = 3600_000
 
 export interface Want {
@@ -62,6 +64,7 @@ export class Replicator implements Disposable {
   readonly #retrying = new Set<readonly [CopyReason, Shortfall]>()
   readonly #nodesChanged: Alarm
   #changeCount = 0
+  #changeTimer: Timer | undefined
   readonly #lifetime = new AbortController()
 
   /** `name` is that of this node. */
@@ -197,9 +200,13 @@ export class Replicator implements Disposable {
 
   /** To be called when a node has connected or left: copies may be lost, and failed ones may succeed now. */
   nodesChanged(): void {
-    this.#changeCount += 1
-    this.#nodesChanged.ring()
-    for (const watched of this.#goals.values()) watched.wake()
+    if (this.#lifetime.signal.aborted) return
+    this.#changeTimer ??= this.#deps.clock.setTimer(NODES_MS, () => {
+      this.#changeTimer = undefined
+      this.#changeCount += 1
+      this.#nodesChanged.ring()
+      for (const watched of this.#goals.values()) watched.wake()
+    })
   }
 
   get counts(): ReadonlyMap<CopyReason, Readonly<CopyCounts>> {
@@ -233,6 +240,7 @@ export class Replicator implements Disposable {
   }
 
   [Symbol.dispose](): void {
+    this.#changeTimer?.cancel()
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
   }
 }

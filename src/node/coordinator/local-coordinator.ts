@@ -12,6 +12,7 @@ import type { Step } from '../../scheduler/state/model.ts'
 import type { TrustedResults } from '../trust/trusted-results.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Top } from '../../wire/api.ts'
+import { sumOfCopies, type CopiesState } from '../../wire/copies.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import type { Announced, Announcement } from '../../wire/announcement.ts'
@@ -45,7 +46,7 @@ import { resultsOf } from './driver/result-feed.ts'
 import type { DurableState, Journal } from '../state/durable-state.ts'
 import { ImageApi } from './fleet/image-api.ts'
 import { BucketFeed } from './blobs/bucket-feed.ts'
-import { ImageController } from './blobs/image-controller.ts'
+import { ImageGoal } from './blobs/image-goal.ts'
 import { LocalBlobIndex } from './blobs/local-blob-index.ts'
 import { openPulls, type Pulls } from './pulls/open-pulls.ts'
 import { mayUseSecret } from './pulls/registry-access.ts'
@@ -53,8 +54,10 @@ import type { RegistryConfig } from '../config/registry-settings.ts'
 import { KnownNodes } from './journal/known-nodes.ts'
 import { LeaseSets } from './blobs/lease-sets.ts'
 import type { Replicator } from '../blobs/replicator.ts'
-import { Replicator as BlobEffects, type ReplicatorDeps } from './blobs/replicator.ts'
-import { saveOutputs, wantedEntries } from './blobs/save-outputs.ts'
+import type { Watched } from '../blobs/copy-goal.ts'
+import { BlobEffects, type BlobEffectsDeps } from './blobs/blob-effects.ts'
+import { Carrier, type CarrierDeps } from './blobs/carry.ts'
+import { saveOutputs, wantedEntries } from './blobs/last-copies.ts'
 import { Survey } from './children/survey.ts'
 import { problemAnswer } from '../process/problem.ts'
 import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
@@ -67,7 +70,7 @@ import { NodeCalls } from './children/node-calls.ts'
 import { attachOwnNode, type OwnHello } from './children/own-child.ts'
 import { Driver } from './driver/driver.ts'
 import { SharedResults } from './blobs/shared-results.ts'
-import { SourceCopies } from './blobs/source-copies.ts'
+import { RequestSources } from './blobs/request-sources.ts'
 import { Submissions } from './routes/submissions.ts'
 import type { TraceExport } from './driver/trace-export.ts'
 import { CoordinatorApi } from './routes/coordinator-api.ts'
@@ -166,10 +169,11 @@ class LocalCoordinator implements Coordinator {
   readonly #submissions: Submissions
   readonly #results: SharedResults
   readonly #objects: BuiltObjects
-  readonly #sourceCopies: SourceCopies
-  readonly #replicator: BlobEffects
+  readonly #sources: RequestSources
+  readonly #effects: BlobEffects
   readonly #leaseSets: LeaseSets
-  readonly #imageKeeper: ImageController
+  readonly #imageKeeper: ImageGoal
+  #imageWatch: Watched | undefined
   readonly #children: Children
   readonly #api: CoordinatorApi
   readonly #survey: Survey
@@ -210,8 +214,8 @@ class LocalCoordinator implements Coordinator {
         deps.traces && ((request) => deps.traces?.take(this.driver, request, self().name)),
       onWaiting: () => this.#api.power.jobsWait(),
       providersOf: (digest) => this.#locator.providersOf(digest),
-      onCopy: (copy) => this.#replicator.copy(copy),
-      onCheck: (attempt, asks) => this.#replicator.check(attempt, asks),
+      onCopy: (copy) => this.#effects.copy(copy),
+      onCheck: (attempt, asks) => this.#effects.check(attempt, asks),
       hasParents: deps.hasParents,
       takesChildren: deps.takesChildren,
       auditShare: deps.auditShare,
@@ -244,7 +248,7 @@ class LocalCoordinator implements Coordinator {
       onAccepted: (request, submitted) => {
         this.#locator.addSources(submitted)
         // A client that waits for the outputs is still there when most requests have ended: the next beat sees to the others.
-        if (!request.takesCopy) this.#sourceCopies.make(request)
+        if (!request.takesCopy) this.#sources.want(request)
       },
     })
     this.#results = new SharedResults({
@@ -266,20 +270,28 @@ class LocalCoordinator implements Coordinator {
       callDown: (peerId, call, signal) => this.calls.move(peerId, call, signal),
       tell: (peerId, digests) => void this.calls.tellAppeared(peerId, digests),
     })
-    this.#sourceCopies = new SourceCopies({
-      log,
-      driver: this.driver,
-      locator: this.#locator,
-      signal: this.#lifetime.signal,
-    })
-    const copying: Omit<ReplicatorDeps, 'clock' | 'log' | 'apply'> = {
+    const holders: CarrierDeps = {
       recordOf: (peerId) => this.calls.recordOf(peerId),
       providersOf: (digest) => this.#locator.providersOf(digest),
       onCopied: (entry, peerId) => this.#locator.add(entry, peerId),
       carry: (peerId, call, limit) => this.calls.carry(peerId, call, limit),
-      check: (peerId, entries, limit) => this.calls.check(peerId, entries, limit),
     }
-    this.#replicator = new BlobEffects({
+    const check: BlobEffectsDeps['check'] = (peerId, entries, limit) =>
+      this.calls.check(peerId, entries, limit)
+    const { replicator } = deps
+    const copying = { ...holders, check, replicator, carrier: new Carrier(holders) }
+    this.#sources = new RequestSources({
+      driver: this.driver,
+      replicator,
+      // The submitter waits, so a silent store node soon gives way to the next.
+      carrier: new Carrier({
+        ...holders,
+        carry: (peerId, call, limit) => this.calls.move(peerId, call, limit),
+      }),
+      isStore: (peerId) => this.calls.recordOf(peerId)?.roles.includes('store') === true,
+      signal: this.#lifetime.signal,
+    })
+    this.#effects = new BlobEffects({
       ...{ clock, ...copying },
       log: log.child({ component: 'replicator' }),
       apply: (event) => this.driver.apply(event),
@@ -305,16 +317,14 @@ class LocalCoordinator implements Coordinator {
           .filter((peerId) => this.calls.recordOf(peerId) !== undefined),
       call: (peerId, keep, limit) => this.calls.keep(peerId, keep, limit),
     })
-    this.#imageKeeper = new ImageController({
+    this.#imageKeeper = new ImageGoal({
       clock,
       log: log.child({ component: 'images' }),
       images: this.driver.scheduler.state.images,
       selfId: signer.peerId,
       stores: () => this.driver.scheduler.stores(),
-      recordOf: (peerId) => this.calls.recordOf(peerId),
-      providersOf: (digest) => this.#locator.providersOf(digest),
-      onKept: (entry, peerId) => this.#locator.add(entry, peerId),
-      carry: (peerId, call, limit) => this.calls.carry(peerId, call, limit),
+      ...copying,
+      onKept: holders.onCopied,
       hold: (peerId, hold, limit) => this.calls.holdImages(peerId, hold, limit),
     })
     this.#children = new Children({
@@ -325,6 +335,7 @@ class LocalCoordinator implements Coordinator {
       onBelow: (forgotten = []) => {
         for (const peerId of forgotten) this.#ephemeral?.expect(peerId)
         this.#parent?.belowChanged()
+        replicator.nodesChanged()
       },
       onWork: deps.onWork,
       standingOf: (peerId) => this.#standingOf(peerId),
@@ -345,7 +356,10 @@ class LocalCoordinator implements Coordinator {
       images: this.driver.scheduler.state.images,
       record: (fact: ImageFact) => this.driver.applyDurably({ type: 'image', fact }),
       keeper: this.#imageKeeper,
-      onChange: () => this.#imageKeeper.changed(this.#lifetime.signal),
+      onChange: () => {
+        this.#imageKeeper.nameOrigins()
+        this.#imageWatch?.wake()
+      },
     }
     const images = new ImageApi({
       ...naming,
@@ -365,6 +379,7 @@ class LocalCoordinator implements Coordinator {
       images,
       pulls: this.pulls,
       bucket: this.bucket,
+      copies: () => this.copies(),
       objects: this.#objects,
       uploads: new UploadedObjects({
         ...this.#deps,
@@ -380,7 +395,7 @@ class LocalCoordinator implements Coordinator {
       roots: deps.rootsApi,
       clock,
       tellPower: (node) => void this.calls.tellPower(node),
-      onLeft: (request) => this.#sourceCopies.make(request),
+      onLeft: (request) => this.#sources.want(request),
       checkPower: (node, programs) => this.calls.checkPower(node, programs),
       partFrom: (peerId, reason) => this.#children.part(peerId, reason),
       saveOutputs: (node, resting) => {
@@ -436,6 +451,15 @@ class LocalCoordinator implements Coordinator {
     return self === undefined
       ? undefined
       : standingView(scheduler, self, this.driver.moment()).drain
+  }
+
+  /** The state of this node's replicator; at the root also that of the keepers. */
+  copies(): CopiesState {
+    const { replicator, members, caches, signer } = this.#deps
+    const reported =
+      members.trust.registrar === undefined ? [] : caches().copiesExcept(signer.peerId)
+    const bucket = { waiting: this.bucket.waitingCount, unavailable: 0, problems: [] }
+    return sumOfCopies([replicator.state(), bucket, ...reported])
   }
 
   waitingReasons(): Top['waiting'] {
@@ -601,7 +625,8 @@ class LocalCoordinator implements Coordinator {
     for (const request of this.driver.scheduler.state.requests.values())
       this.#locator.addSources(request.wire)
     this.#locator.addOutputs(this.#wantedSteps())
-    this.#sourceCopies.makeAll()
+    this.#sources.compare()
+    this.#imageWatch = this.#deps.replicator.watch(this.#imageKeeper)
   }
 
   *#wantedSteps(): Generator<Step> {
@@ -625,9 +650,8 @@ class LocalCoordinator implements Coordinator {
       ?.beat()
       .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'members are not forgotten'))
     this.#locator.addOutputs(this.#wantedSteps())
-    this.#sourceCopies.makeAll()
+    this.#sources.compare()
     this.#leaseSets.beat(this.#lifetime.signal)
-    this.#imageKeeper.beat(this.#lifetime.signal)
     this.pulls.beat()
     this.bucket.beat()
   }
@@ -648,8 +672,9 @@ class LocalCoordinator implements Coordinator {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#knownNodes.keep(this.driver.scheduler)
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
-    this.#replicator[Symbol.dispose]()
+    this.#effects[Symbol.dispose]()
     this.#children.close()
+    await this.#imageWatch?.[Symbol.asyncDispose]()
     await this.pulls[Symbol.asyncDispose]()
     await this.driver.stop()
     await this.#journal[Symbol.asyncDispose]()

@@ -5,6 +5,7 @@
  * The client's own copy counts as one. Which store nodes have a step's outputs is durable; what is being
  * copied, and what is tried again when, is not.
  */
+import { COPY_RETRY_MS } from '../../base/copy-retry.ts'
 import { forgetOldest } from '../../base/oldest.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import { blobOf, type Entry } from '../../wire/tree.ts'
@@ -34,8 +35,6 @@ const SLOW_DIRECTORY_MS = 15_000
 const SLOW_BYTES_PER_MS = 10_000
 /** Entries of one copy, unless one step alone has more. */
 const COPY_ENTRIES_MAX = 1_000
-/** Waits after the first, second ... failed copy to one store; then not again until a node connects. */
-const RETRY_MS = [1_000, 4_000, 16_000, 60_000, 60_000] as const
 
 interface Failed {
   readonly count: number
@@ -245,7 +244,8 @@ export class Copies {
   #failed(care: Care, to: string, message: string): void {
     care.problem = `${this.#ledger.recordOf(to)?.name ?? to} has no copy yet: ${message}`
     const count = (care.failed.get(to)?.count ?? 0) + 1
-    const waitMs = RETRY_MS[count - 1] ?? Number.POSITIVE_INFINITY
+    // After these tries the copy waits until a node connects.
+    const waitMs = COPY_RETRY_MS[count - 1] ?? Number.POSITIVE_INFINITY
     care.failed.set(to, { count, againAtMs: this.#ledger.moment.nowMs + waitMs })
   }
 

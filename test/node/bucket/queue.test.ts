@@ -17,16 +17,16 @@ test('bucket queue: a cache hit offers an output once an hour, and a rebuild at 
   assert.equal(queue.size, 1)
 })
 
-test('bucket queue: an output that no node gives is tried four times', () => {
+test('bucket queue: an output that no node gives is tried seven times', () => {
   const queue = new BucketQueue(() => [output(0)].values())
-  const lostCounts = [0, 10_000, 70_000, 670_000].map((nowMs) => {
+  const lostCounts = [0, 1_000, 5_000, 21_000, 81_000, 141_000, 741_000].map((nowMs) => {
     const batch = queue.take(nowMs)
     assert.equal(batch.length, 1)
     const lostCount = queue.finish(batch, new Set([output(0).digest]), nowMs)
-    assert.deepEqual(queue.take(nowMs + 9_999), [])
+    assert.deepEqual(queue.take(nowMs + 999), [])
     return lostCount
   })
-  assert.deepEqual([lostCounts, queue.size], [[0, 0, 0, 1], 0])
+  assert.deepEqual([lostCounts, queue.size], [[0, 0, 0, 0, 0, 0, 1], 0])
 })
 
 test('bucket queue: outputs beyond its limit are found again among the known jobs', () => {

@@ -3,12 +3,11 @@
  * grow. The root has no credentials, and does nothing until such a node has reported.
  */
 import type { Logger } from 'pino'
-import { deadline, sleep, type Clock } from '../../../base/clock.ts'
+import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { formatSize, plural } from '../../../base/units.ts'
 import { Alarm } from '../../../io/async/alarm.ts'
-import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import {
   PROBLEMS_MAX,
@@ -17,18 +16,17 @@ import {
   type BucketState,
   type BucketTurn,
   type BucketWork,
-  type Saved,
 } from '../../../wire/bucket.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { ActionResult } from '../../../wire/result.ts'
+import { asEntry } from '../../../store/whole-entries.ts'
 import type { Entry } from '../../../wire/tree.ts'
-import { transferMs } from '../../blobs/transfer-limit.ts'
+import type { Replicator } from '../../blobs/replicator.ts'
 import type { Restoration } from '../../state/restoration.ts'
 import { checkSpeaksFor } from '../../trust/speaks-for.ts'
 import { BucketQueue, type Queued } from './bucket-queue.ts'
-import { carry } from './carry.ts'
-import type { ReplicatorDeps } from './replicator.ts'
-import { jobEntries } from './save-outputs.ts'
+import type { Carrier, CarrierDeps } from './carry.ts'
+import { jobEntries } from './last-copies.ts'
 
 /** A call waits this long for its work. */
 const WAIT_MS = 4_000
@@ -39,13 +37,10 @@ const FORGET_MS = 3600_000
 /** Images whose names a restore has lost stay in the bucket for this long, and until the restore is confirmed. */
 const LOST_IMAGES_MS = 30 * 24 * 3600_000
 const NODES_MAX = 64
-const COPY_MS = 600_000
-const COPIES_AT_ONCE = 4
 
-interface BucketFeedDeps extends Pick<
-  ReplicatorDeps,
-  'recordOf' | 'providersOf' | 'carry' | 'onCopied'
-> {
+interface BucketFeedDeps extends Pick<CarrierDeps, 'recordOf'> {
+  readonly replicator: Replicator
+  readonly carrier: Carrier
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -76,6 +71,11 @@ export class BucketFeed {
     this.#startedAtMs = deps.clock.nowMs()
   }
 
+  /** Outputs that no store node has taken yet. */
+  get waitingCount(): number {
+    return this.#queue?.size ?? 0
+  }
+
   get isUsed(): boolean {
     return this.#queue !== undefined
   }
@@ -91,7 +91,7 @@ export class BucketFeed {
   offer({ outputs, log }: ActionResult, { isNew }: { readonly isNew: boolean }): void {
     if (this.#queue === undefined) return
     const nowMs = this.#deps.clock.nowMs()
-    for (const entry of [...Object.values(outputs), entryOf({ ...log, kind: 'file' })])
+    for (const entry of [...Object.values(outputs), asEntry({ ...log, kind: 'file' })])
       if (isNew) this.#queue.renew(entry, nowMs)
       else this.#queue.add(entry, nowMs)
     this.#alarm.ring()
@@ -203,7 +203,7 @@ export class BucketFeed {
     if (node === undefined) throw new MeshError('MESH0603', `${store.name} has reported no bucket`)
     const copies = node.copies ?? { isDone: false }
     if (node.copies === undefined)
-      void this.#copy(entries.map(entryOf), store)
+      void this.#copy(entries.map(asEntry), store)
         .catch((error: unknown) => log.debug({ err: error }, 'outputs were not copied'))
         .finally(() => {
           copies.isDone = true
@@ -216,25 +216,21 @@ export class BucketFeed {
   }
 
   /** Entries with the same holders travel together, since a holder that pushes must have all of them. */
-  async #copy(entries: readonly Lasting[], store: PeerRecord): Promise<void> {
-    const { clock, recordOf, providersOf, onCopied, signal } = this.#deps
-    const groups = Map.groupBy(entries, ({ digest }) =>
-      providersOf(digest)
-        .filter((peerId) => recordOf(peerId) !== undefined)
+  async #copy(entries: readonly Entry[], store: PeerRecord): Promise<void> {
+    const { replicator, carrier, signal } = this.#deps
+    const groups = Map.groupBy(entries, (entry) =>
+      carrier
+        .holdersOf([entry])
+        .map(({ peerId }) => peerId)
         .toSorted()
         .join(),
     )
-    await mapLimited([...groups], COPIES_AT_ONCE, async ([holders, some]) => {
-      const providers = holders.split(',').flatMap((peerId) => recordOf(peerId) ?? [])
-      const late = (): Error => new MeshError('MESH0505', 'the copy took too long')
-      using limit = deadline(clock, transferMs(COPY_MS, some), late, signal)
-      const { bytes } = await carry(
-        this.#deps.carry,
-        { entries: some, providers, store },
-        limit.signal,
-      )
-      if (bytes !== undefined) for (const entry of some) onCopied(entry, store.peerId)
-    })
+    const route = carrier.routeTo(() => [store])
+    await Promise.all(
+      groups
+        .values()
+        .map((some) => replicator.copy({ reason: 'bucket', entries: some, route }, signal)),
+    )
   }
 
   #isPresent({ turn, heardAtMs }: BucketNode): boolean {
@@ -287,8 +283,3 @@ export class BucketFeed {
 
 /** For an older node, the growth of the bucket stands in for its writes. */
 const writtenBytesOf = (turn: BucketTurn): number => turn.writtenBytes ?? turn.state.usedBytes
-
-type Lasting = Exclude<Entry, { kind: 'symlink' }>
-
-const entryOf = ({ digest, size, kind }: Saved): Lasting =>
-  kind === 'dir' ? { kind, digest, size } : { kind, digest, size, executable: false }

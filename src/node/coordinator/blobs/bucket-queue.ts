@@ -2,6 +2,7 @@
  * The outputs that wait to be saved in a bucket. Pure. It is not durable: the outputs of all known jobs are offered again
  * after a restart and after an overflow, and store nodes skip what the bucket has.
  */
+import { COPY_TRIES_MAX, copyRetryMs } from '../../../base/copy-retry.ts'
 import { remember } from '../../../base/oldest.ts'
 import { BATCH_ENTRIES_MAX, type Saved } from '../../../wire/bucket.ts'
 import type { Digest } from '../../../wire/digest.ts'
@@ -13,8 +14,6 @@ const RECENT_MAX = 100_000
 const RECENT_MS = 3600_000
 /** A cache hit also offers them once this share of the bucket has been replaced, since packs age by writes. */
 const RECENT_SHARE = 1 / 32
-/** The waits after the first, second and third failure; then the output is given up. */
-const RETRY_MS = [10_000, 60_000, 600_000] as const
 
 export interface Queued {
   readonly entry: Saved
@@ -101,8 +100,8 @@ export class BucketQueue {
     for (const { entry, failureCount } of batch) {
       if (!failed.has(entry.digest) || this.#waiting.has(entry.digest)) continue
       this.#recent.delete(entry.digest)
-      const waitMs = RETRY_MS[failureCount]
-      if (waitMs === undefined) lostCount += 1
+      const waitMs = copyRetryMs(failureCount + 1)
+      if (failureCount + 1 >= COPY_TRIES_MAX) lostCount += 1
       else this.#put({ entry, failureCount: failureCount + 1, dueAtMs: nowMs + waitMs })
     }
     return lostCount

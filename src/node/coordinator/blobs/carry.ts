@@ -1,8 +1,10 @@
-/** Replicates blobs to a store node for the coordinator: the store node pulls them, or a holder pushes them. */
+/** The coordinator's route for copies between other nodes: the store node pulls them, or a holder pushes them. */
 import { messageOf } from '../../../base/errors.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { Entry } from '../../../wire/tree.ts'
+import type { Digest } from '../../../wire/digest.ts'
+import { blobOf, type Entry } from '../../../wire/tree.ts'
 import type { Call, Done } from '../../../wire/work-messages.ts'
+import { allMissing, NO_STORE, type Route } from '../../blobs/copy-routes.ts'
 
 /** Providers that a store node is told of at once. */
 const PULLED_FROM_MAX = 16
@@ -10,6 +12,53 @@ const PULLED_FROM_MAX = 16
 export type Carry = Extract<Call, { method: 'pull' | 'push' }>
 /** Calls a connected node, or this one. */
 export type CallCarrier = (peerId: string, call: Carry, signal: AbortSignal) => Promise<Done>
+
+export interface CarrierDeps {
+  /** The record of a peer that is connected, or of this node. */
+  readonly recordOf: (peerId: string) => PeerRecord | undefined
+  readonly providersOf: (digest: Digest) => readonly string[]
+  /** The peer has the entry now. */
+  readonly onCopied: (entry: Entry, peerId: string) => void
+  readonly carry: CallCarrier
+}
+
+export class Carrier {
+  readonly #deps: CarrierDeps
+
+  constructor(deps: CarrierDeps) {
+    this.#deps = deps
+  }
+
+  /** Copies to the first of the store nodes that can get all entries. `from` adds to the holders in the index. */
+  routeTo(stores: () => readonly PeerRecord[], from: readonly string[] = []): Route {
+    return async (entries, signal) => {
+      const providers = this.holdersOf(entries, from)
+      let problem: string | undefined
+      for (const store of stores()) {
+        const { bytes, problems } = await carry(
+          this.#deps.carry,
+          { entries, providers, store },
+          signal,
+        )
+        if (bytes !== undefined) {
+          for (const entry of entries) this.#deps.onCopied(entry, store.peerId)
+          return []
+        }
+        problem ??= problems.join('; ')
+      }
+      return allMissing(entries, problem ?? NO_STORE)
+    }
+  }
+
+  /** The connected nodes among `from` and the holders of any entry. */
+  holdersOf(entries: readonly Entry[], from: readonly string[] = []): PeerRecord[] {
+    const { recordOf, providersOf } = this.#deps
+    const indexed = entries
+      .flatMap((entry) => blobOf(entry) ?? [])
+      .flatMap(({ digest }) => providersOf(digest))
+    return [...new Set([...from, ...indexed])].flatMap((peerId) => recordOf(peerId) ?? [])
+  }
+}
 
 export interface Carried {
   /** Bytes that moved; undefined when there was no way. */

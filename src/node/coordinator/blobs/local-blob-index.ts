@@ -1,7 +1,7 @@
 /**
  * The coordinator's index of which node has which blob, fed by announcements and results. It answers `locate`, notifies
- * nodes that wait for a blob, introduces nodes that fetch the same one, adds hints to grants, relays blobs through a
- * store node between peers that cannot reach each other, and makes requests detachable.
+ * nodes that wait for a blob, introduces nodes that fetch the same one, adds hints to grants, and relays blobs through a
+ * store node between peers that cannot reach each other.
  */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../../base/clock.ts'
@@ -10,7 +10,7 @@ import type { Random } from '../../../base/random.ts'
 import { ProviderTable } from '../../../gossip/provider-table.ts'
 import { SwarmTracker } from '../../../gossip/swarm-tracker.ts'
 import { Watches } from '../../../gossip/watches.ts'
-import type { Request, Step } from '../../../scheduler/state/model.ts'
+import type { Step } from '../../../scheduler/state/model.ts'
 import { inputsOf } from '../../../wire/derivation-inputs.ts'
 import { entriesOfAction, type Action } from '../../../wire/action.ts'
 import { ANNOUNCED_MS, type Announced, type Announcement } from '../../../wire/announcement.ts'
@@ -230,6 +230,8 @@ export class LocalBlobIndex {
   /** Answers `asker`. With `entries` the providers could not be used: a store node gets them first. */
   async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
     if (question.contact !== undefined) return this.#contact(question.contact, asker, signal)
+    if (question.records !== undefined)
+      return { peers: this.#recordsOf(question.records), providers: [] }
     const { refs, entries, asksStores = false, absent = [] } = question
     const nowMs = this.#deps.clock.nowMs()
     for (const [digest, peerId] of absent)
@@ -349,22 +351,6 @@ export class LocalBlobIndex {
     if (bytes !== undefined) for (const entry of entries) this.add(entry, store.peerId)
     else log.debug({ store: store.name, problems }, 'carrying was not possible')
     return bytes
-  }
-
-  /**
-   * Gets the sources of a request to a store node, so that its submitter may go. True once that is so,
-   * false when no store node could get them now.
-   */
-  async makeDetachable(request: Request, signal: AbortSignal): Promise<boolean> {
-    const sources = sourcesOf(request.wire)
-    const entry = request.wire.entry.peerId
-    const from = this.#recordOf(entry)
-    if (sources.length === 0 || from?.roles.includes('store') === true) return true
-    if (from === undefined) return false
-    for (const store of this.#stores(new Set([entry])))
-      if ((await this.#carry(sources, [from], store, signal)) !== undefined) return true
-    this.#deps.log.debug({ request: request.wire.id }, 'sources are at no store node yet')
-    return false
   }
 }
 

@@ -10,6 +10,8 @@ import { memberOf } from '../../../scheduler/state/crowding.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { NewObjects, ObjectsTaken } from '../../../wire/store-objects.ts'
 import type { Blobs } from '../../blobs/blobs.ts'
+import { pullRoute } from '../../blobs/copy-routes.ts'
+import type { Replicator } from '../../blobs/replicator.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import { checkWait } from '../calls/callers.ts'
 
@@ -23,6 +25,7 @@ interface UploadedObjectsDeps {
   readonly objects: ObjectIndex
   readonly storeObjects: Pick<StoreObjects, 'findWhole'>
   readonly blobs: Blobs
+  readonly replicator: Replicator
   readonly self: () => PeerRecord
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly signal: AbortSignal
@@ -80,13 +83,15 @@ export class UploadedObjects {
 
   /** The node that took the upload may be a laptop, which sleeps soon. */
   async #copy({ closure }: IndexedObject, node: string): Promise<void> {
-    const { blobs, log, self, recordOf, signal } = this.#deps
+    const { blobs, replicator, log, self, recordOf, signal } = this.#deps
     if (!self().roles.includes('store')) return
     const record = recordOf(node)
-    try {
-      await blobs.obtain([{ kind: 'dir', ...closure }], { peers: record ? [record] : [], signal })
-    } catch (error) {
-      log.warn({ err: error, node }, 'uploaded objects are at their first node alone')
-    }
+    const route = pullRoute(blobs, record ? [record] : [])
+    const [missing] = await replicator.copy(
+      { reason: 'upload', entries: [{ kind: 'dir', ...closure }], route },
+      signal,
+    )
+    if (missing !== undefined)
+      log.warn({ problem: missing.problem, node }, 'uploaded objects are at their first node alone')
   }
 }

@@ -29,6 +29,7 @@ import {
   type CacheDetail,
   type CacheView,
 } from '../../../wire/caches.ts'
+import type { CopiesState } from '../../../wire/copies.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import { openObject, signObject } from '../../../wire/signed-object.ts'
@@ -138,6 +139,13 @@ class CachesApi implements AsyncDisposable {
       })
     await this.#feed.place()
     await this.#feed.confirmed()
+  }
+
+  /** The last reports of the connected keepers other than this one. */
+  copiesExcept(peerId: string): CopiesState[] {
+    return this.#book.state.nodes.flatMap((node) =>
+      node.record.peerId === peerId ? [] : (this.#feed.replicaOf(node)?.copies ?? []),
+    )
   }
 
   beat(): void {

@@ -17,14 +17,14 @@ import { may } from '../../../wire/trust/roles.ts'
 import { denied, isOf } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
-import type { ImageController } from '../blobs/image-controller.ts'
+import type { ImageGoal } from '../blobs/image-goal.ts'
 
 export interface ImageApiDeps {
   readonly images: Images
   readonly wallMs: () => number
   /** Resolves when the fact is on disk. */
   readonly record: (fact: ImageFact) => Promise<void>
-  readonly keeper: Pick<ImageController, 'of'>
+  readonly keeper: Pick<ImageGoal, 'of'>
   readonly mayUseSecret: (secret: string, user: string) => boolean
   /** This node's system chooses among the pulled images of a reference where the caller does not. */
   readonly system: string

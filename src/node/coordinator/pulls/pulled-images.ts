@@ -10,7 +10,7 @@ import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import type { Digest } from '../../../wire/digest.ts'
 import { parseReference } from '../../../wire/image-reference.ts'
 import { IMAGES_MAX, type NamedImage } from '../../../wire/images.ts'
-import type { ImageController } from '../blobs/image-controller.ts'
+import type { ImageGoal } from '../blobs/image-goal.ts'
 
 export const PULLED_IMAGES_MAX = 100
 
@@ -18,7 +18,7 @@ export interface PulledImagesDeps {
   readonly clock: Clock
   readonly images: Images
   readonly store: FsBlobStore
-  readonly keeper: Pick<ImageController, 'of'>
+  readonly keeper: Pick<ImageGoal, 'of'>
   /** Resolves when the fact is on disk. */
   readonly record: (fact: ImageFact) => Promise<void>
   readonly onChange: () => void

@@ -13,6 +13,7 @@ import type { TrustedResults } from '../../trust/trusted-results.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
 import { BringOrder, BucketTurn } from '../../../wire/bucket.ts'
+import type { CopiesState } from '../../../wire/copies.ts'
 import type { BucketFeed } from '../blobs/bucket-feed.ts'
 import type { BuiltObjects } from '../blobs/built-objects.ts'
 import type { UploadedObjects } from '../blobs/uploaded-objects.ts'
@@ -59,6 +60,7 @@ export interface CoordinatorApiDeps extends Pick<
   /** For what only nodes further below can say. */
   readonly survey: Survey
   readonly images: ImageApi
+  readonly copies: () => CopiesState
   readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'summary'>
   readonly pulls: Pick<ImagePulls, 'answer'>
   readonly objects: Pick<BuiltObjects, 'find'>
@@ -148,7 +150,7 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET totals',
     needs: 'look',
-    answer({ driver, self, machines, roots, bucket }) {
+    answer({ driver, self, machines, roots, bucket, copies }) {
       const { name, peerId } = self()
       const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
       const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -157,6 +159,7 @@ const ROUTES: readonly Route[] = [
         root: { name, peerId },
         isRecovering,
         brokenMachines,
+        copies: copies(),
         problems: roots.view().problems,
         bucket: bucket.summary(),
       }

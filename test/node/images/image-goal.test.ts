@@ -4,8 +4,9 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
+import { Carrier, type CarrierDeps } from '../../../src/node/coordinator/blobs/carry.ts'
 import { holdImages } from '../../../src/node/coordinator/blobs/hold-images.ts'
-import { ImageController } from '../../../src/node/coordinator/blobs/image-controller.ts'
+import { ImageGoal } from '../../../src/node/coordinator/blobs/image-goal.ts'
 import { Images } from '../../../src/scheduler/state/images.ts'
 import { Pins } from '../../../src/store/retention/pins.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
@@ -14,7 +15,8 @@ import type { PeerRecord } from '../../../src/wire/peer-record.ts'
 import { blobOf } from '../../../src/wire/tree.ts'
 import { Call } from '../../../src/wire/work-messages.ts'
 import { peerOf } from '../../scheduler/samples.ts'
-import { log, never, StepClock } from '../../store/support.ts'
+import { log, never, StepClock, turnOver } from '../../store/support.ts'
+import { replicatorOn } from '../../support/replicator.ts'
 
 const root = mkdtempSync(join(tmpdir(), 'mesh-keeper-'))
 after(() => rmSync(root, { recursive: true }))
@@ -40,18 +42,14 @@ class Mesh {
   /** Names of those without room. */
   readonly full = new Set<string>()
   #version = 0
+  readonly replicator = replicatorOn(this.clock)
   keeper = this.open()
 
-  open(): ImageController {
-    return new ImageController({
-      clock: this.clock,
-      log,
-      images: this.images,
-      selfId: OWNER,
-      stores: () => [...this.stores.values()].map(({ record }) => record),
+  open(): ImageGoal {
+    const holders: CarrierDeps = {
       recordOf: (peerId) => this.stores.get(peerId)?.record,
       providersOf: (digest) => this.providers.get(digest) ?? [],
-      onKept: (entry, peerId) => {
+      onCopied: (entry, peerId) => {
         const digest = blobOf(entry)?.digest
         assert(digest !== undefined)
         this.providers.set(digest, [...(this.providers.get(digest) ?? []), peerId])
@@ -68,6 +66,17 @@ class Mesh {
         }
         return { ok: true, bytes: 1, message: '' }
       },
+    }
+    return new ImageGoal({
+      clock: this.clock,
+      log,
+      images: this.images,
+      selfId: OWNER,
+      stores: () => [...this.stores.values()].map(({ record }) => record),
+      recordOf: holders.recordOf,
+      onKept: holders.onCopied,
+      replicator: this.replicator,
+      carrier: new Carrier(holders),
       hold: async (peerId, hold) => {
         const store = this.stores.get(peerId)
         if (store === undefined || !this.canHold) throw new Error('not connected')
@@ -123,59 +132,62 @@ class Mesh {
   }
 }
 
-test('image-keeper: without a store node an image is found where it was put, also by a new owner', async () => {
+test('image-goal: without a store node an image is found where it was put, also by a new owner', async () => {
   const mesh = new Mesh()
   const digest = mesh.name('a')
-  mesh.keeper.changed(never)
+  mesh.keeper.nameOrigins()
   assert.deepEqual(new Set(mesh.providers.get(digest)), new Set([peerOf('dev')]))
   mesh.providers.clear()
-  await mesh.open().round(never)
+  await mesh.open().repair(never)
   assert.deepEqual(mesh.providers.get(digest), [peerOf('dev')])
 })
 
-test('image-keeper: store nodes without room take no image from those that have it, and give way', async () => {
+test('image-goal: store nodes without room take no image from those that have it, and give way', async () => {
   const mesh = new Mesh()
   mesh.start('s1')
   const digests = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => mesh.name(name))
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   for (const name of ['small1', 'small2', 'small3']) mesh.full.add(name)
   mesh.start('s2', ...mesh.full)
   for (let round = 0; round < 4; round++) {
-    await mesh.keeper.round(never)
+    await mesh.keeper.repair(never)
     for (const digest of digests) assert(mesh.keepersOf(digest).includes('s1'))
   }
   for (const digest of digests) assert.deepEqual(mesh.keepersOf(digest), ['s1', 's2'])
 })
 
-test('image-keeper: each image goes to two store nodes, which pin it; once is enough', async () => {
+test('image-goal: each image goes to two store nodes, which pin it; once is enough', async () => {
   const mesh = new Mesh()
   mesh.start('s1', 's2', 's3', 's4')
   const digests = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => mesh.name(name))
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   for (const digest of digests) {
     assert.equal(mesh.keepersOf(digest).length, 2)
     assert.deepEqual([...mesh.keeper.of(digest).stores].toSorted(), mesh.keepersOf(digest))
   }
   assert.equal(mesh.copies, 12)
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.equal(mesh.copies, 12)
-  // Somebody takes a pin away: it is noticed, though not at once.
+  // Somebody removes a pin and a copy: it is noticed, though not at once.
   const [first] = digests
   assert(first !== undefined)
-  mesh.store(mesh.keepersOf(first)[0] ?? '').pins.remove(first)
-  for (let round = 0; round < 10; round++) await mesh.keeper.round(never)
+  const robbed = mesh.store(mesh.keepersOf(first)[0] ?? '')
+  robbed.pins.remove(first)
+  robbed.has.delete(first)
+  mesh.clock.step(600_000)
+  await mesh.keeper.repair(never)
   assert.equal(mesh.keepersOf(first).length, 2)
   // A new owner, or one that was restarted, asks once more, and nothing moves.
   const before = digests.map((digest) => mesh.keepersOf(digest))
   mesh.keeper = mesh.open()
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.deepEqual(
     digests.map((digest) => mesh.keepersOf(digest)),
     before,
   )
 })
 
-test('image-keeper: a name that means another tree lets the old one go; pins of people stay', async () => {
+test('image-goal: a name that means another tree lets the old one go; pins of people stay', async () => {
   const mesh = new Mesh()
   mesh.start('s1')
   const { pins } = mesh.store('s1')
@@ -185,10 +197,10 @@ test('image-keeper: a name that means another tree lets the old one go; pins of 
   const other = sha256(Buffer.from('other owner'))
   const label = `image x for ${peerOf('elsewhere')}`
   pins.add({ digest: other, size: 1, kind: 'dir', label, atWall: '' })
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.ok(pins.find(old)?.label.startsWith('image cc for '))
   const fresh = mesh.name('cc', 'new')
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.deepEqual(
     pins
       .list()
@@ -197,68 +209,61 @@ test('image-keeper: a name that means another tree lets the old one go; pins of 
     [mine, other, fresh].toSorted(),
   )
   mesh.images.evolve({ type: 'image-removed', name: 'cc', by: '', atWall: 0 })
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.equal(pins.find(fresh), undefined)
   assert.deepEqual(mesh.keeper.of(fresh).stores, [])
 })
 
-test('image-keeper: what cannot be copied or kept is told, and tried again', async () => {
+test('image-goal: what cannot be copied or kept is told, and tried again', async () => {
   const mesh = new Mesh()
   const digest = mesh.name('cc')
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.match(mesh.keeper.of(digest).problem ?? '', /no node with the role "store"/)
   mesh.start('s1')
   mesh.canCopy = false
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.match(
     mesh.keeper.of(digest).problem ?? '',
     /not copied to s1: pull at s1: the line is cut/,
   )
   mesh.canHold = false
   mesh.name('another')
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.match(mesh.keeper.of(digest).problem ?? '', /s1 does not keep it: not connected/)
   mesh.canCopy = true
   mesh.canHold = true
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.deepEqual(mesh.keeper.of(digest), { stores: ['s1'], problem: undefined })
 })
 
-test('image-keeper: a store node that goes is replaced; when it is back it lets go what it need not keep', async () => {
+test('image-goal: a store node that goes is replaced; when it is back it lets go what it need not keep', async () => {
   const mesh = new Mesh()
   mesh.start('s1', 's2', 's3')
   const digest = mesh.name('cc')
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   const [gone = ''] = mesh.keepersOf(digest)
   const store = mesh.store(gone)
   mesh.stores.delete(peerOf(gone))
-  await mesh.keeper.round(never)
+  await mesh.keeper.repair(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
   mesh.stores.set(peerOf(gone), store)
   // First it shows that it has the image; then its stand-in lets go.
-  for (let round = 0; round < 2; round++) await mesh.keeper.round(never)
+  for (let round = 0; round < 2; round++) await mesh.keeper.repair(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
 })
 
-test('image-keeper: rounds come by themselves after a change and each minute, one at a time', async () => {
+test('image-goal: a store node that replaces another gets the image without waiting for a round', async () => {
   const mesh = new Mesh()
-  mesh.start('s1')
-  mesh.name('a')
-  const { promise, resolve } = Promise.withResolvers<void>()
-  let rounds = 0
-  mesh.keeper.round = async () => {
-    rounds += 1
-    await promise
-  }
-  mesh.keeper.beat(never)
-  mesh.keeper.changed(never)
-  mesh.keeper.changed(never)
-  assert.equal(rounds, 1)
-  resolve()
-  for (let turn = 0; turn < 10; turn++) await new Promise(setImmediate)
-  mesh.keeper.beat(never)
-  assert.equal(rounds, 2)
-  mesh.clock.step(60_000)
-  mesh.keeper.beat(never)
-  assert.equal(rounds, 3)
+  mesh.start('s1', 's2')
+  const digest = mesh.name('a')
+  await using _ = mesh.replicator.watch(mesh.keeper)
+  await turnOver()
+  mesh.stores.delete(peerOf('s1'))
+  mesh.start('s3')
+  assert.equal(mesh.replicator.state().waiting, 1)
+  mesh.replicator.nodesChanged()
+  mesh.clock.step(200)
+  await turnOver()
+  assert.deepEqual(mesh.keepersOf(digest), ['s2', 's3'])
+  assert.equal(mesh.replicator.state().waiting, 0)
 })

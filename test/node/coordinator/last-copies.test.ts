@@ -1,10 +1,13 @@
 /** What one machine alone has of the outputs of jobs is saved before it sleeps, or it stays on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { saveOutputs } from '../../../src/node/coordinator/blobs/save-outputs.ts'
+import { Carrier, type CarrierDeps } from '../../../src/node/coordinator/blobs/carry.ts'
+import { saveOutputs } from '../../../src/node/coordinator/blobs/last-copies.ts'
 import type { PeerRecord } from '../../../src/wire/peer-record.ts'
 import { blobOf, type Entry } from '../../../src/wire/tree.ts'
 import { fileEntry, peerOf } from '../../scheduler/samples.ts'
+import { StepClock } from '../../store/support.ts'
+import { replicatorOn } from '../../support/replicator.ts'
 import { never } from '../hosts.ts'
 
 const record = (name: string): PeerRecord => ({
@@ -25,7 +28,7 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
     [gone, [sleeper]],
   ])
   const carried: Entry[] = []
-  const deps: Parameters<typeof saveOutputs>[0] = {
+  const deps: CarrierDeps & Omit<Parameters<typeof saveOutputs>[0], 'replicator' | 'carrier'> = {
     wanted: () => [lone, shared, lone, gone],
     stores: () => stores,
     recordOf: (peerId) => [sleeper, other, store].find((one) => one.peerId === peerId),
@@ -42,16 +45,17 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
     },
     onCopied: (entry, peerId) => held.set(entry, [...(held.get(entry) ?? []), record(peerId)]),
   }
-  return { carried, why: () => saveOutputs(deps, sleeper, never) }
+  const copying = { replicator: replicatorOn(new StepClock()), carrier: new Carrier(deps) }
+  return { carried, why: () => saveOutputs({ ...deps, ...copying }, sleeper, never) }
 }
 
-test('save-outputs: what nobody else has goes to a store node, and nothing more', async () => {
+test('last-copies: what nobody else has goes to a store node, and nothing more', async () => {
   const { carried, why } = sleeping([sleeper, store])
   assert.equal(await why(), undefined)
   assert.deepEqual(carried, [lone])
 })
 
-test('save-outputs: a machine with the last copy stays on where nobody takes it', async () => {
+test('last-copies: a machine with the last copy stays on where nobody takes it', async () => {
   assert.equal(
     await sleeping([sleeper]).why(),
     'it alone has 1 file of jobs, and no store node is there to take them',

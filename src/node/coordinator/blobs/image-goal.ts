@@ -1,5 +1,5 @@
 /**
- * Replicates each named image to two store nodes, chosen by rendezvous hashing so that the choice is stable. Each pins
+ * Each named image should be on two store nodes, chosen by rendezvous hashing so that the choice is stable. Each pins
  * the tree and fetches it. A node that fails, as for lack of space, is replaced by the next; a node that has the image
  * keeps it until its successors have it.
  *
@@ -16,24 +16,21 @@ import type { NamedImage } from '../../../wire/images.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import type { Call, Done } from '../../../wire/work-messages.ts'
-import { carry, type CallCarrier } from './carry.ts'
+import type { Goal, Shortfall } from '../../blobs/copy-goal.ts'
+import type { Replicator } from '../../blobs/replicator.ts'
+import type { Carrier } from './carry.ts'
 
 /** Store nodes that keep each image. */
 const KEEPERS_MAX = 2
-/** How often it is looked whether all is where it should be. */
 const ROUND_MS = 60_000
-/** After a failure, the next try. */
-const AGAIN_MS = 10_000
-/** A copy that takes longer is given up, and begun anew: what has come is there already. */
-const COPY_MS = 1_800_000
-/** Each so many rounds all are told again what they were told, in case somebody took a pin away. */
-const TELL_ROUNDS = 10
+/** At this interval the store nodes confirm their pins and copies, since either may have been removed. */
+const CONFIRM_MS = 600_000
 const HOLD_MS = 15_000
-const COPIES_AT_ONCE = 2
+const STORES_AT_ONCE = 8
 
 type Hold = Extract<Call, { method: 'images' }>
 
-export interface ImageControllerDeps {
+export interface ImageGoalDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly images: Pick<Images, 'list'>
@@ -42,15 +39,17 @@ export interface ImageControllerDeps {
   /** Store nodes that are there. */
   readonly stores: () => readonly PeerRecord[]
   readonly recordOf: (peerId: string) => PeerRecord | undefined
-  readonly providersOf: (digest: Digest) => readonly string[]
   /** The peer has the image. */
   readonly onKept: (entry: Entry, peerId: string) => void
-  readonly carry: CallCarrier
+  readonly replicator: Replicator
+  readonly carrier: Carrier
   readonly hold: (peerId: string, hold: Hold, signal: AbortSignal) => Promise<Done>
 }
 
-export class ImageController {
-  readonly #deps: ImageControllerDeps
+export class ImageGoal implements Goal {
+  readonly reason = 'image'
+  readonly roundMs = ROUND_MS
+  readonly #deps: ImageGoalDeps
   /** By digest: peer ids of those that have it whole and pinned. */
   readonly #kept = new Map<Digest, Set<string>>()
   readonly #problems = new Map<Digest, string>()
@@ -58,21 +57,17 @@ export class ImageController {
   readonly #unable = new Map<Digest, Set<string>>()
   /** By peer id: what it was told last, and took. */
   readonly #told = new Map<string, string>()
-  #roundCount = 0
-  #round: Promise<void> | undefined
-  #dueAtMs = Number.NEGATIVE_INFINITY
-  /** Something changed since the round began. */
-  #isStale = false
+  #confirmAtMs = Number.NEGATIVE_INFINITY
 
-  constructor(deps: ImageControllerDeps) {
+  constructor(deps: ImageGoalDeps) {
     this.#deps = deps
   }
 
   /** Names of the nodes that keep it, and what is in the way where there is none. */
   of(digest: Digest): { readonly stores: readonly string[]; readonly problem: string | undefined } {
-    const stores = [...(this.#kept.get(digest) ?? [])].flatMap(
-      (peerId) => this.#deps.recordOf(peerId)?.name ?? [],
-    )
+    const stores = [...(this.#kept.get(digest) ?? [])]
+      .filter((peerId) => this.#unable.get(digest)?.has(peerId) !== true)
+      .flatMap((peerId) => this.#deps.recordOf(peerId)?.name ?? [])
     const problem = this.#problems.get(digest)
     if (stores.length > 0) return { stores, problem: undefined }
     if (this.#deps.stores().length === 0)
@@ -80,50 +75,42 @@ export class ImageController {
     return { stores, problem }
   }
 
-  /** The names have changed. */
-  changed(signal: AbortSignal): void {
-    this.#nameOrigins()
-    this.#isStale = true
-    this.#dueAtMs = Number.NEGATIVE_INFINITY
-    this.beat(signal)
-  }
-
-  /** Called often; does something when it is due. Never throws. */
-  beat(signal: AbortSignal): void {
-    const { clock, log } = this.#deps
-    if (this.#round !== undefined || clock.nowMs() < this.#dueAtMs || signal.aborted) return
-    this.#dueAtMs = clock.nowMs() + ROUND_MS
-    this.#isStale = false
-    this.#round = this.round(signal)
-      .catch((error: unknown) => {
-        this.#dueAtMs = clock.nowMs() + AGAIN_MS
-        if (!signal.aborted) log.warn({ err: error }, 'images were not looked after')
-      })
-      .finally(() => {
-        this.#round = undefined
-        if (this.#isStale) this.beat(signal)
-      })
+  shortfall(): Shortfall {
+    const wantedCount = Math.min(KEEPERS_MAX, this.#deps.stores().length)
+    let waiting = 0
+    let problem: string | undefined
+    for (const { name, digest } of this.#deps.images.list()) {
+      const count = wantedCount - this.of(digest).stores.length
+      if (count <= 0) continue
+      waiting += count
+      if (this.#problems.has(digest)) problem ??= `${name}: ${this.#problems.get(digest)}`
+    }
+    return { waiting, problem }
   }
 
   /** Where no store node is there, builds get an image from the node that took it in. */
-  #nameOrigins(): void {
+  nameOrigins(): void {
     for (const image of this.#deps.images.list())
       this.#deps.onKept(entryOf(image), image.from.peerId)
   }
 
-  /** One comparison of what should be with what is. */
-  async round(signal: AbortSignal): Promise<void> {
-    this.#nameOrigins()
+  async repair(signal: AbortSignal): Promise<boolean> {
+    this.nameOrigins()
     const images = this.#deps.images.list()
     const stores = this.#deps.stores()
-    if (this.#roundCount++ % TELL_ROUNDS === 0) this.#told.clear()
+    const nowMs = this.#deps.clock.nowMs()
+    if (nowMs >= this.#confirmAtMs) {
+      this.#confirmAtMs = nowMs + CONFIRM_MS
+      this.#told.clear()
+    }
     this.#forget(images, stores)
     const assigned = new Map<string, NamedImage[]>(stores.map(({ peerId }) => [peerId, []]))
     for (const image of images)
       for (const peerId of this.#assign(image.digest, stores)) assigned.get(peerId)?.push(image)
-    await mapLimited(stores, COPIES_AT_ONCE, (store) =>
+    await mapLimited(stores, STORES_AT_ONCE, (store) =>
       this.#supply(store, assigned.get(store.peerId) ?? [], signal),
     )
+    return this.shortfall().waiting === 0
   }
 
   /** Peer ids of those that are to pin the image now. */
@@ -160,7 +147,7 @@ export class ImageController {
     images: readonly NamedImage[],
     signal: AbortSignal,
   ): Promise<void> {
-    const { log, selfId } = this.#deps
+    const { log, selfId, replicator, carrier } = this.#deps
     const hold: Hold = {
       method: 'images',
       owner: selfId,
@@ -172,6 +159,7 @@ export class ImageController {
       })),
     }
     const told = images.map(({ name, digest }) => `${name} ${digest}`).join()
+    const isConfirmed = this.#told.has(store.peerId)
     try {
       if (this.#told.get(store.peerId) !== told) await this.#tell(store, hold, signal)
       this.#told.set(store.peerId, told)
@@ -181,61 +169,42 @@ export class ImageController {
       return
     }
     for (const image of images) {
-      if (this.#kept.get(image.digest)?.has(store.peerId) === true) continue
-      try {
-        await this.#within(COPY_MS, signal, (limit) => this.#copy(image, store, limit))
-      } catch (error) {
-        signal.throwIfAborted()
-        this.#failed([image], store, messageOf(error))
+      const wasKept = this.#kept.get(image.digest)?.has(store.peerId) === true
+      const hasFailed = this.#unable.get(image.digest)?.has(store.peerId) === true
+      if (wasKept && isConfirmed && !hasFailed) continue
+      const route = carrier.routeTo(() => [store], [image.from.peerId])
+      const [missing] = await replicator.copy(
+        { reason: this.reason, entries: [entryOf(image)], route },
+        signal,
+      )
+      signal.throwIfAborted()
+      if (missing !== undefined) {
+        // The node keeps its pin until its successors have the image: it may have most of the last copy.
+        this.#failed([image], store, `not copied to ${store.name}: ${missing.problem}`)
         continue
       }
       const peers = this.#kept.get(image.digest) ?? new Set()
       this.#kept.set(image.digest, peers.add(store.peerId))
       this.#problems.delete(image.digest)
       this.#unable.get(image.digest)?.delete(store.peerId)
-      this.#deps.onKept(entryOf(image), store.peerId)
-      log.info({ image: image.name, peer: store.peerId, node: store.name }, 'image is kept')
+      if (!wasKept)
+        log.info({ image: image.name, peer: store.peerId, node: store.name }, 'image is kept')
     }
   }
 
   async #tell(store: PeerRecord, hold: Hold, signal: AbortSignal): Promise<void> {
-    const { ok, message } = await this.#within(HOLD_MS, signal, (limit) =>
-      this.#deps.hold(store.peerId, hold, limit),
-    )
+    const late = (): Error => new MeshError('MESH0505', `no answer within ${HOLD_MS / 1000} s`)
+    using limit = deadline(this.#deps.clock, HOLD_MS, late, signal)
+    const { ok, message } = await this.#deps.hold(store.peerId, hold, limit.signal)
     if (!ok) throw new MeshError('MESH0505', message)
   }
 
-  async #copy(image: NamedImage, store: PeerRecord, signal: AbortSignal): Promise<void> {
-    const { recordOf, providersOf } = this.#deps
-    const peerIds = new Set([image.from.peerId, ...providersOf(image.digest)])
-    const providers = [...peerIds].flatMap((peerId) => recordOf(peerId) ?? [])
-    const entries = [entryOf(image)]
-    const { bytes, problems } = await carry(this.#deps.carry, { entries, providers, store }, signal)
-    if (bytes === undefined)
-      throw new MeshError('MESH0501', `not copied to ${store.name}: ${problems.join('; ')}`)
-  }
-
   #failed(images: readonly NamedImage[], { peerId }: PeerRecord, problem: string): void {
-    this.#dueAtMs = Math.min(this.#dueAtMs, this.#deps.clock.nowMs() + AGAIN_MS)
     for (const { name, digest } of images) {
       this.#unable.set(digest, (this.#unable.get(digest) ?? new Set<string>()).add(peerId))
       this.#problems.set(digest, problem.slice(0, 1024))
       this.#deps.log.debug({ image: name, problem }, 'image is not kept yet')
     }
-  }
-
-  async #within<T>(
-    ms: number,
-    signal: AbortSignal,
-    work: (limit: AbortSignal) => Promise<T>,
-  ): Promise<T> {
-    using limit = deadline(
-      this.#deps.clock,
-      ms,
-      () => new MeshError('MESH0505', `no answer within ${ms / 1000} s`),
-      signal,
-    )
-    return await work(limit.signal)
   }
 }
 

@@ -1,13 +1,16 @@
 /** A full node that brings to store nodes what requests need, as far as these take it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { MakeWay } from '../../../src/node/blobs/make-way.ts'
+import { SpaceGoal } from '../../../src/node/blobs/space-goal.ts'
+import { pushRoute } from '../../../src/node/blobs/copy-routes.ts'
+import type { Entry } from '../../../src/wire/tree.ts'
 import { untilRoom } from '../../../src/node/blobs/until-room.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import type { PeerRecord } from '../../../src/wire/peer-record.ts'
 import { bytesOf } from '../../contract/blob-store.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 import { log, never, StepClock, temporaryDirectory, turnOver } from '../../store/support.ts'
+import { replicatorOn } from '../../support/replicator.ts'
 
 const HOUR_MS = 60 * 60_000
 const QUOTA_BYTES = 1_000_000
@@ -62,16 +65,22 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
     },
     [Symbol.asyncDispose]: () => stack.disposeAsync(),
   }
+  const push = async (entries: readonly Entry[], { name }: PeerRecord): Promise<number> => {
+    if (refusing.includes(name)) throw new Error('no room')
+    for (const entry of entries) if (entry.kind === 'file') scene.taken.push([name, entry.size])
+    return 0
+  }
   stack.use(
-    new MakeWay({
+    new SpaceGoal({
       clock,
       log,
       store,
-      stores: async () => scene.stores,
-      async push(entry, { name }) {
-        if (refusing.includes(name)) throw new Error('no room')
-        if (entry.kind === 'file') scene.taken.push([name, entry.size])
-      },
+      replicator: stack.use(
+        replicatorOn(
+          clock,
+          pushRoute({ store, blobs: { push } }, async () => scene.stores),
+        ),
+      ),
       onProblem(problem, isStuck) {
         scene.problems.push(problem)
         scene.isStuck = isStuck
@@ -82,7 +91,7 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
   return scene
 }
 
-test('make-way: goes on until there is room, at the first store that takes something', async () => {
+test('space-goal: goes on until there is room, at the first store that takes something', async () => {
   await using scene = await setUp(['s1'])
   await scene.until(() => scene.problems.length > 0)
   assert.match(scene.problems[0] ?? '', /no store node is there/)
@@ -97,7 +106,7 @@ test('make-way: goes on until there is room, at the first store that takes somet
   assert.equal(scene.store.stats().count, 0)
 })
 
-test('make-way: nothing is dropped that no store node has taken', async () => {
+test('space-goal: nothing is dropped that no store node has taken', async () => {
   await using scene = await setUp(['s1'])
   scene.stores = [storeOf('s1')]
   await scene.until(() => scene.problems.some((problem) => problem.includes('s1: no room')))

@@ -2,13 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
-import { Replicator } from '../../../src/node/coordinator/blobs/replicator.ts'
-import type { Carry } from '../../../src/node/coordinator/blobs/carry.ts'
+import { BlobEffects } from '../../../src/node/coordinator/blobs/blob-effects.ts'
+import { Carrier, type Carry } from '../../../src/node/coordinator/blobs/carry.ts'
 import type { Event } from '../../../src/scheduler/state/events.ts'
 import type { Digest } from '../../../src/wire/digest.ts'
 import type { PeerRecord } from '../../../src/wire/peer-record.ts'
 import { fileEntry } from '../../scheduler/samples.ts'
 import { log, StepClock, turnOver } from '../../store/support.ts'
+import { replicatorOn } from '../../support/replicator.ts'
 
 const record = (peerId: string): PeerRecord => ({
   peerId,
@@ -39,14 +40,19 @@ class Bench {
   held = new Map<string, readonly Digest[] | Error | 'silent'>()
   /** Who was asked what it has. */
   readonly asked: string[] = []
-  readonly replicator = new Replicator({
+  readonly recordOf = (peerId: string) => (this.connected.has(peerId) ? record(peerId) : undefined)
+  readonly effects = new BlobEffects({
     clock: this.clock,
     log,
     apply: (event) => this.events.push(event),
-    recordOf: (peerId) => (this.connected.has(peerId) ? record(peerId) : undefined),
-    providersOf: () => ['w2', 'away'],
-    onCopied: (_, peerId) => this.copied.push(peerId),
-    carry: (peerId, call, signal) => this.#carry(peerId, call, signal),
+    recordOf: this.recordOf,
+    replicator: replicatorOn(this.clock),
+    carrier: new Carrier({
+      recordOf: this.recordOf,
+      providersOf: () => ['w2', 'away'],
+      onCopied: (_, peerId) => this.copied.push(peerId),
+      carry: (peerId, call, signal) => this.#carry(peerId, call, signal),
+    }),
     check: async (peerId, _, signal) => {
       this.asked.push(peerId)
       const held = this.held.get(peerId) ?? []
@@ -70,7 +76,7 @@ class Bench {
   }
 
   copy({ isAwaited = true } = {}): void {
-    this.replicator.copy({ id: 'c-1', entries: [entry], from: ['w1'], to: 's1', isAwaited })
+    this.effects.copy({ id: 'c-1', entries: [entry], from: ['w1'], to: 's1', isAwaited })
   }
 
   /** No way leads from those who are there to the store. */
@@ -88,7 +94,7 @@ class Bench {
   }
 }
 
-test('replicator: a store that reaches one who has it gets it', async () => {
+test('blob-effects: a store that reaches one who has it gets it', async () => {
   const bench = new Bench()
   bench.answers.set('s1 pulls from w1,w2', true)
   bench.copy()
@@ -96,7 +102,7 @@ test('replicator: a store that reaches one who has it gets it', async () => {
   assert.deepEqual([bench.calls.length, bench.copied], [1, ['s1']])
 })
 
-test('replicator: a store that reaches nobody is offered it by those who reach the store', async () => {
+test('blob-effects: a store that reaches nobody is offered it by those who reach the store', async () => {
   const bench = new Bench()
   bench.answers.set('s1 pulls from w1,w2', false)
   bench.answers.set('w1 pushes to s1', new Error('no route'))
@@ -105,7 +111,7 @@ test('replicator: a store that reaches nobody is offered it by those who reach t
   assert.deepEqual(await bench.ended(), DONE)
 })
 
-test('replicator: when there is no way the event says what was tried', async () => {
+test('blob-effects: when there is no way the event says what was tried', async () => {
   const bench = new Bench()
   bench.held.set('w2', [digest])
   bench.answers.set('s1 pulls from w1,w2', false)
@@ -133,7 +139,7 @@ for (const [what, { prepare, isLost }] of Object.entries<{
     isLost: false,
   },
 }))
-  test(`replicator: ${what}`, async () => {
+  test(`blob-effects: ${what}`, async () => {
     const bench = new Bench()
     prepare(bench)
     bench.refuse()
@@ -143,7 +149,7 @@ for (const [what, { prepare, isLost }] of Object.entries<{
     assert.deepEqual([...event.lost], isLost ? [digest] : [])
   })
 
-test('replicator: who does not answer may have it, and is waited for for a minute', async () => {
+test('blob-effects: who does not answer may have it, and is waited for for a minute', async () => {
   const bench = new Bench()
   bench.held.set('w1', 'silent')
   bench.refuse()
@@ -155,7 +161,7 @@ test('replicator: who does not answer may have it, and is waited for for a minut
   assert.equal(event.lost.size, 0)
 })
 
-test('replicator: where no request waits for the copy nobody reads what he has to say what is lost', async () => {
+test('blob-effects: where no request waits for the copy nobody reads what he has to say what is lost', async () => {
   const bench = new Bench()
   bench.refuse()
   bench.copy({ isAwaited: false })
@@ -164,7 +170,7 @@ test('replicator: where no request waits for the copy nobody reads what he has t
   assert.deepEqual([bench.asked, event.lost.size], [[], 0])
 })
 
-test('replicator: a copy that hangs is given up', async () => {
+test('blob-effects: a copy that hangs is given up', async () => {
   const bench = new Bench()
   bench.copy()
   await turnOver()
@@ -174,7 +180,7 @@ test('replicator: a copy that hangs is given up', async () => {
   assert.match(event.message, /not copied within 10 min/)
 })
 
-test('replicator: a store that is gone ends the copy at once', async () => {
+test('blob-effects: a store that is gone ends the copy at once', async () => {
   const bench = new Bench()
   bench.connected.delete('s1')
   bench.copy()
@@ -183,20 +189,20 @@ test('replicator: a store that is gone ends the copy at once', async () => {
   assert.deepEqual(bench.calls, [])
 })
 
-test('replicator: nothing is told once the node stops', async () => {
+test('blob-effects: nothing is told once the node stops', async () => {
   const bench = new Bench()
   bench.copy()
   await turnOver()
-  bench.replicator[Symbol.dispose]()
+  bench.effects[Symbol.dispose]()
   for (let turn = 0; turn < 10; turn += 1) await turnOver()
   assert.deepEqual(bench.events, [])
 })
 
-test('replicator: who does not answer a check does not have it', async () => {
+test('blob-effects: who does not answer a check does not have it', async () => {
   const bench = new Bench()
   bench.held.set('w1', [digest])
   bench.held.set('w2', new Error('connection lost'))
-  bench.replicator.check('a-1', [{ entry, peers: ['w1', 'w2', 's1'] }])
+  bench.effects.check('a-1', [{ entry, peers: ['w1', 'w2', 's1'] }])
   const event = await bench.ended()
   assert(event.type === 'checked')
   assert.deepEqual([...event.held], [[digest, ['w1']]])

@@ -8,18 +8,19 @@ import type { Digest } from '../../../wire/digest.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { blobOf, type Entry } from '../../../wire/tree.ts'
 import { CHECK_ENTRIES_MAX } from '../../../wire/work-messages.ts'
-import { carry } from './carry.ts'
+import type { Replicator } from '../../blobs/replicator.ts'
+import type { Carrier, CarrierDeps } from './carry.ts'
 import { neededEntries } from './lease-sets.ts'
 import { sourcesOf } from './local-blob-index.ts'
-import type { ReplicatorDeps } from './replicator.ts'
+import type { BlobEffectsDeps } from './blob-effects.ts'
 
 /** Other work gets its turn after so many entries. */
 const ENTRIES_PER_TURN = 1_000
 
-export interface SaveDeps extends Pick<
-  ReplicatorDeps,
-  'providersOf' | 'recordOf' | 'carry' | 'check' | 'onCopied'
-> {
+export interface SaveDeps
+  extends Pick<CarrierDeps, 'providersOf' | 'recordOf'>, Pick<BlobEffectsDeps, 'check'> {
+  readonly replicator: Replicator
+  readonly carrier: Carrier
   /** What somebody may ask for; an entry may come several times. */
   readonly wanted: () => Iterable<Entry>
   /** Store nodes that are there and stay on. */
@@ -50,9 +51,11 @@ export async function saveOutputs(
   holder: PeerRecord,
   signal: AbortSignal,
 ): Promise<string | undefined> {
-  const { stores, check, onCopied } = deps
+  const { stores, check, replicator, carrier } = deps
   const lone = await loneEntries(deps, holder.peerId)
-  const store = stores().find(({ peerId }) => peerId !== holder.peerId)
+  const others = stores().filter(({ peerId }) => peerId !== holder.peerId)
+  const [store] = others
+  const route = carrier.routeTo(() => others, [holder.peerId])
   for (let at = 0; at < lone.length; at += CHECK_ENTRIES_MAX) {
     const asked = lone.slice(at, at + CHECK_ENTRIES_MAX)
     const held = new Set((await check(holder.peerId, asked, signal)).held)
@@ -63,14 +66,9 @@ export async function saveOutputs(
     if (entries.length === 0) continue
     const what = `it alone has ${plural(entries.length, 'file')} of jobs`
     if (store === undefined) return `${what}, and no store node is there to take them`
-    const { bytes, problems } = await carry(
-      deps.carry,
-      { entries, providers: [holder], store },
-      signal,
-    )
-    if (bytes === undefined)
-      return `${what}, and ${store.name} did not take them: ${problems.join('; ')}`
-    for (const entry of entries) onCopied(entry, store.peerId)
+    const [missing] = await replicator.copy({ reason: 'hand-over', entries, route }, signal)
+    if (missing !== undefined)
+      return `${what}, and ${store.name} did not take them: ${missing.problem}`
   }
   return undefined
 }

@@ -1,38 +1,31 @@
 /**
- * Executes the scheduler's blob effects: replicates outputs to a store node, and checks that the supposed holders of an
+ * Executes the scheduler's blob effects: passes its copies to the replicator, and checks that the supposed holders of an
  * input have it. Each effect ends in an event, whether it succeeds or fails.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
-import { MeshError, messageOf } from '../../../base/errors.ts'
+import { MeshError } from '../../../base/errors.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { Answers, Ask, Copy, Event } from '../../../scheduler/state/events.ts'
 import type { Digest } from '../../../wire/digest.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
 import { blobOf, type Entry } from '../../../wire/tree.ts'
 import { CHECK_ENTRIES_MAX, type Checked } from '../../../wire/work-messages.ts'
-import { transferMs } from '../../blobs/transfer-limit.ts'
-import { carry, type CallCarrier } from './carry.ts'
+import type { Replicator } from '../../blobs/replicator.ts'
+import type { Carrier, CarrierDeps } from './carry.ts'
 
-/** A copy that takes longer is given up, and begun anew: what has come is there already. */
-const COPY_MS = 600_000
 /** Nodes hash what they are asked about. One that takes longer has not answered. */
 const CHECK_MS = 60_000
 const CHECKS_AT_ONCE = 8
 const NONE: ReadonlySet<Digest> = new Set()
 
-export interface ReplicatorDeps {
+export interface BlobEffectsDeps extends Pick<CarrierDeps, 'recordOf'> {
   readonly clock: Clock
   readonly log: Logger
   readonly apply: (event: Event) => void
-  /** The record of a peer that is connected, or of this node. */
-  readonly recordOf: (peerId: string) => PeerRecord | undefined
-  readonly providersOf: (digest: Digest) => readonly string[]
-  /** The peer has the entry now. */
-  readonly onCopied: (entry: Entry, peerId: string) => void
+  readonly replicator: Replicator
+  readonly carrier: Carrier
   /** False if outputs that the bucket did not give are rebuilt at once: their holders may have been thrown away. */
   readonly awaitsOffline?: () => boolean
-  readonly carry: CallCarrier
   readonly check: (
     peerId: string,
     entries: readonly Entry[],
@@ -40,11 +33,11 @@ export interface ReplicatorDeps {
   ) => Promise<Checked>
 }
 
-export class Replicator implements Disposable {
-  readonly #deps: ReplicatorDeps
+export class BlobEffects implements Disposable {
+  readonly #deps: BlobEffectsDeps
   readonly #lifetime = new AbortController()
 
-  constructor(deps: ReplicatorDeps) {
+  constructor(deps: BlobEffectsDeps) {
     this.#deps = deps
   }
 
@@ -52,11 +45,9 @@ export class Replicator implements Disposable {
     void this.#copy(copy).then(async (message) => {
       const lost = message === undefined || !copy.isAwaited ? NONE : await this.#lostOf(copy)
       if (this.#lifetime.signal.aborted) return
-      const { id, entries, to } = copy
-      if (message === undefined) for (const entry of entries) this.#deps.onCopied(entry, to)
       this.#deps.apply({
         type: 'copied',
-        copy: id,
+        copy: copy.id,
         ok: message === undefined,
         message: (message ?? '').slice(0, 1024).toWellFormed(),
         lost,
@@ -66,9 +57,10 @@ export class Replicator implements Disposable {
 
   /** What none of those has who should; nothing as long as one of them is away, busy or silent: it may have it. */
   async #lostOf(copy: Copy): Promise<ReadonlySet<Digest>> {
-    const { recordOf, awaitsOffline } = this.#deps
+    const { recordOf, awaitsOffline, carrier } = this.#deps
     const others = awaitsOffline?.() === false ? [copy.to] : copy.from
-    const peers = [...new Set([...others, ...this.#holdersOf(copy).map(({ peerId }) => peerId)])]
+    const holders = carrier.holdersOf(copy.entries, copy.from)
+    const peers = [...new Set([...others, ...holders.map(({ peerId }) => peerId)])]
     const areThere = (): boolean => peers.every((peerId) => recordOf(peerId) !== undefined)
     if (peers.length === 0 || !areThere()) return NONE
     const asked = copy.entries.slice(0, CHECK_ENTRIES_MAX)
@@ -78,43 +70,15 @@ export class Replicator implements Disposable {
     return new Set(digests.filter((digest) => !held.has(digest)))
   }
 
-  /** Those that are connected. */
-  #holdersOf({ entries, from }: Copy): PeerRecord[] {
-    const { recordOf, providersOf } = this.#deps
-    const peerIds = new Set(from)
-    for (const entry of entries) {
-      const blob = blobOf(entry)
-      for (const peerId of blob === undefined ? [] : providersOf(blob.digest)) peerIds.add(peerId)
-    }
-    return [...peerIds].flatMap((peerId) => recordOf(peerId) ?? [])
-  }
-
-  /** Why it could not be done; undefined when it is. */
-  async #copy(copy: Copy): Promise<string | undefined> {
-    const { clock, recordOf, log } = this.#deps
-    const { entries, to } = copy
+  /** Returns the reason of a failure. */
+  async #copy({ entries, from, to, isAwaited }: Copy): Promise<string | undefined> {
+    const { recordOf, replicator, carrier } = this.#deps
     const store = recordOf(to)
     if (store === undefined) return 'it is not connected'
-    const providers = this.#holdersOf(copy)
-    const limitMs = transferMs(COPY_MS, entries)
-    using limit = deadline(
-      clock,
-      limitMs,
-      () => new MeshError('MESH0505', `not copied within ${Math.floor(limitMs / 60_000)} min`),
-      this.#lifetime.signal,
-    )
-    try {
-      const { bytes, problems } = await carry(
-        this.#deps.carry,
-        { entries, providers, store },
-        limit.signal,
-      )
-      if (bytes !== undefined) return undefined
-      log.debug({ store: store.name, problems }, 'outputs were not copied')
-      return problems.join('; ')
-    } catch (error) {
-      return messageOf(error)
-    }
+    const route = carrier.routeTo(() => [store], from)
+    const reason = isAwaited ? 'request' : 'output'
+    const [missing] = await replicator.copy({ reason, entries, route }, this.#lifetime.signal)
+    return missing?.problem
   }
 
   check(attempt: string, asks: readonly Ask[]): void {

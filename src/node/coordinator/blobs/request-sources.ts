@@ -1,0 +1,44 @@
+/** The sources of each active request should be on a store node, so that the submitter may go offline. */
+import type { Request } from '../../../scheduler/state/model.ts'
+import type { Replicator } from '../../blobs/replicator.ts'
+import type { Driver } from '../driver/driver.ts'
+import type { Carrier } from './carry.ts'
+import { sourcesOf } from './local-blob-index.ts'
+
+interface RequestSourcesDeps {
+  readonly driver: Driver
+  readonly replicator: Replicator
+  readonly carrier: Carrier
+  readonly isStore: (peerId: string) => boolean
+  readonly signal: AbortSignal
+}
+
+export class RequestSources {
+  readonly #deps: RequestSourcesDeps
+  readonly #wanted = new Map<Request, AbortController>()
+
+  constructor(deps: RequestSourcesDeps) {
+    this.#deps = deps
+  }
+
+  compare(): void {
+    for (const [request, wanted] of this.#wanted) if (request.state !== 'active') wanted.abort()
+    for (const request of this.#deps.driver.scheduler.state.active) this.want(request)
+  }
+
+  want(request: Request): void {
+    if (request.state !== 'active' || request.detachable || this.#wanted.has(request)) return
+    // The client of an open request stays until the end, and workers get each source when they need it.
+    if (request.inParts !== undefined) return
+    const { driver, replicator, carrier, isStore, signal } = this.#deps
+    const { id, entry } = request.wire
+    const wanted = new AbortController()
+    this.#wanted.set(request, wanted)
+    const entries = isStore(entry.peerId) ? [] : sourcesOf(request.wire)
+    const route = carrier.routeTo(() => driver.scheduler.stores(), [entry.peerId])
+    void replicator.ensure({ reason: 'source', entries, route }, wanted.signal).then((missing) => {
+      this.#wanted.delete(request)
+      if (missing.length === 0 && !signal.aborted) driver.apply({ type: 'detachable', request: id })
+    })
+  }
+}
