@@ -13,7 +13,7 @@ import { systemClock } from '../src/base/clock.ts'
 import { openJournal } from '../src/node/coordinator/journal/journal.ts'
 import type { Journal } from '../src/node/state/durable-state.ts'
 import { Driver } from '../src/node/coordinator/driver/driver.ts'
-import { openActionCache } from '../src/store/action-cache.ts'
+import { openCacheIndex } from '../src/node/caches/cache-index.ts'
 import { CACHE, openLevel } from '../src/store/open-level.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
 import { Fact } from '../src/wire/facts.ts'
@@ -116,8 +116,12 @@ async function measure(
 ): Promise<Outcome> {
   const log = pino({ level: 'silent' })
   await using journal = new MeteredJournal(inner)
-  await using actions = await openActionCache({ log }, { directory: join(directory, 'actions') })
   const signer = newSigner()
+  await using index = await openCacheIndex(
+    { clock: systemClock(), log, signer },
+    { data: directory },
+  )
+  const { actions } = index
   let commitMs = 0
   const keep = actions.keep.bind(actions)
   actions.keep = async (cached) => {

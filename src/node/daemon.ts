@@ -10,6 +10,7 @@ import { join } from 'node:path'
 import { deadline, type Clock, type Timer } from '../base/clock.ts'
 import { onDemand } from '../base/on-demand.ts'
 import { FsLayout } from '../store/fs/layout.ts'
+import type { BlobRef } from '../wire/digest.ts'
 import { NODE_FILE, type NodeFile } from '../wire/node-file.ts'
 import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
@@ -118,7 +119,7 @@ function openCaches({ clock, random, log, config }: Ground, parts: NodeParts): P
       ask: (path, body) => port.ask(path, body),
       endpoint: () => doors.endpoint,
     },
-    { directory: join(config.data, 'caches'), isStore: config.roles.includes('store') },
+    { isStore: config.roles.includes('store'), hasBucket: parts.bucket !== undefined },
   )
 }
 
@@ -226,10 +227,20 @@ function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
 /** What others know of this node's blobs and results follows its store from now on. */
 function keepInStep(
   { clock, log, config, stack }: Ground,
-  { port, signer, store, chunks, actions, blobs, worker }: NodeParts,
+  { port, signer, store, chunks, actions, catalog, blobs, worker }: NodeParts,
   { local }: OpenedCoordinator,
 ): void {
   const { announcer } = blobs.index
+  const isGone = ({ digest, size }: BlobRef): boolean =>
+    size > 0 &&
+    !store.isListed(digest) &&
+    local.providersOf(digest).every((peer) => peer === signer.peerId)
+  // The index of blobs lacks small ones, so only a builder without keepers and bucket knows that an output is lost.
+  actions.isLost = ({ builder, outputs }) =>
+    builder.peerId === signer.peerId &&
+    !catalog.hasOtherIndex &&
+    config.bucket === undefined &&
+    Object.values(outputs).some((output) => output.kind !== 'symlink' && isGone(output))
   const takeBack = stack.use(
     new TakeBack({
       clock,
@@ -247,11 +258,8 @@ function keepInStep(
       log,
       store,
       chunks,
-      actions,
       announcer,
       completeTrees: blobs.completeTrees,
-      isElsewhere: (digest) =>
-        local.bucket.isUsed || local.providersOf(digest).some((peer) => peer !== signer.peerId),
       takeBack: (doubt) => takeBack.take(doubt),
     }),
   )

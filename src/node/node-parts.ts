@@ -12,7 +12,6 @@ import { randomId, type Random } from '../base/random.ts'
 import { openExecutor } from '../build/executor/open-executor.ts'
 import type { Executor } from '../build/executor/executor.ts'
 import { openFileWorkers, type FileWorkers } from '../files/threads/file-workers.ts'
-import { openActionCache, type ActionCache } from '../store/action-cache.ts'
 import { openFsBlobStore, type FsBlobStore } from '../store/fs-blob-store.ts'
 import { casRoutes } from '../store/http-routes.ts'
 import type { PeerRecord } from '../wire/peer-record.ts'
@@ -25,6 +24,7 @@ import { openDataPlane, type DataPlane } from './blobs/data-plane.ts'
 import { openBlobs, type NodeBlobs } from './blobs/open-blobs.ts'
 import { isOfThisMachine } from './blobs/gate.ts'
 import type { OpenBucket } from './bucket/open-bucket.ts'
+import { openCacheIndex, type CacheIndex } from './caches/cache-index.ts'
 import { CatalogFollower } from './caches/catalog-follower.ts'
 import type { Config } from './config/config.ts'
 import { parseListenAddress } from './config/config-values.ts'
@@ -40,7 +40,6 @@ import { CoordinatorPort } from './coordinator/calls/coordinator-port.ts'
 import { fetchNar } from '../build/inputs/fetch-nar.ts'
 import { binaryCache } from '../gateway/nix/binary-cache.ts'
 import { cacheKeys, readNixKey } from '../gateway/nix/cache-key.ts'
-import { ObjectIndex } from '../gateway/nix/object-index.ts'
 import { StoreObjects } from '../gateway/nix/store-objects.ts'
 import { Upstreams } from '../gateway/nix/upstreams.ts'
 import { ProgramFiles } from './api/web/program-file.ts'
@@ -52,7 +51,6 @@ import { packageVersion } from './process/version.ts'
 import type { DurableState } from './state/durable-state.ts'
 import { openMembers, type Members } from './trust/open-members.ts'
 import { RootCopies } from './trust/root-copy.ts'
-import { TrustedResults } from './trust/trusted-results.ts'
 import { beginLook, type FirstLook } from './worker/machine.ts'
 import { openNodeWorker, type NodeWorker } from './worker/node-worker.ts'
 import { OwnNode } from './worker/own-node.ts'
@@ -255,13 +253,12 @@ async function openSelf(
 interface Stores {
   readonly workers: FileWorkers
   readonly store: FsBlobStore
-  readonly results: ActionCache
 }
 
 async function openStores({ clock, log, config, stack }: Ground): Promise<Stores> {
   const workers = stack.use(openFileWorkers({ clock, log: log.child({ component: 'files' }) }))
-  const [store, results] = await allEnded([
-    openFsBlobStore(
+  const store = stack.use(
+    await openFsBlobStore(
       { clock, log: log.child({ component: 'store' }), workers },
       {
         directory: join(config.data, 'store'),
@@ -270,20 +267,16 @@ async function openStores({ clock, log, config, stack }: Ground): Promise<Stores
         floorShare: config.floorShare,
         recentMs: config.roles.includes('mirror') ? MIRROR_RECENT_MS : undefined,
       },
-    ).then((opened) => stack.use(opened)),
-    openActionCache({ log }, { directory: join(config.data, 'actions') }).then((opened) =>
-      stack.use(opened),
     ),
-  ])
-  return { workers, store, results }
+  )
+  return { workers, store }
 }
 
-interface Base extends Omit<Stores, 'results'> {
+interface Base extends Stores, Pick<CacheIndex, 'actions' | 'objects'> {
   /** Addresses of this machine that other machines can use now. */
   readonly ownHosts: () => readonly string[]
   readonly host: Host
-  readonly actions: TrustedResults
-  readonly objects: ObjectIndex
+  readonly cacheIndex: CacheIndex
   readonly bucket: OpenBucket | undefined
   /** Ends when the node stops, before any part closes that is opened later. */
   readonly signal: AbortSignal
@@ -291,8 +284,8 @@ interface Base extends Omit<Stores, 'results'> {
 
 async function openBase(
   { clock, log, config, stack, state }: Ground,
-  { seed, members, catalog }: Self,
-  { workers, store, results }: Stores,
+  { seed, signer, members, catalog }: Self,
+  { workers, store }: Stores,
 ): Promise<Base> {
   const { trust, doorkeeper } = members
   const host = stack.use(
@@ -314,16 +307,21 @@ async function openBase(
   )
   const lifetime = new AbortController()
   stack.defer(() => lifetime.abort(new MeshError('MESH0108', 'the node is stopping')))
-  const actions = new TrustedResults(
-    results,
-    trust.book,
-    config.parents.length === 0 ? state.documents('withdrawals') : undefined,
+  const withdrawals = config.parents.length === 0 ? state.documents('withdrawals') : undefined
+  const cacheIndex = stack.use(
+    await openCacheIndex(
+      {
+        clock,
+        log: log.child({ component: 'caches' }),
+        signer,
+        book: trust.book,
+        catalog,
+        withdrawals,
+      },
+      config,
+    ),
   )
-  const objects = stack.use(
-    new ObjectIndex(log.child({ component: 'objects' }), {
-      directory: join(config.data, 'objects'),
-    }),
-  )
+  const { actions, objects } = cacheIndex
   const bucket =
     config.bucket &&
     (await (
@@ -335,6 +333,7 @@ async function openBase(
     workers,
     host,
     store,
+    cacheIndex,
     actions,
     objects,
     signal: lifetime.signal,

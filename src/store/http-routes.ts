@@ -25,7 +25,7 @@ import {
 } from '../wire/cas-messages.ts'
 import { isDigest, VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/digest.ts'
 import { encodeSignedResult } from '../wire/result.ts'
-import type { ActionCache } from './action-cache.ts'
+import type { ActionCache } from './results/action-cache.ts'
 import { SMALL_BLOB_BYTES_MAX } from './blob-source.ts'
 import type { BlobRange, BlobReader } from './blob-store.ts'
 import type { Presigner } from './bucket/presigner.ts'
@@ -261,7 +261,7 @@ async function sendResult(
     refuse(response, 404, 'no result')
     return
   }
-  const bytes = encodeSignedResult(found.signed)
+  const bytes = encodeSignedResult(found)
   // A result may be replaced by a newer one of the same action.
   response.writeHead(200, {
     'cache-control': 'no-cache',

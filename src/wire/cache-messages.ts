@@ -6,6 +6,7 @@ import { OBJECT_BYTES_MAX } from './codec/cbor.ts'
 import { BlobRefWire, DigestBytes } from './digest.ts'
 import { text } from './names.ts'
 import { PeerRecord } from './peer-record.ts'
+import { Signature } from './signature.ts'
 import { WallMs } from './trust/certificate.ts'
 import { ProofBytes } from './trust/proof.ts'
 
@@ -14,6 +15,12 @@ export const CACHE_FRAME_BYTES_MAX = 2 * OBJECT_BYTES_MAX
 /** Keys, entries or digests in one call. */
 export const CACHE_ITEMS_MAX = 1_000
 export const KEPT_HEADER_CHARS_MAX = 256
+
+/** A batch of entries ends after this many bytes of inline values. */
+export const INLINE_BATCH_BYTES_MAX = OBJECT_BYTES_MAX / 2
+const INLINE_BYTES_MAX = 512 * 1024
+
+const Bytes = z.instanceof(Uint8Array)
 
 export const CacheValue = z.object({
   blob: BlobRefWire,
@@ -32,12 +39,21 @@ export type KeyedValue = z.infer<typeof KeyedValue>
 export const CacheEntry = KeyedValue.extend({
   cache: CacheId,
   writer: CacheUser,
-  /** The version of the catalog at the node that took the entry. */
+  /** The version of the catalog at the node that took the entry. In a built-in cache, the writer's session. */
   version: CatalogVersion,
   writtenAtWallMs: WallMs,
   usedAtWallMs: WallMs,
+  /** The value of an entry of a built-in cache, whose `blob` is empty. */
+  inline: Bytes.refine((bytes) => bytes.byteLength <= INLINE_BYTES_MAX).optional(),
+  signature: Signature.shape.signature.optional(),
+  /** A second key that a few entries share: the job key of a result. */
+  group: DigestBytes.optional(),
 })
 export type CacheEntry = z.infer<typeof CacheEntry>
+
+const Digests = z.array(DigestBytes).max(CACHE_ITEMS_MAX).readonly()
+const EntryQuery = z.object({ keys: Digests.optional(), groups: Digests.optional() })
+export type EntryQuery = z.infer<typeof EntryQuery>
 
 /** The credential that a client has shown. A node passes it on with each call, and the node with the index checks it again. */
 export const Credential = z.discriminatedUnion('kind', [
@@ -61,7 +77,14 @@ export const CacheCall = z.discriminatedUnion('method', [
     after: Seq,
     version: CatalogVersion,
     mayWait: z.boolean(),
+    /** The id of the log that `after` is a position in. Version 0.1 sends none, and gets no built-in caches. */
+    log: z.int().optional(),
+    /** The caller's session. The entries that it has written are not sent back. */
+    session: z.int().optional(),
+    isBuiltInOnly: z.boolean().optional(),
   }),
+  /** Looks up entries of a built-in cache. */
+  EntryQuery.extend({ method: z.literal('entries'), cache: CacheId }),
   z.object({ method: z.literal('has'), blobs: z.array(BlobRefWire).max(CACHE_ITEMS_MAX) }),
   z.object({
     method: z.literal('find'),
@@ -77,18 +100,21 @@ export const CacheCall = z.discriminatedUnion('method', [
 ])
 export type CacheCall = z.infer<typeof CacheCall>
 
-const Bytes = z.instanceof(Uint8Array)
-
 export const Changes = z.object({
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX),
   /** The position to ask after next. */
   upTo: Seq,
   hasMore: z.boolean(),
+  /** Roots share a peer id, and each has its own log. */
+  log: z.int().optional(),
+  /** The node has not read its bucket yet. */
+  isLoading: z.literal(true).optional(),
   /** The signed catalog, if it is newer than the caller's. */
   catalog: Bytes.optional(),
 })
 export type Changes = z.infer<typeof Changes>
 
+export const Entries = z.object({ entries: z.array(CacheEntry) })
 export const Held = z.object({ digests: z.array(DigestBytes).max(CACHE_ITEMS_MAX) })
 export const Found = z.object({ values: z.array(KeyedValue).max(CACHE_ITEMS_MAX) })
 export const Stored = z.object({})

@@ -8,7 +8,7 @@ import { decodeCanonical, decodeObject, encodeObject } from './codec/cbor.ts'
 import { BlobRefJson, BlobRefWire, DigestBytes, DigestHex, type Digest } from './digest.ts'
 import { AttemptId, NodeName, OutputName, PeerId, System } from './names.ts'
 import { Isolation, userlandSchema } from './environment.ts'
-import { Signature, signBytes, signBytesAside, verifyBytes, type Signer } from './signature.ts'
+import { Signature, signBytes, verifyBytes, type Signer } from './signature.ts'
 import { EntryJson, EntryWire, type Entry } from './tree.ts'
 
 const usage = {
@@ -99,18 +99,6 @@ const countersigned = ({ builder, body }: SignedResult): Uint8Array =>
 export function countersignResult(signed: SignedResult, owner: Signer): SignedResult {
   const { body, builder } = signed
   return { body, builder, owner: signBytes(owner, countersigned(signed)) }
-}
-
-/** Like `countersignResult`, on another processor; `onMade` gets undefined if that fails. */
-export function countersignAside(
-  signed: SignedResult,
-  signer: Signer,
-  onMade: (countersigned: SignedResult | undefined) => void,
-): void {
-  const { body, builder } = signed
-  signBytesAside(signer, countersigned(signed), (owner) =>
-    onMade(owner && { body, builder, owner }),
-  )
 }
 
 /** The content of a result, without checking its signatures. Throws MESH0210. */

@@ -44,16 +44,16 @@ export function signBytes(signer: Signer, bytes: Uint8Array): Signature {
   return { peerId: signer.peerId, signature: new Uint8Array(sign(null, bytes, signer.privateKey)) }
 }
 
-/** The same signature, made by a thread of Node's pool while this thread does other work; undefined if that fails. */
+/** Like `signBytes`, on a thread of Node's pool. */
 export function signBytesAside(
-  signer: Signer,
+  { peerId, privateKey }: Signer,
   bytes: Uint8Array,
-  onMade: (signature: Signature | undefined) => void,
-): void {
-  const { peerId, privateKey } = signer
-  sign(null, bytes, privateKey, (error, signature) => {
-    onMade(error === null ? { peerId, signature: new Uint8Array(signature) } : undefined)
-  })
+): Promise<Signature> {
+  return new Promise((resolve, reject) =>
+    sign(null, bytes, privateKey, (error, signature) =>
+      error === null ? resolve({ peerId, signature: new Uint8Array(signature) }) : reject(error),
+    ),
+  )
 }
 
 export function verifyBytes(signature: Signature, bytes: Uint8Array): boolean {

@@ -72,7 +72,7 @@ test(
     await using mesh = await openMesh(t)
     const { directory, ...first } = await mesh.start({ name: 'root', role: 'root' })
     await first.stop()
-    for (const cache of ['actions', 'store/chunks', 'store/index'])
+    for (const cache of ['caches/index', 'store/chunks', 'store/index'])
       breakLevel(join(directory, cache))
     const again = await mesh.start({ name: 'root', role: 'root' })
     await again.stop()

@@ -10,7 +10,7 @@ import { fileDocument } from '../../src/node/state/documents.ts'
 import { AuditLog } from '../../src/node/trust/audit-log.ts'
 import { ImageApi } from '../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
-import { TrustedResults } from '../../src/node/trust/trusted-results.ts'
+import { openCacheIndex } from '../../src/node/caches/cache-index.ts'
 import { CoordinatorApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
 import { Driver } from '../../src/node/coordinator/driver/driver.ts'
 import { Survey } from '../../src/node/coordinator/children/survey.ts'
@@ -18,7 +18,6 @@ import { SecretStore } from '../../src/node/trust/secret-store.ts'
 import { LogTickets } from '../../src/node/trust/log-tickets.ts'
 import type { MembersApi } from '../../src/node/coordinator/fleet/members-api.ts'
 import type { Principal } from '../../src/node/trust/principals.ts'
-import { openActionCache } from '../../src/store/action-cache.ts'
 import { Problem } from '../../src/wire/api.ts'
 import type { Derivation } from '../../src/wire/derivation.ts'
 import type { PeerRecord } from '../../src/wire/peer-record.ts'
@@ -65,9 +64,13 @@ export class Bench implements AsyncDisposable {
   async start(): Promise<void> {
     const signer = signerOf('owner')
     const journal = await openJournal({ directory: join(this.#directory, 'journal') })
-    const actions = await openActionCache({ log }, { directory: join(this.#directory, 'actions') })
+    const index = await openCacheIndex(
+      { clock: this.clock, log, signer },
+      { data: this.#directory },
+    )
+    const { actions } = index
     this.#journal = journal
-    this.#actions = actions
+    this.#actions = index
     const { clock } = this
     const self = (): PeerRecord => ({
       peerId: signer.peerId,
@@ -115,7 +118,7 @@ export class Bench implements AsyncDisposable {
     this.#api = new CoordinatorApi({
       copies: () => ({ waiting: 0, unavailable: 0, problems: [] }),
       driver: owner,
-      actions: new TrustedResults(actions, undefined),
+      actions,
       self,
       survey,
       images,

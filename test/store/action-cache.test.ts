@@ -1,322 +1,311 @@
-/** Results of actions: only what both signatures vouch for, in bounds. */
+/** The action cache and the index of store paths: signatures, replacement, invalidation, eviction and migration. */
 import assert from 'node:assert/strict'
-import { generateKeyPairSync } from 'node:crypto'
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { Level } from 'level'
-import { openActionCache, type ActionCache } from '../../src/store/action-cache.ts'
-import { digestBytes, EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/digest.ts'
+import * as z from 'zod'
+import { openCacheIndex, type CacheIndex } from '../../src/node/caches/cache-index.ts'
+import { fileDocument } from '../../src/node/state/documents.ts'
+import { signEntries, wantedBy } from '../../src/store/caches/built-in.ts'
+import { CACHE, openLevel } from '../../src/store/open-level.ts'
+import { isWithdrawn, withMarks } from '../../src/store/results/withdrawals.ts'
+import { encodeObject } from '../../src/wire/codec/cbor.ts'
+import { BlobRefWire, digestBytes, sha256 } from '../../src/wire/digest.ts'
 import {
   countersignResult,
   encodeSignedResult,
+  openResult,
   signResult,
   type ActionResult,
-  type SignedResult,
 } from '../../src/wire/result.ts'
-import { peerIdOf, type Signer } from '../../src/wire/signature.ts'
+import { SKEW_MS } from '../../src/wire/trust/greeting.ts'
+import type { Revocation } from '../../src/wire/trust/trust-fact.ts'
+import { ManualClock } from '../node/manual-clock.ts'
+import { until } from './chunk-support.ts'
+import { OWNER, RESULT, signerOf } from '../wire/samples.ts'
 import { log, temporaryDirectory } from './support.ts'
 
-function newSigner(): Signer {
-  const { publicKey, privateKey } = generateKeyPairSync('ed25519')
-  const spki = publicKey.export({ format: 'der', type: 'spki' })
-  return { peerId: peerIdOf(spki.subarray(-32)), privateKey }
-}
-const builder = newSigner()
-const owner = newSigner()
+const BUILDER = signerOf('builder')
+const KEEPER = signerOf('keeper')
+const JOB = sha256('job')
 
-function resultOf(
-  action: Digest,
-  jobKey: Digest,
-  changes: Partial<ActionResult> = {},
-): ActionResult {
-  return {
-    v: 1,
-    action,
-    jobKey,
-    attempt: 'a-abcdefgh',
-    exitCode: 0,
-    outputs: { out: { kind: 'file', digest: EMPTY_DIGEST, size: 0, executable: false } },
-    log: { digest: EMPTY_DIGEST, size: 0 },
-    usage: { wallMs: 1, cpuMs: 1, maxRssBytes: 1 },
-    userland: null,
-    builder: { peerId: builder.peerId, name: 'n', system: 'x86_64-linux', isolation: 'namespace' },
-    endedAtWallMs: 1,
+/** The result's only output is a symlink to `output`. */
+function built(action: string, output = action, changes: Partial<ActionResult> = {}) {
+  const result: ActionResult = {
+    ...{ ...RESULT, action: sha256(action), jobKey: JOB },
+    outputs: { out: { kind: 'symlink', target: output } },
+    builder: { ...RESULT.builder, peerId: BUILDER.peerId, name: 'w1' },
     ...changes,
   }
-}
-const signed = (result: ActionResult): SignedResult =>
-  countersignResult(signResult(result, builder), owner)
-const job = sha256('job')
-const key = (action: Digest): Buffer => Buffer.concat([Buffer.from('a'), digestBytes(action)])
-
-async function openRaw(directory: string): Promise<Level<Uint8Array, Uint8Array>> {
-  const db = new Level<Uint8Array, Uint8Array>(directory, {
-    keyEncoding: 'view',
-    valueEncoding: 'view',
-  })
-  await db.open()
-  return db
+  return { result, signed: signResult(result, BUILDER) }
 }
 
-test('action-cache: finds by action and by job, also after a restart', async () => {
-  using directory = temporaryDirectory()
-  const actions = Array.from({ length: 10 }, (_, at) => sha256(`action ${at}`))
-  {
-    await using cache = await openActionCache({ log }, { directory: directory.path })
-    for (const action of actions) await cache.put(signed(resultOf(action, job)))
-    assert.equal(await cache.find(sha256('other')), undefined)
-    await assert.rejects(openActionCache({ log }, { directory: directory.path }), {
-      code: 'MESH0105',
-    })
-  }
-  await using cache = await openActionCache({ log }, { directory: directory.path })
-  assert.equal(cache.count, 10)
-  assert.deepEqual(await cache.actionsOf(job), actions.toReversed().slice(0, 8))
-  assert.deepEqual(
-    (await cache.find(sha256('action 3')))?.result,
-    resultOf(sha256('action 3'), job),
+async function hits({ actions }: CacheIndex, job = JOB) {
+  const found = (await actions.resultsOf([job])).get(job) ?? []
+  return found.map(
+    ({
+      result: {
+        outputs: { out },
+      },
+    }) => out?.kind === 'symlink' && out.target,
   )
-})
+}
 
-test('action-cache: takes only successes with both signatures', async () => {
-  using directory = temporaryDirectory()
-  await using cache = await openActionCache({ log }, { directory: directory.path })
-  const result = resultOf(sha256('x'), job)
-  const good = signed(result)
-  const other = countersignResult(signResult(result, owner), owner)
-  for (const bad of [
-    signResult(result, builder),
-    other,
-    { ...good, body: signed(resultOf(sha256('y'), job)).body },
-    { ...good, owner: { peerId: owner.peerId, signature: new Uint8Array(64) } },
-    signed(resultOf(sha256('x'), job, { exitCode: 1 })),
-  ])
-    await assert.rejects(cache.put(bad), { code: 'MESH0210' })
-  assert.equal(cache.count, 0)
-})
+const logOf = async ({ table }: CacheIndex) => (await table.changes(0, 1_000)).entries
+const copy = async (from: CacheIndex, to: CacheIndex) => to.replica.merge(await logOf(from))
 
-test('action-cache: does not believe its own disk', async () => {
-  using directory = temporaryDirectory()
-  {
-    await using cache = await openActionCache({ log }, { directory: directory.path })
-    await cache.put(signed(resultOf(sha256('x'), job)))
+/** Roots that share their durable state, and a keeper. */
+function newMesh() {
+  const directory = temporaryDirectory()
+  const { path } = directory
+  const clock = new ManualClock()
+  const revocations: Revocation[] = []
+  const book = {
+    revocations,
+    revocationOf: (id: string) => revocations.find(({ holder }) => holder === id),
   }
-  const db = await openRaw(directory.path)
-  await db.put(key(sha256('x')), encodeSignedResult(signed(resultOf(sha256('y'), job))))
-  await db.put(key(sha256('z')), Buffer.from('garbage'))
-  await db.close()
-  await using cache = await openActionCache({ log }, { directory: directory.path })
-  assert.equal(await cache.forgetBuilt('nobody', { sinceWallMs: 0, untilWallMs: 1 }), 0)
-  assert.equal(await cache.find(sha256('x')), undefined)
-  assert.equal(await cache.find(sha256('z')), undefined)
+  const record = { peerId: KEEPER.peerId, name: 'keeper', roles: [], addresses: [], http: null }
+  const nodes = new Map([[KEEPER.peerId, { record, hasIndex: true, isKeeper: true }]])
+  const catalog = { current: { root: OWNER.peerId, byId: new Map(), nodes } }
+  return {
+    ...{ path, clock, revocations },
+    async root(name = 'r1', { isConfirmed = true, state = 'state' } = {}) {
+      clock.step(1_000)
+      const deps = { clock, log, book, signer: OWNER, withdrawals: fileDocument(path, state) }
+      const index = await openCacheIndex(deps, { data: join(path, name) })
+      index.keepers.links = {
+        isAlone: () => false,
+        ahead: async () => [],
+        confirmWrites: async () => isConfirmed,
+      }
+      return index
+    },
+    keeper: () =>
+      openCacheIndex({ clock, log, book, catalog, signer: KEEPER }, { data: join(path, 'keeper') }),
+    [Symbol.dispose]: () => directory[Symbol.dispose](),
+  }
+}
+
+test('action cache: finds results by action, and the latest eight by job, after a restart', async () => {
+  using mesh = newMesh()
+  const names = Array.from({ length: 40 }, (_, at) => `${at}`)
+  {
+    await using root = await mesh.root()
+    await root.actions.keep(names.map((name) => built(name)))
+    await assert.rejects(root.actions.keep([built('x', 'x', { exitCode: 1 })]), {
+      code: 'MESH0210',
+    })
+    await assert.rejects(mesh.root(), { code: 'MESH0105' })
+  }
+  await using root = await mesh.root()
+  assert.deepEqual(await hits(root), names.toReversed().slice(0, 8))
+  assert.equal(await root.actions.find(sha256('x')), undefined)
+  const signed = await root.actions.find(sha256('3'))
+  assert.deepEqual(signed && openResult(signed, { countersigned: true }), built('3').result)
 })
 
-test('action-cache: forgets what one node worked on in some time, and no more', async () => {
-  using directory = temporaryDirectory()
-  await using cache = await openActionCache({ log }, { directory: directory.path })
-  const by = (name: string) => ({ ...resultOf(job, job).builder, name })
+test('action cache: a keeper can neither forge a result, nor bring back a replaced one, nor block a key', async () => {
+  using mesh = newMesh()
+  await using root = await mesh.root()
+  await root.actions.keep([built('a', 'old')])
+  const [old] = await logOf(root)
+  assert(old !== undefined)
+  await root.actions.keep([built('a', 'new')])
+  const later = { ...old, writtenAtWallMs: old.writtenAtWallMs + 1e9 }
+  const forged = ['a', 'b'].map((name) => ({
+    ...later,
+    key: sha256(name),
+    inline: encodeSignedResult(built(name, 'forged').signed),
+  }))
+  for (const entries of [[old], [later], forged, await signEntries(forged, KEEPER)]) {
+    await root.replica.merge(entries)
+    assert.deepEqual(await hits(root), ['new'])
+    assert.equal((await root.actions.resultsOf([JOB], entries)).get(JOB)?.length, 1)
+  }
+  await root.actions.keep([built('b')])
+  assert.deepEqual(new Set(await hits(root)), new Set(['b', 'new']))
+})
+
+test("action cache: a reader verifies the builder's signature too", async () => {
+  using mesh = newMesh()
+  await using root = await mesh.root()
+  await using keeper = await mesh.keeper()
+  const { result } = built('wrong')
+  await root.actions.keep([built('right'), { result, signed: signResult(result, KEEPER) }])
+  await copy(root, keeper)
+  assert.deepEqual(await hits(keeper), ['right'])
+})
+
+test('action cache: the results that a keeper coordinated alone stay out of the shared cache', async () => {
+  using mesh = newMesh()
+  await using root = await mesh.root()
+  await using keeper = await mesh.keeper()
+  await keeper.actions.keep([built('a')])
+  await copy(keeper, root)
+  assert.deepEqual([await hits(keeper), await hits(root)], [['a'], []])
+})
+
+test('action cache: after a fail-back, a result counts only once a keeper has sent it again', async () => {
+  using mesh = newMesh()
+  await using keeper = await mesh.keeper()
+  for (const [name, results] of [
+    ['r1', [built('a', 'old'), built('b')]],
+    ['r2', [built('a', 'new')]],
+  ] as const) {
+    await using leader = await mesh.root(name)
+    await leader.actions.keep(results)
+    await copy(leader, keeper)
+  }
+  await using root = await mesh.root('r1')
+  assert.deepEqual([await hits(root), await logOf(root)], [[], []])
+  await copy(keeper, root)
+  assert.deepEqual(await hits(root), ['new', 'b'])
+})
+
+test('action cache: a replacement that no keeper confirmed does not return at the next root', async () => {
+  using mesh = newMesh()
+  await using keeper = await mesh.keeper()
+  await using first = await mesh.root('r1', { isConfirmed: false })
+  await first.actions.keep([built('a', 'old')])
+  await copy(first, keeper)
+  await first.actions.keep([built('a', 'new')])
+  assert.deepEqual(await hits(first), ['new'])
+  await using second = await mesh.root('r2')
+  await copy(keeper, second)
+  assert.deepEqual(await hits(second), [])
+})
+
+test('action cache: a withdrawal covers one builder and time, at keepers, at the next root and after a restore', async () => {
+  using mesh = newMesh()
+  await using root = await mesh.root()
+  await using keeper = await mesh.keeper()
   const usage = { wallMs: 100, cpuMs: 1, maxRssBytes: 1 }
-  const results: Readonly<Record<string, Partial<ActionResult>>> = {
+  const results = {
     'ended before': { endedAtWallMs: 999 },
     'ended just then': { endedAtWallMs: 1000 },
     'began just then': { endedAtWallMs: 2100, usage },
     'began after': { endedAtWallMs: 2101, usage },
-    'by another': { endedAtWallMs: 1500, builder: by('other') },
+    'by another': { endedAtWallMs: 1500, builder: { ...built('a').result.builder, name: 'w2' } },
   }
-  for (const [name, changes] of Object.entries(results))
-    await cache.put(signed(resultOf(sha256(name), job, changes)))
-  assert.equal(await cache.forgetBuilt('n', { sinceWallMs: 1000, untilWallMs: 2000 }), 2)
-  const left: string[] = []
-  for (const name of Object.keys(results))
-    if ((await cache.find(sha256(name))) !== undefined) left.push(name)
-  assert.deepEqual(left, ['ended before', 'began after', 'by another'])
+  await root.actions.keep(Object.entries(results).map(([name, more]) => built(name, name, more)))
+  await copy(root, keeper)
+  const before = root.actions.invalidations
+  assert.equal(await root.actions.withdraw('w1', { sinceWallMs: 1000, untilWallMs: 2000 }), 2)
+  assert.notEqual(root.actions.invalidations, before)
+  await using next = await mesh.root('r2')
+  await copy(keeper, next)
+  await next.actions.publishWithdrawals()
+  await copy(next, keeper)
+  await using restored = await mesh.root('r3', { state: 'old backup' })
+  await copy(keeper, restored)
+  for (const index of [root, next, keeper, restored])
+    assert.deepEqual(await hits(index), ['by another', 'began after', 'ended before'])
+  assert.equal(next.actions.invalidations, root.actions.invalidations)
 })
 
-test('action-cache: the oldest goes when it is full; a repeated one is replaced', async () => {
-  using directory = temporaryDirectory()
-  const put = (cache: Awaited<ReturnType<typeof openActionCache>>, at: number) =>
-    cache.put(signed(resultOf(sha256(`${at}`), at < 5 ? job : sha256(`job ${at}`))))
-  const options = { directory: join(directory.path, 'actions'), countMax: 10 }
-  {
-    await using cache = await openActionCache({ log }, options)
-    await Promise.all(Array.from({ length: 14 }, (_, at) => put(cache, at)))
-    assert.equal(cache.count, 10)
-    assert.equal(await cache.find(sha256('3')), undefined)
-    assert.deepEqual(await cache.actionsOf(job), [sha256('4')])
-    await cache.put(signed(resultOf(sha256('4'), job, { endedAtWallMs: 99 })))
-    assert.equal((await cache.find(sha256('4')))?.result.endedAtWallMs, 99)
-    assert.equal(cache.count, 10)
-  }
-  await using cache = await openActionCache({ log }, options)
-  await put(cache, 14)
-  assert.equal(cache.count, 10)
-  assert.deepEqual(await cache.actionsOf(job), [])
-})
-
-test('action-cache: many results are written together, also of one job and of one action', async () => {
-  using directory = temporaryDirectory()
-  const options = { directory: join(directory.path, 'actions'), countMax: 10 }
-  await using cache = await openActionCache({ log }, options)
-  const all = Array.from({ length: 12 }, (_, at) => {
-    const result = resultOf(sha256(`${at}`), at < 10 ? sha256(`job ${at}`) : job)
-    return { result, signed: signed(result) }
-  })
-  const again = resultOf(sha256('11'), job, { endedAtWallMs: 99 })
-  await cache.keep([...all, { result: again, signed: signed(again) }])
-  assert.equal(cache.count, 10)
-  assert.deepEqual(
-    await cache.actionsOf(job),
-    ['11', '10'].map((name) => sha256(name)),
+test('action cache: beyond their limit, withdrawals widen without touching other builders', () => {
+  const times = Array.from({ length: 500 }, (_, at) => at * 1e6)
+  const marks = withMarks(
+    [],
+    times.map((ms) => ({ builder: 'w1', sinceWallMs: ms, untilWallMs: ms, atWallMs: 1 })),
   )
-  assert.equal((await cache.find(sha256('11')))?.result.endedAtWallMs, 99)
-  assert.deepEqual(
-    [await cache.find(sha256('1')), await cache.actionsOf(sha256('job 1'))],
-    [undefined, []],
-  )
-  assert.notEqual(await cache.find(sha256('2')), undefined)
-})
-
-test('action-cache: results that take several writes are counted, ordered and listed like those of one', async () => {
-  using directory = temporaryDirectory()
-  const options = { directory: join(directory.path, 'actions'), countMax: 599 }
-  const all = Array.from({ length: 600 }, (_, at) => {
-    const result = resultOf(sha256(`${at}`), at % 200 === 100 ? job : sha256(`job ${at}`))
-    return { result, signed: signed(result) }
-  })
-  {
-    await using cache = await openActionCache({ log }, options)
-    await cache.keep(all)
-  }
-  await using cache = await openActionCache({ log }, options)
-  assert.equal(cache.count, 599)
-  assert.deepEqual(
-    await cache.actionsOf(job),
-    ['500', '300', '100'].map((name) => sha256(name)),
-  )
-  assert.equal(await cache.find(sha256('0')), undefined)
-  for (const at of [1, 255, 256, 599])
-    assert.deepEqual((await cache.find(sha256(`${at}`)))?.result, all[at]?.result)
-})
-
-test('action-cache: a result goes with any of its outputs, and leaves no mention', async () => {
-  using directory = temporaryDirectory()
-  const [library, headers, other] = ['library', 'headers', 'other'].map((name) => sha256(name))
-  assert(library !== undefined && headers !== undefined && other !== undefined)
-  const outputs = (...digests: Digest[]): Pick<ActionResult, 'outputs'> => ({
-    outputs: Object.fromEntries(
-      digests.map((digest, at) => [`out${at}`, { kind: 'dir', digest, size: 1 }]),
-    ),
-  })
-  const results = {
-    both: outputs(library, headers),
-    same: outputs(library),
-    link: { outputs: { out: { kind: 'symlink' as const, target: 'x' } } },
-    rest: outputs(other),
-  }
-  {
-    await using cache = await openActionCache({ log }, { directory: directory.path })
-    for (const [name, changes] of Object.entries(results))
-      await cache.put(signed(resultOf(sha256(name), job, changes)))
-    // Rebuilt with another output: the old one is no output of it any more.
-    await cache.put(signed(resultOf(sha256('same'), job, outputs(headers))))
-    assert.equal(await cache.forgetOutputs([library, sha256('nothing')]), 1)
-    assert.equal(await cache.find(sha256('both')), undefined)
-    assert.deepEqual(
-      await cache.actionsOf(job),
-      ['same', 'rest', 'link'].map((name) => sha256(name)),
-    )
-  }
-  {
-    await using cache = await openActionCache({ log }, { directory: directory.path })
-    assert.equal(cache.count, 3)
-    assert.equal(await cache.forgetOutputs([headers, other]), 2)
-    assert.equal(await cache.forgetOutputs([headers, other]), 0)
-    assert.equal(await cache.forgetOutputs([]), 0)
-    assert.deepEqual(await cache.actionsOf(job), [sha256('link')])
-    await cache.put(signed(resultOf(sha256('both'), job, results.both)))
-    assert.equal(cache.count, 2)
-  }
-  const db = await openRaw(directory.path)
-  const kinds = (await db.keys().all()).map((found) => String.fromCharCode(found[0] ?? 0)).join('')
-  await db.close()
-  assert.equal(kinds, 'aaddjmooss')
-})
-
-test('action-cache: the oldest goes also when others went before it', async () => {
-  using directory = temporaryDirectory()
-  await using cache = await openActionCache({ log }, { directory: directory.path, countMax: 3 })
-  const put = (name: string) =>
-    cache.put(
-      signed(
-        resultOf(sha256(name), job, {
-          outputs: { out: { kind: 'dir', digest: sha256(`output of ${name}`), size: 1 } },
-        }),
+  assert.equal(marks.length, 128)
+  const { result } = built('a')
+  for (const endedAtWallMs of times) {
+    assert(isWithdrawn(marks, { ...result, endedAtWallMs }, 0))
+    assert(
+      !isWithdrawn(
+        marks,
+        { ...result, endedAtWallMs, builder: { ...result.builder, name: 'w2' } },
+        0,
       ),
     )
-  for (const name of ['a', 'b', 'c']) await put(name)
-  await cache.forgetOutputs([sha256('output of a')])
-  await put('a')
-  await put('d')
-  assert.deepEqual(
-    await Promise.all(
-      ['a', 'b', 'c', 'd'].map(async (name) => (await cache.find(sha256(name))) !== undefined),
-    ),
-    [true, false, true, true],
-  )
-  assert.equal(cache.count, 3)
+  }
 })
 
-test('action-cache: one of a version that knew no outputs is read once, and damaged results go', async () => {
-  using directory = temporaryDirectory()
-  const results = ['x', 'y', 'z'].map((name) => signed(resultOf(sha256(name), job)))
+test('action cache: a revocation hides the results since its date, at every replica', async () => {
+  using mesh = newMesh()
+  await using root = await mesh.root()
+  await using keeper = await mesh.keeper()
+  await root.actions.keep([
+    built('a', 'before', { endedAtWallMs: 9 }),
+    built('b', 'since', { endedAtWallMs: 10 }),
+  ])
+  await copy(root, keeper)
+  mesh.revocations.push({
+    ...{ v: 1, mesh: OWNER.peerId, issuer: OWNER.peerId, atWallMs: 1, type: 'revocation' },
+    ...{ holder: BUILDER.peerId, name: 'w1', by: 'ann', reason: '', sinceWallMs: 10 + SKEW_MS },
+  })
+  for (const index of [root, keeper]) {
+    assert.deepEqual(await hits(index), ['before'])
+    assert.equal(await index.actions.find(sha256('b')), undefined)
+  }
+})
+
+test('action cache: eviction goes by last use', async () => {
+  using mesh = newMesh()
+  await using root = await mesh.root()
+  for (const name of ['used', 'idle', 'young']) {
+    await root.actions.keep([built(name)])
+    mesh.clock.step(3600_000)
+  }
+  await root.actions.find(sha256('used'))
+  await root.replica.trim({ ...root.scope.own.results, quotaBytes: 2.5 * 4096 })
+  assert.deepEqual(await hits(root), ['young', 'used'])
+})
+
+test('action cache: databases of version 0.1 give hits at once, migrate, and are deleted', async () => {
+  using mesh = newMesh()
+  const [actions, objects] = [join(mesh.path, 'r1/actions'), join(mesh.path, 'r1/objects')]
+  const names = Array.from({ length: 600 }, (_, at) => `${at}`)
+  const hash = '0'.repeat(32)
+  const object = { path: `/nix/store/${hash}-a`, closure: { digest: sha256('a'), size: 1 } }
   {
-    const db = await openRaw(directory.path)
-    for (const [at, name] of ['x', 'y', 'z', 'vanished'].entries()) {
-      const order = Buffer.alloc(9, 'o')
-      order.writeBigUInt64BE(BigInt(at), 1)
-      await db.put(order, digestBytes(sha256(name)))
-      const result = results[at]
-      if (result !== undefined) await db.put(key(sha256(name)), encodeSignedResult(result))
+    await using db = await openLevel({ directory: actions, ...CACHE })
+    for (const name of names) {
+      const digest = digestBytes(sha256(name))
+      const signed = countersignResult(built(name, name, { jobKey: sha256(name) }).signed, OWNER)
+      await db.put(
+        Buffer.concat([Buffer.from('a'), digest]),
+        name === '0' ? Buffer.from('damaged') : encodeSignedResult(signed),
+      )
+      await db.put(Buffer.concat([Buffer.from('j'), digest]), digest)
     }
-    await db.put(key(sha256('y')), Buffer.from('garbage'))
-    const actions = ['z', 'y', 'x'].map((name) => digestBytes(sha256(name)))
-    await db.put(Buffer.concat([Buffer.from('j'), digestBytes(job)]), Buffer.concat(actions))
-    await db.close()
+    await using paths = await openLevel({ directory: objects, ...CACHE })
+    const Row = z.object({ path: z.string(), closure: BlobRefWire, sequence: z.int() })
+    await paths.put(Buffer.from(`o${hash}`), encodeObject(Row, { ...object, sequence: 0 }))
   }
   {
-    await using cache = await openActionCache({ log }, { directory: directory.path })
-    assert.equal(cache.count, 2)
-    assert.deepEqual(await cache.actionsOf(job), [sha256('z'), sha256('x')])
+    await using interrupted = await mesh.root()
+    assert.equal((await interrupted.actions.resultsOf(names.slice(0, 20).map(sha256))).size, 19)
+    await interrupted.actions.keep([built('599', 'new', { jobKey: sha256('599') })])
   }
-  await using cache = await openActionCache({ log }, { directory: directory.path })
-  assert.equal(await cache.forgetOutputs([EMPTY_DIGEST]), 2)
-  assert.equal(cache.count, 0)
+  await using root = await mesh.root()
+  await until(() => !existsSync(actions) && !existsSync(objects))
+  await using keeper = await mesh.keeper()
+  await copy(root, keeper)
+  assert.equal((await keeper.actions.resultsOf(names.map(sha256))).size, 599)
+  assert.deepEqual(await hits(keeper, sha256('599')), ['new'])
+  assert.deepEqual(await keeper.objects.find([hash]), [object])
+  const path = (await logOf(keeper)).find(({ group }) => group === undefined)
+  assert.deepEqual(path && wantedBy(path).blobs, [{ kind: 'dir', ...object.closure }])
 })
 
-test('action-cache: damage that shows while it is in use stops nobody', async () => {
-  using place = temporaryDirectory()
-  const options = { directory: join(place.path, 'actions') }
-  const actions = Array.from({ length: 200 }, (_, at) => sha256(`action ${at}`))
-  const put = async (cache: ActionCache): Promise<void> => {
-    for (const action of actions) await cache.put(signed(resultOf(action, sha256(action))))
+test('action cache: damage to the database fails no lookup and no write', async () => {
+  using mesh = newMesh()
+  const all = Array.from({ length: 300 }, (_, at) =>
+    built(`${at}`, 'x', { jobKey: sha256(`${at}`) }),
+  )
+  const fill = async () => {
+    await using root = await mesh.root()
+    await root.actions.keep(all)
+    return (await root.actions.resultsOf(all.map(({ result }) => result.jobKey))).size
   }
-  {
-    await using cache = await openActionCache({ log }, options)
-    await put(cache)
-  }
-  await (await openActionCache({ log }, options))[Symbol.asyncDispose]()
-  const table = readdirSync(options.directory).find((name) => name.endsWith('.ldb')) ?? ''
-  const path = join(options.directory, table)
-  const bytes = readFileSync(path)
-  // The blocks in the middle: what is read at a start is whole.
-  writeFileSync(path, bytes.fill(0, 10_000, 50_000))
-  {
-    await using cache = await openActionCache({ log }, options)
-    for (const action of actions) await cache.find(action)
-    await put(cache)
-  }
-  await using cache = await openActionCache({ log }, options)
-  await put(cache)
-  for (const action of actions) assert((await cache.find(action)) !== undefined)
+  await fill()
+  await fill()
+  const directory = join(mesh.path, 'r1/caches/index')
+  const path = join(directory, readdirSync(directory).find((name) => name.endsWith('.ldb')) ?? '')
+  writeFileSync(path, readFileSync(path).fill(0, 10_000, 50_000))
+  await fill()
+  assert.equal(await fill(), all.length)
 })

@@ -6,7 +6,6 @@ import { decodeCbor, encodeCbor } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import {
   ActionResultJson,
-  countersignAside,
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
@@ -33,11 +32,6 @@ function flip(bytes: Uint8Array, at: number): Uint8Array<ArrayBuffer> {
 test('result: with both signatures it is opened', () => {
   assert.deepEqual(openResult(countersigned, both), RESULT)
   assert.deepEqual(openResult(signed, builderOnly), RESULT)
-})
-
-test('result: another thread makes the same countersignature', async () => {
-  const made = await new Promise((resolve) => countersignAside(signed, OWNER, resolve))
-  assert.deepEqual(made, countersigned)
 })
 
 test('result: without the countersignature that is asked for it is refused', () => {

@@ -5,14 +5,17 @@
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
-import { onDemand } from '../../base/on-demand.ts'
-import { hashIn } from '../../nix/store-path.ts'
-import { isDamage, condemnCache, openCache, type Database } from '../../store/open-level.ts'
+import { hashIn, isDerivation } from '../../nix/store-path.ts'
+import type { OldFormat } from '../../store/caches/migration.ts'
+import type { InlineValue, SignedEntries } from '../../store/caches/signed-entries.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import { BlobRefWire, type BlobRef } from '../../wire/digest.ts'
-
-/** Objects that are known; beyond it the one that was added longest ago goes. About 150 bytes each. */
-const OBJECTS_MAX = 2_000_000
+import {
+  BlobRefWire,
+  digestBytes,
+  digestFromBytes,
+  type BlobRef,
+  type Digest,
+} from '../../wire/digest.ts'
 
 export interface IndexedObject {
   /** Of an object, or of a derivation. */
@@ -28,104 +31,68 @@ export interface IndexedObject {
 const Stored = z.object({
   path: z.string(),
   closure: BlobRefWire,
-  sequence: z.int(),
   holders: z.array(z.string().nullable()).readonly().optional(),
   users: z.array(z.string()).readonly().optional(),
 })
 
+/** The hash of a store path has 32 characters, and a key has 32 bytes. */
+const keyOf = (hash: string): Digest => digestFromBytes(Buffer.alloc(32, hash))
+const valueOf = (object: IndexedObject): InlineValue => ({
+  key: keyOf(hashIn(object.path)),
+  inline: encodeObject(Stored, object),
+})
+
 export class ObjectIndex implements AsyncDisposable {
   readonly #log: Logger
-  readonly #directory: string
-  readonly #countMax: number
-  /** Opened when it is first needed: most nodes never see a store. */
-  readonly #database = onDemand(() => this.#open())
-  #nextSequence = 0
-  #count = 0
+  readonly #entries: SignedEntries
   #last: Promise<unknown> = Promise.resolve()
 
-  constructor(log: Logger, options: { readonly directory: string; readonly countMax?: number }) {
+  constructor(log: Logger, entries: SignedEntries) {
     this.#log = log
-    this.#directory = options.directory
-    this.#countMax = options.countMax ?? OBJECTS_MAX
+    this.#entries = entries
   }
 
-  #open(): Promise<Database> {
-    return openCache({ log: this.#log }, { directory: this.#directory }, async (db) => {
-      const [last] = await db.keys({ ...ORDER, limit: 1, reverse: true }).all()
-      const [first] = await db.keys({ ...ORDER, limit: 1 }).all()
-      this.#nextSequence = last === undefined ? 0 : sequenceOf(last) + 1
-      // Those that were replaced leave gaps: the count is an upper bound.
-      this.#count = first === undefined ? 0 : this.#nextSequence - sequenceOf(first)
-      return db
-    })
-  }
-
-  /** Those that are known, by the hashes in their names. */
+  /** The known objects among these hashes. The root's entry for a path comes before this node's own. */
   async find(hashes: readonly string[]): Promise<IndexedObject[]> {
-    try {
-      const db = await this.#database.get()
-      return hashes.flatMap((hash) => {
-        const bytes = db.getSync(objectKey(hash))
-        if (bytes === undefined) return []
-        const { sequence: _sequence, ...object } = decodeObject(Stored, bytes, 'indexed object')
-        return [object]
-      })
-    } catch (error) {
-      await this.#condemn(error)
-      return []
+    const keys = hashes.map(keyOf)
+    const found = new Map<Digest, IndexedObject>()
+    for (const entry of await this.#entries
+      .find({ keys })
+      .catch((error: unknown) => this.#failed(error))) {
+      const object = decodeObject(Stored, entry.inline, 'indexed object')
+      // Only the root decides who may read the log of a derivation.
+      if (this.#entries.isOwn(entry) ? !found.has(entry.key) : !isDerivation(object.path))
+        found.set(entry.key, object)
     }
+    return keys.flatMap((key) => found.get(key) ?? [])
   }
 
-  /** Never fails: what cannot be written is not known. */
-  add(objects: readonly IndexedObject[]): Promise<void> {
-    const added = this.#last
-      .then(() => this.#write(objects))
-      .catch((error: unknown) => this.#condemn(error))
-    this.#last = added
-    return added
+  /** Never rejects: an object that cannot be indexed is a miss. */
+  async add(objects: readonly IndexedObject[]): Promise<void> {
+    await (this.#last = this.#last
+      .then(() => this.#entries.put(objects.map(valueOf)))
+      .catch((error: unknown) => this.#failed(error)))
   }
 
-  async #write(objects: readonly IndexedObject[]): Promise<void> {
-    const db = await this.#database.get()
-    const batch = db.batch()
-    for (const object of objects) {
-      const key = objectKey(hashIn(object.path))
-      const before = db.getSync(key)
-      if (before !== undefined)
-        batch.del(orderKey(decodeObject(Stored, before, 'indexed object').sequence))
-      const sequence = this.#nextSequence++
-      batch.put(key, encodeObject(Stored, { ...object, sequence })).put(orderKey(sequence), key)
-    }
-    this.#count += objects.length
-    if (this.#count > this.#countMax) {
-      const oldest = await db.iterator({ ...ORDER, limit: this.#count - this.#countMax }).all()
-      for (const [order, key] of oldest) batch.del(order).del(key)
-      this.#count -= oldest.length
-    }
-    await batch.write()
-  }
-
-  async #condemn(error: unknown): Promise<void> {
-    this.#log.warn({ err: error, directory: this.#directory }, 'the index of store objects failed')
-    const db = isDamage(error) ? await this.#database.ifOpen() : undefined
-    if (db !== undefined) condemnCache(db)
+  #failed(error: unknown): never[] {
+    this.#log.warn({ err: error }, 'the index of store objects failed')
+    return []
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#last
-    const db = await this.#database.ifOpen()
-    await db?.close()
   }
 }
 
-/** `o` + hash → object; `s` + sequence → the key of the object, in order of arrival. */
-const objectKey = (hash: string): Buffer => Buffer.from(`o${hash}`)
-const ORDER = { gte: Buffer.from('s'), lt: Buffer.from('t') }
+const Numbered = Stored.extend({ sequence: z.int().min(0) })
 
-function orderKey(sequence: number): Buffer {
-  const bytes = Buffer.alloc(9, 's')
-  bytes.writeBigUInt64BE(BigInt(sequence), 1)
-  return bytes
+/** The index of version 0.1: row `o` + hash has the object, with its number in the order of arrival. */
+export const OLD_PATHS: OldFormat = {
+  prefix: 'o',
+  rowsFor: ({ keys = [] }) =>
+    keys.map((key) => `o${Buffer.from(digestBytes(key)).toString('latin1')}`),
+  valueIn(bytes) {
+    const { sequence, ...object } = decodeObject(Numbered, bytes, 'indexed object')
+    return { ...valueOf(object), writtenAtWallMs: sequence }
+  },
 }
-
-const sequenceOf = (key: Uint8Array): number => Number(Buffer.from(key).readBigUInt64BE(1))

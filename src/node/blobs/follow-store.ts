@@ -2,22 +2,17 @@
 import type { CompleteTrees } from '../../store/fetch/complete-trees.ts'
 import type { Logger } from 'pino'
 import { ANNOUNCE_BYTES_MIN, type Announcer } from '../../gossip/announcer.ts'
-import type { ActionCache } from '../../store/action-cache.ts'
 import type { StoredBlob } from '../../store/blob-store.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { ANNOUNCED_MAX } from '../../wire/announcement.ts'
-import type { Digest } from '../../wire/digest.ts'
 import type { Doubt } from '../../wire/doubt.ts'
 
 export interface FollowDeps {
   readonly log: Logger
   readonly store: FsBlobStore
   readonly chunks: Pick<ChunkIndex, 'add'>
-  readonly actions: Pick<ActionCache, 'forgetOutputs'>
   readonly announcer: Announcer
-  /** Whether another node is known to have it. */
-  readonly isElsewhere: (digest: Digest) => boolean
   readonly completeTrees: Pick<CompleteTrees, 'forget'>
   /** Called when builds may have used damaged inputs. */
   readonly takeBack: (doubt: Doubt) => Promise<void>
@@ -25,7 +20,7 @@ export interface FollowDeps {
 
 /** Until it is disposed of. What is in the store already is announced in the background. */
 export function followStore(deps: FollowDeps): Disposable {
-  const { log, store, chunks, actions, announcer, isElsewhere, takeBack } = deps
+  const { log, store, chunks, announcer, takeBack } = deps
   const stack = new DisposableStack()
   const lifetime = new AbortController()
   stack.defer(() => lifetime.abort())
@@ -36,12 +31,9 @@ export function followStore(deps: FollowDeps): Disposable {
     }),
   )
   stack.use(
-    store.onGone(async ({ digests, reason, doubt }) => {
+    store.onGone(async ({ digests, doubt }) => {
       deps.completeTrees.forget()
       announcer.forget(digests)
-      // A result whose outputs nobody has is worth nothing; one that others can serve stays.
-      if (reason !== 'moved')
-        await actions.forgetOutputs(digests.filter((digest) => !isElsewhere(digest)))
       if (doubt !== undefined) await takeBack(doubt)
     }),
   )

@@ -58,6 +58,7 @@ export class BucketSaver implements AsyncDisposable {
   /** Why the last round failed. */
   #failure: unknown
   #areCachesBehind = false
+  #hasRestored = false
 
   constructor(deps: BucketSaverDeps) {
     const { bucket, store, caches, self } = deps
@@ -89,7 +90,9 @@ export class BucketSaver implements AsyncDisposable {
       lost: () => this.#root.lost,
       refresh: () => this.#refresh(),
     })
-    const ageMsOf = (id: string): number | undefined => caches.catalog.current?.byId.get(id)?.ageMs
+    const ageMsOf = (id: string): number | undefined => caches.index.scope.shared(id)?.ageMs
+    caches.index.replica.isLoading = () =>
+      !this.#hasRestored && this.#failure === undefined && caches.catalog.self?.hasIndex === true
     this.#caches = new CacheSaver({ ...parts, ageMsOf })
   }
 
@@ -151,6 +154,8 @@ export class BucketSaver implements AsyncDisposable {
     await this.#refreshAfter(LISTING_MS.idle)
     const replica = await (await caches.ifOpen())?.indexed()
     if (replica !== undefined) await this.#caches.restore(replica, signal)
+    if (!this.#hasRestored) replica?.replica.grown.ring()
+    this.#hasRestored = replica !== undefined
     const isBehind = (): boolean =>
       replica !== undefined && this.#root.savesCaches && this.#caches.isBehind(replica)
     this.#areCachesBehind = isBehind()

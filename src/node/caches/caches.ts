@@ -2,17 +2,21 @@
  * The named caches as this node serves them, to its own clients and to other nodes. It is opened when the node first has
  * something to do with a cache.
  */
-import { existsSync } from 'node:fs'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { onDemand } from '../../base/on-demand.ts'
 import { checkWrite, type CacheRights, type OpenCache } from '../../gateway/cache/open-cache.ts'
+import { isBuiltIn } from '../../store/caches/built-in.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { CatalogCache } from '../../wire/cache-catalog.ts'
 import {
   Changes,
+  Entries,
   Found,
+  INLINE_BATCH_BYTES_MAX,
+  type CacheEntry,
+  type EntryQuery,
   Held,
   Stored,
   type CacheCall,
@@ -24,13 +28,16 @@ import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { sha256 } from '../../wire/digest.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
+import { may } from '../../wire/trust/roles.ts'
 import type { Principals } from '../trust/principals.ts'
 import type { Standing } from '../trust/standing.ts'
 import { CacheAccess, type CacheIdentity, type Forwarder } from './cache-access.ts'
+import type { CacheIndex } from './cache-index.ts'
 import { serveCalls } from './cache-link.ts'
-import { CachePeers, type CachePeersDeps } from './cache-peers.ts'
+import { CachePeers, type CachePeersDeps, type Peer } from './cache-peers.ts'
 import { CacheReporter } from './cache-reporter.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
+import { LOADING_MS } from './keeper-lookups.ts'
 import { openReplica, type OpenReplica } from './open-replica.ts'
 import { RemoteIndex } from './remote-index.ts'
 
@@ -42,6 +49,7 @@ export interface CachesDeps extends Omit<CachePeersDeps, 'onLink'> {
   readonly log: Logger
   readonly store: FsBlobStore
   readonly catalog: CatalogFollower
+  readonly cacheIndex: CacheIndex
   readonly principals: Principals
   /** The roles of a connected node; undefined once it is revoked. */
   readonly standingOf: (peerId: string) => Standing | undefined
@@ -55,18 +63,18 @@ export class Caches implements AsyncDisposable {
   readonly peers: CachePeers
   readonly reporter: CacheReporter
   readonly #deps: CachesDeps
-  readonly #directory: string
   readonly #remote: RemoteIndex
   readonly #replica = onDemand(() => this.#openReplica())
 
-  /** `directory` is that of the index, which most nodes never have. */
-  constructor(deps: CachesDeps, { directory }: { readonly directory: string }) {
+  constructor(deps: CachesDeps) {
     this.#deps = deps
-    this.#directory = directory
     this.access = new CacheAccess(deps)
     this.peers = new CachePeers({
       ...deps,
-      onLink: (peer) => void this.#replica.ifOpen().then((open) => open?.onLink(peer)),
+      onLink: (peer) => {
+        deps.cacheIndex.keepers.changed.ring()
+        void this.#replica.ifOpen().then((open) => open?.onLink(peer))
+      },
     })
     const replicaState = async () =>
       deps.catalog.self?.hasIndex === true ? (await this.#replica.get()).state() : undefined
@@ -77,10 +85,7 @@ export class Caches implements AsyncDisposable {
   async #openReplica(): Promise<OpenReplica> {
     const { peers } = this
     const onChange = (): void => this.reporter.due()
-    const open = await openReplica(
-      { ...this.#deps, peers, onChange },
-      { directory: this.#directory },
-    )
+    const open = openReplica({ ...this.#deps, peers, onChange })
     for (const peer of peers.connected) open.onLink(peer)
     return open
   }
@@ -88,6 +93,22 @@ export class Caches implements AsyncDisposable {
   /** The replica, if the root has given this node an index. */
   async indexed(): Promise<OpenReplica | undefined> {
     return this.#deps.catalog.self?.hasIndex === true ? this.#replica.ifOpen() : undefined
+  }
+
+  /** The connected replicas that may have entries of built-in caches which this node lacks. */
+  async ahead(): Promise<Peer[]> {
+    const { scope } = this.#deps.cacheIndex
+    if (!scope.isReplica())
+      return (await this.peers.firstConnected(({ hasIndex }) => hasIndex)).slice(0, 1)
+    const { replication } = await this.#replica.get()
+    const others = this.peers.connected.filter(({ node }) => scope.isReplica(node.record.peerId))
+    const unread = others.filter(({ node }) => !replication.hasRead(node.record.peerId))
+    return unread.slice(0, CONTACTS_MAX)
+  }
+
+  /** Waits briefly for the other replicas. True if one has all entries of this node. */
+  async confirmWrites(): Promise<boolean> {
+    return (await (await this.#replica.ifOpen())?.replication.untilReplicated()) ?? false
   }
 
   /** Brings links and replica in line with the catalog. */
@@ -102,8 +123,8 @@ export class Caches implements AsyncDisposable {
     this.peers.want(self === undefined ? contacts.slice(0, CONTACTS_MAX) : others)
     for (const name of this.reporter.totals.keys())
       if (!current.byName.has(name)) this.reporter.totals.delete(name)
-    const isNeeded = self?.hasIndex === true && current.byId.size > 0
-    if (isNeeded || existsSync(this.#directory)) (await this.#replica.get()).onCatalog()
+    const { scope, table } = this.#deps.cacheIndex
+    if (scope.isReplica() || table.head > 0) (await this.#replica.get()).onCatalog()
     this.reporter.rootAnswered()
   }
 
@@ -119,7 +140,7 @@ export class Caches implements AsyncDisposable {
       ...rightsOf(cache, identity),
       find: async (keys, how) =>
         hasIndex
-          ? (await this.#replica.get()).replica.find(cache, keys.map(sha256), how)
+          ? (await this.#replica.get()).find(cache, keys.map(sha256), how)
           : this.#remote.find(asker, keys.map(sha256), how),
       put: (named) => {
         const values = named.map(([key, value]) => ({ ...value, key: sha256(key) }))
@@ -159,7 +180,10 @@ export class Caches implements AsyncDisposable {
     const identity = await this.access.identify(credential, from)
     const cache = await this.#readable(name, identity)
     checkWrite(rightsOf(cache, identity), 0)
-    await replica.put(cache, values, identity.user)
+    await replica.put(cache, values, {
+      writer: identity.user,
+      version: this.#deps.catalog.current?.version ?? 0,
+    })
     await replication.untilReplicated()
   }
 
@@ -182,19 +206,26 @@ export class Caches implements AsyncDisposable {
       const digests = call.blobs.flatMap(({ digest }) => (missing.has(digest) ? [] : [digest]))
       return encodeObject(Held, { digests })
     }
-    if (catalog.self?.hasIndex !== true)
+    const { scope } = this.#deps.cacheIndex
+    const isForNamed = call.method === 'find' || call.method === 'put'
+    if (isForNamed ? catalog.self?.hasIndex !== true : !scope.isReplica())
       throw new MeshError('MESH0604', `${self().name} has no index of the caches`)
-    const { replica, replication } = await this.#replica.get()
+    if (call.method === 'entries') {
+      if (!may(standing.roles, 'readResults'))
+        throw new MeshError('MESH0603', `${peerId} may not read action cache entries`)
+      return encodeObject(Entries, { entries: await this.#builtIn(call.cache, call) })
+    }
+    const open = await this.#replica.get()
     if (call.method === 'changes') {
-      if (catalog.current?.nodes.get(peerId)?.hasIndex !== true)
+      if (!scope.isReplica(peerId))
         throw new MeshError('MESH0603', `the root has not given ${peerId} an index of the caches`)
-      return encodeObject(Changes, await replication.changes(call, signal))
+      return encodeObject(Changes, await open.replication.changes(call, signal))
     }
     const from = { peerId, name: call.from.name, standing }
     const identity = await this.access.identify(call.credential, from)
     const cache = await this.#readable(call.cache, identity)
     if (call.method === 'find') {
-      const found = await replica.find(cache, call.keys, { isRead: false })
+      const found = await open.find(cache, call.keys, { isRead: false })
       const values = found.flatMap((entry) => (entry ? [valueOf(entry)] : []))
       return encodeObject(Found, { values })
     }
@@ -209,7 +240,20 @@ export class Caches implements AsyncDisposable {
     return encodeObject(Stored, {})
   }
 
+  /** Entries beyond the size of one answer are misses. */
+  async #builtIn(id: string, query: EntryQuery): Promise<CacheEntry[]> {
+    const { scope, replica } = this.#deps.cacheIndex
+    const cache = scope.shared(id)
+    if (cache === undefined || !isBuiltIn(cache)) return []
+    await replica.untilLoaded(LOADING_MS)
+    let bytes = 0
+    return replica
+      .find(cache, query)
+      .filter(({ inline }) => (bytes += inline?.byteLength ?? 0) <= INLINE_BATCH_BYTES_MAX)
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
+    await this.confirmWrites()
     this.reporter[Symbol.dispose]()
     this.peers[Symbol.dispose]()
     await (await this.#replica.ifOpen())?.[Symbol.asyncDispose]()

@@ -39,6 +39,8 @@ const FIRST_SYNC_MS = 3_000
 /** A catalog, indexed for look-ups. */
 export interface KnownCatalog {
   readonly signed: Uint8Array
+  /** The peer id of the root. */
+  readonly root: string
   readonly version: number
   readonly rulesVersion: number
   readonly byName: ReadonlyMap<string, CatalogCache>
@@ -57,6 +59,8 @@ interface FollowerDeps {
 }
 
 export class CatalogFollower implements AsyncDisposable {
+  /** Whether a newer catalog than the one on disk has arrived. A root makes one at each start. */
+  hasSynced = false
   readonly #deps: FollowerDeps
   readonly #file: string
   readonly #selfId: string
@@ -90,6 +94,11 @@ export class CatalogFollower implements AsyncDisposable {
   /** This node as the catalog lists it; undefined if it is neither an endpoint nor a keeper. */
   get self(): CatalogNode | undefined {
     return this.#current?.nodes.get(this.#selfId)
+  }
+
+  get hasOtherIndex(): boolean {
+    const { self } = this
+    return this.#current?.nodes.values().some((node) => node.hasIndex && node !== self) === true
   }
 
   /** The root is told that a catalog is applied once `onChange` has resolved for it. */
@@ -189,11 +198,12 @@ export class CatalogFollower implements AsyncDisposable {
   async take(signed: Uint8Array): Promise<void> {
     const catalog = indexed(signed, this.openSigned(CATALOG, signed))
     if (catalog.version <= (this.#current?.version ?? 0) || this.#lifetime.signal.aborted) return
-    // Most meshes have no cache, and their nodes write no file.
+    // A single node without a cache writes no file.
     const isKept = [catalog, this.#current].some(
-      (one) => one && one.byId.size + one.tokens.size > 0,
+      (one) => one && (one.byId.size + one.tokens.size > 0 || one.nodes.size > 1),
     )
     this.#current = catalog
+    this.hasSynced = true
     this.#applied = this.#applied.then(async () => {
       const done = await Promise.allSettled([isKept && this.#write(signed), this.#onChange()])
       for (const one of done)
@@ -240,9 +250,9 @@ export class CatalogFollower implements AsyncDisposable {
 }
 
 function indexed(signed: Uint8Array, catalog: Catalog): KnownCatalog {
-  const { version, rulesVersion, caches, tokens, nodes } = catalog
+  const { root, version, rulesVersion, caches, tokens, nodes } = catalog
   return {
-    ...{ signed, version, rulesVersion },
+    ...{ signed, root, version, rulesVersion },
     byName: new Map(caches.map((cache) => [cache.name, cache])),
     byId: new Map(caches.map((cache) => [cache.id, cache])),
     tokens: new Map(tokens.map((token) => [token.digest, token])),

@@ -1,9 +1,8 @@
-/** Opens a node's side of the named caches when it is first needed. Most nodes never serve one. */
-import { existsSync } from 'node:fs'
-import { join } from 'node:path'
+/** Opens a node's side of the replicated caches when it is first needed. Most nodes never serve one. */
 import { onDemand } from '../../base/on-demand.ts'
 import type { EndpointUrls } from '../../wire/cache-catalog.ts'
 import { CACHE_FRAME_BYTES_MAX } from '../../wire/cache-messages.ts'
+import { may } from '../../wire/trust/roles.ts'
 import { CACHE_PROTOCOL } from '../../wire/work-messages.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import type { Caches, CachesDeps } from './caches.ts'
@@ -13,20 +12,22 @@ const STREAMS_MAX = 4
 
 export interface LateCaches extends AsyncDisposable {
   readonly catalog: CachesDeps['catalog']
+  readonly index: CachesDeps['cacheIndex']
   readonly get: () => Promise<Caches>
   /** Opens nothing. */
   readonly ifOpen: () => Promise<Caches | undefined>
 }
 
-/** `directory` is that of the catalog. The root is asked from now on if this node may be needed for caches. */
+/** The root is asked from now on if this node may be needed for caches. */
 export async function openLateCaches(
   deps: CachesDeps & { readonly host: Host; readonly endpoint: () => EndpointUrls | undefined },
-  options: { readonly directory: string; readonly isStore: boolean },
+  options: { readonly isStore: boolean; readonly hasBucket: boolean },
 ): Promise<LateCaches> {
   const { log, host, catalog, endpoint } = deps
-  const directory = join(options.directory, 'index')
+  const { table, scope, keepers } = deps.cacheIndex
+  let opened: Caches | undefined
   const { get, ifOpen } = onDemand(async () => {
-    const caches = new (await import('./caches.ts')).Caches(deps, { directory })
+    const caches = (opened = new (await import('./caches.ts')).Caches(deps))
     // An index that cannot be opened now is tried again with each call.
     await caches
       .apply()
@@ -34,9 +35,32 @@ export async function openLateCaches(
     catalog.follow()
     return caches
   })
+  const isNeeded = async (): Promise<boolean> => {
+    const { self, current } = catalog
+    if (current === undefined) return false
+    const hasWork =
+      current.nodes.size > 1 ||
+      current.byId.size > 0 ||
+      options.hasBucket ||
+      endpoint() !== undefined
+    return (
+      (self !== undefined && hasWork) || (await table.caches()).some((id) => !scope.held.has(id))
+    )
+  }
   const onChange = async (): Promise<void> => {
-    const isNeeded = catalog.self !== undefined || existsSync(directory)
-    await (await (isNeeded ? get() : ifOpen()))?.apply()
+    await (await ((await isNeeded()) ? get() : ifOpen()))?.apply()
+    keepers.changed.ring()
+  }
+  const mayHaveOthers = (): boolean => !catalog.hasSynced || catalog.hasOtherIndex
+  keepers.links = {
+    isAlone: () =>
+      mayHaveOthers() && opened?.peers.connected.some(({ node }) => node.hasIndex) !== true,
+    async ahead() {
+      if (!may(deps.principals.node.roles, 'readResults')) return []
+      const caches = catalog.hasOtherIndex ? await get() : opened
+      return caches?.ahead() ?? []
+    },
+    confirmWrites: async () => !mayHaveOthers() || ((await opened?.confirmWrites()) ?? false),
   }
   catalog.connect({ endpoint, onChange })
   const limits = { frameBytesMax: CACHE_FRAME_BYTES_MAX, streamsMax: STREAMS_MAX }
@@ -49,9 +73,10 @@ export async function openLateCaches(
       })
   })
   await onChange().catch((error: unknown) => log.warn({ err: error }, 'caches were not opened'))
-  if (options.isStore || endpoint() !== undefined) catalog.follow()
+  if (options.isStore || scope.isRoot || endpoint() !== undefined) catalog.follow()
   return {
     catalog,
+    index: deps.cacheIndex,
     get,
     ifOpen,
     async [Symbol.asyncDispose]() {

@@ -3,14 +3,22 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { shortened } from '../../base/shortened.ts'
 import { messageOf } from '../../base/errors.ts'
-import { openEntryTable, type EntryTable } from '../../store/caches/entry-table.ts'
+import type { EntryTable } from '../../store/caches/entry-table.ts'
+import type { Replica } from '../../store/caches/replica.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { WRITERS_REPORTED_MAX, type Holding, type ReplicaState } from '../../wire/cache-catalog.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import {
+  WRITERS_REPORTED_MAX,
+  type CatalogCache,
+  type Holding,
+  type ReplicaState,
+} from '../../wire/cache-catalog.ts'
+import type { CacheEntry } from '../../wire/cache-messages.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { CachePeers, Peer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
-import { Replica } from './replica.ts'
+import type { CacheIndex } from './cache-index.ts'
+import { inTime } from './in-time.ts'
 import { Replication } from './replication.ts'
 import { CacheSweeper } from './sweeper.ts'
 import { ValueCopier } from './value-copier.ts'
@@ -27,26 +35,33 @@ export interface OpenReplica extends AsyncDisposable {
   readonly replication: Replication
   /** Fetches those of the values that other nodes with caches have. Never rejects. */
   readonly fromPeers: (refs: readonly BlobRef[]) => Promise<void>
+  /**
+   * The entries whose values are in the store afterwards. It counts as their use. With `isRead` the caller reads the
+   * values next, which verifies them, so they are not verified here too.
+   */
+  find(
+    cache: CatalogCache,
+    keys: readonly Digest[],
+    how: { readonly isRead: boolean },
+  ): Promise<(CacheEntry | undefined)[]>
   onCatalog(): void
   onLink(peer: Peer): void
   state(): Promise<ReplicaState>
 }
 
-export async function openReplica(
-  deps: {
-    readonly clock: Clock
-    readonly log: Logger
-    readonly store: FsBlobStore
-    readonly catalog: CatalogFollower
-    readonly peers: CachePeers
-    readonly blobs: Pick<Blobs, 'fromBucket'>
-    /** Called when `state` may have changed. */
-    readonly onChange: () => void
-  },
-  options: { readonly directory: string },
-): Promise<OpenReplica> {
-  const { log, store, catalog, peers, blobs } = deps
-  const table = await openEntryTable(deps, options)
+export function openReplica(deps: {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly store: FsBlobStore
+  readonly catalog: CatalogFollower
+  readonly cacheIndex: CacheIndex
+  readonly peers: CachePeers
+  readonly blobs: Pick<Blobs, 'fromBucket'>
+  /** Called when `state` may have changed. */
+  readonly onChange: () => void
+}): OpenReplica {
+  const { clock, log, store, catalog, peers, blobs } = deps
+  const { table, replica, scope, actions } = deps.cacheIndex
   const lifetime = new AbortController()
   const fromPeers = async (refs: readonly BlobRef[]): Promise<void> => {
     if (refs.length === 0) return
@@ -58,10 +73,24 @@ export async function openReplica(
     await fromPeers(refs)
     await blobs.fromBucket(await store.missing(refs), lifetime.signal)
   }
-  const replica = new Replica({ ...deps, table, gather })
+  const onCaughtUp = async (): Promise<void> => {
+    if (!scope.isRoot) return
+    await actions.publishWithdrawals()
+    const others = peers.connected.filter(({ node }) => node.hasIndex)
+    if (table.isRefilling && others.every(({ node }) => replication.hasRead(node.record.peerId)))
+      await table.endRefill()
+  }
+  replica.onChange = deps.onChange
   const copier = new ValueCopier({ ...deps, table, grown: replica.grown })
-  const replication = new Replication({ ...deps, table, replica, copier })
-  const sweeper = new CacheSweeper({ ...deps, table, replica })
+  const replication: Replication = new Replication({
+    ...deps,
+    table,
+    scope,
+    replica,
+    copier,
+    onCaughtUp,
+  })
+  const sweeper = new CacheSweeper({ ...deps, table, scope, replica })
   const running = [copier.run(lifetime.signal), sweeper.run(lifetime.signal)]
   const watching = store.onSpace(deps.onChange)
   const followed = new WeakSet<Peer['link']>()
@@ -75,6 +104,19 @@ export async function openReplica(
     replica,
     replication,
     fromPeers,
+    async find(cache, keys, { isRead }) {
+      const entries = keys.map((key) => replica.use(cache, key))
+      const values = entries.flatMap((entry) => entry?.blob ?? [])
+      const missing = isRead
+        ? values.filter(({ digest }) => !store.isListed(digest))
+        : await store.missing(values)
+      if (missing.length === 0) return entries
+      await inTime(clock, missing, gather(missing)).catch((error: unknown) =>
+        log.debug({ reason: messageOf(error) }, 'values of a cache were not fetched'),
+      )
+      const lacking = new Set((await store.missing(missing)).map(({ digest }) => digest))
+      return entries.map((entry) => (entry && lacking.has(entry.blob.digest) ? undefined : entry))
+    },
     onCatalog() {
       sweeper.wake()
       copier.retry()
@@ -101,8 +143,6 @@ export async function openReplica(
       lifetime.abort()
       watching[Symbol.dispose]()
       await Promise.all(running)
-      await replica[Symbol.asyncDispose]()
-      await table[Symbol.asyncDispose]()
     },
   }
 }

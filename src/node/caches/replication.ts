@@ -7,11 +7,17 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { Alarm } from '../../io/async/alarm.ts'
+import type { CacheScope } from '../../store/caches/cache-scope.ts'
+import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
-import { CACHE_ITEMS_MAX, Changes, type CacheCall } from '../../wire/cache-messages.ts'
+import {
+  CACHE_ITEMS_MAX,
+  Changes,
+  type CacheCall,
+  type CacheEntry,
+} from '../../wire/cache-messages.ts'
 import type { Peer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
-import type { Replica } from './replica.ts'
 import type { ValueCopier } from './value-copier.ts'
 
 /** A call for changes is answered after this time at the latest, which shows that the link is alive. */
@@ -20,22 +26,31 @@ const ANSWER_MS = POLL_MS + 10_000
 /** A write waits this long for the other replicas. A keeper waits as long for the values before it confirms. */
 const CONFIRM_MS = 500
 const RETRY_MS = 1_000
+/** Changes that no write waits for are gathered this long, so that a job costs no message of its own. */
+const GATHER_MS = 200
 
 interface Follower {
   confirmed: number
   /** Writes do not wait for it until it has caught up. */
   isBehind: boolean
+  /** The last position up to which it was sent the whole log. */
+  sentAll: number
+  /** False for version 0.1. */
+  hasBuiltIn: boolean
 }
 
 interface ReplicationDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly table: EntryTable
+  readonly scope: CacheScope
   readonly replica: Replica
   readonly copier: ValueCopier
   readonly catalog: Pick<CatalogFollower, 'current' | 'self' | 'take'>
   /** Called when `copiedFrom` has changed. */
   readonly onChange: () => void
+  /** Called when the log of a node was read to its end. */
+  readonly onCaughtUp: () => Promise<void>
 }
 
 export class Replication {
@@ -45,6 +60,8 @@ export class Replication {
   readonly #confirmed: Alarm
   /** Nodes whose log was read to its end on the current link, with this node's own position at that time. */
   readonly #caughtUp = new Map<string, number>()
+  /** The position up to which a write waits for confirmations. */
+  #awaited = 0
 
   constructor(deps: ReplicationDeps) {
     this.#deps = deps
@@ -57,19 +74,19 @@ export class Replication {
     return [...this.#caughtUp].flatMap(([peerId, head]) => (position >= head ? [peerId] : []))
   }
 
+  hasRead(peerId: string): boolean {
+    return this.#caughtUp.has(peerId)
+  }
+
   /** Reads the peer's log for as long as both nodes have an index and the link lasts. Never rejects. */
   async follow({ node, link }: Peer): Promise<void> {
-    const { clock, log, catalog, onChange } = this.#deps
+    const { clock, log, scope, onChange } = this.#deps
     const { peerId, name } = node.record
     const ended = new AbortController()
     void link.closed.then(() => ended.abort())
     while (!ended.signal.aborted)
       try {
-        if (
-          catalog.self?.hasIndex === true &&
-          catalog.current?.nodes.get(peerId)?.hasIndex === true
-        )
-          await this.#pull({ node, link })
+        if (scope.isReplica() && scope.isReplica(peerId)) await this.#pull({ node, link })
         else await sleep(clock, RETRY_MS, ended.signal)
       } catch (error) {
         // The peer refuses until it has the catalog that lists this node.
@@ -85,53 +102,88 @@ export class Replication {
   }
 
   async #pull({ node, link }: Peer): Promise<void> {
-    const { table, replica, copier, catalog, onChange } = this.#deps
+    const { table, scope, replica, copier, catalog, onChange, onCaughtUp } = this.#deps
     const { peerId } = node.record
-    const after = table.markOf(peerId)
+    // A root without an index has read only the built-in caches, and starts over when it gets one.
+    const isBuiltInOnly = catalog.self?.hasIndex !== true
+    const mark = isBuiltInOnly ? `built-in ${peerId}` : peerId
+    const [after, log] = [table.markOf(mark), table.markOf(`log ${mark}`)]
     const version = catalog.current?.version ?? 0
     const mayWait = this.#caughtUp.has(peerId)
-    const changes = await link.call(
-      { method: 'changes', after, version, mayWait },
-      Changes,
-      ANSWER_MS,
-    )
+    const call = {
+      method: 'changes',
+      after,
+      version,
+      mayWait,
+      isBuiltInOnly,
+      log,
+      session: table.session,
+    } as const
+    const changes = await link.call(call, Changes, ANSWER_MS)
     // The entries may be of a cache that only this catalog knows.
     if (changes.catalog !== undefined) await catalog.take(changes.catalog)
-    if (catalog.self?.hasIndex !== true) return
+    if (!scope.isReplica()) return
     await replica.merge(changes.entries)
     // The sweeper may have reset the position during the call.
-    if (changes.upTo !== after && table.markOf(peerId) === after)
-      await table.setMark(peerId, changes.upTo)
-    if (changes.hasMore) return
+    if ((changes.upTo !== after || (changes.log ?? 0) !== log) && table.markOf(mark) === after)
+      await Promise.all([
+        table.setMark(mark, changes.upTo),
+        table.setMark(`log ${mark}`, changes.log ?? 0),
+      ])
+    if (changes.hasMore || changes.isLoading) return
     if (!mayWait) {
       this.#caughtUp.set(peerId, table.head)
       onChange()
+      await onCaughtUp()
     }
-    await copier.untilCopied(CONFIRM_MS)
+    if (changes.entries.some(({ inline }) => inline === undefined))
+      await copier.untilCopied(CONFIRM_MS)
   }
 
   /** Answers a replica that reads this node's log. `signal` is that of its stream. */
   async changes(
-    { after, version, mayWait }: Extract<CacheCall, { method: 'changes' }>,
+    call: Extract<CacheCall, { method: 'changes' }>,
     signal: AbortSignal,
   ): Promise<Changes> {
-    const { table, replica, catalog } = this.#deps
+    const { table, scope, replica, catalog } = this.#deps
+    const { version, mayWait, log, session } = call
+    const after = (log ?? table.id) === table.id ? call.after : 0
     const follower = this.#followerOf(signal)
     follower.confirmed = after
-    follower.isBehind &&= after !== table.head
+    follower.isBehind &&= after < follower.sentAll
+    follower.hasBuiltIn = log !== undefined
     this.#confirmed.ring()
-    if (mayWait) await replica.grown.until(() => table.head !== after, POLL_MS, signal)
-    const changes = await table.changes(after, CACHE_ITEMS_MAX)
+    const isDue = (): boolean => table.head !== after || (!mayWait && !replica.isLoading())
+    await replica.grown.until(isDue, POLL_MS, signal)
+    const isUrgent = (): boolean => this.#awaited > after || table.head - after >= CACHE_ITEMS_MAX
+    if (mayWait) await replica.grown.until(isUrgent, GATHER_MS, signal)
+    const isLoading = replica.isLoading()
+    const { entries, ...position } = await table.changes(after, CACHE_ITEMS_MAX)
+    follower.sentAll = position.hasMore ? Infinity : position.upTo
+    const isEcho = (entry: CacheEntry): boolean =>
+      entry.version === session && entry.usedAtWallMs === entry.writtenAtWallMs
+    const isWanted = (entry: CacheEntry): boolean =>
+      entry.inline === undefined
+        ? call.isBuiltInOnly !== true
+        : follower.hasBuiltIn && scope.shared(entry.cache) !== undefined && !isEcho(entry)
     const { current } = catalog
-    if (current === undefined || current.version <= version) return changes
-    return { ...changes, catalog: new Uint8Array(current.signed) }
+    return {
+      ...{ ...position, log: table.id, entries: entries.filter(isWanted) },
+      ...(isLoading && { isLoading }),
+      ...(current && current.version > version && { catalog: new Uint8Array(current.signed) }),
+    }
   }
 
   #followerOf(signal: AbortSignal): Follower {
     signal.throwIfAborted()
     const known = this.#followers.get(signal)
     if (known !== undefined) return known
-    const follower = { confirmed: 0, isBehind: true }
+    const follower = {
+      confirmed: 0,
+      isBehind: true,
+      sentAll: this.#deps.table.head,
+      hasBuiltIn: false,
+    }
     this.#followers.set(signal, follower)
     signal.addEventListener('abort', () => {
       this.#followers.delete(signal)
@@ -140,14 +192,19 @@ export class Replication {
     return follower
   }
 
-  /** Resolves when the connected replicas have all that this one has now, or after a short time. */
-  async untilReplicated(): Promise<void> {
+  /** Resolves when the connected replicas have all that this one has now, or after a short time. True if one has. */
+  async untilReplicated(): Promise<boolean> {
     const { head } = this.#deps.table
+    this.#awaited = head
+    this.#deps.replica.grown.ring()
     const late = (): Follower[] =>
       [...this.#followers.values()].filter(
         ({ confirmed, isBehind }) => !isBehind && confirmed < head,
       )
     await this.#confirmed.until(() => late().length === 0, CONFIRM_MS)
     for (const follower of late()) follower.isBehind = true
+    return this.#followers
+      .values()
+      .some(({ confirmed, hasBuiltIn }) => hasBuiltIn && confirmed >= head)
   }
 }

@@ -5,11 +5,13 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { Alarm } from '../../io/async/alarm.ts'
+import type { CacheScope } from '../../store/caches/cache-scope.ts'
+import { isCleared } from '../../store/caches/entry-rules.ts'
+import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
-import type { Replica } from './replica.ts'
 
 const SWEEP_MS = 60_000
 /** The store walks all of its pins and leases for each batch. */
@@ -19,6 +21,7 @@ interface SweeperDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly table: EntryTable
+  readonly scope: CacheScope
   readonly replica: Pick<Replica, 'trim'>
   readonly store: Pick<FsBlobStore, 'evict' | 'has' | 'onShortage'>
   readonly catalog: Pick<CatalogFollower, 'current' | 'self'>
@@ -75,20 +78,20 @@ export class CacheSweeper {
   }
 
   async #sweepEntries(signal: AbortSignal): Promise<void> {
-    const { table, replica, catalog, onChange } = this.#deps
+    const { table, scope, replica, catalog, onChange } = this.#deps
     for (const id of await table.caches()) {
       const { current, self } = catalog
       if (current === undefined) return
-      const cache = self?.hasIndex === true ? current.byId.get(id) : undefined
+      const cache = scope.held.get(id)
       const { entries } = table.usageOf(id)
       const swept = `swept ${id}`
       if (cache === undefined) {
-        await table.removeAll(id, signal)
+        await table.removeWhere(id, () => true, signal)
         // A node that gets an index again has to read the other logs from their beginning.
         await (self?.hasIndex === true ? table.setMark(swept, 0) : table.removeMarks())
       } else {
         if (cache.cleared.some(({ version }) => version > table.markOf(swept))) {
-          await table.removeCleared(cache, signal)
+          await table.removeWhere(id, (entry) => isCleared(entry, cache), signal)
           await table.setMark(swept, current.version)
         }
         await replica.trim(cache)

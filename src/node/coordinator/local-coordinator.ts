@@ -9,7 +9,7 @@ import { standingView, type StandingView } from '../../scheduler/explain/standin
 import { totals } from '../../scheduler/explain/views.ts'
 import type { ImageFact } from '../../scheduler/state/images.ts'
 import type { Step } from '../../scheduler/state/model.ts'
-import type { TrustedResults } from '../trust/trusted-results.ts'
+import { isTrusted, type ActionCache } from '../../store/results/action-cache.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Top } from '../../wire/api.ts'
 import { sumOfCopies, type CopiesState } from '../../wire/copies.ts'
@@ -82,7 +82,6 @@ import type { Members } from '../trust/open-members.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { RootCopies } from '../trust/root-copy.ts'
 import type { Standing } from '../trust/standing.ts'
-import { isTrusted } from '../trust/trusted-results.ts'
 import type { OwnNode } from '../worker/own-node.ts'
 
 export interface LocalDeps {
@@ -90,7 +89,7 @@ export interface LocalDeps {
   readonly random: Random
   readonly log: Logger
   readonly state: DurableState
-  readonly actions: TrustedResults
+  readonly actions: ActionCache
   readonly objects: ObjectIndex
   readonly storeObjects: StoreObjects
   readonly blobs: Blobs
@@ -223,7 +222,7 @@ class LocalCoordinator implements Coordinator {
       onUplink: () => this.#parent?.sync(),
       resultsAbove: (keys) => this.#parent?.results(keys) ?? Promise.resolve([]),
       onCommitted: (signed, result) => {
-        this.#parent?.committed([signed])
+        this.#parent?.committed([actions.countersigned(signed)])
         this.bucket.offer(result, { isNew: true })
       },
     })

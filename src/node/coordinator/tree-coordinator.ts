@@ -16,7 +16,7 @@ import type { Digest } from '../../wire/digest.ts'
 import { subjectOfRequest, type RequestWire } from '../../wire/facts.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import type { BesideNode } from '../power/power-controller.ts'
-import type { SignedResult } from '../../wire/result.ts'
+import { claimOf, type SignedResult } from '../../wire/result.ts'
 import { openProof, subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import {
@@ -536,7 +536,9 @@ class TreeCoordinator implements Coordinator {
 
   async results(keys: readonly Digest[], signal: AbortSignal): Promise<readonly SignedResult[]> {
     const here = await this.#local.results(keys)
-    return here.length > 0 ? here : this.#resultsAbove(keys, signal)
+    const found = new Set(here.map((signed) => claimOf(signed).jobKey))
+    const missed = keys.filter((key) => !found.has(key))
+    return missed.length === 0 ? here : [...here, ...(await this.#resultsAbove(missed, signal))]
   }
 
   /** Never throws: what cannot be asked is built. */

@@ -6,7 +6,7 @@
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import type { ActionCache } from '../../store/action-cache.ts'
+import type { ActionCache } from '../../store/results/action-cache.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { Doubted, type Doubt } from '../../wire/doubt.ts'
 
@@ -16,7 +16,7 @@ const AGAIN_MS = 60_000
 export interface TakeBackDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly actions: Pick<ActionCache, 'forgetBuilt'>
+  readonly actions: Pick<ActionCache, 'withdraw'>
   /** The name of this node in action results. */
   readonly name: string
   /** Undefined for a node without parents, which owns its results itself, and for one that builds nothing. */
@@ -37,7 +37,7 @@ export class TakeBack implements Disposable {
   /** Resolves when this node no longer answers requests with those results. */
   async take(doubt: Doubt): Promise<void> {
     const { actions, name, log, askOwner } = this.#deps
-    const forgotten = await actions.forgetBuilt(name, doubt)
+    const forgotten = await actions.withdraw(name, doubt)
     log.warn({ ...doubt, forgotten }, 'results that may come from a damaged blob were forgotten')
     if (askOwner === undefined) return
     this.#untold = this.#untold === undefined ? doubt : span(this.#untold, doubt)

@@ -1,5 +1,5 @@
 /**
- * A node's replica of the index of all named caches, in Level. Nothing of it is in memory, so its size costs neither
+ * A node's replica of the index of all caches, in Level. Nothing of it is in memory, so its size costs neither
  * start-up time nor heap. Every change keeps these rows consistent in one write:
  *
  * | row | value |
@@ -10,17 +10,19 @@
  * | `t` cache; `w` cache writer | number and size of the entries |
  * | `v` digest | the number of entries with this value |
  * | `g` digest | nothing: a value that no entry has any more |
+ * | `j` cache group | the keys of the group's entries, the latest first |
  * | `m` name | a number that the caller keeps, such as its position in another node's log |
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { CatalogCache, Usage } from '../../wire/cache-catalog.ts'
-import { CacheEntry } from '../../wire/cache-messages.ts'
+import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/cache-messages.ts'
 import { decodeObject, encodeBriefly } from '../../wire/codec/cbor.ts'
 import { digestFromBytes, type Digest } from '../../wire/digest.ts'
 import { openCache } from '../open-level.ts'
-import { chargeOf, isCleared, isLive, merged } from './entry-rules.ts'
-import { RowStore, type Rows } from './row-store.ts'
+import { isBuiltIn, isSignedBy, signedBytesOf } from './built-in.ts'
+import { chargeOf, isLive, merged } from './entry-rules.ts'
+import { digestsIn, packed, RowStore, type Rows } from './row-store.ts'
 
 const NUMBER_BYTES = 8
 const BATCH = 1_000
@@ -28,11 +30,16 @@ const BATCH = 1_000
 const TRIMMED_SHARE = 0.99
 const NOTHING = new Uint8Array()
 const HEAD = 'mhead'
+const ID = 'mid'
+const REFILLING = 'mrefilling'
+/** The entries of a cache are void up to the position in this row. */
+const voidRow = (cache: string): string => `mvoid${cache}`
+/** A job has a result for each environment that built it. */
+const ACTIONS_PER_JOB_MAX = 8
 const CLOCK = 'clock'
 /** The time by which entries are deleted gains at most this much with each `followClock`. */
 const CLOCK_STEP_MS = 3600_000
 
-const packed = (digest: Digest): string => Buffer.from(digest, 'hex').toString('latin1')
 const digestAtEnd = (row: string): Digest => digestFromBytes(Buffer.from(row.slice(-32), 'latin1'))
 
 /** Doubles that are not negative sort as their big-endian bytes do. */
@@ -52,6 +59,7 @@ const usageIn = (bytes: Uint8Array | undefined): Usage => ({
 })
 
 const entryRow = (cache: string, key: Digest): string => `e${cache}${packed(key)}`
+const groupRow = (cache: string, group: Digest): string => `j${cache}${packed(group)}`
 const useRow = ({ cache, usedAtWallMs, key }: CacheEntry): string =>
   `u${cache}${sortable(usedAtWallMs)}${packed(key)}`
 const entryIn = (bytes: Uint8Array): CacheEntry =>
@@ -68,6 +76,11 @@ export function openEntryTable(
 class EntryTable implements AsyncDisposable {
   readonly #clock: Clock
   readonly #rows: RowStore
+  /** Differs each time that the table is opened. */
+  readonly session: number
+  /** The session that wrote first. It identifies the change log. */
+  readonly id: number
+  readonly #voidUpTo = new Map<string, number>()
   #seq: number
 
   constructor(clock: Clock, rows: RowStore) {
@@ -75,6 +88,8 @@ class EntryTable implements AsyncDisposable {
     this.#rows = rows
     // Other nodes remember positions. The clock keeps them from being used again after a power cut or a lost database.
     this.#seq = Math.max(this.head, clock.wallMs() * 1000)
+    this.session = this.#seq
+    this.id = numberIn(rows.get(ID)) || this.session
   }
 
   /** The position of the last change. */
@@ -100,8 +115,42 @@ class EntryTable implements AsyncDisposable {
 
   /** The entry as it is stored, which may be expired or cleared. */
   find(cache: string, key: Digest): CacheEntry | undefined {
-    const bytes = this.#rows.get(entryRow(cache, key))
-    return bytes && entryIn(bytes)
+    return this.#unlessVoid(this.#rows.get(entryRow(cache, key)))
+  }
+
+  keysOf(cache: string, group: Digest): Digest[] {
+    return digestsIn(this.#rows.get(groupRow(cache, group)))
+  }
+
+  #unlessVoid(bytes: Uint8Array | undefined): CacheEntry | undefined {
+    const entry = bytes && entryIn(bytes)
+    if (entry?.inline === undefined) return entry
+    const upTo = this.#voidUpTo.get(entry.cache) ?? numberIn(this.#rows.get(voidRow(entry.cache)))
+    this.#voidUpTo.set(entry.cache, upTo)
+    return numberIn(bytes) > upTo ? entry : undefined
+  }
+
+  /** Voids all entries of these built-in caches in one write, and has the logs of other replicas read again. */
+  async invalidate(caches: readonly string[]): Promise<void> {
+    await this.removeMarks()
+    await this.#rows.transact((rows) => {
+      for (const cache of caches) rows.set(voidRow(cache), numbers(this.#seq))
+      rows.set(REFILLING, NOTHING)
+    })
+    this.#voidUpTo.clear()
+  }
+
+  /** True from `invalidate` until `endRefill`, also across restarts. */
+  get isRefilling(): boolean {
+    return this.#rows.get(REFILLING) !== undefined
+  }
+
+  endRefill(): Promise<void> {
+    return this.#rows.transact((rows) => rows.set(REFILLING, undefined))
+  }
+
+  sync(): Promise<void> {
+    return this.#rows.sync()
   }
 
   /** Merges entries of any origin. Those of unknown caches, and those that are expired or cleared, are left out. */
@@ -111,11 +160,12 @@ class EntryTable implements AsyncDisposable {
       for (const told of entries) {
         const cache = caches.get(told.cache)
         if (cache === undefined || !isLive(told, cache, nowWallMs)) continue
+        if (isBuiltIn(cache) !== (told.inline !== undefined)) continue
         const row = entryRow(told.cache, told.key)
         const bytes = rows.get(row)
-        const known = bytes && entryIn(bytes)
-        if (known && isLive(known, cache, nowWallMs) && merged(known, told) === known) continue
-        this.#remove(rows, row)
+        const known = this.#unlessVoid(bytes)
+        if (known && isLive(known, cache, nowWallMs) && !replaces(told, known, cache)) continue
+        if (bytes !== undefined) this.#remove(rows, row)
         this.#add(rows, row, told)
       }
     })
@@ -127,6 +177,8 @@ class EntryTable implements AsyncDisposable {
     rows.set(`l${sortable(seq)}`, Buffer.from(row, 'latin1'))
     rows.set(useRow(entry), NOTHING)
     rows.set(HEAD, numbers(seq))
+    rows.set(ID, numbers(this.id))
+    regroup(rows, entry, [entry.key])
     count(rows, entry, 1)
   }
 
@@ -137,6 +189,7 @@ class EntryTable implements AsyncDisposable {
     rows.set(row, undefined)
     rows.set(`l${sortable(numberIn(bytes))}`, undefined)
     rows.set(useRow(entry), undefined)
+    regroup(rows, entry, [])
     count(rows, entry, -1)
   }
 
@@ -149,12 +202,16 @@ class EntryTable implements AsyncDisposable {
     // A position beyond the head is one of a log that was lost.
     const from = after > head ? 0 : after
     const log = await this.#rows.range({ prefix: 'l', after: `l${sortable(from)}`, countMax })
-    const entries = log.flatMap(([, row]) => {
-      const bytes = this.#rows.get(Buffer.from(row).toString('latin1'))
-      return bytes === undefined ? [] : [entryIn(bytes)]
-    })
-    const [lastRow] = log.at(-1) ?? []
-    const last = lastRow === undefined ? 0 : numberIn(Buffer.from(lastRow.slice(1), 'latin1'))
+    const entries: CacheEntry[] = []
+    let last = 0
+    let inlineBytes = 0
+    for (const [position, row] of log) {
+      if (inlineBytes >= INLINE_BATCH_BYTES_MAX) return { entries, upTo: last, hasMore: true }
+      const entry = this.#unlessVoid(this.#rows.get(Buffer.from(row).toString('latin1')))
+      if (entry !== undefined) entries.push(entry)
+      inlineBytes += entry?.inline?.byteLength ?? 0
+      last = numberIn(Buffer.from(position.slice(1), 'latin1'))
+    }
     const hasMore = log.length === countMax
     return { entries, upTo: hasMore ? last : Math.max(head, last), hasMore }
   }
@@ -203,31 +260,29 @@ class EntryTable implements AsyncDisposable {
     }
   }
 
-  /** Removes the entries of cleared writers. It reads all entries of the cache. */
-  async removeCleared(cache: CatalogCache, signal: AbortSignal): Promise<void> {
-    const prefix = `e${cache.id}`
+  /** All entries of a cache, in batches. */
+  async *entriesOf(cache: string): AsyncGenerator<CacheEntry[]> {
     for (let after: string | undefined; ;) {
-      signal.throwIfAborted()
-      const some = await this.#rows.range({ prefix, after, countMax: BATCH })
-      if (some.length === 0) return
-      after = some.at(-1)?.[0]
-      const isVoid = (bytes: Uint8Array | undefined): boolean =>
-        bytes !== undefined && isCleared(entryIn(bytes), cache)
-      const listed = some.filter(([, bytes]) => isVoid(bytes))
-      await this.#rows.transact((rows) => {
-        for (const [row] of listed) if (isVoid(rows.get(row))) this.#remove(rows, row)
-      })
-    }
-  }
-
-  async removeAll(cache: string, signal: AbortSignal): Promise<void> {
-    for (let after: string | undefined; ;) {
-      signal.throwIfAborted()
       const some = await this.#rows.range({ prefix: `e${cache}`, after, countMax: BATCH })
       if (some.length === 0) return
       after = some.at(-1)?.[0]
+      yield some.map(([, bytes]) => entryIn(bytes))
+    }
+  }
+
+  async removeWhere(
+    cache: string,
+    isVoid: (entry: CacheEntry) => boolean,
+    signal: AbortSignal,
+  ): Promise<void> {
+    for await (const some of this.entriesOf(cache)) {
+      signal.throwIfAborted()
       await this.#rows.transact((rows) => {
-        for (const [row] of some) this.#remove(rows, row)
+        for (const row of some.filter(isVoid).map(({ key }) => entryRow(cache, key))) {
+          // The key may have been written again since it was listed.
+          const bytes = rows.get(row)
+          if (bytes !== undefined && isVoid(entryIn(bytes))) this.#remove(rows, row)
+        }
       })
     }
   }
@@ -271,13 +326,34 @@ class EntryTable implements AsyncDisposable {
 
 export type { EntryTable }
 
+/** Signatures are verified only in a conflict, which is rare: a forged entry neither displaces nor blocks a real one. */
+function replaces(told: CacheEntry, known: CacheEntry, cache: CatalogCache): boolean {
+  const isLater = merged(known, told) === told
+  if (!isBuiltIn(cache) || withSignature(told).equals(withSignature(known))) return isLater
+  return isLater ? isSignedBy(told, cache.signer) : !isSignedBy(known, cache.signer)
+}
+
+const withSignature = (entry: CacheEntry): Buffer =>
+  Buffer.concat([signedBytesOf(entry), entry.signature ?? NOTHING])
+
+/** Takes the entry's key out of its group, and puts `first` at the front. */
+function regroup(rows: Rows, { cache, key, group }: CacheEntry, first: readonly Digest[]): void {
+  if (group === undefined) return
+  const row = groupRow(cache, group)
+  const others = digestsIn(rows.get(row)).filter((other) => other !== key)
+  const keys = [...first, ...others].slice(0, ACTIONS_PER_JOB_MAX)
+  rows.set(row, keys.length === 0 ? undefined : Buffer.from(keys.join(''), 'hex'))
+}
+
 /** Adds an entry to the sums of its cache, its writer and its value, or takes it out of them. */
-function count(rows: Rows, { cache, writer, blob }: CacheEntry, sign: 1 | -1): void {
-  for (const row of [`t${cache}`, `w${cache}${Buffer.from(writer).toString('latin1')}`]) {
+function count(rows: Rows, { cache, writer, blob, inline }: CacheEntry, sign: 1 | -1): void {
+  const ofWriter = inline ? [] : [`w${cache}${Buffer.from(writer).toString('latin1')}`]
+  for (const row of [`t${cache}`, ...ofWriter]) {
     const { entries, bytes } = usageIn(rows.get(row))
     const sums = numbers(entries + sign, bytes + sign * chargeOf(blob.size))
     rows.set(row, entries + sign === 0 ? undefined : sums)
   }
+  if (inline !== undefined) return
   const value = packed(blob.digest)
   const useCount = numberIn(rows.get(`v${value}`)) + sign
   rows.set(`v${value}`, useCount === 0 ? undefined : numbers(useCount))

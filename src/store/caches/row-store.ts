@@ -1,6 +1,7 @@
 /** Transactions on a Level database. They run one after the other, and those that wait together share one write. */
+import { digestFromBytes, type Digest } from '../../wire/digest.ts'
 import { LevelHealer } from '../level-healer.ts'
-import { condemnCache, isDamage, type Database } from '../open-level.ts'
+import { condemnCache, isDamage, syncLogs, type Database } from '../open-level.ts'
 
 /** Keys are Latin-1 text, one character for each byte. */
 export interface Rows {
@@ -15,6 +16,13 @@ export interface RowRange {
   readonly after?: string | undefined
   readonly countMax: number
 }
+
+/** A digest as a part of a key. */
+export const packed = (digest: Digest): string => Buffer.from(digest, 'hex').toString('latin1')
+export const digestsIn = (bytes: Uint8Array = new Uint8Array()): Digest[] =>
+  Array.from({ length: bytes.byteLength / 32 }, (_, at) =>
+    digestFromBytes(bytes.subarray(at * 32, at * 32 + 32)),
+  )
 
 const bytesOf = (key: string): Buffer => Buffer.from(key, 'latin1')
 /** This sorts after every key with the same prefix: no key is as long. */
@@ -75,13 +83,22 @@ export class RowStore implements AsyncDisposable {
     }
     for (const change of changes) change(rows)
     if (changed.size === 0) return
-    await this.#healer.write(() => {
-      const batch = this.#db.batch()
-      for (const [key, value] of changed)
-        if (value === undefined) batch.del(bytesOf(key))
-        else batch.put(bytesOf(key), value)
-      return batch.write()
-    })
+    await this.#healer
+      .write(() => {
+        const batch = this.#db.batch()
+        for (const [key, value] of changed)
+          if (value === undefined) batch.del(bytesOf(key))
+          else batch.put(bytesOf(key), value)
+        return batch.write()
+      })
+      .catch((error: unknown) => {
+        throw this.#noted(error)
+      })
+  }
+
+  /** Resolves when a power cut does not lose the committed changes. */
+  sync(): Promise<void> {
+    return syncLogs(this.#db)
   }
 
   #noted(error: unknown): unknown {

@@ -4,7 +4,8 @@ import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { systemClock } from '../../../src/base/clock.ts'
 import { MeshError } from '../../../src/base/errors.ts'
-import { ObjectIndex } from '../../../src/gateway/nix/object-index.ts'
+import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
+import { OWNER } from '../../wire/samples.ts'
 import { serveNix, type ServeDeps } from '../../../src/gateway/nix/serve-session.ts'
 import { StoreObjects } from '../../../src/gateway/nix/store-objects.ts'
 import { Upstreams } from '../../../src/gateway/nix/upstreams.ts'
@@ -154,7 +155,12 @@ async function startServer(): Promise<Started> {
   const store = stack.use(openMemoryBlobStore())
   const objects = new StoreObjects({
     store,
-    index: stack.use(new ObjectIndex(log, { directory: stack.use(temporaryDirectory()).path })),
+    index: stack.use(
+      await openCacheIndex(
+        { clock, log, signer: OWNER },
+        { data: stack.use(temporaryDirectory()).path },
+      ),
+    ).objects,
     upstreams: stack.use(new Upstreams({ clock, log }, { urls: [], keys: [] })),
     ask: async () => [],
     obtain: async () => undefined,

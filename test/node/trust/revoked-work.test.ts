@@ -7,9 +7,9 @@ import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
 import { Driver } from '../../../src/node/coordinator/driver/driver.ts'
 import type { UserCall } from '../../../src/node/coordinator/calls/user-call.ts'
 import { followRevocations } from '../../../src/node/coordinator/driver/follow-revocations.ts'
-import { isTrusted, TrustedResults } from '../../../src/node/trust/trusted-results.ts'
+import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
 import type { Trust } from '../../../src/node/trust/trust.ts'
-import { openActionCache } from '../../../src/store/action-cache.ts'
+import { isTrusted } from '../../../src/store/results/action-cache.ts'
 import { countersignResult, signResult, type SignedResult } from '../../../src/wire/result.ts'
 import type { Signer } from '../../../src/wire/signature.ts'
 import { Revoked } from '../../../src/wire/trust/members.ts'
@@ -62,12 +62,14 @@ class Root implements AsyncDisposable {
     const { trust, signer } = await rootOf({ directory: join(path, 'root') })
     stack.use(trust)
     const journal = stack.use(await openJournal({ directory: join(path, 'journal') }))
-    const stored = stack.use(await openActionCache({ log }, { directory: join(path, 'actions') }))
+    const { actions } = stack.use(
+      await openCacheIndex({ clock, log, signer: OWNER, book: trust.book }, { data: path }),
+    )
     const owner = new Driver({
       clock,
       log,
       journal,
-      actions: new TrustedResults(stored, trust.book),
+      actions,
       isTrusted: (result) => isTrusted(trust.book, result),
       mayBuild: () => true,
       signer: OWNER,

@@ -23,7 +23,7 @@ function setUp(): Scene {
   const takeBack = new TakeBack({
     clock,
     log,
-    actions: { forgetBuilt: async (_name, doubt) => here.push(doubt) },
+    actions: { withdraw: async (_name, doubt) => here.push(doubt) },
     name: 'w1',
     async askOwner(path, body) {
       told.push([path, JSON.parse(body)])

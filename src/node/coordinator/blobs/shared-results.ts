@@ -1,5 +1,5 @@
 /** Shares action cache entries between a coordinator and the nodes above and below it. */
-import type { ActionCache } from '../../../store/action-cache.ts'
+import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { Digest } from '../../../wire/digest.ts'
 import type { SignedResult } from '../../../wire/result.ts'
 import { RESULT_KEYS_MAX } from '../../../wire/work-messages.ts'
@@ -24,13 +24,9 @@ export class SharedResults {
   /** What is stored here; empty where nothing is. */
   async find(keys: readonly Digest[]): Promise<readonly SignedResult[]> {
     const { actions } = this.#deps
-    const found: SignedResult[] = []
-    for (const key of keys)
-      for (const action of (await actions.actionsOf(key)).slice(0, RESULTS_PER_KEY_MAX)) {
-        const cached = await actions.find(action)
-        if (cached?.result.jobKey === key) found.push(cached.signed)
-      }
-    return found
+    return [...(await actions.resultsOf(keys)).values()]
+      .flatMap((hits) => hits.slice(0, RESULTS_PER_KEY_MAX))
+      .map(({ signed }) => actions.countersigned(signed))
   }
 
   /** Takes in what a child, or a node below it, answered for. Gives those that were new. */

@@ -157,9 +157,10 @@ export class CacheBook {
     return done
   }
 
-  /** A mesh that never had a cache or a token has no file. */
+  /** A single node that never had a cache or a token has no file. */
   async #write(state: CacheState): Promise<void> {
-    if (!this.#hasFile && state.caches.length + state.tokens.length === 0) return
+    const isAlone = state.nodes.every(({ record }) => record.roles.includes('root'))
+    if (!this.#hasFile && isAlone && state.caches.length + state.tokens.length === 0) return
     await this.#document.write(() => encodeObject(Stored, state))
     this.#hasFile = true
   }

@@ -53,7 +53,7 @@ import { TrafficHistory } from './traffic-history.ts'
 
 export interface CachesApiDeps extends Pick<
   FeedDeps,
-  'clock' | 'log' | 'signer' | 'recordOf' | 'signal'
+  'clock' | 'log' | 'signer' | 'self' | 'recordOf' | 'signal'
 > {
   readonly random: Random
   readonly documents: Documents

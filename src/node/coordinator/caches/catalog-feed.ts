@@ -6,7 +6,9 @@ import { withLastResult } from '../../../base/last-result.ts'
 import { Alarm } from '../../../io/async/alarm.ts'
 import { isWriter } from '../../../store/caches/entry-rules.ts'
 import {
+  CACHE_NODES_MAX,
   CATALOG,
+  type CatalogNode,
   type EndpointUrls,
   type ReplicaState,
   type SignedByRoot,
@@ -48,6 +50,7 @@ export interface FeedDeps {
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   readonly book: CacheBook
+  readonly self: () => PeerRecord
   /** The record of a connected node, or of the root itself. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly isRevoked: (peerId: string) => boolean
@@ -105,10 +108,11 @@ export class CatalogFeed {
       if (this.#isNews(record, endpoint, known)) await this.place()
       this.#confirmed.ring()
     }
-    if (mayWait && this.#waiting.has(node))
+    const isWaiting = (): boolean => this.#waiting.has(node) || node === this.#deps.signer.peerId
+    if (mayWait && isWaiting())
       await this.#changed.until(() => book.state.version !== version, HOLD_MS, signal)
     signal.throwIfAborted()
-    const againMs = record === undefined ? UNKNOWN_MS : this.#waiting.has(node) ? 0 : IDLE_MS
+    const againMs = record === undefined ? UNKNOWN_MS : isWaiting() ? 0 : IDLE_MS
     if (version >= book.state.version) return { againMs }
     return { catalog: this.#sign(book.state, certificate(), rulesVersion()), againMs }
   }
@@ -161,10 +165,21 @@ export class CatalogFeed {
         .flatMap(({ isRevoked, name, digest, cache, mayWrite, notAfterWallMs }) =>
           isRevoked ? [] : [{ digest, user: `token:${name}`, cache, mayWrite, notAfterWallMs }],
         ),
-      nodes: nodes.map(({ record, hasIndex, isKeeper }) => ({ record, hasIndex, isKeeper })),
+      nodes: this.#withRoot(nodes),
       rulesVersion: this.#deps.rulesVersion(),
     }
     return Buffer.from(signObject(CATALOG, catalog, this.#deps.signer)).toString('base64')
+  }
+
+  /** The root is always listed, since the other nodes read its log of the built-in caches. */
+  #withRoot(nodes: readonly StoredNode[]): CatalogNode[] {
+    const listed = nodes.map(({ record, hasIndex, isKeeper }) => ({ record, hasIndex, isKeeper }))
+    const root = this.#deps.self()
+    if (listed.some(({ record }) => record.peerId === root.peerId)) return listed
+    return [
+      ...listed.slice(0, CACHE_NODES_MAX - 1),
+      { record: root, hasIndex: false, isKeeper: false },
+    ]
   }
 
   /** Chooses the nodes anew. Never rejects. */
@@ -180,7 +195,7 @@ export class CatalogFeed {
     const { clock, book, isRevoked } = this.#deps
     const candidates = this.#candidates()
     const members = book.state.nodes.filter(({ record }) => !isRevoked(record.peerId))
-    const now = { hasCaches: book.state.caches.length > 0, nowWallMs: clock.wallMs() }
+    const now = { hasCaches: true, nowWallMs: clock.wallMs() }
     const nodes = placed(members, candidates, now)
     const next = rankedKeepers(nodes, candidates).slice(0, WAITING_KEEPERS)
     this.#waiting = new Set([...nodes, ...next].map(({ record }) => record.peerId))

@@ -9,7 +9,7 @@ import type { Logger } from 'pino'
 import { exactMs, sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { Rate } from '../../../base/rate.ts'
-import type { ActionCache } from '../../../store/action-cache.ts'
+import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { BlobRef, Digest } from '../../../wire/digest.ts'
 import type { Fact, RequestWire } from '../../../wire/facts.ts'
 import { openResult, type ActionResult, type SignedResult } from '../../../wire/result.ts'
@@ -28,7 +28,7 @@ import type { Ask, Copy, Desired, Effect, Event, Moment } from '../../../schedul
 import type { ProvidersOf } from '../../../scheduler/queue/reach.ts'
 import { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { ShareOptions } from '../../../scheduler/queue/shares.ts'
-import { Countersigning } from './countersigning.ts'
+import { lookUp, type Lookup } from './cache-lookups.ts'
 import { DeadlineTimer } from './deadline-timer.ts'
 import type { Journal } from '../../state/durable-state.ts'
 import { neededNow } from '../journal/needed.ts'
@@ -98,7 +98,7 @@ export interface DriverDeps {
   readonly onUplink: () => void
   /** Countersigned results of the jobs that are stored above; none where there is nobody above. */
   readonly resultsAbove: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>
-  /** Told of every result that this node has countersigned. */
+  /** Told of every result that this node has put into its action cache. */
   readonly onCommitted: (signed: SignedResult, result: ActionResult) => void
 }
 
@@ -111,16 +111,20 @@ interface Batch {
   readonly commits: Commit[]
   /** Steps of requests in parts that these facts end. */
   readonly endings: (readonly [Step, Ending])[]
-  /** Countersigns the commits that were not handed in late. */
-  readonly countersigning: Countersigning
+  /** The commits that were not handed in late, which go into the action cache. */
+  readonly stored: Commit[]
   /** Resolved once the facts of the batch are on disk. */
   readonly waiting: (() => void)[]
 }
 
-function newBatch(signer: Signer): Batch {
-  const countersigning = new Countersigning(signer)
-  return { effects: [], facts: [], commits: [], endings: [], countersigning, waiting: [] }
-}
+const newBatch = (): Batch => ({
+  effects: [],
+  facts: [],
+  commits: [],
+  endings: [],
+  stored: [],
+  waiting: [],
+})
 
 export class Driver {
   readonly scheduler: Scheduler
@@ -129,10 +133,8 @@ export class Driver {
   readonly #deps: DriverDeps
   readonly #ports = new Map<string, NodePort>()
   readonly #watchers = new Map<string, Set<Watcher>>()
-  #batch: Batch
+  #batch = newBatch()
   #isFlushing = false
-  /** Lookups that have ended, of which the scheduler has not heard yet. */
-  readonly #lookedUp: Extract<Event, { type: 'looked-up' }>[] = []
   #isCompacting = false
   #syncedSeq = 0
   readonly #timer: DeadlineTimer
@@ -150,7 +152,6 @@ export class Driver {
     this.#deps = deps
     const { signer, providersOf, hasParents, takesChildren, auditShare = 0, shares } = deps
     this.hasParents = hasParents
-    this.#batch = newBatch(signer)
     this.scheduler = new Scheduler({
       selfId: signer.peerId,
       providersOf,
@@ -343,7 +344,7 @@ export class Driver {
         this.#count(effect.fact, nowMs)
       } else if (effect.type === 'commit') {
         batch.commits.push(effect)
-        if (!this.#isLate(effect)) batch.countersigning.add(effect)
+        if (!this.#isLate(effect)) batch.stored.push(effect)
       } else if (effect.type === 'step') {
         const ending = effect.step.request.inParts?.endings.get(effect.step)
         if (ending !== undefined) batch.endings.push([effect.step, ending])
@@ -368,7 +369,7 @@ export class Driver {
     await Promise.resolve()
     while (this.#batch.effects.length > 0 || this.#batch.waiting.length > 0) {
       const batch = this.#batch
-      this.#batch = newBatch(this.#deps.signer)
+      this.#batch = newBatch()
       const seq = this.scheduler.state.factSeq
       const isDue = !this.#isCompacting && this.#isLong(COMPACT_RUNNING_LENGTH_MIN, 3)
       const compact = isDue ? this.#compaction() : undefined
@@ -416,8 +417,7 @@ export class Driver {
   }
 
   /** Stores results under the signature of this owner as well. */
-  async #commit({ commits, countersigning }: Batch): Promise<void> {
-    const stored = await countersigning.results()
+  async #commit({ commits, stored }: Batch): Promise<void> {
     if (stored.length > 0) await this.#deps.actions.keep(stored)
     for (const { result, peerId } of commits) this.#deps.onResult(result, peerId)
     for (const { signed, result } of stored) this.#deps.onCommitted(signed, result)
@@ -462,6 +462,7 @@ export class Driver {
 
   #release(effects: readonly Effect[]): void {
     const desired = new Set<string>()
+    const lookups: Lookup[] = []
     let isToTellParent = false
     for (const effect of effects) {
       switch (effect.type) {
@@ -475,7 +476,7 @@ export class Driver {
           this.#deps.onResult(effect.result, effect.peerId)
           break
         case 'lookup':
-          void this.#lookUp(effect.job, effect.key)
+          lookups.push(effect)
           break
         case 'desired':
           desired.add(effect.peerId)
@@ -501,38 +502,29 @@ export class Driver {
           break
       }
     }
+    if (lookups.length > 0) void this.#lookUp(lookups)
     for (const peerId of desired) this.#ports.get(peerId)?.requestDesired()
     // Last, so that the message can say that the worker of this node has begun its next lease.
     if (isToTellParent) this.#deps.onUplink()
   }
 
-  async #lookUp(job: string, key: Parameters<ActionCache['actionsOf']>[0]): Promise<void> {
-    const results: ActionResult[] = []
-    try {
-      for (const action of await this.#deps.actions.actionsOf(key)) {
-        const cached = await this.#deps.actions.find(action)
-        if (cached?.result.jobKey !== key) continue
-        results.push(cached.result)
-        this.#deps.onResult(cached.result, cached.result.builder.peerId)
-      }
-    } catch (error) {
-      // A cache that cannot be read is an empty one: the job is built.
-      this.#deps.log.warn({ err: error, job }, 'the action cache could not be read')
-    }
-    if (results.length === 0) results.push(...(await this.#lookUpAbove(key)))
-    // The lookups of a request end together. The first one hands all of them to the scheduler.
-    if (this.#lookedUp.push({ type: 'looked-up', job, results }) > 1) return
-    await Promise.resolve()
-    const events = this.#lookedUp.splice(0)
+  async #lookUp(lookups: readonly Lookup[]): Promise<void> {
+    const { log, actions, onResult } = this.#deps
+    const askParent = this.hasParents
+      ? (keys: readonly Digest[]) => this.#lookUpAbove(keys)
+      : undefined
+    const events = await lookUp({ log, actions, askParent }, lookups)
+    for (const { results } of events)
+      for (const result of results) onResult(result, result.builder.peerId)
     this.#applyAll(events)
     if (events.some((event) => event.results.length === 0)) this.#deps.onWaiting?.()
   }
 
   /** Those that are told are kept: the next one asks nobody. */
-  async #lookUpAbove(key: Digest): Promise<ActionResult[]> {
+  async #lookUpAbove(keys: readonly Digest[]): Promise<ActionResult[]> {
     const results: ActionResult[] = []
-    await this.take(await this.#deps.resultsAbove([key]), (result) => {
-      if (result.jobKey !== key) return false
+    await this.take(await this.#deps.resultsAbove(keys), (result) => {
+      if (!keys.includes(result.jobKey)) return false
       results.push(result)
       return true
     })

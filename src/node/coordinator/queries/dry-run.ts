@@ -5,7 +5,7 @@ import { searchesIn, soughtBy } from '../../../scheduler/match/programs.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { cpusOf } from '../../../scheduler/tree/subtree-offer.ts'
 import { makeRequest, topological } from '../../../scheduler/state/make-request.ts'
-import type { ActionCache } from '../../../store/action-cache.ts'
+import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { PRIORITY_DEFAULT, type DryRun } from '../../../wire/api.ts'
 import {
   entriesOf,
@@ -37,9 +37,7 @@ async function cachedOutputs(
   resolved: ResolvedDerivation,
 ): Promise<Made | undefined> {
   const key = jobKey(resolved)
-  for (const action of await actions.actionsOf(key)) {
-    const result = (await actions.find(action))?.result
-    if (result?.jobKey !== key) continue
+  for (const { result } of (await actions.resultsOf([key])).get(key) ?? []) {
     if (freshness.isFresh(result) && freshness.hasKernelOf(resolved, result)) return result.outputs
   }
   return undefined

@@ -9,7 +9,7 @@ import { memberOf } from '../../../scheduler/state/crowding.ts'
 import { jobView, outputsOf, requestView, totals } from '../../../scheduler/explain/views.ts'
 import { type CacheStamp, Submission, type JobView, type RequestView } from '../../../wire/api.ts'
 import { sha256 } from '../../../wire/digest.ts'
-import type { TrustedResults } from '../../trust/trusted-results.ts'
+import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
 import { BringOrder, BucketTurn } from '../../../wire/bucket.ts'
@@ -55,7 +55,7 @@ export interface CoordinatorApiDeps extends Pick<
   'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
 > {
   readonly driver: Driver
-  readonly actions: TrustedResults
+  readonly actions: ActionCache
   readonly self: () => PeerRecord
   /** For what only nodes further below can say. */
   readonly survey: Survey
@@ -640,7 +640,7 @@ const ROUTES: readonly Route[] = [
     async answer({ actions }, { call }): Promise<Doubted> {
       const doubt = parseWith(Doubt, bodyOf(call), 'doubt')
       // A worker takes back only results that it built itself.
-      return { forgotten: await actions.forgetBuilt(call.principal.user, doubt) }
+      return { forgotten: await actions.withdraw(call.principal.user, doubt) }
     },
   },
 ]

@@ -1,31 +1,25 @@
 /** Reads and writes this node's replica of the caches' index, and keeps each cache within its quota. */
-import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { Alarm } from '../../io/async/alarm.ts'
-import { isLive } from '../../store/caches/entry-rules.ts'
-import type { EntryTable } from '../../store/caches/entry-table.ts'
-import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { CatalogCache } from '../../wire/cache-catalog.ts'
-import type { CacheEntry, KeyedValue } from '../../wire/cache-messages.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import type { CatalogFollower } from './catalog-follower.ts'
-import { inTime } from './in-time.ts'
+import type { CacheEntry, EntryQuery, KeyedValue } from '../../wire/cache-messages.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { isBuiltIn } from './built-in.ts'
+import type { CacheScope } from './cache-scope.ts'
+import { isLive } from './entry-rules.ts'
+import type { EntryTable } from './entry-table.ts'
 
 /** Uses of entries are written together, after this time or at this number. A crash loses only these. */
 const USES_MS = 10_000
 const USES_MAX = 10_000
+/** A use rewrites and replicates the whole entry, so entries with inline values record one at most this often. */
+const INLINE_USE_MS = 10 * 60_000
 
-export interface ReplicaDeps {
+interface ReplicaDeps {
   readonly clock: Clock
-  readonly log: Logger
   readonly table: EntryTable
-  readonly store: Pick<FsBlobStore, 'missing' | 'isListed'>
-  readonly catalog: Pick<CatalogFollower, 'current'>
-  /** Fetches blobs from the other nodes with caches, or from the bucket. */
-  readonly gather: (refs: readonly BlobRef[]) => Promise<unknown>
-  /** Called when entries were added or removed. */
-  readonly onChange: () => void
+  readonly scope: Pick<CacheScope, 'held'>
 }
 
 export class Replica implements AsyncDisposable {
@@ -33,7 +27,12 @@ export class Replica implements AsyncDisposable {
   readonly grown: Alarm
   /** Why the last write of the index failed. */
   problem: string | undefined
+  /** Called when entries of named caches were added or removed, or a write has failed. */
+  onChange: () => void = () => undefined
+  /** Whether the node has yet to read the entries in its bucket. `grown` rings when it has. */
+  isLoading: () => boolean = () => false
   readonly #deps: ReplicaDeps
+  readonly #trimming = new Set<string>()
   /** Entries with the time of a use that is not written yet, by cache and key. */
   #uses = new Map<string, CacheEntry>()
   #usesTimer: Timer | undefined
@@ -44,36 +43,23 @@ export class Replica implements AsyncDisposable {
     this.grown = new Alarm(deps.clock)
   }
 
-  /**
-   * The entries whose values are in the store afterwards. It counts as their use. With `isRead` the caller reads the
-   * values next, which verifies them, so they are not verified here too.
-   */
-  async find(
-    cache: CatalogCache,
-    keys: readonly Digest[],
-    { isRead }: { readonly isRead: boolean },
-  ): Promise<(CacheEntry | undefined)[]> {
-    const { clock, log, store, gather } = this.#deps
-    const entries = keys.map((key) => this.#use(cache, key))
-    const blobs = entries.flatMap((entry) => entry?.blob ?? [])
-    let missing = isRead
-      ? blobs.filter(({ digest }) => !store.isListed(digest))
-      : await store.missing(blobs)
-    if (missing.length === 0) return entries
-    await inTime(clock, missing, gather(missing)).catch((error: unknown) =>
-      log.debug({ reason: messageOf(error) }, 'values of a cache were not fetched'),
-    )
-    missing = await store.missing(missing)
-    const lacking = new Set(missing.map(({ digest }) => digest))
-    return entries.map((entry) => (entry && lacking.has(entry.blob.digest) ? undefined : entry))
+  async untilLoaded(limitMs: number): Promise<void> {
+    await this.grown.until(() => !this.isLoading(), limitMs)
   }
 
-  #use(cache: CatalogCache, key: Digest): CacheEntry | undefined {
+  /** The live entries with these keys or in these groups. Counts as their use. */
+  find(cache: CatalogCache, { keys = [], groups = [] }: EntryQuery): CacheEntry[] {
+    const grouped = groups.flatMap((group) => this.#deps.table.keysOf(cache.id, group))
+    return [...keys, ...grouped].flatMap((key) => this.use(cache, key) ?? [])
+  }
+
+  use(cache: CatalogCache, key: Digest): CacheEntry | undefined {
     const { clock, table } = this.#deps
     const stored = table.find(cache.id, key)
     if (stored === undefined) return undefined
     const name = cache.id + key
     const nowWallMs = clock.wallMs()
+    if (stored.inline && nowWallMs - stored.usedAtWallMs < INLINE_USE_MS) return stored
     const usedAtWallMs = Math.max(stored.usedAtWallMs, this.#uses.get(name)?.usedAtWallMs ?? 0)
     const entry = { ...stored, usedAtWallMs }
     if (!isLive(entry, cache, nowWallMs)) return undefined
@@ -100,10 +86,13 @@ export class Replica implements AsyncDisposable {
   }
 
   /** The values are in the store. Throws MESH0503. */
-  put(cache: CatalogCache, values: readonly KeyedValue[], writer: string): Promise<void> {
-    const { clock, table, catalog } = this.#deps
+  put(
+    cache: CatalogCache,
+    values: readonly KeyedValue[],
+    { writer, version }: Pick<CacheEntry, 'writer' | 'version'>,
+  ): Promise<void> {
+    const { clock, table } = this.#deps
     const usedAtWallMs = clock.wallMs()
-    const version = catalog.current?.version ?? 0
     return this.merge(
       values.map((value) => {
         // A write replaces what this node has, even if that came from a node whose clock is ahead.
@@ -116,26 +105,37 @@ export class Replica implements AsyncDisposable {
 
   /** Adds entries of any origin, and evicts what they displace. Throws MESH0503. */
   async merge(entries: readonly CacheEntry[]): Promise<void> {
-    const { table, catalog, onChange } = this.#deps
+    const { table, scope } = this.#deps
     const { head } = table
     await this.#write(entries)
     if (table.head === head) return
     for (const id of new Set(entries.map(({ cache }) => cache))) {
-      const cache = catalog.current?.byId.get(id)
-      if (cache !== undefined && table.usageOf(id).bytes > cache.quotaBytes) await this.trim(cache)
+      const cache = scope.held.get(id)
+      if (cache === undefined || table.usageOf(id).bytes <= cache.quotaBytes) continue
+      if (isBuiltIn(cache)) this.#trimInBackground(cache)
+      else await this.trim(cache)
     }
     this.grown.ring()
-    onChange()
+    if (entries.some(({ inline }) => inline === undefined)) this.onChange()
+  }
+
+  /** Jobs wait for the write of their results, and should not wait for 10,000 evictions. */
+  #trimInBackground(cache: CatalogCache): void {
+    if (this.#trimming.has(cache.id)) return
+    this.#trimming.add(cache.id)
+    void this.trim(cache)
+      .catch((error: unknown) => (this.problem = messageOf(error)))
+      .finally(() => this.#trimming.delete(cache.id))
   }
 
   async #write(entries: readonly CacheEntry[]): Promise<void> {
-    const { table, catalog, onChange } = this.#deps
+    const { table, scope } = this.#deps
     try {
-      await table.merge(entries, catalog.current?.byId ?? new Map())
+      await table.merge(entries, scope.held)
       this.problem = undefined
     } catch (error) {
       this.problem = messageOf(error)
-      onChange()
+      this.onChange()
       throw error
     }
   }

@@ -1,0 +1,76 @@
+/** Opens a node's index of caches, with the action cache and the index of store paths that live in it. */
+import { join } from 'node:path'
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { ObjectIndex, OLD_PATHS } from '../../gateway/nix/object-index.ts'
+import { CacheScope, type ScopeCatalog } from '../../store/caches/cache-scope.ts'
+import { openEntryTable, type EntryTable } from '../../store/caches/entry-table.ts'
+import { startMigration } from '../../store/caches/migration.ts'
+import { Replica } from '../../store/caches/replica.ts'
+import { SignedEntries } from '../../store/caches/signed-entries.ts'
+import { ActionCache, type Revocations } from '../../store/results/action-cache.ts'
+import { OLD_RESULTS } from '../../store/results/old-format.ts'
+import type { Signer } from '../../wire/signature.ts'
+import type { Document } from '../state/documents.ts'
+import { KeeperLookups } from './keeper-lookups.ts'
+import { ResultState } from './result-state.ts'
+
+export interface CacheIndex extends AsyncDisposable {
+  readonly table: EntryTable
+  readonly replica: Replica
+  readonly scope: CacheScope
+  readonly keepers: KeeperLookups
+  readonly actions: ActionCache
+  readonly objects: ObjectIndex
+}
+
+interface CacheIndexDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly signer: Signer
+  readonly book?: Revocations
+  readonly catalog?: { readonly current: ScopeCatalog | undefined }
+  /** Only the root has this document. */
+  readonly withdrawals?: Document | undefined
+}
+
+/** Throws MESH0105 if another process has the index open. */
+export async function openCacheIndex(
+  { clock, log, signer, book, catalog, withdrawals }: CacheIndexDeps,
+  { data }: { readonly data: string },
+): Promise<CacheIndex> {
+  await using stack = new AsyncDisposableStack()
+  const table = stack.use(
+    await openEntryTable({ clock, log }, { directory: join(data, 'caches/index') }),
+  )
+  const scope = new CacheScope(() => catalog?.current, {
+    selfId: signer.peerId,
+    isRoot: withdrawals !== undefined,
+  })
+  const state = new ResultState(withdrawals)
+  // Another leader may have replaced any of these entries, so they count only when a keeper sends them again.
+  if (state.isOutdated(table.id))
+    await table.invalidate(Object.values(scope.own).map(({ id }) => id))
+  const replica = stack.use(new Replica({ clock, table, scope }))
+  const keepers = new KeeperLookups({ clock, log, table, replica, scope })
+  const beforeWrite = (): Promise<void> => state.claim(table.id)
+  const deps = { clock, log, signer, table, replica, scope, keepers, beforeWrite }
+  const actions = new ActionCache({ ...deps, book, state })
+  const paths = new SignedEntries(deps, 'paths')
+  for (const [entries, name, format] of [
+    [actions.entries, 'actions', OLD_RESULTS],
+    [paths, 'objects', OLD_PATHS],
+  ] as const)
+    stack.use(await startMigration({ log, entries }, { directory: join(data, name), format }))
+  const objects = stack.use(new ObjectIndex(log, paths))
+  const opened = stack.move()
+  return {
+    table,
+    replica,
+    scope,
+    keepers,
+    actions,
+    objects,
+    [Symbol.asyncDispose]: () => opened.disposeAsync(),
+  }
+}

@@ -1,0 +1,117 @@
+/**
+ * Asks other replicas for entries of the built-in caches. A new leader or keeper does so until it has read their logs, so
+ * its first hit does not wait for a million entries. A node without a replica always does.
+ */
+import type { Logger } from 'pino'
+import { deadline, type Clock } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import type { CacheScope } from '../../store/caches/cache-scope.ts'
+import type { EntryTable } from '../../store/caches/entry-table.ts'
+import type { Replica } from '../../store/caches/replica.ts'
+import type { Keepers } from '../../store/caches/signed-entries.ts'
+import {
+  CACHE_ITEMS_MAX,
+  Entries,
+  type CacheEntry,
+  type EntryQuery,
+} from '../../wire/cache-messages.ts'
+import type { Peer } from './cache-peers.ts'
+
+/** For this long after its start, a new leader holds lookups until a keeper has connected. */
+const FIRST_KEEPER_MS = 10_000
+/** A lookup waits this long for a keeper that is still reading its bucket. */
+export const LOADING_MS = 3_000
+const ANSWER_MS = LOADING_MS + 2_000
+/** A write looks up the entry that it replaces, and the journal waits for the write. */
+const BEFORE_WRITE_MS = 500
+
+/** The node's links to other replicas. */
+export interface ReplicaLinks {
+  /** Whether the catalog is not known yet, or lists other replicas of which none is connected. */
+  isAlone(): boolean
+  /** The connected replicas that may have entries which this node lacks. */
+  ahead(): Promise<readonly Peer[]>
+  confirmWrites(): Promise<boolean>
+}
+
+interface LookupDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly table: EntryTable
+  readonly replica: Replica
+  readonly scope: CacheScope
+}
+
+export class KeeperLookups implements Keepers {
+  /** To be rung when `isAlone` may have changed. */
+  readonly changed: Alarm
+  /** Set once the node's network is up. */
+  links: ReplicaLinks | undefined
+  readonly #deps: LookupDeps
+  /** The root wrote or copied all entries before this start, so no keeper has more. */
+  readonly #isComplete: boolean
+  readonly #waitsUntilMs: number
+
+  constructor(deps: LookupDeps) {
+    const { clock, scope, table } = deps
+    this.#deps = deps
+    this.changed = new Alarm(clock)
+    this.#isComplete = scope.isRoot && !table.isRefilling
+    this.#waitsUntilMs = scope.isRoot ? clock.nowMs() + FIRST_KEEPER_MS : 0
+  }
+
+  async find(
+    cache: string,
+    query: EntryQuery,
+    { mayWait }: { readonly mayWait: boolean },
+  ): Promise<CacheEntry[]> {
+    const { clock, log, replica, scope } = this.#deps
+    if (this.#isComplete || (!mayWait && !scope.isRoot)) return []
+    if (mayWait) {
+      await this.changed.until(
+        () => this.links?.isAlone() === false,
+        this.#waitsUntilMs - clock.nowMs(),
+      )
+      await replica.untilLoaded(LOADING_MS)
+    }
+    const peers = (await this.links?.ahead()) ?? []
+    if (peers.length === 0) return []
+    using limit = deadline(
+      clock,
+      mayWait ? ANSWER_MS : BEFORE_WRITE_MS,
+      () => new Error('the lookup timed out'),
+    )
+    const ask = async ({ node, link }: Peer, batch: EntryQuery): Promise<CacheEntry[]> => {
+      try {
+        const answer = link.call({ method: 'entries', cache, ...batch }, Entries, ANSWER_MS)
+        return (await orAborted(answer, limit.signal)).entries
+      } catch (error) {
+        log.debug(
+          { node: node.record.name, reason: messageOf(error) },
+          'keeper did not answer a lookup',
+        )
+        return []
+      }
+    }
+    const batches = batchesOf(query)
+    return (
+      await Promise.all(peers.flatMap((peer) => batches.map((batch) => ask(peer, batch))))
+    ).flat()
+  }
+
+  async confirmWrites(): Promise<boolean> {
+    return !this.#deps.scope.isRoot || ((await this.links?.confirmWrites()) ?? true)
+  }
+}
+
+function batchesOf({ keys = [], groups = [] }: EntryQuery): EntryQuery[] {
+  const batches: EntryQuery[] = []
+  for (let at = 0; at < Math.max(keys.length, groups.length); at += CACHE_ITEMS_MAX)
+    batches.push({
+      keys: keys.slice(at, at + CACHE_ITEMS_MAX),
+      groups: groups.slice(at, at + CACHE_ITEMS_MAX),
+    })
+  return batches
+}

@@ -1,0 +1,63 @@
+/** The part of the action cache that is in the root's durable state, and so in etcd and in backups. */
+import * as z from 'zod'
+import { readPrivateObject } from '../../io/fs/private-file.ts'
+import { Withdrawals, type Withdrawal } from '../../store/results/withdrawals.ts'
+import { encodeObject } from '../../wire/codec/cbor.ts'
+import { isDigest } from '../../wire/digest.ts'
+import type { Document } from '../state/documents.ts'
+
+const Stored = z.object({
+  /** The id of the replica to which a leader wrote last; 0 if none has. */
+  replica: z.int(),
+  withdrawals: Withdrawals,
+})
+
+export class ResultState {
+  readonly #document: Document | undefined
+  #stored: z.infer<typeof Stored> = { replica: 0, withdrawals: [] }
+  #claiming: Promise<void> | undefined
+
+  /** A node that is not the root has no document. Throws MESH0104 and MESH0109. */
+  constructor(document: Document | undefined) {
+    this.#document = document
+    // An earlier format has only a digest of the withdrawals, whose results were deleted at once.
+    if (document === undefined || isDigest(Buffer.from(document.read() ?? []).toString())) return
+    const texts = {
+      holds: 'the withdrawals of results',
+      without: 'those that a keeper has stay in force',
+    }
+    this.#stored = readPrivateObject(Stored, document, texts) ?? this.#stored
+  }
+
+  get withdrawals(): Withdrawal[] {
+    return this.#stored.withdrawals
+  }
+
+  /** The marks are in force even if they cannot be stored. */
+  setWithdrawals(withdrawals: Withdrawal[]): Promise<void> {
+    this.#stored = { ...this.#stored, withdrawals }
+    return this.#write()
+  }
+
+  /** Whether a leader has written to another replica since the last write to this one. */
+  isOutdated(replica: number): boolean {
+    return this.#stored.replica !== 0 && this.#stored.replica !== replica
+  }
+
+  /** To be awaited before each write to the replica. Only the first call of a new leader writes the document. */
+  async claim(replica: number): Promise<void> {
+    const before = this.#stored.replica
+    if (before !== replica) {
+      this.#stored = { ...this.#stored, replica }
+      this.#claiming = this.#write().catch((error: unknown) => {
+        this.#stored = { ...this.#stored, replica: before }
+        throw error
+      })
+    }
+    await this.#claiming
+  }
+
+  async #write(): Promise<void> {
+    await this.#document?.write(() => encodeObject(Stored, this.#stored))
+  }
+}

@@ -1,0 +1,96 @@
+/**
+ * The caches that every mesh has: signed results, and the paths of Nix and Guix. Their entries carry the value inline, and
+ * only one node writes each of these caches. Its signature covers the time of the write, so a replica can neither forge an
+ * entry nor put a replaced one ahead of its successor.
+ */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import type { CatalogCache } from '../../wire/cache-catalog.ts'
+import type { CacheEntry } from '../../wire/cache-messages.ts'
+import { decodeObject } from '../../wire/codec/cbor.ts'
+import { BlobRefWire, sha256, type BlobRef } from '../../wire/digest.ts'
+import { claimOf, decodeSignedResult } from '../../wire/result.ts'
+import { signBytes, signBytesAside, verifyBytes, type Signer } from '../../wire/signature.ts'
+import { chargeOf } from './entry-rules.ts'
+
+export type BuiltInKind = 'results' | 'paths'
+
+/** A result takes about 1 KiB, and a path a third of that. */
+const CACHED_RESULTS_MAX = 1_000_000
+const OBJECTS_MAX = 2_000_000
+/** Larger batches are signed by other threads. Waking those costs as much as a few signatures. */
+const SIGNED_HERE_MAX = 16
+
+export interface BuiltInCache extends CatalogCache {
+  /** The peer id of the node that signs the entries. */
+  readonly signer: string
+}
+export type BuiltInCaches = Readonly<Record<BuiltInKind, BuiltInCache>>
+
+/** The ids derive from the signer, so the entries that a node wrote without its root stay apart from the root's. */
+export function builtInCachesOf(signer: string): BuiltInCaches {
+  const cacheOf = (kind: BuiltInKind, countMax: number): BuiltInCache => ({
+    id: kind.charAt(0) + sha256(signer).slice(0, 11),
+    name: `mesh.${kind}`,
+    quotaBytes: countMax * chargeOf(0),
+    ageMs: Number.MAX_SAFE_INTEGER,
+    cleared: [],
+    signer,
+  })
+  return { results: cacheOf('results', CACHED_RESULTS_MAX), paths: cacheOf('paths', OBJECTS_MAX) }
+}
+
+export const isBuiltIn = (cache: CatalogCache): cache is BuiltInCache => 'signer' in cache
+
+export function signedBytesOf({ cache, key, group, writtenAtWallMs, inline }: CacheEntry): Buffer {
+  const head = `mesh cache entry v1\0${cache} ${key} ${group ?? ''} ${writtenAtWallMs}\0`
+  return Buffer.concat([Buffer.from(head), inline ?? new Uint8Array()])
+}
+
+export function isSignedBy(entry: CacheEntry, peerId: string): boolean {
+  const { signature } = entry
+  return signature !== undefined && verifyBytes({ peerId, signature }, signedBytesOf(entry))
+}
+
+export function signEntries(entries: readonly CacheEntry[], signer: Signer): Promise<CacheEntry[]> {
+  return Promise.all(
+    entries.map(async (entry) => {
+      const bytes = signedBytesOf(entry)
+      const { signature } =
+        entries.length > SIGNED_HERE_MAX
+          ? await signBytesAside(signer, bytes)
+          : signBytes(signer, bytes)
+      return { ...entry, signature }
+    }),
+  )
+}
+
+export type WantedBlob = BlobRef & { readonly kind: 'file' | 'dir' }
+
+const IndexedPath = z.object({ path: z.string(), closure: BlobRefWire })
+
+/** The files and trees that a hit on this entry needs, and the peer id of their builder. The entry is not verified. */
+export function wantedBy({ cache, blob, group, inline }: CacheEntry): {
+  readonly blobs: readonly WantedBlob[]
+  readonly builder?: string
+} {
+  if (inline === undefined) return { blobs: [{ kind: 'file', ...blob }] }
+  try {
+    if (cache.startsWith('p')) {
+      const { path, closure } = decodeObject(IndexedPath, inline, 'indexed store path')
+      return { blobs: [{ kind: path.endsWith('.drv') ? 'file' : 'dir', ...closure }] }
+    }
+    // The list of withdrawals belongs to no job.
+    if (group === undefined) return { blobs: [] }
+    const { outputs, log, builder } = claimOf(decodeSignedResult(inline))
+    const blobs = Object.values(outputs).flatMap((output): WantedBlob[] =>
+      output.kind === 'symlink'
+        ? []
+        : [{ kind: output.kind, digest: output.digest, size: output.size }],
+    )
+    return { blobs: [...blobs, { kind: 'file', ...log }], builder: builder.peerId }
+  } catch (error) {
+    if (error instanceof MeshError) return { blobs: [] }
+    throw error
+  }
+}

@@ -1,0 +1,67 @@
+/** Derives from the catalog which caches a node holds entries of. */
+import { withLastResult } from '../../base/last-result.ts'
+import type { CatalogCache, CatalogNode } from '../../wire/cache-catalog.ts'
+import { builtInCachesOf, type BuiltInCaches } from './built-in.ts'
+
+type ById = ReadonlyMap<string, CatalogCache>
+
+export interface ScopeCatalog {
+  readonly root: string
+  readonly byId: ById
+  readonly nodes: ReadonlyMap<string, CatalogNode>
+}
+
+export class CacheScope {
+  /** The built-in caches that this node signs. */
+  readonly own: BuiltInCaches
+  readonly isRoot: boolean
+  readonly #selfId: string
+  readonly #catalog: () => ScopeCatalog | undefined
+  readonly #ofRoot = withLastResult(builtInCachesOf)
+  readonly #shared = withLastResult(
+    (catalog: ScopeCatalog | undefined): ById =>
+      new Map([...(this.root ? byId(this.root) : []), ...(catalog?.byId ?? [])]),
+  )
+  readonly #held = withLastResult(
+    (catalog: ScopeCatalog | undefined): ById =>
+      new Map([
+        ...byId(this.own),
+        ...(catalog?.nodes.get(this.#selfId)?.hasIndex === true ? this.#shared(catalog) : []),
+      ]),
+  )
+
+  constructor(
+    catalog: () => ScopeCatalog | undefined,
+    { selfId, isRoot }: { readonly selfId: string; readonly isRoot: boolean },
+  ) {
+    this.own = builtInCachesOf(selfId)
+    this.isRoot = isRoot
+    this.#selfId = selfId
+    this.#catalog = catalog
+  }
+
+  /** The built-in caches of the mesh; undefined until a catalog names the root. */
+  get root(): BuiltInCaches | undefined {
+    if (this.isRoot) return this.own
+    const root = this.#catalog()?.root
+    return root === undefined ? undefined : this.#ofRoot(root)
+  }
+
+  get held(): ById {
+    return this.#held(this.#catalog())
+  }
+
+  /** The root always has a replica of the built-in caches, so that its lookups are local. */
+  isReplica(peerId = this.#selfId): boolean {
+    const catalog = this.#catalog()
+    return peerId === catalog?.root || catalog?.nodes.get(peerId)?.hasIndex === true
+  }
+
+  /** A cache that is replicated: a named one, or a built-in one of the root. */
+  shared(id: string): CatalogCache | undefined {
+    return this.#shared(this.#catalog()).get(id)
+  }
+}
+
+const byId = (caches: BuiltInCaches): [string, CatalogCache][] =>
+  Object.values(caches).map((cache) => [cache.id, cache])

@@ -1,0 +1,68 @@
+/**
+ * Moves a database of version 0.1 into a built-in cache in the background, and then deletes it. Lookups read the old
+ * database meanwhile. An interrupted migration starts again, and skips the entries that it has moved.
+ */
+import { existsSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
+import type { Logger } from 'pino'
+import { MeshError } from '../../base/errors.ts'
+import type { EntryQuery } from '../../wire/cache-messages.ts'
+import { isDamage, openCache } from '../open-level.ts'
+import { RowStore } from './row-store.ts'
+import type { DatedValue, SignedEntries } from './signed-entries.ts'
+
+const BATCH = 256
+
+export interface OldFormat {
+  /** The first character of the rows that have values. */
+  readonly prefix: string
+  rowsFor(query: EntryQuery, rows: Pick<RowStore, 'get'>): string[]
+  /** Throws MESH0210 for a damaged row. */
+  valueIn(bytes: Uint8Array): DatedValue
+}
+
+export async function startMigration(
+  { log, entries }: { readonly log: Logger; readonly entries: SignedEntries },
+  { directory, format }: { readonly directory: string; readonly format: OldFormat },
+): Promise<AsyncDisposable | undefined> {
+  if (!existsSync(directory)) return undefined
+  const rows = await openCache({ log }, { directory }, async (db) => new RowStore(db))
+  const stopped = new AbortController()
+  const valuesIn = (bytes: Uint8Array | undefined): DatedValue[] =>
+    unlessDamaged(() => (bytes === undefined ? [] : [format.valueIn(bytes)]))
+  entries.unmigrated = (query) =>
+    unlessDamaged(() => format.rowsFor(query, rows).flatMap((row) => valuesIn(rows.get(row))))
+  const migrate = async (): Promise<void> => {
+    for (let after: string | undefined; !stopped.signal.aborted;) {
+      const some = await rows.range({ prefix: format.prefix, after, countMax: BATCH })
+      await entries.adopt(some.flatMap(([, bytes]) => valuesIn(bytes)))
+      after = some.at(-1)?.[0]
+      if (some.length === BATCH) continue
+      await entries.sync()
+      entries.unmigrated = undefined
+      await rows[Symbol.asyncDispose]()
+      await rm(directory, { recursive: true, force: true })
+      log.info({ directory, count: entries.count }, 'cache was migrated')
+      return
+    }
+  }
+  const migrating = migrate().catch((error: unknown) =>
+    log.warn({ err: error, directory }, 'cache was not migrated; the next start tries again'),
+  )
+  return {
+    async [Symbol.asyncDispose]() {
+      stopped.abort()
+      await migrating
+      await rows[Symbol.asyncDispose]()
+    },
+  }
+}
+
+function unlessDamaged<T>(read: () => T[]): T[] {
+  try {
+    return read()
+  } catch (error) {
+    if (error instanceof MeshError || isDamage(error)) return []
+    throw error
+  }
+}

@@ -1,0 +1,206 @@
+/**
+ * Reads and writes one kind of built-in cache. A node writes its own cache, and reads that and the root's. Signatures are
+ * verified on every read, since the disk is trusted no more than a peer.
+ */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { oldestOf } from '../../base/oldest.ts'
+import type { CacheEntry, EntryQuery } from '../../wire/cache-messages.ts'
+import { EMPTY_DIGEST, sha256, type Digest } from '../../wire/digest.ts'
+import type { Signer } from '../../wire/signature.ts'
+import { isDamage } from '../open-level.ts'
+import {
+  isSignedBy,
+  signedBytesOf,
+  signEntries,
+  type BuiltInCache,
+  type BuiltInKind,
+} from './built-in.ts'
+import type { CacheScope } from './cache-scope.ts'
+import type { EntryTable } from './entry-table.ts'
+import type { Replica } from './replica.ts'
+
+const VERIFIED_MAX = 16_384
+
+export interface InlineValue {
+  readonly key: Digest
+  readonly group?: Digest
+  readonly inline: Uint8Array<ArrayBuffer>
+}
+export type InlineEntry = CacheEntry & InlineValue
+export type DatedValue = InlineValue & { readonly writtenAtWallMs: number }
+
+/** The other replicas of the root's caches. Neither method rejects. */
+export interface Keepers {
+  /** Unverified entries that the local replica may lack. With `mayWait`, a node that just started waits for a keeper. */
+  find(cache: string, query: EntryQuery, how: { readonly mayWait: boolean }): Promise<CacheEntry[]>
+  /** False if there are keepers, and none has confirmed the writes so far. */
+  confirmWrites(): Promise<boolean>
+}
+
+export interface SignedEntriesDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly signer: Signer
+  readonly table: EntryTable
+  readonly replica: Replica
+  readonly scope: CacheScope
+  readonly keepers: Keepers
+  readonly beforeWrite: () => Promise<void>
+}
+
+export class SignedEntries {
+  /** While a database of an earlier version is migrated: reads the values for a query from it. */
+  unmigrated: ((query: EntryQuery) => DatedValue[]) | undefined
+  readonly #deps: SignedEntriesDeps
+  readonly #kind: BuiltInKind
+  readonly #own: BuiltInCache
+  readonly #isSound: (entry: InlineEntry) => boolean
+  /** Digests of recently verified entries. Hashing is a hundred times cheaper than verifying. */
+  readonly #verified = new Set<Digest>()
+  #writtenAtWallMs = 0
+
+  /** `isSound` checks the value of an entry whose signature is right. */
+  constructor(
+    deps: SignedEntriesDeps,
+    kind: BuiltInKind,
+    isSound: (entry: InlineEntry) => boolean = () => true,
+  ) {
+    this.#deps = deps
+    this.#kind = kind
+    this.#own = deps.scope.own[kind]
+    this.#isSound = isSound
+  }
+
+  get count(): number {
+    return this.#deps.table.usageOf(this.#own.id).entries
+  }
+
+  isOwn({ cache }: CacheEntry): boolean {
+    return cache === this.#own.id
+  }
+
+  /** The verified entries, the latest write first. A key occurs once for each cache. */
+  async find(query: EntryQuery, how = { mayWait: true }): Promise<InlineEntry[]> {
+    const { scope, keepers } = this.#deps
+    const root = scope.root?.[this.#kind]
+    return this.findWith(query, root === undefined ? [] : await keepers.find(root.id, query, how))
+  }
+
+  /** Like `find`, with entries that a keeper has sent already. */
+  async findWith(query: EntryQuery, received: readonly CacheEntry[]): Promise<InlineEntry[]> {
+    if (this.unmigrated !== undefined) await this.adopt(this.unmigrated(query))
+    const found = new Map<string, InlineEntry>()
+    for (const cache of new Set([this.#own, this.#deps.scope.root?.[this.#kind] ?? this.#own]))
+      for (const entry of [...this.#stored(cache, query), ...received]) {
+        const name = entry.cache + entry.key
+        const isLater = entry.writtenAtWallMs > (found.get(name)?.writtenAtWallMs ?? -1)
+        if (entry.cache === cache.id && isLater && this.#verifies(entry, cache))
+          found.set(name, entry)
+      }
+    return [...found.values()].toSorted((a, b) => b.writtenAtWallMs - a.writtenAtWallMs)
+  }
+
+  #stored(cache: BuiltInCache, query: EntryQuery): CacheEntry[] {
+    const { scope, replica } = this.#deps
+    try {
+      return scope.held.has(cache.id) ? replica.find(cache, query) : []
+    } catch (error) {
+      this.#survive(error)
+      return []
+    }
+  }
+
+  #verifies(entry: CacheEntry, { signer }: BuiltInCache): entry is InlineEntry {
+    if (!hasValue(entry)) return false
+    const digest = sha256(signedBytesOf(entry))
+    if (this.#verified.has(digest)) return true
+    if (!isSignedBy(entry, signer) || !this.#isSound(entry)) {
+      this.#deps.log.warn(
+        { kind: this.#kind, key: entry.key },
+        'cache entry does not verify and is ignored',
+      )
+      return false
+    }
+    this.#remember(digest)
+    return true
+  }
+
+  #remember(digest: Digest): void {
+    for (const oldest of oldestOf(this.#verified, VERIFIED_MAX)) this.#verified.delete(oldest)
+    this.#verified.add(digest)
+  }
+
+  /** A time that is later than all writes of this process, and earlier than those to come. */
+  nextWallMs(): number {
+    this.#writtenAtWallMs = Math.max(this.#deps.clock.wallMs(), this.#writtenAtWallMs) + 1
+    return this.#writtenAtWallMs
+  }
+
+  /** Writes to the node's own cache, and returns the entries that were replaced. Throws MESH0503. */
+  async put(values: readonly InlineValue[]): Promise<InlineEntry[]> {
+    const changed = new Map(values.map((value) => [value.key, value]))
+    const replaced = new Map<Digest, InlineEntry>()
+    for (const known of await this.find({ keys: [...changed.keys()] }, { mayWait: false })) {
+      const value = changed.get(known.key)
+      if (value === undefined || !this.isOwn(known)) continue
+      if (Buffer.compare(known.inline, value.inline) === 0) changed.delete(known.key)
+      else replaced.set(known.key, known)
+    }
+    const nowWallMs = Math.max(this.#deps.clock.wallMs(), this.#writtenAtWallMs)
+    const written = await this.#write(
+      [...changed.values()].map((value) => ({
+        ...value,
+        // The replaced entry may be from a root whose clock is ahead.
+        writtenAtWallMs: Math.max(nowWallMs, (replaced.get(value.key)?.writtenAtWallMs ?? 0) + 1),
+      })),
+    )
+    for (const entry of written) this.#remember(sha256(signedBytesOf(entry)))
+    return [...replaced.values()]
+  }
+
+  /** Adds the values whose keys have no entry. Throws MESH0503. */
+  async adopt(values: readonly DatedValue[]): Promise<void> {
+    const { table } = this.#deps
+    await this.#write(values.filter(({ key }) => table.find(this.#own.id, key) === undefined))
+  }
+
+  async #write(values: readonly DatedValue[]): Promise<CacheEntry[]> {
+    const { signer, table, replica, beforeWrite } = this.#deps
+    if (values.length === 0) return []
+    await beforeWrite()
+    const common = {
+      cache: this.#own.id,
+      blob: { digest: EMPTY_DIGEST, size: 0 },
+      writer: '',
+      version: table.session,
+    }
+    const entries = await signEntries(
+      values.map((value) => ({ ...common, ...value, usedAtWallMs: value.writtenAtWallMs })),
+      signer,
+    )
+    await replica.merge(entries).catch((error: unknown) => this.#survive(error))
+    return entries
+  }
+
+  /** Resolves when a power cut loses no write. */
+  sync(): Promise<void> {
+    return this.#deps.table.sync()
+  }
+
+  /** Reads the node's whole cache, without verifying it. */
+  async countWhere(matches: (entry: InlineEntry) => boolean): Promise<number> {
+    let count = 0
+    for await (const some of this.#deps.table.entriesOf(this.#own.id))
+      count += some.filter(hasValue).filter(matches).length
+    return count
+  }
+
+  /** A damaged index fails no build: its entries are misses, and the next start makes it anew. */
+  #survive(error: unknown): void {
+    if (!isDamage(error)) throw error
+    this.#deps.log.error({ err: error }, 'the index of the caches is damaged')
+  }
+}
+
+const hasValue = (entry: CacheEntry): entry is InlineEntry => entry.inline !== undefined

@@ -1,0 +1,195 @@
+/**
+ * The action cache: successful results by action and by job key, in a built-in cache. A result is a hit if its builder and
+ * the coordinator have signed it, and it was neither revoked nor withdrawn.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import { MeshError } from '../../base/errors.ts'
+import { madeUntilWall } from '../../scheduler/state/built-by.ts'
+import type { CacheEntry, EntryQuery } from '../../wire/cache-messages.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import { sha256, type Digest } from '../../wire/digest.ts'
+import type { Doubt } from '../../wire/doubt.ts'
+import {
+  claimOf,
+  countersignResult,
+  decodeSignedResult,
+  encodeSignedResult,
+  openResult,
+  type ActionResult,
+  type SignedResult,
+} from '../../wire/result.ts'
+import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import {
+  SignedEntries,
+  type InlineEntry,
+  type SignedEntriesDeps,
+} from '../caches/signed-entries.ts'
+import {
+  isWithdrawn,
+  Withdrawals,
+  WITHDRAWALS_KEY,
+  withMarks,
+  type Withdrawal,
+} from './withdrawals.ts'
+
+export interface CachedResult {
+  readonly signed: SignedResult
+  readonly result: ActionResult
+}
+
+/** Undefined on a node without a certificate. */
+export type Revocations = Pick<TrustBook, 'revocations' | 'revocationOf'> | undefined
+
+/** Whether the result was built before its builder was revoked, if it was. */
+export function isTrusted(book: Revocations, result: ActionResult): boolean {
+  const revocation = book?.revocationOf(result.builder.peerId)
+  return revocation === undefined || madeUntilWall(result) < revocation.sinceWallMs
+}
+
+interface ActionCacheDeps extends SignedEntriesDeps {
+  readonly book: Revocations
+  /** The root also keeps withdrawals in its durable state, since all keepers may be offline when one is made. */
+  readonly state: {
+    readonly withdrawals: Withdrawal[]
+    setWithdrawals(marks: Withdrawal[]): Promise<void>
+  }
+}
+
+/** Every lookup also reads the withdrawals, which keeps them from being evicted before the results. */
+export const queryOfJobs = (jobKeys: readonly Digest[]): EntryQuery => ({
+  keys: [WITHDRAWALS_KEY],
+  groups: jobKeys,
+})
+
+export class ActionCache {
+  readonly entries: SignedEntries
+  /** Whether it is certain that no node has the outputs any more. */
+  isLost: (result: ActionResult) => boolean = () => false
+  readonly #deps: ActionCacheDeps
+
+  constructor(deps: ActionCacheDeps) {
+    this.#deps = deps
+    this.entries = new SignedEntries(
+      deps,
+      'results',
+      (entry) => entry.key === WITHDRAWALS_KEY || isSound(entry),
+    )
+  }
+
+  /** Changes at each revocation and withdrawal. Clients then drop the results that they have cached. */
+  get invalidations(): Digest {
+    const { book, state } = this.#deps
+    const revoked = (book?.revocations ?? []).map(
+      ({ holder, sinceWallMs }) => `${holder} ${sinceWallMs}`,
+    )
+    return sha256(
+      [...state.withdrawals.map(({ atWallMs }) => atWallMs), ...revoked.toSorted()].join(),
+    )
+  }
+
+  /** The hits of each job, the latest first. `received` is a keeper's answer that the caller has fetched itself. */
+  async resultsOf(
+    jobKeys: readonly Digest[],
+    received?: readonly CacheEntry[],
+  ): Promise<ReadonlyMap<Digest, readonly CachedResult[]>> {
+    const query = queryOfJobs(jobKeys)
+    const found = await (received
+      ? this.entries.findWith(query, received)
+      : this.entries.find(query))
+    return Map.groupBy(this.#hitsIn(found), ({ result }) => result.jobKey)
+  }
+
+  /** The countersigned result of an action. */
+  async find(action: Digest): Promise<SignedResult | undefined> {
+    const found = await this.entries.find({ keys: [WITHDRAWALS_KEY, action] })
+    const hit = this.#hitsIn(found).find(({ result }) => result.action === action)
+    return hit && this.countersigned(hit.signed)
+  }
+
+  /** The form in which a result travels outside its entry: to other coordinators, and into mirrors. */
+  countersigned(signed: SignedResult): SignedResult {
+    return signed.owner === undefined ? countersignResult(signed, this.#deps.signer) : signed
+  }
+
+  #hitsIn(found: readonly InlineEntry[]): CachedResult[] {
+    const { book, state } = this.#deps
+    const marks = [...state.withdrawals, ...found.flatMap(marksIn)]
+    const seen = new Set([WITHDRAWALS_KEY])
+    return found.flatMap(({ key, inline, writtenAtWallMs }) => {
+      if (seen.has(key)) return []
+      seen.add(key)
+      const signed = decodeSignedResult(inline)
+      const result = claimOf(signed)
+      const isValid = isTrusted(book, result) && !isWithdrawn(marks, result, writtenAtWallMs)
+      return isValid && !this.isLost(result) ? [{ signed, result }] : []
+    })
+  }
+
+  /** Stores results in place of earlier ones of the same actions. Throws MESH0503, and MESH0210 for a failed build. */
+  async keep(all: readonly CachedResult[]): Promise<void> {
+    const failure = all.find(({ result }) => result.exitCode !== 0)?.result
+    if (failure !== undefined)
+      throw new MeshError('MESH0210', `a result with exit code ${failure.exitCode} is not cached`)
+    const replaced = await this.entries.put(
+      all.map(({ signed, result }) => ({
+        key: result.action,
+        group: result.jobKey,
+        inline: encodeSignedResult(signed),
+      })),
+    )
+    if (replaced.length === 0) return
+    const outputs = new Map(all.map(({ result }) => [result.action, result.outputs]))
+    const marks = replaced.flatMap(({ key, inline, writtenAtWallMs }): Withdrawal[] => {
+      const old = claimOf(decodeSignedResult(inline))
+      if (isDeepStrictEqual(old.outputs, outputs.get(key))) return []
+      const during = { sinceWallMs: old.endedAtWallMs, untilWallMs: old.endedAtWallMs }
+      return [{ builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }]
+    })
+    // A keeper that missed a replacement would give the old result to the next root.
+    if (marks.length > 0 && !(await this.#deps.keepers.confirmWrites()))
+      await this.publishWithdrawals(marks)
+  }
+
+  /** Invalidates the results that a node worked on in that time, and returns their number. Reads all results. */
+  async withdraw(builder: string, during: Doubt): Promise<number> {
+    const marks = [{ builder, ...during, atWallMs: this.entries.nextWallMs() }]
+    await this.publishWithdrawals(marks)
+    await this.#deps.keepers.confirmWrites()
+    return this.entries.countWhere(({ group, inline, writtenAtWallMs }) =>
+      holds(
+        () =>
+          group !== undefined &&
+          isWithdrawn(marks, claimOf(decodeSignedResult(inline)), writtenAtWallMs),
+      ),
+    )
+  }
+
+  /** Makes the durable state and the replicated entry both have all withdrawals. Either may lack some after a fail-over. */
+  async publishWithdrawals(added: readonly Withdrawal[] = []): Promise<void> {
+    const { state } = this.#deps
+    const found = await this.entries.find({ keys: [WITHDRAWALS_KEY] }, { mayWait: false })
+    const published = found.filter((entry) => this.entries.isOwn(entry)).flatMap(marksIn)
+    const marks = withMarks(state.withdrawals, [...published, ...added])
+    if (marks !== state.withdrawals || added.length > 0) await state.setWithdrawals(marks)
+    if (marks.length > 0)
+      await this.entries.put([
+        { key: WITHDRAWALS_KEY, inline: encodeObject(Withdrawals, state.withdrawals) },
+      ])
+  }
+}
+
+const marksIn = ({ key, inline }: InlineEntry): Withdrawal[] =>
+  key === WITHDRAWALS_KEY ? decodeObject(Withdrawals, inline, 'withdrawals of results') : []
+
+const isSound = ({ key, inline }: InlineEntry): boolean =>
+  holds(() => openResult(decodeSignedResult(inline), { countersigned: false }).action === key)
+
+/** False also if the result cannot be parsed or verified. */
+function holds(check: () => boolean): boolean {
+  try {
+    return check()
+  } catch (error) {
+    if (error instanceof MeshError) return false
+    throw error
+  }
+}

@@ -1,0 +1,68 @@
+/**
+ * Marks that invalidate results by builder and time. Removals are not replicated, so a mark also covers the copies on a
+ * keeper that is offline and in the bucket. Pure.
+ */
+import * as z from 'zod'
+import { sha256 } from '../../wire/digest.ts'
+import { Doubt } from '../../wire/doubt.ts'
+import { text } from '../../wire/names.ts'
+import type { ActionResult } from '../../wire/result.ts'
+import { WallMs } from '../../wire/trust/certificate.ts'
+
+const WITHDRAWALS_MAX = 128
+/** The key of the entry that carries the marks to the other replicas. */
+export const WITHDRAWALS_KEY = sha256('withdrawals')
+
+const Withdrawal = Doubt.extend({
+  /** Null stands for all builders. */
+  builder: text(256).nullable(),
+  /** Entries that were written at this time or later are not affected. */
+  atWallMs: WallMs,
+})
+export type Withdrawal = z.infer<typeof Withdrawal>
+export const Withdrawals = z.array(Withdrawal).max(WITHDRAWALS_MAX)
+
+export function isWithdrawn(
+  marks: readonly Withdrawal[],
+  { builder, endedAtWallMs, usage }: ActionResult,
+  writtenAtWallMs: number,
+): boolean {
+  return marks.some(
+    (mark) =>
+      (mark.builder ?? builder.name) === builder.name &&
+      writtenAtWallMs < mark.atWallMs &&
+      mark.sinceWallMs <= endedAtWallMs &&
+      endedAtWallMs - usage.wallMs <= mark.untilWallMs,
+  )
+}
+
+const covers = (wide: Withdrawal, mark: Withdrawal): boolean =>
+  (wide.builder ?? mark.builder) === mark.builder &&
+  wide.atWallMs >= mark.atWallMs &&
+  wide.sinceWallMs <= mark.sinceWallMs &&
+  wide.untilWallMs >= mark.untilWallMs
+
+/** Returns `known` itself if it covers all of `more`. At the limit two marks become a wider one, which only costs hits. */
+export function withMarks(known: Withdrawal[], more: readonly Withdrawal[]): Withdrawal[] {
+  return more.reduce(
+    (marks, mark) => (marks.some((wide) => covers(wide, mark)) ? marks : bounded([...marks, mark])),
+    known,
+  )
+}
+
+/** Marks of one builder are joined first, so that no worker can invalidate the results of others. */
+function bounded(marks: Withdrawal[]): Withdrawal[] {
+  if (marks.length <= WITHDRAWALS_MAX) return marks
+  const [most = []] = [...Map.groupBy(marks, ({ builder }) => builder).values()].toSorted(
+    (a, b) => b.length - a.length,
+  )
+  const [a, b] = most.length > 1 ? most : marks
+  if (a === undefined || b === undefined) return marks
+  const joined = {
+    builder: a.builder === b.builder ? a.builder : null,
+    sinceWallMs: Math.min(a.sinceWallMs, b.sinceWallMs),
+    untilWallMs: Math.max(a.untilWallMs, b.untilWallMs),
+    atWallMs: Math.max(a.atWallMs, b.atWallMs),
+  }
+  return [joined, ...marks.filter((mark) => mark !== a && mark !== b)]
+}
