@@ -318,7 +318,7 @@ async function openBase(
         catalog,
         withdrawals,
       },
-      config,
+      { data: config.data, wasRestored: trust.restoration?.lost !== undefined },
     ),
   )
   const { actions, objects } = cacheIndex

@@ -37,7 +37,7 @@ interface CacheIndexDeps {
 /** Throws MESH0105 if another process has the index open. */
 export async function openCacheIndex(
   { clock, log, signer, book, catalog, withdrawals }: CacheIndexDeps,
-  { data }: { readonly data: string },
+  { data, wasRestored = false }: { readonly data: string; readonly wasRestored?: boolean },
 ): Promise<CacheIndex> {
   await using stack = new AsyncDisposableStack()
   const table = stack.use(
@@ -49,7 +49,7 @@ export async function openCacheIndex(
   })
   const state = new ResultState(withdrawals)
   // Another leader may have replaced any of these entries, so they count only when a keeper sends them again.
-  if (state.isOutdated(table.id))
+  if (state.isOutdated(table.id, wasRestored))
     await table.invalidate(Object.values(scope.own).map(({ id }) => id))
   const replica = stack.use(new Replica({ clock, table, scope }))
   const keepers = new KeeperLookups({ clock, log, table, replica, scope })

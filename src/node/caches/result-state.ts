@@ -39,9 +39,9 @@ export class ResultState {
     return this.#write()
   }
 
-  /** Whether a leader has written to another replica since the last write to this one. */
-  isOutdated(replica: number): boolean {
-    return this.#stored.replica !== 0 && this.#stored.replica !== replica
+  /** Whether a leader may have written to another replica since the last write to this one. */
+  isOutdated(replica: number, wasRestored: boolean): boolean {
+    return (wasRestored || this.#stored.replica !== 0) && this.#stored.replica !== replica
   }
 
   /** To be awaited before each write to the replica. Only the first call of a new leader writes the document. */
