@@ -138,10 +138,10 @@ export class ActionCache {
       })),
     )
     if (replaced.length === 0) return
-    const outputs = new Map(all.map(({ result }) => [result.action, result.outputs]))
+    const contents = new Map(all.map(({ result }) => [result.action, [result.outputs, result.log]]))
     const marks = replaced.flatMap(({ key, inline, writtenAtWallMs }): Withdrawal[] => {
       const old = claimOf(decodeSignedResult(inline))
-      if (isDeepStrictEqual(old.outputs, outputs.get(key))) return []
+      if (isDeepStrictEqual([old.outputs, old.log], contents.get(key))) return []
       const during = { sinceWallMs: old.endedAtWallMs, untilWallMs: old.endedAtWallMs }
       return [{ builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }]
     })
