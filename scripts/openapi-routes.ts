@@ -285,6 +285,12 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'POST /api/blobs/fetch': post('Fetch files and trees to this node', 'Entries', 'FetchAnswer', {
       needs: 'readBlobs',
     }),
+    'POST /api/cache-hits': post(
+      'Look up jobs at a keeper, and fetch their outputs',
+      'HitQuery',
+      'Hits',
+      { needs: 'submit' },
+    ),
     'GET /ac/{hex}': get('Get the signed action cache entry of an action', 'application/cbor', {
       needs: 'readResults',
       others: { 400: 'The digest is malformed.', 404: 'The action cache has no entry.' },

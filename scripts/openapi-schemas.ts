@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { Totals } from '../src/node/api/status.ts'
 import { Invitation } from '../src/node/api/web/access.ts'
+import { HitQuery, Hits } from '../src/wire/cache-hits.ts'
 import * as api from '../src/wire/api.ts'
 import { BuildReport, ReportOrder } from '../src/wire/build-report.ts'
 import * as bucket from '../src/wire/bucket.ts'
@@ -60,6 +61,8 @@ const SCHEMAS = {
   ShellReady: api.ShellReady,
   BlobRefs: api.BlobRefs,
   Entries: api.Entries,
+  HitQuery,
+  Hits,
   FetchAnswer: api.FetchAnswer,
   Digests: api.Digests,
   BatchAnswer: api.BatchAnswer,

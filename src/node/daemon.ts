@@ -195,6 +195,7 @@ async function openApi(
       storeDirectory: join(config.data, 'store'),
       chunks: parts.chunks,
       actions: parts.actions,
+      book: members.trust.book,
       storeObjects: parts.storeObjects,
       blobs,
       logs,

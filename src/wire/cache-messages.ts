@@ -85,6 +85,8 @@ export const CacheCall = z.discriminatedUnion('method', [
   }),
   /** Looks up entries of a built-in cache. */
   EntryQuery.extend({ method: z.literal('entries'), cache: CacheId }),
+  /** Looks up results by the encoded jobs. A key alone would give any member the outputs of other users' jobs. */
+  z.object({ method: z.literal('results'), jobs: z.array(Bytes).max(CACHE_ITEMS_MAX) }),
   z.object({ method: z.literal('has'), blobs: z.array(BlobRefWire).max(CACHE_ITEMS_MAX) }),
   z.object({
     method: z.literal('find'),

@@ -202,7 +202,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
 /** Derivation in messages. */
 export const DerivationWire = derivationSchema(DigestBytes, EntryWire)
 /** Derivation in JSON. */
-const DerivationJson = derivationSchema(DigestHex, EntryJson)
+export const DerivationJson = derivationSchema(DigestHex, EntryJson)
 export type Derivation = z.infer<typeof DerivationWire>
 
 const graphSchema = <D extends z.ZodType<Derivation>>(derivation: D) =>
@@ -328,8 +328,11 @@ const entryOf = (input: InputRef, lookup: OutputLookup): Entry | undefined =>
 
 /** The unit of dedupe and of cache look-up, known before any node is chosen. */
 export function jobKey(resolved: ResolvedDerivation): Digest {
-  return sha256(encodeObject(Resolved, resolved))
+  return sha256(encodeJob(resolved))
 }
+
+export const encodeJob = (resolved: ResolvedDerivation): Uint8Array<ArrayBuffer> =>
+  encodeObject(Resolved, resolved)
 
 /** The names of the derivations that `derivation` takes outputs from, without duplicates. */
 export function dependenciesOf(derivation: Derivation): string[] {

@@ -107,6 +107,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
     ...{
       invite: unasked,
       pass: unasked,
+      hits: unasked,
       status: unasked,
       submit: unasked,
       accept: unasked,

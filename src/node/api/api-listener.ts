@@ -22,6 +22,7 @@ import { may } from '../../wire/trust/roles.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
+import { fetchHits, type HitDeps } from '../caches/job-hits.ts'
 import type { Config } from '../config/config.ts'
 import { mirrorViews } from '../blobs/mirrors.ts'
 import { testMirrors } from '../blobs/test-mirror.ts'
@@ -46,7 +47,7 @@ import { SEE_SPACE } from '../../views/problems.ts'
 import type { StoreRoom } from '../worker/store-room.ts'
 import { Bodies } from './bodies.ts'
 
-export interface ApiParts {
+export interface ApiParts extends HitDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -215,6 +216,8 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     async accept(id, body, from) {
       await accept(id, body, from)
     },
+    hits: (derivations, by, signal) =>
+      fetchHits(parts, derivations, principalOf(by), ending(signal)),
     invite(by, body) {
       const proxied = config.http === undefined ? undefined : config.httpUrl
       return {

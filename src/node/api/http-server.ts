@@ -20,6 +20,8 @@ import {
   PREFER_BRIEF,
   type Status,
 } from '../../wire/api.ts'
+import { HitQuery, type Hits } from '../../wire/cache-hits.ts'
+import type { Derivation } from '../../wire/derivation.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { needs, type RouteRule } from './api-access.ts'
 import { isDigest, type BlobRef, type Digest } from '../../wire/digest.ts'
@@ -57,6 +59,8 @@ export interface ApiBackend {
   submit(id: string, body: unknown, from: Incoming): Promise<ApiAnswer>
   /** The same for who does not look at the request then. */
   accept(id: string, body: unknown, from: Incoming): Promise<void>
+  /** The cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
+  hits(derivations: readonly Derivation[], by: Caller, signal: AbortSignal): Promise<Hits>
   /** For a browser: a code that logs it in as this asker. */
   invite(
     by: Caller,
@@ -234,6 +238,13 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     reply.hijack()
     await backend.cas(request.raw, reply.raw)
   })
+  app.post('/api/cache-hits', needs('submit'), async (request, reply) =>
+    backend.hits(
+      parseWith(HitQuery, request.body, 'cache lookup').derivations,
+      askerOf(request),
+      whenClientLeaves(reply.raw),
+    ),
+  )
   app.post('/api/blobs/missing', needs('writeBlobs'), async (request) => {
     const refs = parseWith(BlobRefs, request.body, 'blob references')
     return (await backend.store.missing(refs)).map((ref) => ref.digest)

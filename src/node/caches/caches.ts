@@ -9,6 +9,7 @@ import { onDemand } from '../../base/on-demand.ts'
 import { checkWrite, type CacheRights, type OpenCache } from '../../gateway/cache/open-cache.ts'
 import { isBuiltIn } from '../../store/caches/built-in.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { queryOfJobs } from '../../store/results/action-cache.ts'
 import type { CatalogCache } from '../../wire/cache-catalog.ts'
 import {
   Changes,
@@ -63,7 +64,7 @@ export class Caches implements AsyncDisposable {
   readonly peers: CachePeers
   readonly reporter: CacheReporter
   readonly #deps: CachesDeps
-  readonly #remote: RemoteIndex
+  readonly remote: RemoteIndex
   readonly #replica = onDemand(() => this.#openReplica())
 
   constructor(deps: CachesDeps) {
@@ -79,7 +80,7 @@ export class Caches implements AsyncDisposable {
     const replicaState = async () =>
       deps.catalog.self?.hasIndex === true ? (await this.#replica.get()).state() : undefined
     this.reporter = new CacheReporter({ ...deps, replicaState }, deps.self().peerId)
-    this.#remote = new RemoteIndex({ ...deps, peers: this.peers })
+    this.remote = new RemoteIndex({ ...deps, peers: this.peers })
   }
 
   async #openReplica(): Promise<OpenReplica> {
@@ -141,10 +142,10 @@ export class Caches implements AsyncDisposable {
       find: async (keys, how) =>
         hasIndex
           ? (await this.#replica.get()).find(cache, keys.map(sha256), how)
-          : this.#remote.find(asker, keys.map(sha256), how),
+          : this.remote.find(asker, keys.map(sha256), how),
       put: (named) => {
         const values = named.map(([key, value]) => ({ ...value, key: sha256(key) }))
-        return hasIndex ? this.#put(name, values, credential) : this.#remote.put(asker, values)
+        return hasIndex ? this.#put(name, values, credential) : this.remote.put(asker, values)
       },
       count: (tool, traffic) => this.reporter.count({ cache: name, tool, user }, traffic),
     }
@@ -210,6 +211,12 @@ export class Caches implements AsyncDisposable {
     const isForNamed = call.method === 'find' || call.method === 'put'
     if (isForNamed ? catalog.self?.hasIndex !== true : !scope.isReplica())
       throw new MeshError('MESH0604', `${self().name} has no index of the caches`)
+    if (call.method === 'results') {
+      const query = queryOfJobs(call.jobs.map(sha256))
+      return encodeObject(Entries, {
+        entries: await this.#builtIn(scope.root?.results.id ?? '', query),
+      })
+    }
     if (call.method === 'entries') {
       if (!may(standing.roles, 'readResults'))
         throw new MeshError('MESH0603', `${peerId} may not read action cache entries`)

@@ -73,7 +73,9 @@ export async function openLateCaches(
       })
   })
   await onChange().catch((error: unknown) => log.warn({ err: error }, 'caches were not opened'))
-  if (options.isStore || scope.isRoot || endpoint() !== undefined) catalog.follow()
+  // A client has to know the keepers before the root goes offline.
+  const isClient = may(deps.principals.node.roles, 'submit')
+  if (options.isStore || isClient || scope.isRoot || endpoint() !== undefined) catalog.follow()
   return {
     catalog,
     index: deps.cacheIndex,

@@ -5,12 +5,15 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {
   CACHE_ITEMS_MAX,
+  Entries,
   Found,
+  type CacheEntry,
   Stored,
   type CacheCall,
   type Credential,
   type KeyedValue,
 } from '../../wire/cache-messages.ts'
+import { encodeJob, type ResolvedDerivation } from '../../wire/derivation.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import type { CachePeers } from './cache-peers.ts'
@@ -62,6 +65,12 @@ export class RemoteIndex {
     return keys.map((key) => found.get(key))
   }
 
+  /** The unverified entries with the results of at most `CACHE_ITEMS_MAX` jobs. Throws MESH0505 without a keeper. */
+  async resultsOf(jobs: readonly ResolvedDerivation[]): Promise<CacheEntry[]> {
+    if (jobs.length === 0) return []
+    return (await this.#call({ method: 'results', jobs: jobs.map(encodeJob) }, Entries)).entries
+  }
+
   async put(asker: Asker, values: readonly KeyedValue[]): Promise<void> {
     for (let at = 0; at < values.length; at += CACHE_ITEMS_MAX) {
       const some = values.slice(at, at + CACHE_ITEMS_MAX)
@@ -86,7 +95,7 @@ export class RemoteIndex {
         failure = error
         if (isAnswered) continue
         // The transfer of a large value goes on, and the entry is stored at its end.
-        if (call.method === 'find') link.close()
+        if (call.method !== 'put') link.close()
         break
       }
     }

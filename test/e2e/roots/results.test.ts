@@ -1,5 +1,7 @@
 /** The action cache outlives a move, a fail-over and a restore of the root. Outputs are random, so a rebuild shows. */
 import assert from 'node:assert/strict'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
 import { startEtcd } from '../../support/etcd.ts'
@@ -7,8 +9,9 @@ import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
 import { startS3Server } from '../../support/s3-server.ts'
 import { throwAway, untilSaved } from '../bucket/bucket-mesh.ts'
+import { lastBuild, outcomesOf, succeeds } from '../compiles.ts'
 import { joinRoot } from '../join-root.ts'
-import { openMesh, type Desk } from '../meshes.ts'
+import { openMesh, until, type Desk } from '../meshes.ts'
 import { printed, SeveralRoots, untilRoots } from './several-roots.ts'
 
 const draw = (desk: Desk, name: string, ...flags: string[]) =>
@@ -73,5 +76,31 @@ test(
     })
     assert.equal(restored.code, 0, restored.stderr)
     assert.equal(await draw((await start('second')).desk, 'late'), drawn)
+  },
+)
+
+test(
+  'results: while the root is offline, mesh cc gets its hits from a keeper',
+  { timeout: 240_000, skip: lacks('gcc') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const ci = mesh.desk(
+      await mesh.start({ name: 'w1', role: 'worker,store,client', parents: [root] }),
+    )
+    await ci.untilReady('w1')
+    const compile = (desk: Desk, text: string) =>
+      succeeds(desk, `echo '${text}' > a.c && mesh cc gcc -c a.c && sha256sum a.o`)
+    const built = await compile(ci, 'int a = 1;')
+    const dev = await mesh.start({ name: 'dev', role: 'client', listen: 'none', parents: [root] })
+    await until(
+      'the catalog',
+      async () => existsSync(join(dev.directory, 'caches/catalog')) || undefined,
+    )
+    await root.stop()
+    const desk = mesh.desk(dev)
+    assert.deepEqual(await compile(desk, 'int a = 1;'), built)
+    assert.deepEqual(outcomesOf(await lastBuild(desk)), { remoteHit: 1 })
+    assert.notEqual((await compile(desk, 'int a = 2;')).stdout, built.stdout)
   },
 )

@@ -31,6 +31,7 @@ async function openNode(parts: Partial<ApiBackend> = {}) {
     askerOf: () => ({}),
     invite: unasked,
     pass: unasked,
+    hits: unasked,
     answer: unasked,
     status: unasked,
     submit: unasked,

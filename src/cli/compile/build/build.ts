@@ -3,9 +3,12 @@ import type { Timer } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { onDemand } from '../../../base/on-demand.ts'
 import { checkedBytes } from '../../../files/checked-bytes.ts'
+import { batched } from '../../../io/async/batcher.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { Status, type JobResult } from '../../../wire/api.ts'
 import { OPEN_IDLE_MS } from '../../../wire/build-report.ts'
+import { HIT_JOBS_MAX, Hits } from '../../../wire/cache-hits.ts'
+import type { Derivation } from '../../../wire/derivation.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { openClient, type Client } from '../../client/client.ts'
 import { imageOf } from '../../image/obtain-image.ts'
@@ -13,7 +16,7 @@ import type { Arguments } from '../../invocation/command.ts'
 import type { Context } from '../../invocation/context.ts'
 import { thisSystem } from '../../submit/submission.ts'
 import { commandLinesOf } from '../inputs/toolchain.ts'
-import type { Derivations } from '../job/derivation.ts'
+import type { Derivations, Submittable } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { Plan } from '../job/plan.ts'
 import { decodeResult } from '../job/result.ts'
@@ -59,6 +62,7 @@ interface Deps {
 interface Connection {
   readonly client: Client
   readonly request: OpenRequest
+  readonly lookUp: (derivation: Derivation) => Promise<Hits['outputs'][number] | undefined>
 }
 
 export class Build {
@@ -142,18 +146,9 @@ export class Build {
   /** Throws MESH0304 once the build is cancelled, and whatever keeps the mesh from running the job. */
   place(plan: Plan, signal: AbortSignal): Promise<Placement<Ended>> {
     return this.#dispatcher.place(async () => {
-      const { clock } = this.#deps.context
-      if (this.#down !== undefined && clock.nowMs() < this.#down.untilMs) throw this.#down.error
-      try {
-        const [, ended] = await Promise.all([this.#check(plan), this.#run(plan.job, plan.object)])
-        this.#isCompiling = !ended.cached
-        return ended
-      } catch (error) {
-        if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
-          this.#down = { error, untilMs: Infinity }
-        else if (concernsAll(error)) this.#down = { error, untilMs: clock.nowMs() + DOWN_MS }
-        throw error
-      }
+      const [, ended] = await Promise.all([this.#check(plan), this.#run(plan.job, plan.object)])
+      this.#isCompiling = !ended.cached
+      return ended
     }, signal)
   }
 
@@ -169,9 +164,35 @@ export class Build {
     connection.client[Symbol.dispose]()
   }
 
+  /** While the mesh runs no jobs, its keepers may still have the result. */
   async #run(job: Plan['job'], name: string): Promise<Ended> {
-    const { client, request } = await this.#connected.get()
+    const { clock } = this.#deps.context
     const submittable = this.#deps.derivations.of(job, name)
+    if (this.#down === undefined || clock.nowMs() >= this.#down.untilMs)
+      try {
+        return await this.#submit(submittable)
+      } catch (error) {
+        if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
+          this.#down = { error, untilMs: Infinity }
+        else if (concernsAll(error)) this.#down = { error, untilMs: clock.nowMs() + DOWN_MS }
+        else throw error
+      }
+    const { error } = this.#down
+    const connection = hasCode(error, 'MESH0120') ? this.#connection : undefined
+    const outputs = await connection?.lookUp(submittable.derivation).catch(() => undefined)
+    if (!connection || !outputs) throw error
+    return this.#download(connection.client, {
+      name,
+      job: '',
+      cached: true,
+      node: null,
+      buildMs: 0,
+      outputs,
+    })
+  }
+
+  async #submit(submittable: Submittable): Promise<Ended> {
+    const { client, request } = await this.#connected.get()
     const result = await request.run(submittable)
     try {
       return await this.#download(client, result)
@@ -219,7 +240,12 @@ export class Build {
   async #connect(): Promise<Connection> {
     const client = await openClient(this.#deps.context, this.#deps.args)
     const request = new OpenRequest(client, this.#identity, (id) => this.log.add({ request: id }))
-    this.#connection = { client, request }
+    const lookUp = batched(
+      HIT_JOBS_MAX,
+      async (derivations: readonly Derivation[]) =>
+        (await client.send(Hits, 'POST', '/api/cache-hits', { derivations })).outputs,
+    )
+    this.#connection = { client, request, lookUp }
     return this.#connection
   }
 

@@ -1,0 +1,85 @@
+/**
+ * Finds cache hits without the root. Only results that depend on no worker's own files qualify, since only the root knows
+ * whether a worker still has those.
+ */
+import { isPrivate } from '../../scheduler/state/credentials.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { lackingOf } from '../../store/whole-entries.ts'
+import type { Hits } from '../../wire/cache-hits.ts'
+import {
+  jobKey,
+  resolveDerivation,
+  type Derivation,
+  type ResolvedDerivation,
+} from '../../wire/derivation.ts'
+import type { ActionResult } from '../../wire/result.ts'
+import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import { blobOf } from '../../wire/tree.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import type { Principal } from '../trust/principals.ts'
+import { requiresVm } from '../trust/vm-policy.ts'
+import type { LateCaches } from './late-caches.ts'
+
+export interface HitDeps {
+  readonly store: FsBlobStore
+  readonly blobs: Blobs
+  readonly caches: LateCaches
+  readonly book: TrustBook | undefined
+}
+
+/** Fetches the outputs of the hits from the keepers. A result whose outputs they lack is a miss. */
+export async function fetchHits(
+  deps: HitDeps,
+  derivations: readonly Derivation[],
+  by: Principal,
+  signal: AbortSignal,
+): Promise<Hits> {
+  const { caches, store, blobs } = deps
+  const hits = await hitsOf(deps, derivations, by)
+  const wanted = await lackingOf(
+    store,
+    hits.flatMap((hit) => Object.values(hit?.outputs ?? {})),
+  )
+  if (wanted.length > 0) {
+    const { peers } = await caches.get()
+    await peers.gather(wanted.flatMap((entry) => blobOf(entry) ?? []))
+    const trees = wanted.filter((entry) => entry.kind === 'dir' && store.isListed(entry.digest))
+    const records = peers.connected.map(({ node }) => node.record)
+    await Promise.allSettled(trees.map((tree) => blobs.obtain([tree], { peers: records, signal })))
+  }
+  const lacking = new Set((await lackingOf(store, wanted)).map((entry) => blobOf(entry)?.digest))
+  const isWhole = ({ outputs }: ActionResult): boolean =>
+    Object.values(outputs).every((entry) => !lacking.has(blobOf(entry)?.digest))
+  return { outputs: hits.map((hit) => (hit && isWhole(hit) ? hit.outputs : null)) }
+}
+
+/** One hit or undefined for each derivation. The outputs may be on no node. */
+async function hitsOf(
+  { caches, book }: HitDeps,
+  derivations: readonly Derivation[],
+  { user, tags }: Pick<Principal, 'user' | 'tags'>,
+): Promise<(ActionResult | undefined)[]> {
+  const needsRoot = (book?.policy?.agree ?? 1) > 1 || requiresVm(book?.vmPolicy, user, () => tags)
+  const jobs = derivations.map((derivation) => (needsRoot ? undefined : cacheableJob(derivation)))
+  const keys = jobs.map((job) => job && jobKey(job))
+  const { actions, scope } = caches.index
+  const received =
+    scope.isRoot || scope.isReplica()
+      ? undefined
+      : await (await caches.get()).remote.resultsOf(jobs.filter((job) => job !== undefined))
+  const found = await actions.resultsOf(
+    keys.filter((key) => key !== undefined),
+    received,
+  )
+  return keys.map(
+    (key) => key && found.get(key)?.find(({ result }) => result.userland === null)?.result,
+  )
+}
+
+function cacheableJob(derivation: Derivation): ResolvedDerivation | undefined {
+  const { vm, run } = derivation
+  const needsRoot = vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
+  return needsRoot || isPrivate(derivation)
+    ? undefined
+    : resolveDerivation(derivation, () => undefined)
+}
