@@ -225,6 +225,11 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     }),
     'POST /api/nodes/undrain': post('End a drain', 'UndrainOrder', 'Undrained'),
     'POST /api/nodes/forget': post('Forget offline nodes', 'ForgetOrder', 'Forgotten'),
+    'POST /api/nodes/check': post(
+      'Find the data that only one node has',
+      'CheckOrder',
+      'CheckProgress',
+    ),
     'GET /api/slots': get('List CPU overrides', 'SlotsView'),
     'POST /api/nodes/slots': post('Set the CPUs that nodes offer', 'SlotsOrder', 'SlotsView'),
     'POST /api/local-builds': post(
@@ -458,6 +463,12 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'POST /api/objects': post('Look up store objects by hash', 'ObjectsQuery', 'ObjectPlaces'),
     'POST /api/object-places': post('Report uploaded store objects', 'NewObjects', 'ObjectsTaken'),
     'POST /api/cache-sync': post('Wait for the catalog of caches', 'SyncOrder', 'Synced'),
+    'POST /api/hand-over-plan': post(
+      'Ask for the successors of a node',
+      'PlanOrder',
+      'PackedAnswer',
+    ),
+    'POST /api/hand-over-offer': post('Offer data to a successor', 'OfferOrder', 'PackedAnswer'),
     'POST /api/bucket-turn': post(
       'Report a bucket, and wait for outputs to save',
       'BucketTurn',

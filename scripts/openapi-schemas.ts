@@ -6,6 +6,7 @@ import { HitQuery, Hits } from '../src/wire/cache-hits.ts'
 import * as api from '../src/wire/api.ts'
 import { BuildReport, ReportOrder } from '../src/wire/build-report.ts'
 import * as bucket from '../src/wire/bucket.ts'
+import * as handOver from '../src/wire/hand-over.ts'
 import * as catalog from '../src/wire/cache-catalog.ts'
 import * as caches from '../src/wire/caches.ts'
 import { Audits, JobDiff } from '../src/wire/comparisons.ts'
@@ -117,6 +118,12 @@ const SCHEMAS = {
   BucketWork: bucket.BucketWork,
   BringOrder: bucket.BringOrder,
   Brought: bucket.Brought,
+  CheckOrder: handOver.CheckOrder,
+  CheckProgress: handOver.CheckProgress,
+  NodeCheck: handOver.NodeCheck,
+  PlanOrder: handOver.PlanOrder,
+  OfferOrder: handOver.OfferOrder,
+  PackedAnswer: handOver.PackedAnswer,
   GrantOrder: catalog.GrantOrder,
   GrantMade: catalog.GrantMade,
   // No code parses these responses.

@@ -80,7 +80,7 @@ spec:
   template:
     metadata: { labels: { app: mesh-worker } }
     spec:
-      # SIGTERM drains the node: what runs may take so long.
+      # After SIGTERM the node finishes its builds and hands its data over, within --drain-deadline.
       terminationGracePeriodSeconds: 1800
       # Also a node that has just begun to start then ends at SIGTERM.
       shareProcessNamespace: true

@@ -30,3 +30,17 @@ spec:
           readinessProbe: { periodSeconds: 1, failureThreshold: 2, timeoutSeconds: 5 }
           volumeMounts: [{ name: root-key, mountPath: /run/root, readOnly: true }]
       volumes: [{ name: root-key, secret: { secretName: mesh-root-key } }]
+---
+# The workers are the store nodes.
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: mesh-worker }
+spec:
+  # A stopping worker needs a running one to take its data.
+  strategy: { rollingUpdate: { maxUnavailable: 0, maxSurge: 1 } }
+  template:
+    spec:
+      containers:
+        - name: mesh
+          # Keepers replicate the caches over this port.
+          args: [--listen, ':7421', --join-token-file, /run/mesh-token/token, --drain-deadline, 29m]

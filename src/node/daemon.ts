@@ -7,20 +7,22 @@
  */
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
-import { deadline, type Clock, type Timer } from '../base/clock.ts'
+import type { Clock, Timer } from '../base/clock.ts'
 import { onDemand } from '../base/on-demand.ts'
 import { FsLayout } from '../store/fs/layout.ts'
 import type { BlobRef } from '../wire/digest.ts'
 import { NODE_FILE, type NodeFile } from '../wire/node-file.ts'
+import { ephemeralMsOf } from '../wire/trust/certificate.ts'
 import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
-import { handOver, ROOT_AWAY_MS_MAX } from './blobs/hand-over.ts'
 import { SpaceGoal } from './blobs/space-goal.ts'
 import type { BucketSaver } from './bucket/bucket-saver.ts'
 import { openLateCaches, type LateCaches } from './caches/late-caches.ts'
 import type { Config } from './config/config.ts'
 import { isLoopback, parseListenAddress } from './config/config-values.ts'
 import type { MetricsSource } from './api/metrics.ts'
+import { HandOver } from './departure/hand-over.ts'
+import { PlannedStop } from './departure/planned-stop.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { Logs } from './logs/logs.ts'
 import { openParts, type Ground, type NodeParts } from './node-parts.ts'
@@ -54,24 +56,31 @@ async function startOn(given: Omit<Ground, 'stack'>): Promise<Daemon> {
   try {
     const ground: Ground = { ...given, stack }
     const parts = await openParts(ground)
-    const opened = await openOwner(ground, parts)
+    const handOver = Promise.withResolvers<HandOver>()
+    const opened = await openOwner(ground, parts, handOver.promise)
     parts.port.connect(opened.coordinator)
     const caches = stack.use(await openCaches(ground, parts))
     const saver = stack.use(await openSaver(ground, parts, caches))
+    const handing = openHandOver(ground, parts, { caches, saver })
+    handOver.resolve(handing)
     await openApi(ground, { ...parts, caches, saver }, opened)
     keepInStep(ground, parts, opened)
     await takePart(ground, parts, opened)
     saver?.start()
     const ready = await publish(ground, parts)
     void parts.worker?.measure()
-    return daemonOf(ground, parts, opened, ready)
+    return daemonOf(ground, parts, opened, { ready, handOver: handing })
   } catch (error) {
     await stack.disposeAsync()
     throw await startError(error, given.config.data)
   }
 }
 
-function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator> {
+function openOwner(
+  ground: Ground,
+  parts: NodeParts,
+  handOver: Promise<HandOver>,
+): Promise<OpenedCoordinator> {
   const { clock, config, stack } = ground
   const { signer, members, plane, host, doors, record } = parts
   const membersApi = new MembersApi({
@@ -95,6 +104,7 @@ function openOwner(ground: Ground, parts: NodeParts): Promise<OpenedCoordinator>
       ...parts,
       self: record,
       membersApi,
+      answerHandOver: async (call) => (await handOver).answer(call),
       temporary: new FsLayout(join(config.data, 'store')).temporary,
       onParent() {
         plane.tokens.renew()
@@ -133,6 +143,20 @@ async function openSaver(
     ...{ clock, random, log: log.child({ component: 'bucket' }), bucket, store, blobs, caches },
     self: record(),
     ask: (path, body) => port.ask(path, body),
+  })
+}
+
+function openHandOver(
+  { clock, log, config, roots }: Ground,
+  parts: NodeParts,
+  data: { readonly caches: LateCaches; readonly saver: BucketSaver | undefined },
+): HandOver {
+  return new HandOver({
+    ...{ ...parts, ...data, clock, log: log.child({ component: 'hand-over' }) },
+    self: parts.record,
+    ask: (path, body) => parts.port.ask(path, body),
+    recentOutputs: () => parts.worker?.builds.recentOutputs ?? [],
+    isOnlyRoot: config.parents.length === 0 && roots === undefined,
   })
 }
 
@@ -353,18 +377,9 @@ async function publish(
 
 function daemonOf(
   { clock, log, config, stack }: Ground,
-  {
-    directory,
-    members,
-    worker,
-    ownNode,
-    replicator,
-    storeNodes,
-    power,
-    signal: lifetime,
-  }: NodeParts,
-  { local }: OpenedCoordinator,
-  ready: NodeFile,
+  { directory, members, worker, ownNode, power }: NodeParts,
+  { local, finder }: OpenedCoordinator,
+  { ready, handOver }: { readonly ready: NodeFile; readonly handOver: HandOver },
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
     takeSpare(config.data).catch((error: unknown) =>
@@ -372,6 +387,15 @@ function daemonOf(
     )
   })
   stack.defer(() => spare.cancel())
+  const running = (): number => worker?.builds.running.length ?? 0
+  const isStore = config.roles.includes('store')
+  const planned = new PlannedStop({
+    ...{ clock, ownNode, handOver, running },
+    isPlainWorker: worker !== undefined && !isStore,
+    awaitsRoot: () =>
+      (isStore || worker !== undefined) &&
+      (finder?.knowsSeveralRoots === true || ephemeralMsOf(members.own().tags) !== undefined),
+  })
   let stopped: Promise<void> | undefined
   return {
     ready,
@@ -383,28 +407,10 @@ function daemonOf(
       await worker?.reload(next)
     },
     async drain(signal) {
-      await Promise.all([ownNode.drain(), power.finish()])
-      if (worker === undefined || config.roles.includes('store')) return
-      // Outputs that only this machine has go with it. The root may be away for a moment, and outputs may be large.
-      const made = worker.builds.recentOutputs
-      const late = (): Error => new Error('the root was offline for too long')
-      using away = deadline(clock, ROOT_AWAY_MS_MAX, late, signal)
-      await ownNode.untilTaken(away.signal)
-      await handOver(
-        { clock, log: log.child({ component: 'hand-over' }), ...storeNodes },
-        made,
-        signal,
-      )
+      await Promise.all([planned.drain(signal), power.finish()])
     },
-    running: () => worker?.builds.running.length ?? 0,
-    async handBack() {
-      await ownNode.handBack()
-      await replicator.copy(
-        { reason: 'hand-over', entries: worker?.builds.recentOutputs ?? [] },
-        lifetime,
-      )
-      await replicator.flush(lifetime)
-    },
+    running,
+    handBack: () => planned.finish(),
     stop() {
       stopped ??= rm(join(directory.path, NODE_FILE), { force: true }).then(() =>
         stack.disposeAsync(),

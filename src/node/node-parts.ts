@@ -32,7 +32,6 @@ import { listenable } from './config/listenable.ts'
 import { openListeners, type Listeners } from './api/open-listeners.ts'
 import { openHost, type Host } from './links/libp2p-host.ts'
 import { forOthers, openOwnHosts } from './links/own-hosts.ts'
-import type { StoreNodes } from './blobs/hand-over.ts'
 import { askObjects } from './coordinator/calls/query-objects.ts'
 import { askSecrets } from './coordinator/calls/query-secrets.ts'
 import type { Roots } from './coordinator/fleet/roots.ts'
@@ -378,7 +377,6 @@ interface Work {
   readonly worker: NodeWorker | undefined
   readonly ownNode: OwnNode
   readonly room: StoreRoom
-  readonly storeNodes: StoreNodes
 }
 
 async function openWork(
@@ -388,10 +386,6 @@ async function openWork(
   { blobs, replicator, machine }: NodeBlobs & { readonly machine: OpeningMachine | undefined },
 ): Promise<Work> {
   const { clock, log, config, stack } = ground
-  const storeNodes: StoreNodes = {
-    stores: (signal) => blobs.index.stores(signal),
-    push: (entries, to, signal) => blobs.push(entries, to, signal),
-  }
   const worker =
     machine &&
     (await openNodeWorker(
@@ -416,7 +410,7 @@ async function openWork(
       stack,
     ))
   const room = stack.use(new StoreRoom(store, config.data))
-  return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room, storeNodes }
+  return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room }
 }
 
 // ---- how others reach this node

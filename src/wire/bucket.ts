@@ -52,6 +52,8 @@ export const BucketTurn = z.object({
   keepsLost: z.literal(true).optional(),
   /** Bytes that the node has written since its start. Older nodes leave it out. */
   writtenBytes: count.optional(),
+  /** Changes each time that the node finds packs lost, so that the root offers all outputs again. */
+  losses: count.optional(),
   /** The batch that the node is saving. */
   batch: text(64).optional(),
   /** The last batch is in the bucket, except for `failed`. A batch that is not confirmed is given out again. */

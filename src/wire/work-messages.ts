@@ -24,6 +24,7 @@ import {
   text,
   ToolName,
 } from './names.ts'
+import { HandOverCall } from './hand-over.ts'
 import { IMAGES_MAX } from './images.ts'
 import { PeerRecord } from './peer-record.ts'
 import { Traceparent } from './traceparent.ts'
@@ -581,6 +582,8 @@ export const Call = z.discriminatedUnion('method', [
   z.object({ method: z.literal('power'), programs: z.array(text(64)).max(2).optional() }),
   /** Down, within `down` alone, from the leader of several roots to its children. Answer: Done. */
   z.object({ method: z.literal('roots'), list: RootList }),
+  /** Down, within `down` alone, from the root. Answer: HandOverAnswer. */
+  z.object({ method: z.literal('handOver'), call: HandOverCall }),
   /** Down, with FEATURE_TREE: a question of the API about the nodes below. Answer: ApiAnswer. */
   z.object({
     method: z.literal('survey'),

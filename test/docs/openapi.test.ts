@@ -303,6 +303,12 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
     error: 403,
   })
   await client.call('POST /api/bucket-bring', { body: { node, entries: [] }, error: 403 })
+  await client.call('POST /api/nodes/check', { body: { name: 'root' } })
+  await client.call('POST /api/hand-over-plan', { body: { node, isLeaving: false }, error: 403 })
+  await client.call('POST /api/hand-over-offer', {
+    body: { node, to: node, offer: '' },
+    error: 403,
+  })
   await client.call('POST /api/oidc-grants', { body: { token: 'a.b.c' }, error: 401 })
 }
 

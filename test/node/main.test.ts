@@ -150,7 +150,7 @@ test('main: draining ends at its deadline', async () => {
   assert.deepEqual(process.clock.pendingMs(), [1])
   process.clock.step(1)
   assert.equal(await code, 0)
-  assert(process.messages().includes('running builds did not end in time'))
+  assert(process.messages().includes('running builds or the hand-over did not end in time'))
 })
 
 for (const [name, expected] of [

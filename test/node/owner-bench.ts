@@ -126,7 +126,12 @@ export class Bench implements AsyncDisposable {
       bucket: {
         turn: () => assert.fail('this mesh has no bucket'),
         bring: () => assert.fail('this mesh has no bucket'),
-        summary: () => undefined,
+        currentSummary: async () => undefined,
+      },
+      departures: {
+        plan: () => assert.fail('no node of this mesh stops'),
+        offer: () => assert.fail('no node of this mesh stops'),
+        check: () => assert.fail('no node of this mesh stops'),
       },
       objects: { find: async () => ({ objects: [] }) },
       uploads: { take: async () => ({ discarded: [] }) },

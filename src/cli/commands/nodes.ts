@@ -3,6 +3,8 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { Forgotten, JobView, NodeView, type ForgetOrder } from '../../wire/api.ts'
+import { CheckProgress, type CheckOrder, type NodeCheck } from '../../wire/hand-over.ts'
+import { lossesOf } from '../../views/node-check.ts'
 import { openClient } from '../client/client.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
@@ -14,13 +16,14 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
   const [verb, second] = args.operands
   if (verb === 'revoke' && second !== undefined) return revoke(context, args, second)
   if (verb === 'forget' && second !== undefined) return forget(context, args, second)
+  if (verb === 'check' && second !== undefined) return check(context, args, second)
   const isNameAlone =
     verb !== undefined && second === undefined && !['show', 'revoke', 'forget'].includes(verb)
   const name = isNameAlone ? verb : second
   if (verb !== undefined && !isNameAlone && (verb !== 'show' || name === undefined))
     throw new MeshError(
       'MESH0002',
-      `mesh nodes ${args.operands.join(' ')}: expected show NODE, revoke NAME or forget NAME`,
+      `mesh nodes ${args.operands.join(' ')}: expected show NODE, check NODE, revoke NAME or forget NAME`,
       {
         hints: ['mesh nodes --help'],
       },
@@ -61,6 +64,26 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
       ]),
     )
   return 0
+}
+
+/** Exits with 1 if data would be lost with the node. */
+async function check(context: Context, args: Arguments, name: string): Promise<number> {
+  using client = await openClient(context, args)
+  const order: CheckOrder = { name, handsOver: args.flag('hand-over') }
+  let found: NodeCheck | undefined
+  while (found === undefined)
+    ({ check: found } = await client.send(CheckProgress, 'POST', '/api/nodes/check', order))
+  const { node, isSafe, problems } = found
+  if (args.flag('json')) await printJson(context.stdout, found)
+  else if (isSafe) await printLines(context.stdout, [`${node} can be thrown away`])
+  else
+    await printLines(context.stdout, [
+      `${node} cannot be thrown away`,
+      ...lossesOf(found).map((loss) => `  only here: ${loss}`),
+      ...problems.map((problem) => `  problem: ${problem}`),
+      ...(problems.length === 0 ? [`copy the data now: mesh nodes check ${name} --hand-over`] : []),
+    ])
+  return isSafe ? 0 : 1
 }
 
 /** A node that will not come back is no longer listed, and no job waits for it. */

@@ -3,16 +3,19 @@ import type { Logger } from 'pino'
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { isSweepable, makeRoom, sweep } from '../../store/bucket/bucket-collector.ts'
 import { BucketWriter } from '../../store/bucket/bucket-writer.ts'
+import { wereLost } from '../../store/bucket/collect-plan.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { BATCH_ENTRIES_MAX, type BucketState, type Saved } from '../../wire/bucket.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { Pin } from '../../wire/storage.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { LateCaches } from '../caches/late-caches.ts'
+import type { OpenReplica } from '../caches/open-replica.ts'
 import { bucketState } from './bucket-state.ts'
 import { CacheSaver } from './cache-saver.ts'
 import { gather, type GathererDeps } from './gatherer.ts'
@@ -45,6 +48,22 @@ export interface BucketSaverDeps {
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
+/** The contents of the bucket, by a listing that was made just now. */
+export interface InBucket {
+  /** The bucket has all entries of this node's caches, with their values. */
+  readonly hasCaches: boolean
+  /** The outputs on this node that cached results refer to, saved or not. */
+  readonly outputs: readonly Saved[]
+  has(ref: BlobRef): boolean
+  hasPin(digest: Digest): boolean
+}
+
+interface Unsaved {
+  readonly outputs: readonly Saved[]
+  /** No other node will save the entries of caches. */
+  readonly isLastKeeper: boolean
+}
+
 export class BucketSaver implements AsyncDisposable {
   readonly #deps: BucketSaverDeps
   readonly #lifetime = new AbortController()
@@ -59,6 +78,10 @@ export class BucketSaver implements AsyncDisposable {
   #failure: unknown
   #areCachesBehind = false
   #hasRestored = false
+  /** The time at which packs were last found lost; 0 if never. */
+  #lossWallMs = 0
+  #mustRewind = false
+  #turn: Promise<unknown> = Promise.resolve()
 
   constructor(deps: BucketSaverDeps) {
     const { bucket, store, caches, self } = deps
@@ -72,6 +95,7 @@ export class BucketSaver implements AsyncDisposable {
         wantsBatch: this.#mayWrite('outputs'),
         hasCacheIndex: caches.catalog.self?.hasIndex === true,
         writtenBytes: this.#writer.writtenBytes,
+        losses: this.#lossWallMs,
       }),
       onWork: () => bucket.alarm.ring(),
     })
@@ -109,9 +133,104 @@ export class BucketSaver implements AsyncDisposable {
       holds: this.#holds,
       failure: bucket.reader.failure ?? this.#failure,
       tooLarge: this.#writer.tooLarge,
-      waiting: (batch?.entries.length ?? 0) + Number(this.#areCachesBehind),
+      waiting:
+        (batch?.entries.length ?? 0) +
+        Number(this.#areCachesBehind) +
+        Number(this.#root.reportedLosses !== this.#lossWallMs),
       isRootOld,
     })
+  }
+
+  /** Like `state`, but it also counts the cache entries that were written since the last round. */
+  async currentState(): Promise<BucketState> {
+    const replica = await (await this.#deps.caches.ifOpen())?.indexed()
+    this.#areCachesBehind =
+      replica !== undefined && this.#root.savesCaches && this.#caches.isBehind(replica)
+    return this.state()
+  }
+
+  /** Lists the bucket. With `unsaved`, it also saves those outputs, all holds and all cache entries without delay. Throws MESH0510 to MESH0512. */
+  settle(unsaved: Unsaved | undefined, limit: AbortSignal): Promise<InBucket> {
+    const signal = AbortSignal.any([limit, this.#lifetime.signal])
+    return orAborted(
+      this.#inTurn(() => this.#settle(unsaved, signal)),
+      signal,
+    )
+  }
+
+  async #settle(unsaved: Unsaved | undefined, signal: AbortSignal): Promise<InBucket> {
+    const { bucket, caches } = this.#deps
+    signal.throwIfAborted()
+    await this.#refresh()
+    const replica = await (await caches.ifOpen())?.indexed()
+    await this.#noteLosses(replica)
+    const outputs = await this.#cachedOutputs(replica, signal)
+    if (unsaved !== undefined) {
+      while (await this.#holds.round(signal)) signal.throwIfAborted()
+      if (replica !== undefined && (this.#root.savesCaches || unsaved.isLastKeeper))
+        while (await this.#caches.save(replica, signal)) signal.throwIfAborted()
+      await this.#saveAbsent(
+        [...(this.#root.batch?.entries ?? []), ...unsaved.outputs, ...outputs],
+        signal,
+      )
+    }
+    const held = new Set(this.pins.map(({ digest }) => digest))
+    for (const { digest } of this.#holds.unsaved) held.delete(digest)
+    return {
+      outputs,
+      hasCaches: replica === undefined || !this.#caches.isBehind(replica),
+      has: ({ digest, size }) => bucket.reader.sizeOf(digest) === size,
+      hasPin: (digest) => held.has(digest),
+    }
+  }
+
+  async #cachedOutputs(replica: OpenReplica | undefined, signal: AbortSignal): Promise<Saved[]> {
+    const outputs = replica === undefined ? [] : await this.#caches.outputsOf(replica, signal)
+    return outputs.filter(({ digest }) => this.#deps.store.isListed(digest))
+  }
+
+  /** Unlike a cache hit, this renews no copy in an old pack, and it fetches nothing from other nodes. */
+  async #saveAbsent(entries: readonly Saved[], signal: AbortSignal): Promise<void> {
+    const { reader } = this.#deps.bucket
+    let absent: BlobRef[] = []
+    for await (const [, refs = []] of gather(
+      { ...this.#gatherer, bring: async () => undefined },
+      entries,
+    )) {
+      signal.throwIfAborted()
+      for (const ref of refs) if (reader.sizeOf(ref.digest) !== ref.size) absent.push(ref)
+      if (absent.length < BLOBS_PER_SAVE) continue
+      await this.#writer.save(absent, [], signal)
+      absent = []
+    }
+    await this.#writer.save(absent, [], signal)
+  }
+
+  /** The view and the writer allow one task at a time. */
+  #inTurn<T>(work: () => Promise<T>): Promise<T> {
+    const done = this.#turn.then(work)
+    this.#turn = done.catch(() => undefined)
+    return done
+  }
+
+  /** Has everything saved again if objects were deleted, or the endpoint leads to another server. */
+  async #noteLosses(replica: OpenReplica | undefined): Promise<void> {
+    const {
+      clock,
+      log,
+      bucket: { view, quota },
+    } = this.#deps
+    if (wereLost(view, view.vanished, quota.bytes)) {
+      log.warn({ packs: view.vanished.size }, 'the bucket has lost objects; data is saved again')
+      this.#lossWallMs = Math.floor(clock.wallMs())
+      this.#mustRewind = true
+    }
+    view.vanished.clear()
+    if (!this.#mustRewind || replica === undefined) return
+    await this.#caches.rewind(replica)
+    const { signal } = this.#lifetime
+    await this.#saveAbsent(await this.#cachedOutputs(replica, signal), signal)
+    this.#mustRewind = false
   }
 
   get pins(): Pin[] {
@@ -129,7 +248,7 @@ export class BucketSaver implements AsyncDisposable {
     let failed = { count: 0, atMs: -Infinity }
     while (!signal.aborted)
       try {
-        const hasMore = await this.#round(signal)
+        const hasMore = await this.#inTurn(() => this.#round(signal))
         if (this.#failure !== undefined) log.info('the bucket works again')
         this.#failure = undefined
         if (this.#root.batch === undefined) this.#root.changed()
@@ -153,6 +272,7 @@ export class BucketSaver implements AsyncDisposable {
     if (reader.failure !== undefined || this.#holds.hasDeleted) await this.#refresh()
     await this.#refreshAfter(LISTING_MS.idle)
     const replica = await (await caches.ifOpen())?.indexed()
+    await this.#noteLosses(replica)
     if (replica !== undefined) await this.#caches.restore(replica, signal)
     if (!this.#hasRestored) replica?.replica.grown.ring()
     this.#hasRestored = replica !== undefined
@@ -253,5 +373,6 @@ export class BucketSaver implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     await this.#running
+    await this.#turn
   }
 }

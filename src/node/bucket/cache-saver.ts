@@ -3,6 +3,7 @@
  * entries of each pack. Values stay in the bucket until a client asks for them.
  */
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
+import { wantedBy, type WantedBlob } from '../../store/caches/built-in.ts'
 import { CACHE_ITEMS_MAX, type CacheEntry } from '../../wire/cache-messages.ts'
 import type { BlobRef } from '../../wire/digest.ts'
 import type { OpenReplica } from '../caches/open-replica.ts'
@@ -11,6 +12,8 @@ import type { OpenBucket } from './open-bucket.ts'
 /** A use of an entry is saved if the saved one is older than this, or than this share of the cache's maximum age. */
 const USE_MS = 3600_000
 const USE_SHARE = 1 / 8
+/** In a larger index, only this many of the latest changes are searched for outputs. */
+const SEARCHED_ENTRIES_MAX = 50_000
 const MERGED = 'bucket merged'
 
 interface CacheSaverDeps extends Pick<OpenBucket, 'index' | 'objects'> {
@@ -32,6 +35,28 @@ export class CacheSaver {
 
   isBehind({ table }: OpenReplica): boolean {
     return table.head > table.markOf(this.#saved)
+  }
+
+  /** Starts over, after the bucket has lost packs. Entries that it still has are skipped. */
+  rewind({ table }: OpenReplica): Promise<void> {
+    return table.setMark(this.#saved, 0)
+  }
+
+  /** The outputs and logs of cached results, and the indexed Nix paths. The root may have forgotten their jobs, or be offline. */
+  async outputsOf({ table }: OpenReplica, signal: AbortSignal): Promise<WantedBlob[]> {
+    const count = (await table.caches()).reduce((sum, id) => sum + table.usageOf(id).entries, 0)
+    const outputs: WantedBlob[] = []
+    const { head } = table
+    for (
+      let after = count > SEARCHED_ENTRIES_MAX ? head - SEARCHED_ENTRIES_MAX : 0;
+      after < head;
+    ) {
+      signal.throwIfAborted()
+      const { entries, upTo } = await table.changes(after, CACHE_ITEMS_MAX)
+      outputs.push(...entries.flatMap((entry) => (entry.inline ? wantedBy(entry).blobs : [])))
+      after = upTo
+    }
+    return outputs
   }
 
   async restore({ table, replica }: OpenReplica, signal: AbortSignal): Promise<void> {

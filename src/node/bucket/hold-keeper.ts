@@ -26,6 +26,8 @@ const TOMBSTONES_MAX = 1_000
 /** The label of a pin that a root has made for an image. The root's list of images decides about those. */
 const IMAGE_LABEL = /^image \S+ for 12D3KooW\w+$/
 
+export const isImagePin = ({ label }: Pin): boolean => IMAGE_LABEL.test(label)
+
 type Wanted = Omit<Hold, 'packs'>
 
 interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GathererDeps {
@@ -66,7 +68,7 @@ export class HoldKeeper {
   }
 
   get #ownPins(): StoredPin[] {
-    return this.#deps.pins.list().filter(({ label }) => !IMAGE_LABEL.test(label))
+    return this.#deps.pins.list().filter((pin) => !isImagePin(pin))
   }
 
   held(reason: Hold['reason']): Wanted[] {

@@ -26,7 +26,7 @@ interface RootLinkDeps {
   readonly ask: (path: string, body: string) => Promise<unknown>
   readonly report: () => Pick<
     BucketTurn,
-    'state' | 'isWell' | 'wantsBatch' | 'hasCacheIndex' | 'writtenBytes'
+    'state' | 'isWell' | 'wantsBatch' | 'hasCacheIndex' | 'writtenBytes' | 'losses'
   >
   readonly quota: BucketQuota
   readonly onWork: () => void
@@ -42,6 +42,8 @@ export class RootLink {
   savesCaches = false
   /** The root is of a version without buckets. */
   isRootOld = false
+  /** The `losses` of the last report that the root has answered. */
+  reportedLosses = 0
   readonly #deps: RootLinkDeps
   readonly #alarm: Alarm
   #done: BucketTurn['done']
@@ -98,6 +100,7 @@ export class RootLink {
     )
     if (this.#done === done) this.#done = undefined
     this.isRootOld = false
+    this.reportedLosses = turn.losses ?? 0
     this.#deps.quota.update(work.quota)
     this.images = work.images
     this.lost = work.lost

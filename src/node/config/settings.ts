@@ -318,7 +318,7 @@ export const Settings = z.strictObject({
         'a duration up to 24d such as "30s"',
       )
         .default('30s')
-        .describe('how long running builds may finish after SIGTERM'),
+        .describe('how long builds and the hand-over may take after SIGTERM'),
     })
     .prefault({}),
 })

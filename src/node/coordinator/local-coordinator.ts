@@ -20,6 +20,7 @@ import { mintToken, TOKEN_MS, type TokenHolder } from '../../wire/access-token.t
 import type { SignedResult } from '../../wire/result.ts'
 import type { Signer } from '../../wire/signature.ts'
 import { subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
+import type { HandOverAnswer, HandOverCall } from '../../wire/hand-over.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import type { BesideNode } from '../power/power-controller.ts'
 import {
@@ -40,6 +41,7 @@ import {
 import type { Blobs } from '../blobs/blobs.ts'
 import type { CachesApi } from './caches/caches-api.ts'
 import { Children } from './children/children.ts'
+import { Departures } from './fleet/departures.ts'
 import { EphemeralMembers } from './fleet/ephemeral-members.ts'
 import { eventsOf, linesOf } from './driver/event-feed.ts'
 import { resultsOf } from './driver/result-feed.ts'
@@ -106,6 +108,7 @@ export interface LocalDeps {
   /** Where what became of requests is told. */
   readonly traces?: TraceExport | undefined
   readonly power: BesideNode
+  readonly answerHandOver: (call: HandOverCall) => Promise<HandOverAnswer>
   readonly rootCopies: Pick<RootCopies, 'problems'> | undefined
   /** This node may have a parent, whose leases it passes on. */
   readonly hasParents: boolean
@@ -158,6 +161,7 @@ class LocalCoordinator implements Coordinator {
   readonly calls: NodeCalls
   readonly pulls: Pulls
   readonly bucket: BucketFeed
+  readonly departures: Departures
   readonly #deps: LocalDeps
   readonly #journal: Journal
   readonly #knownNodes: KnownNodes
@@ -232,6 +236,16 @@ class LocalCoordinator implements Coordinator {
       driver: this.driver,
       children: () => this.#children,
     })
+    this.departures = new Departures({
+      ...deps,
+      driver: this.driver,
+      calls: this.calls,
+      roots: deps.rootsApi,
+      providersOf: (digest) => this.#locator.providersOf(digest),
+      placeCaches: () => deps.caches().place(),
+      onStoreLeaving: () => naming.onChange(),
+      signal: this.#lifetime.signal,
+    })
     this.#rules = new BuilderRules({
       clock,
       members: deps.members,
@@ -302,6 +316,7 @@ class LocalCoordinator implements Coordinator {
       ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
       state: this.driver.scheduler.state,
       isRoot: !deps.hasParents,
+      currentStateOf: (peerId) => this.departures.bucketOf(peerId),
       restoration: deps.members.trust.restoration,
       hasCaches: () => deps.caches().list().length > 0,
       signal: this.#lifetime.signal,
@@ -321,7 +336,7 @@ class LocalCoordinator implements Coordinator {
       log: log.child({ component: 'images' }),
       images: this.driver.scheduler.state.images,
       selfId: signer.peerId,
-      stores: () => this.driver.scheduler.stores(),
+      stores: () => this.departures.stores(),
       ...copying,
       onKept: holders.onCopied,
       hold: (peerId, hold, limit) => this.calls.holdImages(peerId, hold, limit),
@@ -379,6 +394,7 @@ class LocalCoordinator implements Coordinator {
       pulls: this.pulls,
       bucket: this.bucket,
       copies: () => this.copies(),
+      departures: this.departures,
       objects: this.#objects,
       uploads: new UploadedObjects({
         ...this.#deps,

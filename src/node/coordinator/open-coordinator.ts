@@ -55,6 +55,8 @@ export interface OpenedCoordinator {
   readonly links: Links
   readonly traces: TraceExport | undefined
   readonly teller: RootsTeller | undefined
+  /** At a node with parents. */
+  readonly finder?: Pick<RootFinder, 'knowsSeveralRoots'>
   /** At the root alone. */
   readonly cachesApi: CachesApi | undefined
 }
@@ -83,6 +85,8 @@ export async function openCoordinator(
           trust,
           principals,
           recordOf,
+          hasBucket: (peerId) => local.bucket.isAt(peerId),
+          isLeaving: (peerId) => local.departures.isLeaving(peerId),
           documents: deps.state.documents,
         },
         { data: config.data, settings: meshWide.trust },
@@ -148,7 +152,7 @@ export async function openCoordinator(
     },
     { directory: join(config.data, 'outbox'), addresses: config.parents },
   )
-  return { coordinator: stack.use(coordinator), local, links, traces, teller, cachesApi }
+  return { coordinator: stack.use(coordinator), local, finder, links, traces, teller, cachesApi }
 }
 
 function openFinder(

@@ -52,6 +52,7 @@ import { readOnTheWay } from './routes/secrets-api.ts'
 import { REQUEST_MS, type Caller, type Principals } from '../trust/principals.ts'
 import { handUpOrders } from './uplink/hand-up-orders.ts'
 import { holdImages } from './blobs/hold-images.ts'
+import { HandOverAnswer } from '../../wire/hand-over.ts'
 import type { ParentStatus } from '../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { checkSteer } from './routes/api-rules.ts'
@@ -226,6 +227,11 @@ class TreeCoordinator implements Coordinator {
         if (call.programs === undefined) this.#deps.power.look()
         else await this.#deps.power.checkPrograms(call.programs)
         return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+      case 'handOver':
+        return encodeObject(
+          HandOverAnswer,
+          await this.#local.calls.handOver(self().peerId, call.call, signal),
+        )
       case 'roots':
         this.#deps.finder.take(call.list, parentId)
         return encodeObject(Done, { ok: true, bytes: 0, message: '' })

@@ -37,6 +37,7 @@ const CALLS = {
   appeared: { from: 'parent', needs: 'lead' },
   power: { from: 'parent', needs: 'lead' },
   roots: { from: 'parent', needs: 'lead' },
+  handOver: { from: 'parent', needs: 'lead' },
   down: { from: 'parent', needs: 'lead' },
   survey: { from: 'parent', needs: 'lead' },
   trust: { from: 'both' },

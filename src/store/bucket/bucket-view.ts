@@ -54,6 +54,8 @@ export class BucketView implements Contents {
   readonly undeletable: ObjectFaults
   /** The pinnings that were removed, by the keys of their tombstones, the oldest first. */
   tombstones = new Map<string, string>()
+  /** Packs that are gone although this node saw no collector's mark on them. The writing task empties the set. */
+  readonly vanished = new Set<string>()
   readonly #deps: ViewDeps
 
   constructor(deps: ViewDeps) {
@@ -128,6 +130,8 @@ export class BucketView implements Contents {
       },
     )
     const holds = read.flat()
+    for (const pack of this.#deps.index.packs.keys())
+      if (!packs.has(pack) && !doomed.has(pack) && !this.doomed.has(pack)) this.vanished.add(pack)
     this.packs = packs
     this.doomed = doomed
     this.tombstones = tombstones

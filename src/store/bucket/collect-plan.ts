@@ -66,3 +66,19 @@ export function lastingPacks(contents: Contents, quotaBytes: number): Set<string
   }
   return lasting
 }
+
+/**
+ * Whether no collector can have deleted all of these packs. A collector takes the oldest packs of a full bucket, and
+ * its marks may come and go between two listings.
+ */
+export function wereLost(
+  contents: Contents,
+  vanished: ReadonlySet<string>,
+  quotaBytes: number,
+): boolean {
+  if (vanished.size === 0) return false
+  const { packs, doomed } = contents
+  if (usedBytesOf(contents) < quotaBytes / 2 && packs.size < PACKS_MAX / 2) return true
+  const oldest = packs.keys().find((pack) => !isHeldClass(pack) && !doomed.has(pack))
+  return oldest !== undefined && vanished.values().some((pack) => pack > oldest)
+}

@@ -216,6 +216,11 @@ class EntryTable implements AsyncDisposable {
     return { entries, upTo: hasMore ? last : Math.max(head, last), hasMore }
   }
 
+  /** Whether the blob is the value of an entry. */
+  isValue(digest: Digest): boolean {
+    return this.#rows.get(`v${packed(digest)}`) !== undefined
+  }
+
   usageOf(cache: string): Usage {
     return usageIn(this.#rows.get(`t${cache}`))
   }

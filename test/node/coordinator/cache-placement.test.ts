@@ -5,6 +5,7 @@ import type { StoredNode } from '../../../src/node/coordinator/caches/cache-book
 import {
   FORGET_MS,
   placed,
+  REPLACE_LOST_MS,
   REPLACE_MS,
   type Candidate,
 } from '../../../src/node/coordinator/caches/placement.ts'
@@ -20,7 +21,6 @@ function candidate(name: string, more: Partial<Candidate> = {}, isWorker = false
 
 const place = (nodes: readonly StoredNode[], candidates: readonly Candidate[], nowWallMs = 0) =>
   placed(nodes, new Map(candidates.map((one) => [one.record.peerId, one])), {
-    hasCaches: true,
     nowWallMs,
   })
 const keepers = (nodes: readonly StoredNode[]) =>
@@ -39,6 +39,8 @@ test('cache placement: endpoints and store nodes come before workers, the root a
   ]
   assert.deepEqual(keepers(place([], all)), ['edge', 'store'])
   assert.deepEqual(keepers(place([], all.slice(0, 3))), ['root', 'worker'])
+  const saver = candidate('saver', { hasBucket: true }, true)
+  assert.deepEqual(keepers(place([], [...all, saver])), ['edge', 'saver'])
   const [untrusted] = place([], [candidate('edge', { endpoint: {}, mayHold: false })])
   assert.deepEqual([untrusted?.hasIndex, untrusted?.isKeeper], [false, false])
 })
@@ -55,8 +57,35 @@ test('cache placement: a keeper stays until its successors have copied it', () =
 test('cache placement: a keeper that is gone is replaced after a while, and forgotten much later', () => {
   const [a, b, c] = [candidate('a'), candidate('b'), candidate('c')]
   const gone = place(place([], [a, b, c]), [b, c])
-  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_MS - 1)), ['b'])
-  const replaced = place(gone, [b, c], REPLACE_MS)
+  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_LOST_MS - 1)), ['b'])
+  const replaced = place(gone, [b, c], REPLACE_LOST_MS)
   assert.deepEqual([keepers(replaced), replaced.length], [['b', 'c'], 3])
   assert.equal(place(replaced, [b, c], FORGET_MS).length, 2)
+})
+
+test('cache placement: a keeper that leaves for good is replaced at once, and is not listed afterwards', () => {
+  const [a, b, c] = [candidate('a'), candidate('b'), candidate('c')]
+  const during = place(place([], [a, b, c]), [{ ...a, leaves: 'for good' }, b, c], FORGET_MS)
+  assert.deepEqual(
+    during.map(({ hasIndex }) => hasIndex),
+    [true, true, true],
+  )
+  const after = place(during, [b, c], FORGET_MS)
+  assert.deepEqual([keepers(after), after.length], [['b', 'c'], 2])
+})
+
+test('cache placement: a restart moves no cache, unless the last keeper stops', () => {
+  const [a, b, c] = [candidate('a'), candidate('b'), candidate('c')]
+  const one = place(place([], [a, b, c]), [{ ...a, leaves: 'for now' }, b, c])
+  assert.deepEqual(keepers(one), ['a', 'b'])
+  const gone = place(one, [b, c])
+  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_MS - 1)), ['b'])
+  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_MS)), ['b', 'c'])
+  assert.deepEqual(keepers(place(one, [{ ...b, leaves: 'for now' }, c])), ['b', 'c'])
+})
+
+test('cache placement: a keeper whose name returns with another key is not awaited', () => {
+  const [a, b] = [candidate('a'), candidate('b')]
+  const empty = { ...a, record: { ...a.record, peerId: 'new' } }
+  assert.deepEqual(keepers(place(place([], [a, b]), [b, empty])), ['a', 'b'])
 })

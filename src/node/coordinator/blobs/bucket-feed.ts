@@ -46,6 +46,8 @@ interface BucketFeedDeps extends Pick<CarrierDeps, 'recordOf'> {
   readonly log: Logger
   readonly state: State
   readonly isRoot: boolean
+  /** Undefined for a node that is too old to be asked. */
+  readonly currentStateOf: (peerId: string) => Promise<BucketState | undefined>
   readonly restoration: Pick<Restoration, 'lost' | 'isPending'> | undefined
   readonly hasCaches: () => boolean
   readonly signal: AbortSignal
@@ -74,6 +76,10 @@ export class BucketFeed {
   /** Outputs that no store node has taken yet. */
   get waitingCount(): number {
     return this.#queue?.size ?? 0
+  }
+
+  isAt(peerId: string): boolean {
+    return this.#nodes.has(peerId)
   }
 
   get isUsed(): boolean {
@@ -112,6 +118,7 @@ export class BucketFeed {
     const before = this.#nodes.get(turn.node)?.turn
     const node = this.#admit(turn, user)
     const queue = (this.#queue ??= new BucketQueue(() => jobEntries(state)))
+    if (turn.losses !== before?.losses && (turn.losses ?? 0) > 0) queue.startOver(clock.nowMs())
     const spaceBytes = Math.max(1, this.#quotaOf(turn.state) - turn.state.heldBytes)
     queue.noteWritten(
       Math.max(0, writtenBytesOf(turn) - writtenBytesOf(before ?? turn)) / spaceBytes,
@@ -240,6 +247,23 @@ export class BucketFeed {
 
   #present(): BucketNode[] {
     return [...this.#nodes.values()].filter((node) => this.#isPresent(node))
+  }
+
+  /** Like `summary`, but the nodes confirm that nothing is waiting: their last reports are seconds old. */
+  async currentSummary(): Promise<BucketState | undefined> {
+    if (this.summary()?.waiting !== 0) return this.summary()
+    const counts = await Promise.all(
+      this.#present().map(({ turn }) =>
+        // A silent node may have unsaved data.
+        this.#deps.currentStateOf(turn.node).then(
+          (state) => state?.waiting ?? 0,
+          () => 1,
+        ),
+      ),
+    )
+    const summary = this.summary()
+    const waiting = counts.reduce((sum, count) => sum + count, 0)
+    return summary && { ...summary, waiting: Math.max(waiting, summary.waiting) }
   }
 
   /** The bucket as all of its nodes see it; undefined for a mesh without one. */

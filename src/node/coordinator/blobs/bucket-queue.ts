@@ -60,6 +60,14 @@ export class BucketQueue {
     this.#recent.clear()
   }
 
+  /** The bucket has lost objects, so no earlier save counts. */
+  startOver(nowMs: number): void {
+    this.#recent.clear()
+    this.#scan = undefined
+    this.#needsScan = true
+    this.#scanSome(nowMs)
+  }
+
   #put(queued: Queued): void {
     if (this.#waiting.size < WAITING_MAX) this.#waiting.set(queued.entry.digest, queued)
     else this.#needsScan = true

@@ -39,6 +39,7 @@ export function* wantedEntries(state: State): Generator<Entry> {
 export function* jobEntries(state: State): Generator<Entry> {
   for (const step of state.steps.values()) {
     if (step.phase === 'done') yield* entriesOf(step)
+    if (step.log !== undefined) yield { kind: 'file', executable: false, ...step.log }
     for (const { attempts } of runsOf(step))
       for (const { log } of attempts)
         if (log !== null) yield { kind: 'file', executable: false, ...log }

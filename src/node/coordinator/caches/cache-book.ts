@@ -46,6 +46,8 @@ const StoredNode = CatalogNode.extend({
   endpoint: EndpointUrls.optional(),
   /** When the root noticed that it was gone; absent while it is there. */
   goneAtWallMs: WallMs.optional(),
+  /** The node has announced its stop. */
+  isExpectedBack: z.literal(true).optional(),
 })
 export type StoredNode = z.infer<typeof StoredNode>
 

@@ -53,7 +53,7 @@ import { TrafficHistory } from './traffic-history.ts'
 
 export interface CachesApiDeps extends Pick<
   FeedDeps,
-  'clock' | 'log' | 'signer' | 'self' | 'recordOf' | 'signal'
+  'clock' | 'log' | 'signer' | 'self' | 'recordOf' | 'isLeaving' | 'hasBucket' | 'signal'
 > {
   readonly random: Random
   readonly documents: Documents
@@ -152,6 +152,12 @@ class CachesApi implements AsyncDisposable {
     void this.#feed.place()
     this.#book.storeAgain().catch(() => undefined)
     this.#history.beat()
+  }
+
+  /** Chooses the keepers now, and returns the nodes of the catalog. */
+  async place(): Promise<CacheState['nodes']> {
+    await this.#feed.place()
+    return this.#book.state.nodes
   }
 
   list(): CacheView[] {

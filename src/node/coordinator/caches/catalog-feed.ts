@@ -18,6 +18,7 @@ import {
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { Signer } from '../../../wire/signature.ts'
 import { signObject } from '../../../wire/signed-object.ts'
+import { ephemeralMsOf } from '../../../wire/trust/certificate.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import type { Principal } from '../../trust/principals.ts'
@@ -34,7 +35,7 @@ const UNKNOWN_MS = 1_000
 /** A command waits this long for the nodes to apply its change. */
 const CONFIRM_MS = 3_000
 /** The next keepers wait for changes too, so that they begin at once when they are chosen. */
-const WAITING_KEEPERS = KEEPERS + 1
+const WAITING_KEEPERS = 8 * KEEPERS
 const EAGER_ASKERS_MAX = 64
 
 interface Asker {
@@ -53,6 +54,8 @@ export interface FeedDeps {
   readonly self: () => PeerRecord
   /** The record of a connected node, or of the root itself. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
+  readonly hasBucket: (peerId: string) => boolean
+  readonly isLeaving: (peerId: string) => boolean
   readonly isRevoked: (peerId: string) => boolean
   readonly isSuspended: (token: StoredCacheToken) => boolean
   /** A node needs one of these tags to hold caches; empty allows every store node. */
@@ -195,7 +198,7 @@ export class CatalogFeed {
     const { clock, book, isRevoked } = this.#deps
     const candidates = this.#candidates()
     const members = book.state.nodes.filter(({ record }) => !isRevoked(record.peerId))
-    const now = { hasCaches: true, nowWallMs: clock.wallMs() }
+    const now = { nowWallMs: clock.wallMs() }
     const nodes = placed(members, candidates, now)
     const next = rankedKeepers(nodes, candidates).slice(0, WAITING_KEEPERS)
     this.#waiting = new Set([...nodes, ...next].map(({ record }) => record.peerId))
@@ -221,6 +224,10 @@ export class CatalogFeed {
         isReachable: record.addresses.some(
           (address) => record.loopback === rootLoopback || !isLoopback(address.split('/')[2] ?? ''),
         ),
+        ...(this.#deps.isLeaving(peerId) && {
+          leaves: ephemeralMsOf(principal.tags) === undefined ? 'for now' : 'for good',
+        }),
+        hasBucket: this.#deps.hasBucket(peerId),
         copiedFrom: replica?.copiedFrom ?? [],
       })
     }

@@ -7,8 +7,10 @@ import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { StoredNode } from './cache-book.ts'
 
 export const KEEPERS = 2
-/** A keeper that is gone for this long is replaced: a restart or an upgrade takes less. */
+/** A keeper that announced its stop is replaced after this time: a restart or an upgrade takes less. */
 export const REPLACE_MS = 10 * 60_000
+/** The same for a keeper that vanished. */
+export const REPLACE_LOST_MS = 30_000
 /** A node that is gone for this long is no longer listed. Until then it may come back with entries that no other has. */
 export const FORGET_MS = 7 * 24 * 3600_000
 
@@ -19,10 +21,13 @@ export interface Candidate {
   /** The node's roles and tags allow it to hold caches. */
   readonly mayHold: boolean
   readonly isRoot: boolean
+  readonly hasBucket?: boolean
   /** Other machines can dial it. */
   readonly isReachable: boolean
   /** The nodes whose entries and values it has copied. */
   readonly copiedFrom: readonly string[]
+  /** Set while the node stops. An ephemeral node leaves for good. */
+  readonly leaves?: 'for now' | 'for good'
 }
 
 /** Endpoints come first, since they serve the values. The root comes late, to keep it out of the data path. */
@@ -40,30 +45,48 @@ export function rankedKeepers(
   const keepers = nodes.flatMap(({ isKeeper, record }) =>
     isKeeper ? (candidates.get(record.peerId) ?? []) : [],
   )
-  return [...new Set([...keepers, ...candidates.values()])]
-    .filter(({ mayHold }) => mayHold)
+  const ranked = [...new Set([...keepers, ...candidates.values()])]
+    .filter(({ mayHold, leaves }) => mayHold && leaves === undefined)
     .toSorted((a, b) => rankOf(a) - rankOf(b))
+  // Entries reach the bucket only through a keeper that has it.
+  const saver = ranked.find(({ hasBucket }) => hasBucket === true)
+  return saver === undefined ? ranked : [...new Set([saver, ...ranked])]
 }
 
 export function placed(
   nodes: readonly StoredNode[],
   candidates: ReadonlyMap<string, Candidate>,
-  { hasCaches, nowWallMs }: { readonly hasCaches: boolean; readonly nowWallMs: number },
+  { nowWallMs }: { readonly nowWallMs: number },
 ): StoredNode[] {
   const goneMs = ({ goneAtWallMs = nowWallMs }: StoredNode): number => nowWallMs - goneAtWallMs
+  const names = new Set(candidates.values().map(({ record }) => record.name))
   const gone = nodes
     .filter((node) => !candidates.has(node.record.peerId) && goneMs(node) < FORGET_MS)
     .map((node) => ({ ...node, goneAtWallMs: node.goneAtWallMs ?? nowWallMs }))
-  const awaited = gone.filter((node) => node.isKeeper && goneMs(node) < REPLACE_MS)
-  const count = hasCaches ? Math.max(1, KEEPERS - awaited.length) : 0
+  // A name that has come back with another key belongs to a node with an empty data directory.
+  const awaited = [
+    ...gone.filter(
+      (node) =>
+        goneMs(node) < (node.isExpectedBack ? REPLACE_MS : REPLACE_LOST_MS) &&
+        !names.has(node.record.name),
+    ),
+    ...nodes.filter(({ record }) => candidates.get(record.peerId)?.leaves === 'for now'),
+  ].filter(({ isKeeper }) => isKeeper)
+  const count = Math.max(1, KEEPERS - awaited.length)
   const chosen = rankedKeepers(nodes, candidates).slice(0, count)
   const isNeeded = ({ record: { peerId } }: StoredNode): boolean =>
-    hasCaches &&
-    (chosen.length < KEEPERS || chosen.some(({ copiedFrom }) => !copiedFrom.includes(peerId)))
+    chosen.length < KEEPERS || chosen.some(({ copiedFrom }) => !copiedFrom.includes(peerId))
   const known = new Map(nodes.map((node) => [node.record.peerId, node]))
   const present = [...candidates.values()].flatMap((candidate): StoredNode[] => {
     const { record, endpoint, mayHold } = candidate
     const before = known.get(record.peerId)
+    // A stopping node keeps its index for the hand-over. A node that leaves for good expires as soon as it is offline.
+    if (candidate.leaves !== undefined && before !== undefined)
+      return [
+        candidate.leaves === 'for good'
+          ? { ...before, goneAtWallMs: 0 }
+          : { ...before, isExpectedBack: true },
+      ]
     const stays = mayHold && before?.hasIndex === true && isNeeded(before)
     const isKeeper = chosen.includes(candidate) || (stays && before.isKeeper)
     const hasIndex = isKeeper || stays || (mayHold && endpoint !== undefined)

@@ -5,6 +5,7 @@ import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { decodeObject, encodeCbor } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/digest.ts'
+import { HandOverAnswer, type HandOverCall } from '../../../wire/hand-over.ts'
 import type { PeerRecord } from '../../../wire/peer-record.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { Call, Checked, Done, FEATURE_IMAGES, FEATURE_KEEP } from '../../../wire/work-messages.ts'
@@ -34,6 +35,7 @@ interface NodeCallsDeps {
   readonly blobs: Blobs
   readonly store: CaredStore
   readonly power: BesideNode
+  readonly answerHandOver: (call: HandOverCall) => Promise<HandOverAnswer>
 }
 
 export class NodeCalls {
@@ -54,7 +56,11 @@ export class NodeCalls {
     signal: AbortSignal,
   ): Promise<Uint8Array<ArrayBuffer>> {
     const inner = decodeObject(Call, call, 'call that is passed down')
-    const answer = await this.#deps.children().call(to, inner, AnyAnswer, signal)
+    const children = this.#deps.children()
+    // An older node closes the connection at an unknown call that comes without its envelope.
+    const answer = await (inner.method === 'handOver'
+      ? children.callDown(to, inner, AnyAnswer, signal)
+      : children.call(to, inner, AnyAnswer, signal))
     if (answer === undefined) throw new MeshError('MESH0505', `${to} is not below this node`)
     return encodeCbor(answer)
   }
@@ -110,6 +116,30 @@ export class NodeCalls {
     if (!this.#mayKnow(peerId, FEATURE_IMAGES)) return { ok: true, bytes: 0, message: '' }
     const answer = await this.#deps.children().call(peerId, hold, Done, signal)
     return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }
+  }
+
+  /** Throws MESH0604 for a node that does not know the call, and MESH0505 for one that is offline. */
+  async handOver(peerId: string, call: HandOverCall, signal: AbortSignal): Promise<HandOverAnswer> {
+    const { children, answerHandOver } = this.#deps
+    if (this.#isSelf(peerId)) return answerHandOver(call)
+    const name = this.recordOf(peerId)?.name ?? peerId
+    try {
+      const answer = await children().callDown(
+        peerId,
+        { method: 'handOver', call },
+        HandOverAnswer,
+        signal,
+      )
+      if (answer !== undefined) return answer
+    } catch (error) {
+      if (!hasCode(error, 'MESH0210')) throw error
+      throw new MeshError(
+        'MESH0604',
+        `${name} or a relay above it is too old to be asked for its data; upgrade it`,
+        { cause: error },
+      )
+    }
+    throw new MeshError('MESH0505', `${name} is not connected`)
   }
 
   async tellAppeared(peerId: string, digests: Digest[]): Promise<void> {

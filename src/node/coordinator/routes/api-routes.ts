@@ -33,6 +33,7 @@ import type { RootsApi } from '../fleet/roots.ts'
 import type { ApiRules, Rule } from './api-rules.ts'
 import { auditsView, jobDiff } from '../queries/comparison-views.ts'
 import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../queries/dry-run.ts'
+import type { Departures } from '../fleet/departures.ts'
 import { forgetNodes } from '../fleet/forget-nodes.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { ImagePulls } from '../pulls/image-pulls.ts'
@@ -61,7 +62,8 @@ export interface CoordinatorApiDeps extends Pick<
   readonly survey: Survey
   readonly images: ImageApi
   readonly copies: () => CopiesState
-  readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'summary'>
+  readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'currentSummary'>
+  readonly departures: Pick<Departures, 'plan' | 'offer' | 'check'>
   readonly pulls: Pick<ImagePulls, 'answer'>
   readonly objects: Pick<BuiltObjects, 'find'>
   readonly uploads: Pick<UploadedObjects, 'take'>
@@ -150,7 +152,7 @@ const ROUTES: readonly Route[] = [
   {
     name: 'GET totals',
     needs: 'look',
-    answer({ driver, self, machines, roots, bucket, copies }) {
+    async answer({ driver, self, machines, roots, bucket, copies }) {
       const { name, peerId } = self()
       const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
       const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -161,7 +163,7 @@ const ROUTES: readonly Route[] = [
         brokenMachines,
         copies: copies(),
         problems: roots.view().problems,
-        bucket: bucket.summary(),
+        bucket: await bucket.currentSummary(),
       }
     },
   },
@@ -202,6 +204,11 @@ const ROUTES: readonly Route[] = [
     needs: 'drain',
     deed: 'forget',
     answer: ({ driver, members }, { call }) => forgetNodes(driver, members, call),
+  },
+  {
+    name: 'POST nodes/check',
+    needs: 'drain',
+    answer: ({ departures }, { call }) => departures.check(call),
   },
   { name: 'GET slots', needs: 'look', answer: ({ slots }) => slots.view() },
   {
@@ -601,6 +608,16 @@ const ROUTES: readonly Route[] = [
   },
 
   // Orders of nodes.
+  {
+    name: 'POST hand-over-plan',
+    needs: 'find',
+    answer: ({ departures }, { call }) => departures.plan(call),
+  },
+  {
+    name: 'POST hand-over-offer',
+    needs: 'writeBlobs',
+    answer: ({ departures }, { call }) => departures.offer(call),
+  },
   {
     name: 'POST bucket-turn',
     needs: 'holdCaches',

@@ -76,6 +76,10 @@ export class RootFinder implements Disposable {
     })
   }
 
+  get knowsSeveralRoots(): boolean {
+    return (this.#known?.roots.length ?? 0) > 1
+  }
+
   start(uplink: Uplinked): void {
     this.#uplink = uplink
     this.#watchAll()

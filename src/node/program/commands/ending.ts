@@ -7,8 +7,8 @@ import { noticeDrain, type Draining } from '../../process/drain-notice.ts'
 
 /** How long `stop` may take before the process ends without it. */
 const STOP_MS_MAX = 10_000
-/** How long it may take to end builds and to tell their owner. */
-const HAND_BACK_MS_MAX = 5_000
+/** How long it may take to end builds, to tell their owner, and to hand over their last outputs. */
+const HAND_BACK_MS_MAX = 8_000
 
 /** What the process has around these steps, on a machine that is full of builds. */
 const AROUND_MS_MAX = 30_000
@@ -34,7 +34,7 @@ export async function drain(
     { deadlineMs: drainDeadlineMs },
   )
   void notice
-  const late = 'running builds did not end in time'
+  const late = 'running builds or the hand-over did not end in time'
   await within(drainDeadlineMs, (signal) => daemon.drain(signal), ending, {
     late,
     failed: 'draining failed',

@@ -1,0 +1,237 @@
+/** The root's side of a hand-over: knows which nodes are leaving, names their successors, and passes their offers on. */
+import { deadline, type Clock } from '../../../base/clock.ts'
+import { hasCode, MeshError } from '../../../base/errors.ts'
+import { nextTurn } from '../../../io/async/map-limited.ts'
+import type { BucketState, Saved } from '../../../wire/bucket.ts'
+import { decodeObject, encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
+import type { Digest } from '../../../wire/digest.ts'
+import {
+  CheckOrder,
+  HandOverPlan,
+  Lacking,
+  Offer,
+  OfferOrder,
+  PlanOrder,
+  SUCCESSORS_MAX,
+  WANTED_ENTRIES_MAX,
+  type CheckProgress,
+  type PackedAnswer,
+} from '../../../wire/hand-over.ts'
+import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { Entry } from '../../../wire/tree.ts'
+import { checkSpeaksFor } from '../../trust/speaks-for.ts'
+import { jobEntries, wantedEntries } from '../blobs/last-copies.ts'
+import { bodyOf, type UserCall } from '../calls/user-call.ts'
+import type { NodeCalls } from '../children/node-calls.ts'
+import type { Driver } from '../driver/driver.ts'
+import type { RootsApi } from './roots.ts'
+
+const ENTRIES_PER_TURN = 1_000
+/** Nodes between the caller and the root wait 15 s. */
+const CALL_MS = 12_000
+const BUCKET_STATE_MS = 1_000
+
+interface CacheNode {
+  readonly record: PeerRecord
+  readonly hasIndex: boolean
+  readonly isKeeper: boolean
+}
+
+interface DeparturesDeps {
+  readonly clock: Clock
+  readonly driver: Driver
+  readonly calls: Pick<NodeCalls, 'recordOf' | 'handOver'>
+  readonly self: () => PeerRecord
+  readonly roots: Pick<RootsApi, 'view'>
+  readonly hasParents: boolean
+  readonly providersOf: (digest: Digest) => readonly string[]
+  /** Chooses the keepers anew, and returns the nodes of the catalog. */
+  readonly placeCaches: () => Promise<readonly CacheNode[]>
+  readonly onStoreLeaving: () => void
+  readonly signal: AbortSignal
+}
+
+export class Departures {
+  readonly #deps: DeparturesDeps
+  /** By peer id, with the record of the connection: a node that has started again has another. */
+  readonly #leaving = new Map<string, PeerRecord>()
+
+  constructor(deps: DeparturesDeps) {
+    this.#deps = deps
+  }
+
+  isLeaving(peerId: string): boolean {
+    const record = this.#leaving.get(peerId)
+    return record !== undefined && record === this.#deps.calls.recordOf(peerId)
+  }
+
+  /** The connected store nodes that are not leaving. */
+  stores(): PeerRecord[] {
+    return this.#deps.driver.scheduler.stores().filter(({ peerId }) => !this.isLeaving(peerId))
+  }
+
+  async plan(call: UserCall): Promise<PackedAnswer> {
+    const { placeCaches, onStoreLeaving } = this.#deps
+    const {
+      node,
+      isLeaving,
+      prefix = '',
+    } = parseWith(PlanOrder, bodyOf(call), 'request for a hand-over')
+    const record = this.#callerOf(node, call)
+    for (const peerId of this.#leaving.keys())
+      if (!this.isLeaving(peerId)) this.#leaving.delete(peerId)
+    if (isLeaving && !this.isLeaving(node)) {
+      this.#leaving.set(node, record)
+      if (record.roles.includes('store')) onStoreLeaving()
+    }
+    const keepers = (await placeCaches()).flatMap((one) => (one.isKeeper ? one.record.peerId : []))
+    const wanted = await this.#wantedOf(record, prefix)
+    const successors = this.stores()
+      .filter(({ peerId }) => peerId !== node)
+      .map((store) => ({ record: store, isKeeper: keepers.includes(store.peerId) }))
+      .toSorted((a, b) => Number(b.isKeeper) - Number(a.isKeeper))
+      .slice(0, SUCCESSORS_MAX)
+    return packed(encodeObject(HandOverPlan, { successors, ...wanted }))
+  }
+
+  /** A digest permits reading, so only a store node is told of entries that it is not known to have. */
+  async #wantedOf(
+    { peerId, roles }: PeerRecord,
+    prefix: string,
+  ): Promise<Omit<HandOverPlan, 'successors'>> {
+    const { driver, providersOf } = this.#deps
+    const { state } = driver.scheduler
+    const isHolder = ({ digest }: Pick<Saved, 'digest'>): boolean =>
+      providersOf(digest).includes(peerId)
+    const named = state.images.list()
+    const seen = new Set(named.map(({ digest }) => digest))
+    let isCut = false
+    const select = async (entries: Iterable<Entry>, fits: typeof isHolder): Promise<Saved[]> => {
+      const selected: Saved[] = []
+      let count = 0
+      for (const entry of entries) {
+        if (++count % ENTRIES_PER_TURN === 0) await nextTurn()
+        if (entry.kind === 'symlink' || !entry.digest.startsWith(prefix)) continue
+        if (seen.has(entry.digest) || !fits(entry)) continue
+        isCut ||= selected.length === WANTED_ENTRIES_MAX
+        if (isCut) break
+        seen.add(entry.digest)
+        selected.push({ kind: entry.kind, digest: entry.digest, size: entry.size })
+      }
+      return selected
+    }
+    const outputs = await select(jobEntries(state), roles.includes('store') ? () => true : isHolder)
+    const sources = await select(wantedEntries(state), isHolder)
+    const images = named
+      .filter(isHolder)
+      .map(({ name, digest, size }) => ({ name, digest, size, kind: 'dir' as const }))
+    return { outputs, sources, images, isCut }
+  }
+
+  /** Throws MESH0603 for entries or pins that the caller may not give, and MESH0505 if the successor is leaving. */
+  async offer(call: UserCall): Promise<PackedAnswer> {
+    const { calls, self, placeCaches } = this.#deps
+    const { node, to, offer: text } = parseWith(OfferOrder, bodyOf(call), 'offer')
+    const from = this.#callerOf(node, call)
+    const offer = decodeObject(Offer, Buffer.from(text, 'base64'), 'offer')
+    const isRoot = node === self().peerId
+    if (offer.pin !== undefined && offer.takes && !isRoot && !from.roles.includes('store'))
+      throw new MeshError(
+        'MESH0603',
+        `${from.name} is no store node, so its pins are not moved; run mesh pin on a store node`,
+      )
+    if (offer.entries !== undefined && !isRoot)
+      if (!(await placeCaches()).some(({ record, hasIndex }) => hasIndex && record.peerId === node))
+        throw new MeshError('MESH0603', `${from.name} has no index of the caches`)
+    const stays = (): boolean => this.stores().some(({ peerId }) => peerId === to)
+    using limit = this.#limit(CALL_MS)
+    const answer = stays()
+      ? await calls.handOver(to, { kind: 'offer', from, offer }, limit.signal)
+      : {}
+    // A successor that began to leave during the call may have listed its data before this arrived.
+    if (answer.lacking === undefined || !stays())
+      throw new MeshError('MESH0505', 'the node is stopping or offline')
+    return packed(encodeObject(Lacking, answer.lacking))
+  }
+
+  /** Throws MESH0601 for an unknown name, MESH0602 for an ambiguous one, and MESH0604 for a node that cannot be asked. */
+  async check(call: UserCall): Promise<CheckProgress> {
+    const { driver, calls, roots, self } = this.#deps
+    this.#checkRoot()
+    const { name, handsOver = false } = parseWith(CheckOrder, bodyOf(call), 'node to check')
+    const root = roots.view().roots.find((one) => one.name === name)
+    // The state of a standby is in etcd, and it serves no blobs.
+    if (root?.state === 'standby')
+      return {
+        check: {
+          node: name,
+          isSafe: true,
+          blobs: 0,
+          bytes: 0,
+          images: [],
+          pins: [],
+          caches: [],
+          problems: [],
+        },
+      }
+    const { nodes, members } = driver.scheduler
+    const known = [...nodes.values(), ...members.all].flatMap(({ record }) =>
+      record.name === name || record.peerId === name ? record.peerId : [],
+    )
+    const [peerId, second] = new Set(
+      root?.state === 'leader'
+        ? [self().peerId]
+        : known.filter((id) => calls.recordOf(id) !== undefined),
+    )
+    const hints = ['list the nodes: mesh nodes']
+    if (second !== undefined)
+      throw new MeshError('MESH0602', `several nodes are named ${name}; give a peer id`, { hints })
+    if (peerId === undefined)
+      throw known.length > 0 || root !== undefined
+        ? new MeshError(
+            'MESH0604',
+            `${name} is offline, so its data cannot be checked; start it, or read the end of its log`,
+          )
+        : new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, { hints })
+    using limit = this.#limit(CALL_MS)
+    const { check } = await calls.handOver(peerId, { kind: 'check', handsOver }, limit.signal)
+    return check === undefined ? {} : { check: { ...check, node: root?.name ?? check.node } }
+  }
+
+  /** The node's bucket as of now; undefined for a node that is too old to be asked. Throws for a silent one. */
+  async bucketOf(peerId: string): Promise<BucketState | undefined> {
+    using limit = this.#limit(BUCKET_STATE_MS)
+    try {
+      return (await this.#deps.calls.handOver(peerId, { kind: 'bucket' }, limit.signal)).bucket
+    } catch (error) {
+      if (hasCode(error, 'MESH0604')) return undefined
+      throw error
+    }
+  }
+
+  #checkRoot(): void {
+    if (this.#deps.hasParents)
+      throw new MeshError(
+        'MESH0120',
+        'only the root knows which store nodes stay, and it is unreachable',
+      )
+  }
+
+  #callerOf(peerId: string, { principal }: UserCall): PeerRecord {
+    this.#checkRoot()
+    const record = this.#deps.calls.recordOf(peerId)
+    if (record === undefined) throw new MeshError('MESH0603', `${peerId} is no connected node`)
+    checkSpeaksFor(record, principal.user)
+    return record
+  }
+
+  #limit(ms: number): ReturnType<typeof deadline> {
+    const late = (): Error =>
+      new MeshError('MESH0505', `the node did not answer within ${ms / 1000} s`)
+    return deadline(this.#deps.clock, ms, late, this.#deps.signal)
+  }
+}
+
+const packed = (bytes: Uint8Array): PackedAnswer => ({
+  packed: Buffer.from(bytes).toString('base64'),
+})

@@ -1,0 +1,186 @@
+/** Hands over the data that only this node has, when the node stops or an operator asks, and answers the root's calls about it. */
+import type { Logger } from 'pino'
+import { deadline, sleep } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { lossesOf } from '../../views/node-check.ts'
+import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import {
+  HandOverPlan,
+  PackedAnswer,
+  type HandOverAnswer,
+  type HandOverCall,
+  type NodeCheck,
+  type PlanOrder,
+} from '../../wire/hand-over.ts'
+import { OfferTaker, type OfferTakerDeps } from './offer-taker.ts'
+import { Pass, unsafe, type PassDeps } from './pass.ts'
+import type { PassOptions } from './successors.ts'
+
+const PLAN_MS = 10_000
+/** The pause before another pass. */
+const AGAIN_MS = 500
+/** A hand-over ends after this many passes that copied nothing and left data. */
+const FAILED_PASSES_MAX = 4
+/** Data may arrive during a pass, so another one follows. Under a steady load that needs a bound. */
+const SAFE_PASSES_MAX = 3
+/** A call for a check is answered after this time, and the check goes on. */
+const ANSWER_MS = 8_000
+const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: false }
+
+export interface HandOverDeps extends PassDeps, OfferTakerDeps {
+  readonly log: Logger
+  readonly isOnlyRoot: boolean
+}
+
+interface Passed {
+  readonly check: NodeCheck
+  readonly copiedBlobs: number
+  /** Undefined if the root is offline. */
+  readonly successorCount: number | undefined
+}
+
+export class HandOver {
+  readonly #deps: HandOverDeps
+  readonly #taker: OfferTaker
+  /** The running checks, with and without a hand-over. */
+  readonly #checks = new Map<boolean, Promise<Passed>>()
+  #isLeaving = false
+  #last: Passed | undefined
+  #copiedBlobs = 0
+
+  constructor(deps: HandOverDeps) {
+    this.#deps = deps
+    this.#taker = new OfferTaker(deps)
+  }
+
+  async answer(call: HandOverCall): Promise<HandOverAnswer> {
+    switch (call.kind) {
+      case 'bucket':
+        return this.#deps.saver ? { bucket: await this.#deps.saver.currentState() } : {}
+      case 'offer':
+        if (this.#isLeaving) throw new MeshError('MESH0108', 'the node is stopping')
+        return { lacking: await this.#taker.answer(call.from, call.offer) }
+      case 'check':
+        return this.#check({ copies: call.handsOver, signal: this.#deps.signal })
+    }
+  }
+
+  async #check(options: PassOptions): Promise<HandOverAnswer> {
+    const { clock, isOnlyRoot } = this.#deps
+    const running =
+      this.#checks.get(options.copies) ??
+      this.#pass(options).finally(() => this.#checks.delete(options.copies))
+    this.#checks.set(options.copies, running)
+    using limit = deadline(clock, ANSWER_MS, () => new Error('the check goes on'))
+    try {
+      const { check } = await orAborted(running, limit.signal)
+      const state = 'the node is the only root, and has the CA key and the members; see mesh backup'
+      return { check: isOnlyRoot ? unsafe(check, state) : check }
+    } catch (error) {
+      if (limit.signal.aborted) return {}
+      throw error
+    }
+  }
+
+  /** Ends when all data is handed over, when no node takes the rest, or at the signal. */
+  async leave({
+    rootWaitMs,
+    signal,
+  }: {
+    readonly rootWaitMs: number
+    readonly signal: AbortSignal
+  }): Promise<void> {
+    const { clock } = this.#deps
+    this.#isLeaving = true
+    let rootSeenAtMs = clock.nowMs()
+    for (let failed = 0, safe = 0; ;) {
+      this.#last = await this.#pass({ copies: true, signal })
+      const { check, copiedBlobs, successorCount } = this.#last
+      this.#copiedBlobs += copiedBlobs
+      if (successorCount !== undefined) rootSeenAtMs = clock.nowMs()
+      if (check.isSafe) {
+        if (copiedBlobs === 0 || ++safe === SAFE_PASSES_MAX) return
+      } else {
+        const isHopeless =
+          successorCount === undefined
+            ? clock.nowMs() - rootSeenAtMs >= rootWaitMs
+            : successorCount === 0 || (copiedBlobs === 0 && ++failed === FAILED_PASSES_MAX)
+        if (isHopeless) return
+        await sleep(clock, AGAIN_MS, signal).catch(() => undefined)
+      }
+      if (signal.aborted) return
+    }
+  }
+
+  /** Logs the outcome of the last pass. */
+  report(): void {
+    const { log, isOnlyRoot } = this.#deps
+    if (this.#last === undefined) return
+    const { check, successorCount } = this.#last
+    const copiedBlobs = this.#copiedBlobs
+    if (check.isSafe) return log.info({ copiedBlobs }, 'hand-over finished')
+    // A single node always keeps its data.
+    log[isOnlyRoot && successorCount === 0 ? 'info' : 'warn'](
+      { copiedBlobs, left: lossesOf(check), problems: check.problems },
+      'data was not handed over; keep the data directory',
+    )
+  }
+
+  async #pass(options: PassOptions): Promise<Passed> {
+    let plan: HandOverPlan | undefined
+    let problem = 'no other store node is connected and stays'
+    try {
+      plan = await this.#wholePlan(options.signal)
+    } catch (error) {
+      problem = `the root was not reached: ${messageOf(error)}`
+    }
+    // Without the root, a store node that has no index cannot tell which of its blobs are wanted.
+    const isCut =
+      this.#deps.self().roles.includes('store') && this.#deps.caches.catalog.self?.hasIndex !== true
+    const pass = new Pass(this.#deps, plan ?? { ...NO_PLAN, isCut }, options)
+    const check = await pass.run()
+    if (plan === undefined && !this.#isLeaving) throw new MeshError('MESH0120', problem)
+    const successorCount = plan?.successors.length
+    return {
+      check: check.isSafe || (successorCount ?? 0) > 0 ? check : unsafe(check, problem),
+      copiedBlobs: pass.copiedBlobs,
+      successorCount,
+    }
+  }
+
+  async #wholePlan(signal: AbortSignal): Promise<HandOverPlan> {
+    const plan = await this.#askPlan('', signal)
+    if (!plan.isCut) return plan
+    const parts: HandOverPlan[] = []
+    for (const prefix of '0123456789abcdef') parts.push(await this.#askPlan(prefix, signal))
+    return {
+      ...plan,
+      outputs: parts.flatMap(({ outputs }) => outputs),
+      sources: parts.flatMap(({ sources }) => sources),
+      isCut: parts.some(({ isCut }) => isCut),
+    }
+  }
+
+  async #askPlan(prefix: string, signal: AbortSignal): Promise<HandOverPlan> {
+    const { clock, ask, self, blobs, caches } = this.#deps
+    using limit = deadline(clock, PLAN_MS, () => new Error('it did not answer in time'), signal)
+    const order: PlanOrder = { node: self().peerId, isLeaving: this.#isLeaving, prefix }
+    try {
+      const answer = await orAborted(
+        ask('/api/hand-over-plan', JSON.stringify(order)),
+        limit.signal,
+      )
+      const { packed } = parseWith(PackedAnswer, answer, 'plan of a hand-over')
+      return decodeObject(HandOverPlan, Buffer.from(packed, 'base64'), 'plan of a hand-over')
+    } catch (error) {
+      if (!hasCode(error, 'MESH0601')) throw error
+      // An older root only names the store nodes.
+      const successors = (await blobs.index.stores(limit.signal)).map((record) => ({
+        record,
+        isKeeper: caches.catalog.current?.nodes.get(record.peerId)?.isKeeper === true,
+      }))
+      return { ...NO_PLAN, successors }
+    }
+  }
+}

@@ -1,0 +1,238 @@
+/**
+ * One pass over a node's data, which finds everything that neither the bucket nor a staying store node has.
+ * `mesh nodes check` only counts that data; a hand-over copies it first, and counts the rest.
+ */
+import { hasCode, messageOf } from '../../base/errors.ts'
+import { shortened } from '../../base/shortened.ts'
+import { blobsBelow } from '../../store/blobs-below.ts'
+import { asEntry } from '../../store/whole-entries.ts'
+import { PROBLEM_CHARS_MAX, PROBLEMS_MAX, type Saved } from '../../wire/bucket.ts'
+import type { CacheEntry } from '../../wire/cache-messages.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
+import {
+  NAMED_MAX,
+  OFFERED_BLOBS_MAX,
+  type HandOverPlan,
+  type NodeCheck,
+  type Successor,
+} from '../../wire/hand-over.ts'
+import type { Pin } from '../../wire/storage.ts'
+import type { Entry } from '../../wire/tree.ts'
+import type { BucketSaver, InBucket } from '../bucket/bucket-saver.ts'
+import { isImagePin } from '../bucket/hold-keeper.ts'
+import type { LateCaches } from '../caches/late-caches.ts'
+import { Successors, type PassOptions, type SuccessorsDeps } from './successors.ts'
+
+const ENTRIES_PER_OFFER = 256
+/** Beyond this, a blob that several trees share may be counted twice. */
+const SEEN_MAX = 500_000
+
+export interface PassDeps extends SuccessorsDeps {
+  readonly caches: LateCaches
+  readonly saver: BucketSaver | undefined
+  readonly recentOutputs: () => readonly Entry[]
+}
+
+export class Pass {
+  readonly #deps: PassDeps
+  readonly #plan: HandOverPlan
+  readonly #options: PassOptions
+  readonly #successors: Successors
+  readonly #keepers: readonly Successor[]
+  readonly #seen = new Set<Digest>()
+  readonly #problems: string[] = []
+  readonly #lone = { blobs: 0, bytes: 0, images: new Array<string>(), pins: new Array<string>() }
+  readonly #loneEntries = new Map<string, number>()
+  /** Undefined without a bucket that works. */
+  #bucket: InBucket | undefined
+  #isComplete = true
+
+  constructor(deps: PassDeps, plan: HandOverPlan, options: PassOptions) {
+    this.#deps = deps
+    this.#plan = plan
+    this.#options = options
+    this.#successors = new Successors(deps, options)
+    this.#keepers = plan.successors.filter(({ isKeeper }) => isKeeper)
+  }
+
+  get copiedBlobs(): number {
+    return this.#successors.copiedBlobs
+  }
+
+  /** Data that cannot be rebuilt goes first. After an abort, the report has all that was not confirmed. */
+  async run(): Promise<NodeCheck> {
+    const { store, caches, self, recentOutputs } = this.#deps
+    const { images, sources, isCut, successors } = this.#plan
+    const isHere = ({ digest, size }: Saved): boolean => size > 0 && store.isListed(digest)
+    const recent = recentOutputs().flatMap((entry) => (entry.kind === 'symlink' ? [] : entry))
+    const outputs = [...recent, ...this.#plan.outputs].filter(isHere)
+    await this.#settleBucket(outputs)
+    for (const pin of store.pins.list().filter(isHere)) if (!isImagePin(pin)) await this.#pin(pin)
+    for (const image of images.filter(isHere)) {
+      const left = await this.#place(await this.#blobsOf(image), successors)
+      if (left.length > 0) this.#lone.images.push(image.name)
+    }
+    const replica = await (await caches.ifOpen())?.indexed()
+    const unsaved = this.#bucket?.hasCaches === true ? undefined : replica
+    const isRootsIndex = replica === undefined && caches.index.scope.isRoot
+    if (unsaved !== undefined || isRootsIndex) await this.#entries()
+    const keepsAll = isCut || (self().roles.includes('store') && this.#bucket === undefined)
+    if (keepsAll && successors.length === 0 && this.#bucket === undefined) this.#countStore()
+    else {
+      // Readers of a cache look for its values only at the nodes that serve caches.
+      const isValue = ({ digest }: BlobRef): boolean => replica?.table.isValue(digest) === true
+      if (unsaved !== undefined) await this.#placeAll(store.list(), isValue, this.#keepers)
+      await this.#placeAll(
+        this.#below([...sources.filter(isHere), ...outputs, ...(this.#bucket?.outputs ?? [])]),
+        () => true,
+        successors,
+      )
+      if (keepsAll) await this.#placeAll(store.list(), (ref) => !isValue(ref), successors)
+    }
+    return this.#report()
+  }
+
+  async #settleBucket(outputs: readonly Saved[]): Promise<void> {
+    const { copies, signal } = this.#options
+    const unsaved = copies ? { outputs, isLastKeeper: this.#keepers.length === 0 } : undefined
+    try {
+      this.#bucket = await this.#deps.saver?.settle(unsaved, signal)
+    } catch (error) {
+      this.#problems.push(`the bucket failed: ${messageOf(error)}`)
+    }
+  }
+
+  /** A single node stops without reading its whole index. */
+  #countStore(): void {
+    const { count, bytes } = this.#deps.store.stats()
+    Object.assign(this.#lone, { blobs: bytes > 0 ? count : 0, bytes })
+  }
+
+  /** One node must have the pin and all of its blobs. */
+  async #pin({ digest, size, kind, label, atWall }: Pin): Promise<void> {
+    if (this.#bucket?.hasPin(digest) === true) return
+    const pin = { digest, size, kind, label, atWall }
+    const { successors } = this.#plan
+    for (const to of successors)
+      if ((await this.#successors.offer(to, { takes: false, pin }))?.lacksPin === false) return
+    const refs = await this.#blobsOf(pin)
+    const { roles } = this.#deps.self()
+    if (!roles.includes('store') && !roles.includes('root'))
+      this.#problems.push('only the pins of store nodes are handed over; run mesh pin on one')
+    else if (this.#options.copies)
+      for (const to of successors) {
+        await this.#successors.place(refs, [to])
+        if ((await this.#successors.offer(to, { takes: true, pin }))?.lacksPin === false) return
+      }
+    this.#lone.pins.push(cidOf(digest, kind === 'dir' ? 'object' : 'raw'))
+  }
+
+  /** Offers the part of the change log that the most advanced keeper has not read. */
+  async #entries(): Promise<void> {
+    const { table, scope } = this.#deps.caches.index
+    const caches = new Map([...scope.held].filter(([id]) => scope.shared(id) !== undefined))
+    const { head } = table
+    const count = (id: string, entries: number): void => {
+      const name = caches.get(id)?.name ?? id
+      if (entries > 0) this.#loneEntries.set(name, (this.#loneEntries.get(name) ?? 0) + entries)
+    }
+    let best: { readonly to: Successor; readonly position: number } | undefined
+    for (const to of this.#keepers) {
+      const answer = await this.#successors.offer(to, { takes: false, entries: [] })
+      if (answer === undefined) continue
+      // The position may be one in a lost log, or in that of another root.
+      const position = answer.position > head || answer.log !== table.id ? 0 : answer.position
+      if (position > (best?.position ?? -1)) best = { to, position }
+    }
+    if (best === undefined) {
+      for (const id of caches.keys()) count(id, table.usageOf(id).entries)
+      return
+    }
+    for (let after = best.position, hasMore = true; hasMore && this.#goesOn();) {
+      const changes = await table.changes(after, ENTRIES_PER_OFFER)
+      const entries: CacheEntry[] = changes.entries.filter(({ cache }) => caches.has(cache))
+      const answer = await this.#successors.offer(best.to, { takes: this.#options.copies, entries })
+      for (const [at, { cache }] of entries.entries())
+        if (answer?.entries.includes(at) !== false) count(cache, 1)
+      ;({ upTo: after, hasMore } = changes)
+    }
+  }
+
+  /** A tree with a missing listing is not this node's to give. */
+  async #blobsOf(root: Saved): Promise<BlobRef[]> {
+    const { store } = this.#deps
+    try {
+      const refs = await blobsBelow(store, [asEntry(root)])
+      return refs.filter(({ digest, size }) => size > 0 && store.isListed(digest))
+    } catch (error) {
+      if (hasCode(error, 'MESH0210', 'MESH0211', 'MESH0501', 'MESH0502')) return []
+      throw error
+    }
+  }
+
+  async *#below(roots: readonly Saved[]): AsyncGenerator<BlobRef> {
+    for (const root of roots) yield* await this.#blobsOf(root)
+  }
+
+  async #placeAll(
+    refs: AsyncIterable<BlobRef>,
+    fits: (ref: BlobRef) => boolean,
+    nodes: readonly Successor[],
+  ): Promise<void> {
+    const batch = new Map<Digest, BlobRef>()
+    for await (const { digest, size } of refs) {
+      if (size === 0 || this.#seen.has(digest) || !fits({ digest, size })) continue
+      if (batch.set(digest, { digest, size }).size < OFFERED_BLOBS_MAX) continue
+      await this.#place([...batch.values()], nodes)
+      batch.clear()
+      if (!this.#goesOn()) return
+    }
+    await this.#place([...batch.values()], nodes)
+  }
+
+  /** Returns the blobs that only this node has afterwards, and counts them. */
+  async #place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
+    const unsaved = refs.filter((ref) => this.#bucket?.has(ref) !== true)
+    const left = await this.#successors.place(unsaved, nodes)
+    for (const { size } of left.filter(({ digest }) => !this.#seen.has(digest))) {
+      this.#lone.blobs += 1
+      this.#lone.bytes += size
+    }
+    if (this.#seen.size < SEEN_MAX) for (const { digest } of refs) this.#seen.add(digest)
+    return left
+  }
+
+  /** To be called while data is left to look at. */
+  #goesOn(): boolean {
+    this.#isComplete &&= !this.#options.signal.aborted
+    return this.#isComplete
+  }
+
+  #report(): NodeCheck {
+    const { blobs, bytes, images, pins } = this.#lone
+    const caches = [...this.#loneEntries].map(([name, entries]) => ({ name, entries }))
+    const isSafe = this.#isComplete && blobs + images.length + pins.length + caches.length === 0
+    const problems = [
+      ...(this.#options.signal.aborted
+        ? ['the time ran out, so the counts may be incomplete; raise --drain-deadline']
+        : []),
+      ...new Set(this.#problems),
+      ...[...this.#successors.problems].map(([name, problem]) => `${name}: ${problem}`),
+    ]
+    const check = {
+      ...{ node: this.#deps.self().name, isSafe, blobs, bytes, problems: [] },
+      images: images.slice(0, NAMED_MAX),
+      pins: pins.slice(0, NAMED_MAX),
+      caches: caches.slice(0, NAMED_MAX),
+    }
+    return isSafe ? check : unsafe(check, ...problems)
+  }
+}
+
+export const unsafe = (check: NodeCheck, ...problems: readonly string[]): NodeCheck => ({
+  ...check,
+  isSafe: false,
+  problems: [...problems, ...check.problems]
+    .slice(0, PROBLEMS_MAX)
+    .map((problem) => shortened(problem, PROBLEM_CHARS_MAX - 1).toWellFormed()),
+})

@@ -1,0 +1,61 @@
+/** The order of a planned stop: the hand-over runs while builds end, and once more for their outputs. */
+import { deadline, type Clock } from '../../base/clock.ts'
+import type { OwnNode } from '../worker/own-node.ts'
+import type { HandOver } from './hand-over.ts'
+
+/** A worker with unreported results waits this long for an offline root: it may occupy the capacity that the root needs to start. */
+const ROOT_AWAY_MS_MAX = 300_000
+/** A hand-over waits only for a fail-over or a restart, since the whole mesh may be shutting down. */
+const FAIL_OVER_MS = 10_000
+/** The time for the last outputs, after the deadline or a second signal. */
+const LAST_PASS_MS = 2_000
+
+interface PlannedStopDeps {
+  readonly clock: Clock
+  readonly ownNode: OwnNode
+  readonly handOver: Pick<HandOver, 'leave' | 'report'>
+  readonly running: () => number
+  /** The node builds, and is no store node. */
+  readonly isPlainWorker: boolean
+  /** Another root may take over, or the node will not come back. */
+  readonly awaitsRoot: () => boolean
+}
+
+export class PlannedStop {
+  readonly #deps: PlannedStopDeps
+  readonly #hurry = new AbortController()
+  #leaving: Promise<void> = Promise.resolve()
+  #hasLastOutputs = false
+
+  constructor(deps: PlannedStopDeps) {
+    this.#deps = deps
+  }
+
+  async drain(limit: AbortSignal): Promise<void> {
+    const { clock, ownNode, running, isPlainWorker, awaitsRoot } = this.#deps
+    const signal = AbortSignal.any([limit, this.#hurry.signal])
+    await Promise.all([ownNode.drain(), running() > 0 && this.#leave(0, signal)])
+    if (isPlainWorker) {
+      using away = deadline(clock, ROOT_AWAY_MS_MAX, () => new Error('the root is offline'), signal)
+      await ownNode.untilTaken(away.signal)
+    }
+    if (signal.aborted) return
+    await this.#leave(awaitsRoot() ? FAIL_OVER_MS : 0, signal)
+    this.#hasLastOutputs = !signal.aborted
+  }
+
+  /** Stops the builds that still run, and logs the data that stays behind. */
+  async finish(): Promise<void> {
+    const { clock, ownNode, handOver } = this.#deps
+    this.#hurry.abort(new Error('the node stops now'))
+    await Promise.all([ownNode.handBack(), this.#leaving.catch(() => undefined)])
+    using limit = deadline(clock, LAST_PASS_MS, () => new Error('the time ran out'))
+    if (!this.#hasLastOutputs) await this.#leave(0, limit.signal)
+    handOver.report()
+  }
+
+  #leave(rootWaitMs: number, signal: AbortSignal): Promise<void> {
+    this.#leaving = this.#deps.handOver.leave({ rootWaitMs, signal })
+    return this.#leaving
+  }
+}

@@ -1,0 +1,126 @@
+/** Asks the store nodes that stay which data they lack, and copies that data to them. One instance serves one pass. */
+import { hasCode, messageOf } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { asEntry } from '../../store/whole-entries.ts'
+import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import {
+  Lacking,
+  Offer,
+  OFFERED_BLOBS_MAX,
+  PackedAnswer,
+  type OfferOrder,
+  type Successor,
+} from '../../wire/hand-over.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import { blobOf } from '../../wire/tree.ts'
+import { pushRoute } from '../blobs/copy-routes.ts'
+import type { OfferTakerDeps } from './offer-taker.ts'
+
+export interface SuccessorsDeps extends Pick<OfferTakerDeps, 'store' | 'blobs' | 'replicator'> {
+  readonly self: () => PeerRecord
+  /** Sends a command to the root in this node's name. */
+  readonly ask: (path: string, body: string) => Promise<unknown>
+}
+
+export interface PassOptions {
+  /** False for a check, which changes nothing. */
+  readonly copies: boolean
+  readonly signal: AbortSignal
+}
+
+export class Successors {
+  /** The last failure of each node, by its name. */
+  readonly problems = new Map<string, string>()
+  copiedBlobs = 0
+  readonly #deps: SuccessorsDeps
+  readonly #options: PassOptions
+  readonly #failed = new Set<Successor>()
+  /** These nodes, or the nodes on the way to them, do not know offers. An upload that succeeds is the only proof. */
+  readonly #old = new Set<Successor>()
+  readonly #takesNoUploads = new Set<Successor>()
+
+  constructor(deps: SuccessorsDeps, options: PassOptions) {
+    this.#deps = deps
+    this.#options = options
+  }
+
+  /** Undefined if the node gives no answer. */
+  async offer(to: Successor, offer: Offer): Promise<Lacking | undefined> {
+    const { ask, self } = this.#deps
+    const { signal } = this.#options
+    if (signal.aborted || this.#failed.has(to) || this.#old.has(to)) return undefined
+    const order: OfferOrder = {
+      node: self().peerId,
+      to: to.record.peerId,
+      offer: Buffer.from(encodeObject(Offer, offer)).toString('base64'),
+    }
+    try {
+      const answer = await orAborted(ask('/api/hand-over-offer', JSON.stringify(order)), signal)
+      const { packed } = parseWith(PackedAnswer, answer, 'answer to an offer')
+      const lacking = decodeObject(Lacking, Buffer.from(packed, 'base64'), 'answer to an offer')
+      if (lacking.problem !== undefined) this.problems.set(to.record.name, lacking.problem)
+      return lacking
+    } catch (error) {
+      if (hasCode(error, 'MESH0601', 'MESH0604')) this.#old.add(to)
+      else if (!hasCode(error, 'MESH0603', 'MESH0211')) this.#failed.add(to)
+      const problem = hasCode(error, 'MESH0601')
+        ? 'the root is too old to ask it'
+        : messageOf(error)
+      if (!signal.aborted) this.problems.set(to.record.name, problem)
+      return undefined
+    }
+  }
+
+  /** Returns the blobs that none of the nodes has afterwards. */
+  async place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
+    const left: BlobRef[] = []
+    for (let at = 0; at < refs.length; at += OFFERED_BLOBS_MAX) {
+      let blobs = refs.slice(at, at + OFFERED_BLOBS_MAX)
+      for (const to of nodes) blobs = await this.#lacking(to, blobs, { takes: false })
+      if (this.#options.copies) for (const to of nodes) blobs = await this.#copy(to, blobs)
+      // A blob that was evicted or found damaged meanwhile cannot be lost any more.
+      left.push(...blobs.filter(({ digest }) => this.#deps.store.isListed(digest)))
+    }
+    return left
+  }
+
+  async #lacking(
+    to: Successor,
+    refs: BlobRef[],
+    { takes }: Pick<Offer, 'takes'>,
+  ): Promise<BlobRef[]> {
+    let blobs = refs
+    while (blobs.length > 0) {
+      const answer = await this.offer(to, { takes, blobs })
+      if (answer === undefined) break
+      const lacking = new Set(answer.blobs)
+      blobs = blobs.filter(({ digest }) => lacking.has(digest))
+      if (!answer.isBusy) break
+    }
+    return blobs
+  }
+
+  /** Uploads the blobs. The successor then confirms them, and downloads those that did not arrive. */
+  async #copy(to: Successor, refs: BlobRef[]): Promise<BlobRef[]> {
+    const { signal } = this.#options
+    if (refs.length === 0 || signal.aborted || this.#failed.has(to)) return refs
+    const unsent = this.#takesNoUploads.has(to) ? refs : await this.#upload(to, refs)
+    if (this.#old.has(to)) return unsent
+    const left = await this.#lacking(to, refs, { takes: true })
+    if (left.length < unsent.length) this.#takesNoUploads.add(to)
+    this.copiedBlobs += refs.length - left.length
+    return left
+  }
+
+  async #upload({ record }: Successor, refs: readonly BlobRef[]): Promise<BlobRef[]> {
+    const entries = refs.map((ref) => asEntry({ ...ref, kind: 'file' }))
+    const route = pushRoute(this.#deps, async () => [record])
+    const missing = await this.#deps.replicator.copy(
+      { reason: 'hand-over', entries, route },
+      this.#options.signal,
+    )
+    if (missing[0] !== undefined) this.problems.set(record.name, missing[0].problem)
+    return missing.flatMap(({ entry }) => blobOf(entry) ?? [])
+  }
+}

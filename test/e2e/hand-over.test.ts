@@ -1,0 +1,160 @@
+/** Nodes that get SIGTERM and are then deleted lose nothing, or name the data that is lost. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { releasedPrograms } from '../compat/released.ts'
+import { lacks } from '../support/needs.ts'
+import { keysIn, startS3Server } from '../support/s3-server.ts'
+import { succeed, throwAway, untilLoaded, untilSaved } from './bucket/bucket-mesh.ts'
+import { order, send, untilCache } from './caches/cache-client.ts'
+import { checked, retire, retireSafely } from './departures.ts'
+import { openMesh, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
+
+const KEYS = Array.from({ length: 10 }, (_, at) => `key${at}`)
+const RANDOM = ['run', '--', 'cat', '/proc/sys/kernel/random/uuid']
+
+const cacheCall = ({ file }: Daemon, method: string, key: string, body?: string) =>
+  send(`http://mesh/cache/main/${key}`, { socketPath: file.socket, method }, body)
+
+async function writeEntries(node: Daemon, value: string): Promise<void> {
+  for (const key of KEYS) assert.equal((await cacheCall(node, 'PUT', key, value + key)).status, 200)
+}
+
+async function assertEntries(node: Daemon, value: string): Promise<void> {
+  for (const key of KEYS)
+    assert.equal(String((await cacheCall(node, 'GET', key)).body), value + key)
+}
+
+const untilEntries = (root: Daemon, { name }: Daemon, count: number) =>
+  untilCache(root, `${count} entries at ${name}`, ({ nodes }) =>
+    nodes.some((node) => node.name === name && node.entries === count),
+  )
+
+async function startStore(
+  mesh: Mesh,
+  root: Daemon,
+  options: Parameters<Mesh['start']>[0],
+): Promise<Daemon> {
+  const node = await mesh.start({
+    role: 'worker,store',
+    parents: [root],
+    isProcess: true,
+    ...options,
+  })
+  await mesh.desk(root).untilReady(node.name)
+  return node
+}
+
+async function put(desk: Desk, name: string): Promise<string> {
+  desk.write(`${name}/deep/file`, name)
+  return succeed(desk, 'put', name)
+}
+
+async function assertTree(desk: Desk, cid: string, name: string): Promise<void> {
+  await succeed(desk, 'get', cid, '-o', `got-${name}`)
+  assert.equal(desk.read(`got-${name}/deep/file`), name)
+}
+
+test(
+  'hand-over: data moves along store nodes, also between two that do not listen',
+  { timeout: 180_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const atRoot = mesh.desk(root)
+    const a = await startStore(mesh, root, { name: 'a', listen: 'none' })
+    const atA = mesh.desk(a)
+    await order(root, 'caches/main', {})
+    await untilEntries(root, a, 0)
+    await writeEntries(a, 'one')
+    const result = await succeed(atA, ...RANDOM)
+    const [pin, loose] = [await put(atA, 'pinned'), await put(atA, 'loose')]
+    await succeed(atA, 'pin', pin, '--label', 'release')
+    atA.write('layer/deep/file', 'layer')
+    const image = await succeed(atA, 'image', 'put', 'base', 'layer', '--system', 'any')
+    const alone = await checked(atRoot, 'a')
+    assert.deepEqual([alone.isSafe, alone.images, alone.pins], [false, ['base'], [pin]])
+    assert.equal(alone.caches.find(({ name }) => name === 'main')?.entries, 10)
+    assert.match((await checked(atRoot, 'root')).problems.join(), /only root/)
+    assert.equal((await atRoot.mesh('nodes', 'check', 'nobody')).code, 5)
+
+    const b = await startStore(mesh, root, { name: 'b', role: 'store', listen: 'none' })
+    await retireSafely(a)
+    assert.match((await atRoot.mesh('nodes', 'check', 'a')).stderr, /a is offline/)
+    const c = await startStore(mesh, root, { name: 'c', role: 'store' })
+    assert.equal((await checked(atRoot, 'b')).isSafe, false)
+    assert.deepEqual((await checked(atRoot, 'b', '--hand-over')).problems, [])
+    assert.equal((await checked(atRoot, 'b')).isSafe, true)
+    const d = await startStore(mesh, root, { name: 'd' })
+    await Promise.all([b, c].map(retireSafely))
+
+    const atD = mesh.desk(d)
+    await assertEntries(d, 'one')
+    assert.equal(await succeed(atD, ...RANDOM), result)
+    await assertTree(atD, pin, 'pinned')
+    await assertTree(atD, loose, 'loose')
+    await assertTree(atD, /baf\w+/.exec(image)?.[0] ?? image, 'layer')
+    const last = await retire(d)
+    for (const part of [
+      'image base',
+      `pin ${pin}`,
+      '10 entries of the cache main',
+      'no other store',
+    ])
+      assert(last.includes(part), last)
+  },
+)
+
+test(
+  'hand-over: a released store node takes blobs, and cannot be checked',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const [old, node] = await Promise.all([
+      startStore(mesh, root, { name: 'old', role: 'store', programs: await releasedPrograms() }),
+      startStore(mesh, root, { name: 'new', role: 'store' }),
+    ])
+    const cid = await put(mesh.desk(node), 'loose')
+    assert.match((await mesh.desk(root).mesh('nodes', 'check', 'old')).stderr, /too old/)
+    await retireSafely(node)
+    await assertTree(mesh.desk(old), cid, 'loose')
+  },
+)
+
+test(
+  'hand-over: the bucket gets the last writes, and is filled again after it was emptied',
+  { timeout: 180_000, skip: lacks('an S3 server') },
+  async (t) => {
+    await using server = await startS3Server()
+    await using bucket = await server.createBucket('stops')
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const atRoot = mesh.desk(root)
+    await order(root, 'caches/main', {})
+    const start = async (name: string, entries: number): Promise<Daemon> => {
+      const node = await startStore(mesh, root, { name, args: bucket.args })
+      await untilLoaded(mesh.desk(node))
+      await untilEntries(root, node, entries)
+      return node
+    }
+    const a = await start('a', 0)
+    const result = await succeed(mesh.desk(a), ...RANDOM)
+    await writeEntries(a, 'one')
+    await retireSafely(a)
+
+    const b = await start('b', 10)
+    await assertEntries(b, 'one')
+    assert.equal(await succeed(mesh.desk(b), ...RANDOM), result)
+    await untilSaved(atRoot)
+    for (const key of await keysIn(bucket.objects)) await bucket.objects.delete(key, t.signal)
+    await until('the refill', async () => (await checked(atRoot, 'b')).isSafe || undefined)
+    await untilSaved(atRoot)
+    assert.equal((await cacheCall(b, 'PUT', 'late', 'word')).status, 200)
+    await untilSaved(atRoot)
+    await throwAway(b)
+
+    const c = await start('c', 11)
+    await assertEntries(c, 'one')
+    assert.equal(await succeed(mesh.desk(c), ...RANDOM), result)
+  },
+)
