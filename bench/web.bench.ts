@@ -72,7 +72,7 @@ async function fill({ bench }: BigMesh, { signal }: Context): Promise<void> {
 async function ofStream(browser: Browser, context: Context): Promise<Figures> {
   await using mesh = await openBigMesh()
   await fill(mesh, context)
-  const page = await enter(browser, mesh.link())
+  const page = await enter(browser, await mesh.link())
   const loads: number[] = []
   for (let load = 0; load < LOADS; load++)
     loads.push(

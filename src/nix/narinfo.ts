@@ -19,6 +19,8 @@ export interface NarInfo {
   readonly url: string
   readonly compression: string
   readonly signatures: readonly string[]
+  /** The base name of the derivation that built it. */
+  readonly deriver?: string | undefined
   /** How its path follows from its content; such an object needs no signature. */
   readonly contentAddress?: string | undefined
   /** Other caches that may have it. No cache tells this: it is for whoever fetches. */
@@ -58,6 +60,7 @@ export function parseNarInfo(text: string): NarInfo | undefined {
     url,
     compression,
     signatures: fields.get('Sig') ?? [],
+    ...(one('Deriver') && { deriver: one('Deriver') }),
     contentAddress: one('CA') || undefined,
     caches: fields.get('Cache'),
   }
@@ -90,6 +93,7 @@ export function printNarInfo(info: NarInfo): string {
     `NarHash: ${hash}`,
     `NarSize: ${nar.sizeBytes}`,
     `References: ${references.map(baseOf).join(' ')}`,
+    ...(info.deriver === undefined ? [] : [`Deriver: ${info.deriver}`]),
     ...signatures.map((signature) => `Sig: ${signature}`),
     ...(contentAddress === undefined ? [] : [`CA: ${contentAddress}`]),
     ...caches.map((cache) => `Cache: ${cache}`),

@@ -128,6 +128,7 @@ function openCaches({ clock, random, log, config }: Ground, parts: NodeParts): P
       self: record,
       ask: (path, body) => port.ask(path, body),
       endpoint: () => doors.endpoint,
+      endpointLinks: doors.endpointLinks,
     },
     { isStore: config.roles.includes('store'), hasBucket: parts.bucket !== undefined },
   )

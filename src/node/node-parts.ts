@@ -54,6 +54,8 @@ import { beginLook, type FirstLook } from './worker/machine.ts'
 import { openNodeWorker, type NodeWorker } from './worker/node-worker.ts'
 import { OwnNode } from './worker/own-node.ts'
 import { StoreRoom } from './worker/store-room.ts'
+import { EndpointLinks } from './caches/endpoint-links.ts'
+import { objectSources } from './api/object-sources.ts'
 
 /** Where programs that switch machines are looked for. */
 const PROGRAMS = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
@@ -110,7 +112,10 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
     stack,
   )
   const work = await openWork(ground, self, base, { ...blobs, machine: opening })
+  const isEndpoint = config.endpoint !== undefined
+  const endpointLinks = new EndpointLinks(ground.clock, { isEndpoint })
   const storeObjects = new StoreObjects({
+    clock: ground.clock,
     index: base.objects,
     store: base.store,
     upstreams: stack.use(
@@ -120,13 +125,13 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
       ),
     ),
     ask: askObjects((path, body) => self.port.ask(path, body)),
-    obtainBlob: (ref, signal) => blobs.blobs.obtainBlob(ref.digest, ref, signal),
-    announce: ({ digest, size }) => blobs.blobs.index.announcer.add(digest, size, 'root'),
-    obtain: (entry, signal) => blobs.blobs.obtain([entry], { peers: [], signal }),
+    ...objectSources({ store: base.store, blobs: blobs.blobs, endpointLinks }, { isEndpoint }),
     fetchNar: (info) => fetchNar(base.store, info, base.signal),
   })
   const programs = new ProgramFiles({ data: config.data, version: packageVersion() })
-  const doors = stack.use(await openPorts(ground, self, base, blobs, { storeObjects, programs }))
+  const doors = stack.use(
+    await openPorts(ground, self, base, blobs, { storeObjects, programs, endpointLinks }),
+  )
   const record: () => PeerRecord = openRecord(ground, self, base, doors)
   self.power.useProvisioner(async () => {
     // Few nodes ever have a machine that starts from the network.
@@ -423,7 +428,12 @@ async function openPorts(
   {
     storeObjects,
     programs,
-  }: { readonly storeObjects: StoreObjects; readonly programs: ProgramFiles },
+    endpointLinks,
+  }: {
+    readonly storeObjects: StoreObjects
+    readonly endpointLinks: EndpointLinks
+    readonly programs: ProgramFiles
+  },
 ): Promise<Listeners> {
   const cas = casRoutes({
     store: mirror ?? blobs.served,
@@ -457,6 +467,7 @@ async function openPorts(
       ownHosts,
       programs,
       store,
+      endpointLinks,
     },
     config,
   )

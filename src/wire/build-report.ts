@@ -3,7 +3,7 @@
  * compiled locally. The client sends the whole report each time, so one may be lost or repeated.
  */
 import * as z from 'zod'
-import { text } from './names.ts'
+import { PeerId, text } from './names.ts'
 
 const count = z.int().min(0)
 export const REPORT_TEXT_MAX = 256
@@ -47,7 +47,14 @@ export const BuildReport = z.object({
 export type BuildReport = z.infer<typeof BuildReport>
 
 /** The body of `POST /api/requests/ID/report`. Any report keeps an open request open; the last one closes it. */
-export const ReportOrder = z.object({ report: BuildReport.optional(), isLast: z.boolean() })
+export const ReportOrder = z.object({
+  report: BuildReport.optional(),
+  isLast: z.boolean(),
+  /** From one of several endpoints: reports with different ids add up, and the last node to finish closes the request. */
+  share: z.object({ node: PeerId, id: text(64) }).optional(),
+  /** The client has abandoned its jobs, so the request closes as cancelled. */
+  isInterrupted: z.boolean().optional(),
+})
 export type ReportOrder = z.infer<typeof ReportOrder>
 
 /** An open request closes when it has no unfinished job and its client has sent nothing for this long. */

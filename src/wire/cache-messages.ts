@@ -9,6 +9,7 @@ import { PeerRecord } from './peer-record.ts'
 import { Signature } from './signature.ts'
 import { WallMs } from './trust/certificate.ts'
 import { ProofBytes } from './trust/proof.ts'
+import { EndpointCall } from './endpoint-messages.ts'
 
 /** A frame holds a catalog and a batch of entries. */
 export const CACHE_FRAME_BYTES_MAX = 2 * OBJECT_BYTES_MAX
@@ -87,6 +88,7 @@ export const CacheCall = z.discriminatedUnion('method', [
   EntryQuery.extend({ method: z.literal('entries'), cache: CacheId }),
   /** Looks up results by the encoded jobs. A key alone would give any member the outputs of other users' jobs. */
   z.object({ method: z.literal('results'), jobs: z.array(Bytes).max(CACHE_ITEMS_MAX) }),
+  z.object({ method: z.literal('endpoint'), call: EndpointCall }),
   z.object({ method: z.literal('has'), blobs: z.array(BlobRefWire).max(CACHE_ITEMS_MAX) }),
   z.object({
     method: z.literal('find'),

@@ -16,6 +16,24 @@ export type ObjectsQuery = z.infer<typeof ObjectsQuery>
 export const PathsQuery = z.object({ paths: z.array(text(512)).max(OBJECTS_ASKED_MAX) })
 export type PathsQuery = z.infer<typeof PathsQuery>
 
+export const UPLOAD_SIGNATURES_MAX = 16
+
+/** The fields of an uploaded narinfo that do not follow from the object's contents. */
+export const UploadInfo = z.object({
+  signatures: z
+    .array(z.string().regex(/^[!-9;-~]{1,128}:[A-Za-z0-9+/]{86}==$/))
+    .max(UPLOAD_SIGNATURES_MAX),
+  deriver: z
+    .string()
+    .regex(/^[0-9a-df-np-sv-z]{32}-[\w+.?=-]{1,207}\.drv$/)
+    .optional(),
+  contentAddress: z
+    .string()
+    .regex(/^(?:text|fixed):[\w:+/=-]{1,160}$/)
+    .optional(),
+})
+export type UploadInfo = z.infer<typeof UploadInfo>
+
 export const ObjectPlaces = z.object({
   objects: z
     .array(
@@ -23,6 +41,7 @@ export const ObjectPlaces = z.object({
         path: text(512),
         /** The listing of a closure that has it. */
         closure: BlobRefJson,
+        upload: UploadInfo.optional(),
       }),
     )
     .max(OBJECTS_ASKED_MAX),
@@ -34,6 +53,8 @@ export type ObjectPlaces = z.infer<typeof ObjectPlaces>
 /** What a client has put into the store of a node. */
 export const NewObjects = ObjectPlaces.pick({ objects: true }).extend({
   node: PeerId,
+  /** Uploaded `.drv` files. Among `objects`, an older coordinator would take them for build logs. */
+  derivations: ObjectPlaces.shape.objects.optional(),
   /** Uploads that the node has discarded, because the mesh has other contents for these paths. */
   discarded: PathsQuery.shape.paths.optional(),
 })

@@ -16,10 +16,11 @@ import { openStar } from '../support/netns.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { certify } from '../support/test-authority.ts'
 import { CACHE_TOOLS, INSTALLED, type CacheTool, type Counts } from './cache-tools.ts'
+import { balance } from '../e2e/nginx.ts'
 
 const Settings = z.object({ file: z.string().nullable(), lines: z.array(z.string()) })
 const Pass = z.object({ id: z.string(), pass: z.string() })
-const PORTS = { e1: 7421, e2: 7422, small: 7423, front: 7424, absent: 7425 } as const
+const PORTS = { e1: 7421, e2: 7422, small: 7423, front: 7424, absent: 7425, nginx: 7426 } as const
 type EndpointName = keyof typeof PORTS
 
 const QUIET = {
@@ -219,7 +220,23 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
     await allHit(main)
   })
 
-  await t.test('also at a second endpoint', () => allHit({ ...main, at: 'e2' }))
+  await t.test(
+    'also at a second endpoint, which nginx finds when the first has stopped',
+    async () => {
+      await using _ = await balance(mesh.directory, {
+        host: address,
+        port: PORTS.nginx,
+        endpoints: [`${address}:${PORTS.e1}`, `${address}:${PORTS.e2}`],
+        tls: { certificate, key },
+        within: star.atHub,
+      })
+      await endpoints[0].stop()
+      // The shipped configuration has no port for tools without TLS.
+      await allHit({ ...main, at: client.isPlain ? 'e2' : 'nginx' })
+      endpoints[0] = await startEndpoint('e1')
+      await untilOnline(2)
+    },
+  )
 
   const { toHttp } = client
   if (toHttp !== undefined) await t.test('also by HTTP', () => allHit({ ...main, before: toHttp }))

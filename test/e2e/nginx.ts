@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { freePort, until } from './meshes.ts'
@@ -28,17 +28,46 @@ export async function startNginx(
   return await runNginx(directory, { text, port, replacements: all })
 }
 
+/** contrib/nginx/endpoint.conf before two endpoints, with only its addresses and file names replaced. */
+export function balance(
+  directory: string,
+  options: {
+    readonly host?: string
+    readonly port: number
+    readonly endpoints: readonly [string, string]
+    readonly tls: { readonly certificate: string; readonly key: string }
+    readonly within?: readonly string[]
+  },
+): Promise<Nginx> {
+  const { host = '127.0.0.1', port, endpoints, tls, within = [] } = options
+  return runNginx(directory, {
+    text: readFileSync(join(CONTRIB, 'endpoint.conf'), 'utf8'),
+    port,
+    within,
+    replacements: {
+      'listen 443': `listen ${host}:${port}`,
+      '10.0.0.1:7420': endpoints[0],
+      '10.0.0.2:7420': endpoints[1],
+      '/etc/ssl/mesh.example.pem': tls.certificate,
+      '/etc/ssl/mesh.example.key': tls.key,
+      'Host mesh.example': `Host ${host}:${port}`,
+    },
+  })
+}
+
 /** The same with any text, which is to listen at that port of 127.0.0.1. */
 export async function runNginx(
   directory: string,
   options: {
     readonly text: string
+    /** The command that enters a network namespace. */
+    readonly within?: readonly string[]
     readonly port: number
     readonly replacements: Readonly<Record<string, string>>
   },
 ): Promise<Nginx> {
   const place = mkdtempSync(join(directory, 'nginx-'))
-  const { port } = options
+  const { port, within = [] } = options
   let { text } = options
   for (const [from, to] of Object.entries(options.replacements)) {
     assert(text.includes(from), `${from} is not in ${text}`)
@@ -55,7 +84,8 @@ ${text} }
 `
   const path = join(place, 'nginx.conf')
   writeFileSync(path, main)
-  const nginx = spawn('nginx', ['-c', path, '-e', 'stderr'], {
+  const [program, ...words] = [...within, 'nginx']
+  const nginx = spawn(program, [...words, '-c', path, '-e', 'stderr'], {
     stdio: ['ignore', 'ignore', 'pipe'],
   })
   let errors = ''
@@ -63,6 +93,8 @@ ${text} }
   const exited = once(nginx, 'exit')
   await until('nginx to listen', async () => {
     if (nginx.exitCode !== null) throw new Error(`nginx ended: ${errors}`)
+    // nginx writes this file after it has opened its ports.
+    if (within.length > 0) return existsSync(join(place, 'pid')) || undefined
     return (await accepts(port)) ? true : undefined
   })
   return {

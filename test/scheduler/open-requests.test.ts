@@ -14,6 +14,7 @@ import { DERIVATIONS_MAX, type Derivation } from '../../src/wire/derivation.ts'
 import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
 import { derivation, environment, requestId, requestWire, type RequestOptions } from './samples.ts'
 import { World } from './world.ts'
+import { ACTION_VARIABLE } from '../../src/wire/remote-action.ts'
 
 const job = (name: string): Derivation => derivation(name, { args: [name] })
 
@@ -245,4 +246,47 @@ test('estimates: what is learnt of a job holds for the same name with another un
   const { durationMs, sampleCount } = estimates.of(job(derivedId('slow.o', 'edited', 10)))
   assert.deepEqual([durationMs, sampleCount], [9_000, 1])
   assert.equal(estimates.of(job(derivedId('other.o', 'edited', 10))).sampleCount, 0)
+})
+
+test('open request: endpoints share the request of an invocation, and the last one closes it', () => {
+  const world = new World()
+  const send = (
+    node: string,
+    name: string,
+    { title = 'bazel one', user = 'ann' } = {},
+  ): Request | undefined => {
+    const wire = requestWire(name, [{ ...job(name), env: { [ACTION_VARIABLE]: name } }], {
+      partOf: `of${name}`,
+    })
+    const { peerId } = nodes.get(node) ?? assert.fail()
+    world.apply({
+      type: 'submit',
+      request: {
+        ...wire,
+        user,
+        graph: { ...wire.graph, name: title },
+        entry: { peerId, name: node },
+      },
+    })
+    return world.scheduler.state.requestOrPart(wire.id)
+  }
+  const nodes = new Map(['a', 'b'].map((name) => [name, world.node(name)]))
+  const request = send('a', 'first') ?? assert.fail()
+  assert.equal(send('b', 'second'), request)
+  assert.notEqual(send('b', 'third', { user: 'bob' }), request)
+  assert.notEqual(send('b', 'fourth', { title: 'bazel two' }), request)
+  const counts = { localHit: 3, remoteHit: 0, remote: 1, local: 0, failed: 0 }
+  const states = [...nodes].map(([id, { peerId }]) => {
+    world.apply({
+      type: 'report',
+      request: request.wire.id,
+      isLast: true,
+      isInterrupted: true,
+      share: { node: peerId, id },
+      report: { counts, misses: [], local: [], slowest: [], failed: [] },
+    })
+    return request.state
+  })
+  assert.deepEqual(states, ['active', 'cancelled'])
+  assert.deepEqual(request.inParts?.report?.counts, { ...counts, localHit: 6, remote: 2 })
 })

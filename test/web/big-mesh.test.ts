@@ -45,7 +45,7 @@ test(
     watching[Symbol.dispose]()
     for (const node of nodes) node.stop()
 
-    await using tab = await openTab(mesh.link())
+    await using tab = await openTab(await mesh.link())
     const { page } = tab
     const elements = () => page.evaluate<number>('document.querySelectorAll("*").length')
     await page.getByText('of 500').waitFor()

@@ -35,7 +35,7 @@ const unasked = (): never => assert.fail('this is not asked of a big mesh')
 export interface BigMesh extends AsyncDisposable {
   readonly bench: Bench
   /** Logs a browser in, by default as the owner's operator. */
-  readonly link: (principal?: Principal) => string
+  readonly link: (principal?: Principal) => Promise<string>
 }
 
 /** Without `readLog` no page may ask for the log of a job. */
@@ -134,8 +134,8 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const closing = stack.move()
   return {
     bench,
-    link: (principal = principals.local) =>
-      `http://127.0.0.1:${port}/login#${sessions.invite({ principal })}`,
+    link: async (principal = principals.local) =>
+      `http://127.0.0.1:${port}/login#${await sessions.invite({ principal })}`,
     [Symbol.asyncDispose]: () => closing.disposeAsync(),
   }
 }

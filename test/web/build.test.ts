@@ -94,7 +94,7 @@ async function visit(page: Page): Promise<void> {
 test('build: the page follows a build that grows, and its report', OPTIONS, async (t) => {
   await using mesh = await openBigMesh()
   await add(mesh, 0, 3)
-  await using tab = await openTab(mesh.link())
+  await using tab = await openTab(await mesh.link())
   const { page } = tab
   const asked: string[] = []
   page.on('request', (request) => asked.push(request.url()))
@@ -162,7 +162,7 @@ test('build: the page follows a build that grows, and its report', OPTIONS, asyn
   })
 
   await t.test('another user sees the jobs, and not the report', async () => {
-    await using other = await openTab(mesh.link(BOB))
+    await using other = await openTab(await mesh.link(BOB))
     await visit(other.page)
     await other.page.getByText('Its logs and outputs are for ann').waitFor()
     await other.page.getByRole('heading', { name: 'Timeline' }).waitFor()
@@ -184,7 +184,7 @@ for (const isHarmless of [false, true])
       await untilFinished(mesh)
       const failed = { counts: { ...REPORT.counts, failed: 26 }, failed: ['f0.c', MARKUP] }
       await report(mesh, { report: isHarmless ? REPORT : { ...REPORT, ...failed }, isLast: true })
-      await using tab = await openTab(mesh.link())
+      await using tab = await openTab(await mesh.link())
       const { page } = tab
       await visit(page)
       await page.getByText(/^\d+ compiles: /).waitFor()
@@ -213,7 +213,7 @@ test('build: the largest one has a small page, and all its jobs are listed', OPT
     await add(mesh, from, PART)
     await untilFinished(mesh)
   }
-  await using tab = await openTab(mesh.link())
+  await using tab = await openTab(await mesh.link())
   const { page } = tab
   await visit(page)
   await page.getByText('19000 jobs so far: 19000 built').waitFor()
@@ -223,7 +223,7 @@ test('build: the largest one has a small page, and all its jobs are listed', OPT
   await page.getByLabel('Jobs by name').fill('f19999')
   await cardOf(page, 'Jobs').getByRole('link', { name: 'f19999.o', exact: true }).waitFor()
 
-  await using other = await openTab(mesh.link(BOB))
+  await using other = await openTab(await mesh.link(BOB))
   await visit(other.page)
   await cardOf(other.page, 'Cache hits and misses').getByText('20000').waitFor()
   assert.equal(await other.page.getByRole('table').count(), 0)

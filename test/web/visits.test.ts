@@ -35,7 +35,7 @@ test(
     bench.node('w1')
     const jobs = await bench.call(z.array(JobView), 'GET', '/api/jobs')
     const lib = jobs.find(({ name }) => name === 'lib') ?? assert.fail('there is no job lib')
-    await using tab = await openTab(mesh.link())
+    await using tab = await openTab(await mesh.link())
     const { page, context } = tab
     const to = (path: string): string => new URL(path, page.url()).href
 
@@ -78,7 +78,7 @@ test(
       const [first, second] = [await colleague.newPage(), await colleague.newPage()]
       await first.goto(line)
       await first.getByText('You are not logged in here.').waitFor()
-      await second.goto(mesh.link())
+      await second.goto(await mesh.link())
       await second.getByText('Latest requests').waitFor()
       // As when its tab is looked at again.
       await first.evaluate(`document.dispatchEvent(new Event('visibilitychange'))`)

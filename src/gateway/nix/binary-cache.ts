@@ -7,7 +7,7 @@
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
-import { MeshError } from '../../base/errors.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
 import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { StoreObject } from '../../nix/closure.ts'
 import { cacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
@@ -18,6 +18,8 @@ import type { CacheKeys } from './cache-key.ts'
 import { send, sendArchive } from './answers.ts'
 import { archiveIn } from './uploads.ts'
 import type { StoreObjects } from './store-objects.ts'
+import { uploadInfoOf } from './upload-records.ts'
+import type { UploadInfo } from '../../wire/store-objects.ts'
 
 /** Before the public cache, whose priority is 40: what is near is asked first. */
 const PRIORITY = 30
@@ -48,8 +50,10 @@ export function binaryCache(
         signal: whenClientLeaves(response),
       })
     } catch (error) {
-      const isAbsent = error instanceof MeshError && ['MESH0501', 'MESH0504'].includes(error.code)
-      if (isAbsent && !response.headersSent) send(response, request, 404, `${error.message}\n`)
+      // A load balancer takes a closed connection for a dead node. After a miss Nix builds or uploads the path.
+      const isMiss = path.endsWith('.narinfo') || hasCode(error, 'MESH0501', 'MESH0504')
+      if (!response.headersSent && !response.destroyed)
+        send(response, request, isMiss ? 404 : 503, `${messageOf(error)}\n`)
       else {
         if (!response.destroyed) deps.log.debug({ err: error, path }, 'answer was cut off')
         response.destroy()
@@ -108,7 +112,11 @@ async function answer(
   if (kind === 'narinfo') {
     const text =
       store === '/nix/store'
-        ? infoOf(deps.keys, found, upstream?.signatures)
+        ? infoOf(
+            deps.keys,
+            found,
+            here ? await deps.objects.uploadInfo(here) : upstream && uploadInfoOf(upstream),
+          )
         : guixInfoOf(await deps.keys.guix(), found)
     return send(response, request, 200, text, { 'content-type': 'text/x-nix-narinfo' })
   }
@@ -155,7 +163,7 @@ function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): stri
 function infoOf(
   { nix }: CacheKeys,
   { path, nar, references }: Described,
-  signatures: readonly string[] = [],
+  { signatures, ...origin }: UploadInfo = { signatures: [] },
 ): string {
   return printNarInfo({
     path,
@@ -163,7 +171,8 @@ function infoOf(
     references,
     url: urlOf({ path, nar }),
     compression: 'none',
-    signatures: [...signatures, nix.sign(fingerprintOf({ path, nar, references }))],
+    ...origin,
+    signatures: [...new Set([...signatures, nix.sign(fingerprintOf({ path, nar, references }))])],
   })
 }
 
@@ -173,12 +182,13 @@ async function sendUploaded(
   digest: Digest,
   { request, response }: { readonly request: IncomingMessage; readonly response: ServerResponse },
 ): Promise<void> {
-  const size = await objects.sizeOf(digest)
+  const signal = whenClientLeaves(response)
+  const size = await objects.obtainArchive(digest, signal)
   if (size === undefined) send(response, request, 404, 'not here\n')
   else
     await sendArchive(response, request, {
       sizeBytes: size,
       tag: digest,
-      pour: (take) => objects.pourer(whenClientLeaves(response))({ digest, size }, take),
+      pour: (take) => objects.pourer(signal)({ digest, size }, take),
     })
 }

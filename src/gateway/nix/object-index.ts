@@ -16,12 +16,15 @@ import {
   type BlobRef,
   type Digest,
 } from '../../wire/digest.ts'
+import { UploadInfo } from '../../wire/store-objects.ts'
 
 export interface IndexedObject {
   /** Of an object, or of a derivation. */
   readonly path: string
   /** The listing of a closure that has it; of a derivation the log of its build. */
   readonly closure: BlobRef
+  /** Set in the record of an upload: see upload-records.ts. */
+  readonly upload?: UploadInfo | undefined
   /** Of a log: the users whose requests waited for that build. */
   readonly users?: readonly string[] | undefined
   /** The key of each of these users, where it is known. */
@@ -31,6 +34,7 @@ export interface IndexedObject {
 const Stored = z.object({
   path: z.string(),
   closure: BlobRefWire,
+  upload: UploadInfo.optional(),
   holders: z.array(z.string().nullable()).readonly().optional(),
   users: z.array(z.string()).readonly().optional(),
 })

@@ -21,12 +21,13 @@ import { narNumber, narString } from '../../nix/nar.ts'
 import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
 import { nixHash } from '../../nix/narinfo.ts'
 import { parseHash } from '../../nix/hash-text.ts'
-import { hashOf, parseStorePath } from '../../nix/store-path.ts'
+import { hashOf, parseStorePath, isDerivation } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { RequestView } from '../../wire/api.ts'
 import type { Derivation, Graph } from '../../wire/derivation.ts'
 import { isDigest, refOfBytes } from '../../wire/digest.ts'
 import type { Announce, PlacedObject, StoreObjects } from './store-objects.ts'
+import { uploadInfoOf } from './upload-records.ts'
 
 const CLIENT_MAGIC = 0x390c9deb
 const SERVER_MAGIC = 0x5452eecb
@@ -171,21 +172,25 @@ class Session {
 
   async #addToStoreNar(): Promise<void> {
     const path = storePath(await this.#string())
-    await this.#string() // what made it
+    const deriver = (await this.#string()).split('/').at(-1)
     const digest = parseHash(await this.#string(), 'sha256')?.hex ?? ''
     const references = (await this.#strings()).map(storePath)
     await this.#reader.number() // when it was registered
     const sizeBytes = await this.#reader.number()
     await this.#reader.number() // whether the client built it itself
-    await this.#strings() // signatures
-    await this.#string() // how its path follows from its content
+    const signatures = await this.#strings()
+    const contentAddress = await this.#string()
     if (!isDigest(digest)) throw new MeshError('MESH0210', `${path} has no sha256`)
     const { store, objects } = this.#deps
     const nar = { sha256: digest, sizeBytes }
     const content = this.#reader.content(sizeBytes)
     const entry = await readKnownNar(content, sinkInto(store), { nar, where: path })
     const object = { path, entry, nar, references: references.toSorted() }
-    await objects.upload(object, this.#deps.announce, this.#client.signal)
+    // A derivation that comes this way is only for a build at this node.
+    const described = isDerivation(path)
+      ? {}
+      : { upload: uploadInfoOf({ signatures, deriver, contentAddress }) }
+    await objects.upload({ ...object, ...described }, this.#deps.announce, this.#client.signal)
     await this.#send(narNumber(1))
   }
 

@@ -17,17 +17,27 @@ import { printedIn } from '../../wire/log-record.ts'
 import {
   OBJECTS_ASKED_MAX,
   type ObjectsTaken,
+  type UploadInfo,
   type UploadReport,
 } from '../../wire/store-objects.ts'
 import { blobOf, type Entry } from '../../wire/tree.ts'
 import type { IndexedObject, ObjectIndex } from './object-index.ts'
 import type { Upstreams } from './upstreams.ts'
+import { recordHashOf, uploadInfoOf, uploadRecord } from './upload-records.ts'
+import type { Clock } from '../../base/clock.ts'
+import { orLate } from '../../base/or-late.ts'
 
 /** Objects whose registration is remembered: about 1 KiB each. */
 const KNOWN_MAX = 50_000
 const LOOKUPS_AT_ONCE = 64
+/** A narinfo waits this long for the content. A transfer that takes longer counts as proof that a node has it. */
+const CHECK_MS = 20_000
+/** A narinfo waits this long for the root's record of an upload. After a failure the root is not asked for `PAUSE_MS`. */
+const RECORD_MS = 2_000
+const PAUSE_MS = 5_000
 
 export interface StoreObjectsDeps {
+  readonly clock: Clock
   readonly index: ObjectIndex
   readonly store: BlobStore
   readonly upstreams: Upstreams
@@ -35,6 +45,10 @@ export interface StoreObjectsDeps {
   readonly ask: (hashes: readonly string[]) => Promise<readonly IndexedObject[]>
   /** Brings one blob into the store. Throws MESH0501. */
   readonly obtainBlob: (ref: BlobRef, signal: AbortSignal) => Promise<unknown>
+  /** The size of a blob that another endpoint has. */
+  readonly sizeAtEndpoints: (digest: Digest) => Promise<number | undefined>
+  /** True if another node has this content, and this node should not fetch it before a client downloads it. */
+  readonly mayFetchLater: (ref: BlobRef, signal: AbortSignal) => Promise<boolean>
   /** Fetches what a binary cache has. */
   readonly fetchNar: (info: NarInfo) => Promise<Entry>
   /** Other nodes find the blob here. */
@@ -56,6 +70,10 @@ export interface PlacedObject extends StoreObject {
   readonly place: Place
 }
 
+export interface UploadedObject extends StoreObject {
+  readonly upload?: UploadInfo
+}
+
 interface Question {
   readonly hashes: Set<string>
   readonly answer: Promise<ReadonlyMap<string, IndexedObject>>
@@ -69,6 +87,7 @@ export class StoreObjects {
   readonly #bringing = new Map<string, Promise<StoreObject>>()
   readonly #loading = new Map<string, Promise<Place | undefined>>()
   #question: Question | undefined
+  #pausedUntilMs = Number.NEGATIVE_INFINITY
 
   constructor(deps: StoreObjectsDeps) {
     this.#deps = deps
@@ -81,13 +100,40 @@ export class StoreObjects {
     if (known !== undefined && (await this.sizeOf(known.place.entry.digest)) !== undefined)
       return known
     this.#known.delete(hash)
-    const [indexed] = await this.#deps.index.find([hash])
-    if (isObject(indexed) && (await this.load(indexed.closure, signal)) !== undefined)
+    const indexed = placeOf(hash, byHash(await this.#deps.index.find([hash, recordHashOf(hash)])))
+    if (indexed !== undefined && (await this.load(indexed.closure, signal)) !== undefined)
       return this.#known.get(hash)
-    const told = (await this.#ask(hash)).get(hash)
-    if (!isObject(told)) return undefined
+    const told = placeOf(hash, await this.#ask(hash))
+    if (told === undefined) return undefined
     await this.load(told.closure, signal)
     return this.#known.get(hash)
+  }
+
+  /** The signatures, deriver and content address with which these contents were uploaded. */
+  async uploadInfo(object: StoreObject): Promise<UploadInfo | undefined> {
+    const { clock, index } = this.#deps
+    const hash = hashIn(object.path)
+    const infoIn = (record: IndexedObject | undefined): UploadInfo | undefined =>
+      record &&
+      record.closure.digest === encodeClosure(new Map([[object.path, object]])).entry.digest
+        ? record.upload
+        : undefined
+    const own = infoIn((await index.find([recordHashOf(hash)]))[0])
+    if (own !== undefined || clock.nowMs() < this.#pausedUntilMs) return own
+    const told = await orLate(
+      clock,
+      this.#ask(hash).catch(() => undefined),
+      { limitMs: RECORD_MS, late: undefined },
+    )
+    if (told === undefined) this.#pausedUntilMs = clock.nowMs() + PAUSE_MS
+    return infoIn(told?.get(recordHashOf(hash)))
+  }
+
+  /** Brings an archive here that a client has uploaded to any endpoint, and returns its size. Throws MESH0501. */
+  async obtainArchive(digest: Digest, signal: AbortSignal): Promise<number | undefined> {
+    const size = (await this.sizeOf(digest)) ?? (await this.#deps.sizeAtEndpoints(digest))
+    if (size !== undefined) await this.#deps.obtainBlob({ digest, size }, signal)
+    return size
   }
 
   /** What a builder printed. Throws MESH0501. */
@@ -123,9 +169,14 @@ export class StoreObjects {
     return pourNar(object.entry, pour, take)
   }
 
-  /** Like `find`, but an object whose content was found missing counts only if that can be fetched now. */
-  findServed(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
-    return this.#lost.has(hash) ? this.findWhole(hash, signal) : this.find(hash, signal)
+  /** Like `find`, but only while some node has the content. */
+  async findServed(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
+    const { clock, mayFetchLater } = this.#deps
+    if (this.#lost.has(hash)) return this.findWhole(hash, signal)
+    const known = await this.find(hash, signal)
+    const content = known && blobOf(known.entry)
+    if (content === undefined || (await mayFetchLater(content, signal))) return known
+    return orLate(clock, this.findWhole(hash, signal), { limitMs: CHECK_MS, late: known })
   }
 
   /** Like `find`, and fetches the content. Undefined if no node sends it. */
@@ -133,8 +184,8 @@ export class StoreObjects {
     const known = await this.find(hash, signal)
     if (known === undefined || (await this.#canObtain(known, signal))) return known
     // The path may have been built or uploaded again through another node.
-    const told = (await this.#ask(hash)).get(hash)
-    if (!isObject(told) || told.closure.digest === known.place.entry.digest) return undefined
+    const told = placeOf(hash, await this.#ask(hash))
+    if (told === undefined || told.closure.digest === known.place.entry.digest) return undefined
     const newer = (await this.load(told.closure, signal)) && this.#known.get(hash)
     return newer && (await this.#canObtain(newer, signal)) ? newer : undefined
   }
@@ -191,16 +242,15 @@ export class StoreObjects {
 
   /** Questions of one turn of the event loop are one: clients ask for a hundred at once. */
   #ask(hash: string): Promise<ReadonlyMap<string, IndexedObject>> {
-    if (this.#question === undefined || this.#question.hashes.size >= OBJECTS_ASKED_MAX) {
+    if (this.#question === undefined || this.#question.hashes.size + 2 > OBJECTS_ASKED_MAX) {
       const hashes = new Set<string>()
       const answer = new Promise<void>((resolve) => void setImmediate(resolve)).then(async () => {
         if (this.#question?.hashes === hashes) this.#question = undefined
-        const found = await this.#deps.ask([...hashes])
-        return new Map(found.map((object) => [hashIn(object.path), object]))
+        return byHash(await this.#deps.ask([...hashes]))
       })
       this.#question = { hashes, answer }
     }
-    this.#question.hashes.add(hash)
+    this.#question.hashes.add(hash).add(recordHashOf(hash))
     return this.#question.answer
   }
 
@@ -250,7 +300,11 @@ export class StoreObjects {
    * Adds an object whose content a client has put into this node's store. As in a Nix store, a valid path never changes:
    * false if the mesh has other contents for it. Throws if the coordinator cannot be asked.
    */
-  async upload(object: StoreObject, announce: Announce, signal: AbortSignal): Promise<boolean> {
+  async upload(
+    { upload, ...object }: UploadedObject,
+    announce: Announce,
+    signal: AbortSignal,
+  ): Promise<boolean> {
     const { path, nar, references } = object
     const known = await this.findWhole(hashIn(path), signal)
     if (known !== undefined) {
@@ -264,9 +318,12 @@ export class StoreObjects {
       }
     }
     const place = await this.#store(object)
-    if (!isDerivation(path)) {
+    if (!isDerivation(path) || upload !== undefined) {
       const { digest, size } = place.entry
-      const { discarded } = await announce({ objects: [{ path, closure: { digest, size } }] })
+      const objects = [{ path, closure: { digest, size }, ...(upload && { upload }) }]
+      const { discarded } = await announce(
+        isDerivation(path) ? { objects: [], derivations: objects } : { objects },
+      )
       if (discarded.includes(path)) return false
     }
     await this.#add(place)
@@ -281,6 +338,8 @@ export class StoreObjects {
       await this.#deps.store.put(bytes, ref)
       this.#deps.announce(ref)
     }
+    const content = blobOf(object.entry)
+    if (content !== undefined) this.#deps.announce(content)
     return { entry, objects }
   }
 
@@ -308,7 +367,9 @@ export class StoreObjects {
         .fetchNar(info)
         .then(async (entry) => {
           const object = { path, entry, nar, references: references.toSorted() }
-          await this.#add(await this.#store(object))
+          const place = await this.#store(object)
+          await this.#deps.index.add([uploadRecord(hashIn(path), place.entry, uploadInfoOf(info))])
+          await this.#add(place)
           return object
         })
         .catch((error: unknown) => {
@@ -344,5 +405,16 @@ export class StoreObjects {
   }
 }
 
-const isObject = (indexed: IndexedObject | undefined): indexed is IndexedObject =>
-  indexed !== undefined && !isDerivation(indexed.path)
+const byHash = (found: readonly IndexedObject[]): Map<string, IndexedObject> =>
+  new Map(found.map((object) => [hashIn(object.path), object]))
+
+/** Under the hash of a derivation the index has its log, and the record of its upload has the file. */
+function placeOf(
+  hash: string,
+  found: ReadonlyMap<string, IndexedObject>,
+): IndexedObject | undefined {
+  const indexed = found.get(hash)
+  return indexed === undefined || isDerivation(indexed.path)
+    ? found.get(recordHashOf(hash))
+    : indexed
+}

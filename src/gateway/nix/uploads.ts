@@ -4,7 +4,6 @@
  */
 import { Readable } from 'node:stream'
 import { MeshError } from '../../base/errors.ts'
-import type { StoreObject } from '../../nix/closure.ts'
 import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
 import { narInfoText, parseNarInfo } from '../../nix/narinfo.ts'
 import { decodeNix32 } from '../../nix/nix32.ts'
@@ -13,6 +12,8 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { readerOf } from '../../store/read-blob.ts'
 import { unpacked } from '../../store/unpacked.ts'
 import { isDigest, type Digest } from '../../wire/digest.ts'
+import type { StoreObjects, UploadedObject } from './store-objects.ts'
+import { uploadInfoOf } from './upload-records.ts'
 
 /** The digest of the file that a name such as `nar/….nar.xz` stands for. */
 export function archiveIn(name: string): Digest | undefined {
@@ -23,9 +24,10 @@ export function archiveIn(name: string): Digest | undefined {
 
 /** Undefined for a file that is no object yet. Throws MESH0210, MESH0501 and MESH0502. */
 export async function takeUpload(
-  { store }: { readonly store: BlobStore },
+  { store, objects }: { readonly store: BlobStore; readonly objects: StoreObjects },
   { name, body }: { readonly name: string; readonly body: Readable },
-): Promise<StoreObject | undefined> {
+  signal: AbortSignal,
+): Promise<UploadedObject | undefined> {
   const archive = archiveIn(name)
   if (archive !== undefined) {
     const { digest } = await store.put(body)
@@ -43,7 +45,12 @@ export async function takeUpload(
     throw new MeshError('MESH0210', `${name} does not describe the object in its name`)
   const { path, url, compression, nar, references } = info
   const file = archiveIn(url)
-  const size = file && (await store.sizeOf(file))
+  const described = { path, nar, references: references.toSorted(), upload: uploadInfoOf(info) }
+  // `nix store sign` sends back the narinfo that it was served, with one more signature.
+  const served = file === undefined ? await objects.findWhole(hash, signal) : undefined
+  if (served?.nar.sha256 === nar.sha256)
+    return { ...described, nar: served.nar, entry: served.entry }
+  const size = file && (await objects.obtainArchive(file, signal))
   if (file === undefined || size === undefined)
     throw new MeshError('MESH0501', `${name} needs ${url}, which was not uploaded before it`)
   const packed = Readable.from(readerOf(store)({ digest: file, size }), { objectMode: false })
@@ -51,5 +58,5 @@ export async function takeUpload(
     nar,
     where: url,
   })
-  return { path, entry, nar, references: references.toSorted() }
+  return { ...described, entry }
 }

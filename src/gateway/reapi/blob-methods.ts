@@ -39,7 +39,6 @@ import {
 import { blobToRead } from './resource-name.ts'
 import { DIRECTORY_BYTES_MAX, missingOf } from './stored-blobs.ts'
 import { queryWrite, write } from './stream-uploads.ts'
-import type { ToldBlobs } from './told-blobs.ts'
 
 /** What a batch may hold. Messages of 4 MiB are what clients take. */
 export const BLOBS_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
@@ -64,8 +63,8 @@ export interface Blobs {
     signal: AbortSignal,
   ): Promise<boolean>
   /**
-   * Fetches those of the blobs that other endpoints have, since a load balancer spreads the calls of one client. False if
-   * it got none.
+   * Fetches those of the blobs that other endpoints have, since a load balancer spreads the calls of one client, and
+   * outputs of actions from any node. False if it got none.
    */
   gather(refs: readonly BlobRef[]): Promise<boolean>
 }
@@ -73,7 +72,6 @@ export interface Blobs {
 /** The blobs that one client may read and write. */
 export interface ClientBlobs extends Pick<Blobs, 'obtain' | 'gather'> {
   readonly store: Pick<BlobStore, 'sizeOf' | 'missing' | 'open' | 'put'>
-  readonly told: Pick<ToldBlobs, 'has'>
 }
 
 type ReadBlobs = Pick<ClientBlobs, 'store' | 'obtain' | 'gather'>
@@ -118,37 +116,16 @@ export function blobMethods(
 
 type PackingOf = (call: Call, instance: string) => Promise<Packing>
 
-async function findMissing(
-  blobs: ClientBlobs,
-  request: Message,
-  signal: AbortSignal,
-): Promise<Uint8Array> {
+async function findMissing(blobs: ClientBlobs, request: Message): Promise<Uint8Array> {
   const refs = withSha256(request, FIND_MISSING).get(FIND_MISSING.digests).map(refOf).toArray()
   const absent = await absentOf(blobs, refs)
-  const missing = await mapLimited(absent, AT_ONCE, async (ref) =>
-    blobs.told.has(ref) && (await isObtained(blobs, ref, signal)) ? [] : [digestMessage(ref)],
-  )
-  return encode(set(FIND_MISSING_ANSWER.missing, missing.flat()))
+  return encode(set(FIND_MISSING_ANSWER.missing, absent.map(digestMessage)))
 }
 
-/** The blobs that are neither in the store nor at another endpoint. */
+/** The blobs that are not in the store, and cannot be gathered. */
 export async function absentOf(blobs: ReadBlobs, refs: readonly BlobRef[]): Promise<BlobRef[]> {
   const absent = await missingOf(blobs.store, refs)
   return absent.length > 0 && (await blobs.gather(absent)) ? missingOf(blobs.store, absent) : absent
-}
-
-async function isObtained(
-  blobs: ReadBlobs,
-  { digest, size }: BlobRef,
-  signal: AbortSignal,
-): Promise<boolean> {
-  try {
-    await blobs.obtain(digest, { size, isTree: false }, signal)
-    return true
-  } catch (error) {
-    if (hasCode(error, 'MESH0501')) return false
-    throw error
-  }
 }
 
 const statusMessage = (error: unknown): Uint8Array => {

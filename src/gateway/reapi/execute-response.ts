@@ -28,6 +28,8 @@ const RETRY_MS = 100
 
 export interface ResponseDeps extends Blobs {
   readonly clock: Clock
+  /** Called with the blobs that a result names, and the tree of the mesh that has them. */
+  onOutputs(tree: BlobRef, refs: readonly BlobRef[]): void
   /** Brings entries into the store, with all that is below them. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
 }
@@ -69,6 +71,7 @@ export async function responseOf(
     ...outcome,
     metadata: metadataOf(queuedMs, ending),
   })
+  if (outcome.left !== undefined) deps.onOutputs(outcome.left, result.refs)
   const bytes = encode(
     set(EXECUTE_RESPONSE.result, result.bytes),
     set(EXECUTE_RESPONSE.isCached, ending.cached),

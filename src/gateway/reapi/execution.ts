@@ -41,7 +41,6 @@ import {
   STAGE,
 } from './messages.ts'
 import { callerOf, type Caller } from './request-metadata.ts'
-import { ToldBlobs } from './told-blobs.ts'
 
 /** A client hears of its action at least this often: some give up a connection that is silent. */
 const TELL_MS = 20_000
@@ -55,6 +54,13 @@ const ENDED_MAX = 1_000
 
 export interface ExecutionDeps extends ResponseDeps {
   readonly random: Random
+  /** The id of this node, if it is an endpoint. */
+  readonly endpointId: string | undefined
+  /** A client that has lost its connection may wait for its operation at another endpoint. */
+  readonly watchers: {
+    share(countOf: (operation: string) => number): void
+    areElsewhere(operation: string): Promise<boolean>
+  }
   /** What builds are for that do not say it. */
   readonly system: string
   /** Changes whenever a result that was a cache hit may be none any more. */
@@ -111,7 +117,6 @@ export class Executions {
   readonly known: KnownResults
   readonly #invocations: Invocations
   readonly #images = new ActionImages()
-  readonly told = new ToldBlobs()
   readonly #operations = new Map<string, Operation>()
   /** Names of those that have ended, the first one first. */
   readonly #ended = new Set<string>()
@@ -126,6 +131,7 @@ export class Executions {
     )
     this.known = new KnownResults(deps)
     this.#invocations = new Invocations(deps)
+    deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
   /** The `ActionResult` that this node remembers. */
@@ -178,7 +184,7 @@ export class Executions {
   }
 
   /**
-   * Also one that this node had before it was started again. The owner of the request decides whether another user may read
+   * Also one of another endpoint, or from before a restart. The owner of the request decides whether another user may read
    * it. Throws NOT_FOUND and MESH0603.
    */
   async find(name: string, { user, requests, headers, connection }: Client): Promise<Operation> {
@@ -334,11 +340,22 @@ export class Executions {
       ) {
         const { reason }: { readonly reason: unknown } = signal
         const isGivenUp = reason instanceof GrpcError && reason.status === STATUS.cancelled
-        operation.leaving = this.#deps.clock.setTimer(isGivenUp ? GIVEN_UP_MS : LEFT_MS, () =>
-          operation.abort.abort(new MeshError('MESH0304', 'the client left')),
-        )
+        this.#cancelLater(operation, isGivenUp ? GIVEN_UP_MS : LEFT_MS)
       }
     }
+  }
+
+  #cancelLater(operation: Operation, delayMs: number): void {
+    const { clock, watchers } = this.#deps
+    const decide = async (): Promise<void> => {
+      const hasMoved = await watchers.areElsewhere(operation.name)
+      if (operation.leaving !== timer || operation.watchers > 0 || operation.response !== undefined)
+        return
+      if (hasMoved) this.#cancelLater(operation, LEFT_MS)
+      else operation.abort.abort(new MeshError('MESH0304', 'the client left'))
+    }
+    const timer = clock.setTimer(delayMs, () => void decide())
+    operation.leaving = timer
   }
 
   /** Resolves when it has changed, when it is time to say something, or when nobody listens. */
@@ -365,13 +382,14 @@ export class Executions {
     try {
       const finished = await execute(operation)
       const { action, ending, isDerivedHere } = finished
-      invocation?.count(caller.request, ending)
+      const hasMoved =
+        operation.watchers === 0 && (await this.#deps.watchers.areElsewhere(operation.name))
+      if (!hasMoved) invocation?.count(caller.request, ending)
       const response = await responseOf(
         { ...this.#deps, ...speaker },
         { ...finished, name: operation.name },
         abort.signal,
       )
-      this.told.add(response.result.refs)
       const isDone = isDerivedHere && ending.outputs !== undefined
       // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
       const { image, vm } = action.derivation

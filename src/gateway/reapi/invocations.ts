@@ -19,6 +19,7 @@ const INVOCATIONS_MAX = 1_000
 interface Deps {
   readonly clock: Clock
   readonly random: Random
+  readonly endpointId?: string | undefined
 }
 
 export interface Connection {
@@ -60,6 +61,7 @@ export class Invocations {
 export class Invocation implements Group {
   readonly #deps: Deps
   readonly title: string
+  readonly share: Group['share']
   readonly #onEnd: () => void
   /** A request has one priority, and either replaces cached results or does not. */
   readonly #queues = new Map<string, JobQueue>()
@@ -80,6 +82,8 @@ export class Invocation implements Group {
   constructor(deps: Deps, title: string, onEnd: () => void) {
     this.#deps = deps
     this.title = title
+    const { endpointId: node, random } = deps
+    this.share = node === undefined ? undefined : { node, id: randomId(random, 's') }
     this.#onEnd = onEnd
   }
 

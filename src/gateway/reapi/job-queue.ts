@@ -41,6 +41,8 @@ export interface Job {
 /** The invocation whose jobs share a request. */
 export interface Group {
   readonly title: string
+  /** Set at an endpoint, since other endpoints may have jobs in the same request. */
+  readonly share: ReportOrder['share']
   report(): BuildReport
   /** Whether its client may send more jobs. */
   mayContinue(): boolean
@@ -322,10 +324,15 @@ export class JobQueue {
         continue
       }
       this.#leave(id)
+      const isShared = isOpen === true && group?.share !== undefined
+      if (isShared) for (const { job } of abandoned) void this.#cancelJob(id, job.derivation.name)
       // Bazel gives up all other actions when one fails.
       const hasFailed = isOpen === true && (group?.report().counts.failed ?? 0) > 0
       if (hasFailed) this.#report(id, true)
-      else this.#cancelRequest(id)
+      else if (isShared) {
+        this.#id = randomId(this.#deps.random, 'r')
+        this.#report(id, true, { isInterrupted: true })
+      } else this.#cancelRequest(id)
     }
   }
 
@@ -356,8 +363,9 @@ export class JobQueue {
   }
 
   /** A lost report does no harm: the next one has it all, and silence closes a request too. */
-  #report(id: string, isLast: boolean): void {
-    const order: ReportOrder = { report: this.#options.group?.report(), isLast }
+  #report(id: string, isLast: boolean, how: Pick<ReportOrder, 'isInterrupted'> = {}): void {
+    const { group } = this.#options
+    const order: ReportOrder = { report: group?.report(), isLast, share: group?.share, ...how }
     this.#requests.ask(`/api/requests/${id}/report`, JSON.stringify(order)).catch(() => undefined)
   }
 }

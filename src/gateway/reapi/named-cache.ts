@@ -97,6 +97,5 @@ export function blobsOfCache(deps: Deps): ClientBlobs {
     },
     obtain: async () => false,
     gather: async () => false,
-    told: { has: () => false },
   }
 }

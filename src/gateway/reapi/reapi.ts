@@ -7,13 +7,7 @@ import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { requestOf, unary } from '../grpc/unary.ts'
-import {
-  absentOf,
-  BLOBS_BYTES_MAX,
-  blobMethods,
-  readWhole,
-  type ClientBlobs,
-} from './blob-methods.ts'
+import { absentOf, BLOBS_BYTES_MAX, blobMethods, readWhole } from './blob-methods.ts'
 import { downloadMethods, type DownloadDeps } from './downloads.ts'
 import { Executions, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
 import {
@@ -68,7 +62,6 @@ export interface ReapiDeps extends ExecutionDeps, Pick<DownloadDeps, 'fetch'> {
 export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
   const { store, uploads } = deps
   const executions = new Executions(deps)
-  const ofMesh: ClientBlobs = { ...deps, told: executions.told }
   const callers = new WeakMap<Call, Admitted>()
   const admittedOf = (call: Call): Admitted => {
     const admitted = callers.get(call)
@@ -101,7 +94,6 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         const known = client && (await executions.cached(digest, client))
         if (known !== undefined) return known
         const uploaded = cache && (await findResult({ store, cache }, digest))
-        if (client !== undefined) executions.told.add(uploaded?.refs ?? [])
         if (uploaded !== undefined) return uploaded.bytes
         // The mesh may have it all the same, which is found out when the action is to run.
         throw new GrpcError(STATUS.notFound, `the action cache has no result for ${digest}`)
@@ -166,7 +158,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
     ],
     ...blobMethods(async (call, instance) => {
       const { client, cacheNamed } = admittedOf(call)
-      if (client !== undefined) return ofMesh
+      if (client !== undefined) return deps
       const cache = await cacheNamed(instance)
       assert(cache !== undefined)
       return blobsOfCache({ store, cache })

@@ -218,10 +218,10 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     },
     hits: (derivations, by, signal) =>
       fetchHits(parts, derivations, principalOf(by), ending(signal)),
-    invite(by, body) {
+    async invite(by, body) {
       const proxied = config.http === undefined ? undefined : config.httpUrl
       return {
-        code: parts.sessions.invite(web.lasting(by, body)),
+        code: await parts.sessions.invite(web.lasting(by, body)),
         http: proxied ?? parts.http(),
         isProxied: proxied !== undefined,
       }

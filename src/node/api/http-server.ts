@@ -65,7 +65,7 @@ export interface ApiBackend {
   invite(
     by: Caller,
     body: unknown,
-  ): { readonly code: string; readonly http: string; readonly isProxied: boolean }
+  ): Promise<{ readonly code: string; readonly http: string; readonly isProxied: boolean }>
   /** For scripts of this machine: a bearer token that asks as this asker. */
   pass(by: Caller, body: unknown): Promise<{ readonly pass: string }>
   /** Lines of JSON, each an Event. `isBrief` leaves out the events of jobs. */

@@ -71,13 +71,11 @@ export function addNixRoutes(
       const { body } = request
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
       try {
-        const object = await takeUpload(endpoint(), { name: request.params['*'], body })
+        const signal = whenClientLeaves(reply.raw)
+        const object = await takeUpload(endpoint(), { name: request.params['*'], body }, signal)
         const { announce } = requestsOf(request)
         // Two jobs may push the same path, and any error would fail `nix copy` of the later one.
-        if (
-          object &&
-          !(await endpoint().objects.upload(object, announce, whenClientLeaves(reply.raw)))
-        )
+        if (object && !(await endpoint().objects.upload(object, announce, signal)))
           return await reply.send(`the mesh keeps the ${object.path} that it has\n`)
       } catch (error) {
         if (!hasCode(error, 'MESH0502')) throw error

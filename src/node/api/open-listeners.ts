@@ -28,6 +28,9 @@ import { openWebAccess } from './web/access.ts'
 import { WebListener } from './web/listener.ts'
 import type { ProgramFiles } from './web/program-file.ts'
 import { Sessions } from './web/sessions.ts'
+import { SharedLogins } from './web/shared-logins.ts'
+import { OutputTrees } from './output-trees.ts'
+import type { EndpointLinks } from '../caches/endpoint-links.ts'
 
 export interface ListenersDeps extends Pick<PublicEndpoint, 'cas' | 'bulk'> {
   readonly clock: Clock
@@ -41,6 +44,7 @@ export interface ListenersDeps extends Pick<PublicEndpoint, 'cas' | 'bulk'> {
   /** mesh itself, for machines that have nothing of it. */
   readonly programs: ProgramFiles
   readonly store: BlobStore
+  readonly endpointLinks: EndpointLinks
 }
 
 interface ListenerParts extends Omit<
@@ -61,14 +65,16 @@ export interface Listeners extends AsyncDisposable {
   readonly endpoint: EndpointUrls | undefined
   /** The pin of the key that clients other than mesh are shown. */
   readonly pin: string
+  readonly endpointLinks: EndpointLinks
   open(parts: ListenerParts, socket: string): Promise<void>
 }
 
 /** Throws MESH0103, and MESH0104 for a certificate that cannot be used. */
 export async function openListeners(deps: ListenersDeps, config: Config): Promise<Listeners> {
-  const { clock, random, log, plane, members } = deps
+  const { clock, random, log, plane, members, endpointLinks } = deps
   await using stack = new AsyncDisposableStack()
   const uploads = stack.use(new Uploads(deps))
+  const outputs = new OutputTrees(endpointLinks)
   let opened: ListenerParts | undefined
   /** Loaded for the first client that speaks it. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
@@ -80,7 +86,10 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   }).get
   const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)
   const { principals, doorkeeper } = members
-  const sessions = await Sessions.open({ clock, random, log, principals }, config.data)
+  const { book } = members.trust
+  const shared =
+    config.endpoint && book && SharedLogins.open(deps, { directory: config.data, mesh: book.mesh })
+  const sessions = await Sessions.open({ clock, random, log, principals, shared }, config.data)
   stack.defer(() => sessions.written())
   const access = await openWebAccess({ principals, sessions, random }, { directory: config.data })
   const web = new WebListener({
@@ -126,6 +135,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
           failing: () => (opened === undefined ? ['this node is starting'] : failingOf(opened)),
           ownHosts: deps.ownHosts,
           proxied: config.httpUrl,
+          allowsPlain: config.endpoint?.allowsPlain === true,
         },
         {
           listen: config.http,
@@ -156,6 +166,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     }
   const closing = stack.move()
   return {
+    endpointLinks,
     get url() {
       return url()
     },
@@ -187,7 +198,12 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       })
       const api = closing.use(lateApi(backend))
       reapi = onDemand(async () =>
-        (await import('./reapi.ts')).openReapi(backend, await endpoint(), uploads),
+        (await import('./reapi.ts')).openReapi(backend, await endpoint(), {
+          ...parts,
+          uploads,
+          outputs,
+          endpointLinks,
+        }),
       ).get
       web.api = api
       closing.use(await listenOnSocket(withCaches(api.own, 'own'), { path: socket }))

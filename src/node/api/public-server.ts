@@ -50,6 +50,8 @@ export interface PublicEndpoint {
   readonly ownHosts?: () => readonly string[]
   /** The origin at which browsers find this server behind a reverse proxy. */
   readonly proxied?: string | undefined
+  /** The reverse proxy may be on another machine, and speak plain HTTP. */
+  readonly allowsPlain?: boolean
 }
 
 export interface PublicServer extends AsyncDisposable {
@@ -175,7 +177,8 @@ async function answer(
       )
       return
     }
-    if (isPrivate(request.socket)) await web.serve(request, response)
+    if (isPrivate(request.socket) || (isProxied && endpoint.allowsPlain === true))
+      await web.serve(request, response)
     else plain(response, 421, 'logins and the API take https on the same port\n')
     return
   }

@@ -16,8 +16,23 @@ import type { Endpoint } from './endpoint.ts'
 import { requestsOf, type ApiBackend, type Incoming } from './http-server.ts'
 import { isForwarded, isOwnPeer } from './local-peer.ts'
 import type { ApiAnswer } from '../../wire/work-messages.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import { missingOf } from '../../gateway/reapi/stored-blobs.ts'
+import type { Connection } from '../../gateway/reapi/invocations.ts'
+import type { EndpointLinks } from '../caches/endpoint-links.ts'
+import type { ApiParts } from './api-listener.ts'
+import type { OutputTrees } from './output-trees.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
+
+/** A proxy opens and closes its connections regardless of its clients, so only silence ends an invocation. */
+const PROXY: Connection = { destroyed: false, once: () => undefined }
+
+interface ReapiParts extends Pick<ApiParts, 'self' | 'signal'> {
+  readonly uploads: Uploads
+  readonly outputs: OutputTrees
+  readonly endpointLinks: EndpointLinks
+}
 
 /** Changes whenever a result that this node remembers may be stale. */
 async function cacheStampOf(backend: ApiBackend): Promise<string> {
@@ -38,7 +53,7 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
 export function openReapi(
   backend: ApiBackend,
   endpoint: Endpoint,
-  uploads: Uploads,
+  { uploads, outputs, endpointLinks, self, signal: lifetime }: ReapiParts,
 ): (socket: Socket) => void {
   const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
@@ -83,12 +98,14 @@ export function openReapi(
         user: by.principal?.user ?? '',
         requests: requestsOf(backend, from, by),
         headers,
-        connection: session,
+        connection: isForwarded({ headers }) ? PROXY : session,
         isRemote: endpoint.isEnabled,
       },
       cacheNamed: (name) => endpoint.openInstance(name, credential, socket),
     }
   }
+  const fetchOutputs = async (refs: readonly BlobRef[]): Promise<boolean> =>
+    outputs.fetch(refs, (tree) => backend.obtainAll([{ kind: 'dir', ...tree }], lifetime))
   return openGrpc(
     { log: backend.log },
     reapiMethods({
@@ -103,10 +120,24 @@ export function openReapi(
           size !== undefined &&
           !isTree &&
           options.isDue !== true &&
-          (await endpoint.gather([{ digest, size }]))
+          ((await endpoint.gather([{ digest, size }])) || (await fetchOutputs([{ digest, size }])))
         return isGathered || (await backend.obtain(digest, options, signal)) !== undefined
       },
-      gather: async (refs) => endpoint.isEnabled && (await endpoint.gather(refs)),
+      async gather(refs) {
+        const gotSome = endpoint.isEnabled && (await endpoint.gather(refs))
+        const rest = gotSome ? await missingOf(store, refs) : refs
+        // A tree that is here already lacks the blob, which must not count as progress.
+        const gotOutputs =
+          (await fetchOutputs(rest)) && (await missingOf(store, rest)).length < rest.length
+        return gotSome || gotOutputs
+      },
+      onOutputs: (tree, refs) => outputs.add(tree, refs),
+      endpointId: endpoint.isEnabled ? self().peerId : undefined,
+      watchers: {
+        share: (countOf) => endpointLinks.handle('watchers', ({ operation }) => countOf(operation)),
+        areElsewhere: async (operation) =>
+          (await endpointLinks.callAll({ kind: 'watchers', operation })).some((count) => count > 0),
+      },
       obtainAll: (entries, signal) => backend.obtainAll(entries, signal),
       cacheStamp: () => cacheStampOf(backend),
       async fetch(urls, path, signal) {

@@ -353,6 +353,12 @@ export class Blobs implements AsyncDisposable {
     return ref
   }
 
+  /** Whether another node, the bucket or a mirror says that it has the blob. */
+  async isHeld({ digest, size }: BlobRef, signal: AbortSignal): Promise<boolean> {
+    for await (const [told] of this.#toldSizes(digest, { signal })) if (told === size) return true
+    return false
+  }
+
   /** Without a digest there are no holders. */
   async #holdersOf(
     digest: Digest | undefined,

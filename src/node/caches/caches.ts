@@ -41,6 +41,8 @@ import type { CatalogFollower } from './catalog-follower.ts'
 import { LOADING_MS } from './keeper-lookups.ts'
 import { openReplica, type OpenReplica } from './open-replica.ts'
 import { RemoteIndex } from './remote-index.ts'
+import type { EndpointLinks } from './endpoint-links.ts'
+import { EndpointAnswer } from '../../wire/endpoint-messages.ts'
 
 /** A node that the catalog does not list connects to so many of those with an index, keepers first. */
 const CONTACTS_MAX = 4
@@ -52,6 +54,7 @@ export interface CachesDeps extends Omit<CachePeersDeps, 'onLink'> {
   readonly catalog: CatalogFollower
   readonly cacheIndex: CacheIndex
   readonly principals: Principals
+  readonly endpointLinks: EndpointLinks
   /** The roles of a connected node; undefined once it is revoked. */
   readonly standingOf: (peerId: string) => Standing | undefined
   readonly self: () => PeerRecord
@@ -74,6 +77,7 @@ export class Caches implements AsyncDisposable {
       ...deps,
       onLink: (peer) => {
         deps.cacheIndex.keepers.changed.ring()
+        deps.endpointLinks.onLink(peer)
         void this.#replica.ifOpen().then((open) => open?.onLink(peer))
       },
     })
@@ -202,6 +206,11 @@ export class Caches implements AsyncDisposable {
     const { store, catalog, blobs, standingOf, self } = this.#deps
     const standing = standingOf(peerId)
     if (standing === undefined) throw new MeshError('MESH0603', `${peerId} is no member any more`)
+    if (call.method === 'endpoint')
+      return encodeObject(
+        EndpointAnswer,
+        await this.#deps.endpointLinks.answer(call.call, standing),
+      )
     if (call.method === 'has') {
       const missing = new Set((await store.missing(call.blobs)).map(({ digest }) => digest))
       const digests = call.blobs.flatMap(({ digest }) => (missing.has(digest) ? [] : [digest]))

@@ -10,6 +10,7 @@ import {
 import type { RequestWire } from '../../wire/facts.ts'
 import type { Request } from './model.ts'
 import type { State } from './state.ts'
+import { isRemoteAction } from '../../wire/remote-action.ts'
 
 /** Parts of one request, those without a new derivation included. */
 export const PARTS_MAX = DERIVATIONS_MAX
@@ -21,15 +22,34 @@ export type Destination =
   /** Nothing is added. */
   | { readonly kind: 'cancelled'; readonly request: Request }
 
-/** O(derivations of the part). */
+/** O(derivations of the part), and O(active requests) for the first actions that a node sends of an invocation. */
 export function destinationOf(state: State, part: RequestWire, partOf: string): Destination {
-  const request = state.requestOrPart(partOf)
-  if (request === undefined) return { kind: 'new', id: partOf }
+  const named = state.requestOrPart(partOf)
+  const to: Destination =
+    named === undefined ? { kind: 'new', id: partOf } : destinationAt(named, part)
+  if (to.kind !== 'new' || !hasActions(part)) return to
+  for (const request of state.active) {
+    const shared = isSameInvocation(request.wire, part) ? destinationAt(request, part) : undefined
+    if (shared?.kind === 'open') return shared
+  }
+  return to
+}
+
+const hasActions = ({ graph }: RequestWire): boolean => graph.derivations.some(isRemoteAction)
+
+/** A load balancer spreads the actions of a Bazel invocation over endpoints, which all name its request alike. */
+const isSameInvocation = (request: RequestWire, part: RequestWire): boolean =>
+  request.graph.name === part.graph.name &&
+  request.priority === part.priority &&
+  request.replacesCached === part.replacesCached &&
+  hasActions(part)
+
+function destinationAt(request: Request, part: RequestWire): Destination {
   const { wire, inParts, steps } = request
   const isOwn =
     wire.user === part.user &&
     (wire.holder ?? part.holder) === part.holder &&
-    wire.entry.peerId === part.entry.peerId
+    (wire.entry.peerId === part.entry.peerId || isSameInvocation(wire, part))
   const own = { kind: 'new', id: part.id } as const
   if (inParts === undefined || !isOwn) return own
   if (request.state === 'cancelled') return { kind: 'cancelled', request }

@@ -5,6 +5,10 @@ import { OPEN_IDLE_MS, OPEN_SILENT_MS, type ReportOrder } from '../../wire/build
 import type { Ledger } from '../state/ledger.ts'
 import type { Request } from '../state/model.ts'
 import type { Requests } from './requests.ts'
+import { SharedReports } from './shared-reports.ts'
+
+/** Stands for the endpoints that fed a request before a restart, until they have had time to report. */
+const UNKNOWN_NODES = ''
 
 interface Activity {
   /** When the last part or report came. */
@@ -17,6 +21,7 @@ export class OpenRequests {
   readonly #ledger: Ledger
   readonly #requests: Requests
   readonly #activities = new WeakMap<Request, Activity>()
+  readonly #shares = new WeakMap<Request, SharedReports>()
   readonly #deadlines = new Deadlines<Request>()
 
   constructor(ledger: Ledger, requests: Requests) {
@@ -31,21 +36,40 @@ export class OpenRequests {
   /** After a restart each client gets its full time again. */
   recover(): void {
     for (const request of this.#ledger.state.active)
-      if (request.inParts?.isOpen === true) this.heard(request)
+      if (request.inParts?.isOpen === true) this.heard(request, UNKNOWN_NODES)
   }
 
-  /** The client has sent a part or a report. */
-  heard(request: Request): void {
+  /** The client has sent a part or a report, through `node`. */
+  heard(request: Request, node: string | undefined): void {
+    if (node !== undefined) this.#sharesOf(request).heard(node, this.#ledger.moment.nowMs)
     this.#activities.set(request, { heardMs: this.#ledger.moment.nowMs, idleSinceMs: undefined })
     this.#ledger.marks.requests.add(request)
   }
 
-  report(id: string, { report, isLast }: ReportOrder): void {
+  report(id: string, { report, isLast, share, isInterrupted }: ReportOrder): void {
     const request = this.#ledger.state.requests.get(id)
     if (request?.inParts?.isOpen !== true) return
-    request.inParts.report = report ?? request.inParts.report
-    if (isLast) this.#close(request)
-    else this.heard(request)
+    const shares = this.#sharesOf(request)
+    if (report !== undefined)
+      request.inParts.report = share === undefined ? report : shares.sumWith(share.id, report)
+    if (!isLast) return this.heard(request, share?.node)
+    if (share !== undefined) shares.left(share.node)
+    const active = shares.active(this.#ledger.moment.nowMs)
+    // An endpoint of an older version does not name itself.
+    const hasOthers =
+      share === undefined
+        ? active.filter((node) => node !== UNKNOWN_NODES).length > 1
+        : active.length > 0
+    if (hasOthers) return
+    if (isInterrupted === true && (request.inParts.report?.counts.failed ?? 0) === 0)
+      this.#requests.close(request, 'cancelled')
+    else this.#close(request)
+  }
+
+  #sharesOf(request: Request): SharedReports {
+    const shares = this.#shares.get(request) ?? new SharedReports()
+    this.#shares.set(request, shares)
+    return shares
   }
 
   /** To be called when a request in parts has changed. */

@@ -58,7 +58,7 @@ export class Submissions {
     }
     const to = destinationOf(state, asked, partOf)
     if (to.kind === 'new') this.#accept({ ...asked, id: to.id }, wire.id)
-    else if (to.kind === 'open') this.#add(to.request, wire.id, to.graph)
+    else if (to.kind === 'open') this.#add(to.request, wire, to.graph)
     // A client that has not heard the answer asks for the part by its id.
     else if ((to.request.inParts?.partIds.length ?? 0) < PARTS_MAX)
       this.#ledger.fact({ type: 'added', request: to.request.wire.id, part: wire.id })
@@ -69,15 +69,19 @@ export class Submissions {
     const request = this.#ledger.state.requests.get(wire.id)
     if (request === undefined) return
     request.rootBytesBefore = this.#ledger.moment.ownBlobBytes
-    if (part !== undefined) this.#parts.openRequests.heard(request)
+    if (part !== undefined) this.#parts.openRequests.heard(request, wire.entry.peerId)
     this.#parts.criticalPaths.begun(request)
     this.#parts.programSearch.prepare([...request.steps.values()])
   }
 
-  #add(request: Request, part: string, { derivations, wanted }: RequestWire['graph']): void {
+  #add(
+    request: Request,
+    { id: part, entry }: RequestWire,
+    { derivations, wanted }: RequestWire['graph'],
+  ): void {
     const graph = derivations.length === 0 ? {} : { graph: { derivations, wanted } }
     this.#ledger.fact({ type: 'added', request: request.wire.id, part, ...graph })
-    this.#parts.openRequests.heard(request)
+    this.#parts.openRequests.heard(request, entry.peerId)
     const steps = derivations.flatMap(({ name }) => request.steps.get(name) ?? [])
     if (steps.length === 0) return
     this.#parts.criticalPaths.added(request, steps)

@@ -1,29 +1,25 @@
-/** Endpoints as clients without mesh see them: with a public certificate, and behind nginx. */
+/** Endpoints as clients without mesh see them: with a public certificate. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
-import { copyFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
-import { TOOL_SETTINGS } from '../../../src/cli/cache/tool-settings.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
 import { PassMade } from '../../../src/wire/trust/members.ts'
 import { olderPrograms } from '../../compat/released.ts'
 import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
-import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
+import { lacks } from '../../support/needs.ts'
 import { certify } from '../../support/test-authority.ts'
-import { Bazel } from '../bazel/bazel.ts'
 import { joinRoot } from '../join-root.ts'
-import { freePort, openMesh, until, type Daemon } from '../meshes.ts'
-import { runNginx } from '../nginx.ts'
+import { openMesh, until, type Daemon } from '../meshes.ts'
 import { openNix } from '../nix/nix.ts'
 import { CacheClient, makeToken, order, send, untilReplicas } from './cache-client.ts'
 
-const NGINX_CONF = join(import.meta.dirname, '../../../contrib/nginx/endpoint.conf')
 const httpsOf = ({ file }: Daemon): string => (file.http ?? '').replace('http:', 'https:')
 const bearer = (token: string) => ({ authorization: `Bearer ${token}` })
 
@@ -238,109 +234,5 @@ test(
       const trusting = new CacheClient(httpsOf(edge), { token, authority: renewed.authority })
       await until('the new certificate', () => trusting.get('absent').catch(() => undefined))
     })
-  },
-)
-
-test(
-  'endpoint: Bazel executes and caches through nginx, which spreads its calls over two endpoints',
-  { timeout: 300_000, skip: lacks('openssl', 'nginx', 'a newer Bazel') },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const tls = certify(mesh.directory, '127.0.0.1')
-    const port = await freePort()
-    const origin = `https://127.0.0.1:${port}`
-    const root = await mesh.start({ name: 'root', role: 'root' })
-    await Promise.all(['a', 'b'].map((name) => joinRoot(mesh, root, { name, role: 'store' })))
-    const args = ['--endpoint-plain', '--http-url', origin]
-    const [a, b] = await Promise.all([
-      mesh.start({ name: 'a', args, isProcess: true }),
-      mesh.start({ name: 'b', args }),
-      mesh.start({ name: 'w1', role: 'worker', listen: 'none', cpus: 2, parents: [root] }),
-    ])
-    await using _ = await runNginx(mesh.directory, {
-      text: readFileSync(NGINX_CONF, 'utf8'),
-      port,
-      replacements: {
-        'listen 443': `listen 127.0.0.1:${port}`,
-        '10.0.0.1:7420': new URL(a.file.http ?? '').host,
-        '10.0.0.2:7420': new URL(b.file.http ?? '').host,
-        '/etc/ssl/mesh.example.pem': tls.certificate,
-        '/etc/ssl/mesh.example.key': tls.key,
-        'Host mesh.example': `Host 127.0.0.1:${port}`,
-      },
-    })
-    await order(root, 'caches/main', {})
-    await untilReplicas(root, 'a', 'b')
-    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
-    const ca = readFileSync(tls.authority)
-    const denied = {
-      '/cache/main/k': 401,
-      '/api/status': 403,
-      '/nix/nix-cache-info': 401,
-      [`/cas/${sha256('')}`]: 403,
-    }
-    for (const [path, status] of Object.entries(denied))
-      assert.equal(
-        (await send(origin + path, { ca })).status,
-        status,
-        `the proxy is no local user: ${path}`,
-      )
-
-    await using bazel = new Bazel(join(mesh.directory, 'bazel/work'), a, NEWER_BAZEL)
-    const grpcs = origin.replace('https', 'grpcs')
-    const build = async (shown: string, ...flags: readonly string[]): Promise<string> => {
-      await bazel.clean()
-      bazel.write(
-        '.bazelrc',
-        `build --tls_certificate=${tls.authority} --remote_header=authorization="Bearer ${shown}"\n`,
-      )
-      const { code, text } = await bazel.build(...flags, '//app:second', '//app:counted')
-      assert.equal(code, 0, text)
-      assert.equal(
-        readFileSync(join(bazel.directory, 'bazel-bin/app/second.txt'), 'utf8'),
-        'world\nworld\n',
-      )
-      return text
-    }
-    const asCache = ['--remote_executor=', `--remote_cache=${grpcs}`, '--remote_instance_name=main']
-    assert.match(
-      await build(await passOf(root), `--remote_executor=${grpcs}`),
-      /\b3 remote\b(?! cache)/,
-    )
-    assert.doesNotMatch(await build(token, ...asCache), /remote cache hit/)
-    assert.match(await build(token, ...asCache), /3 remote cache hit/)
-    await a.kill()
-    assert.match(
-      await build(token, '--remote_executor=', `--remote_cache=${origin}/cache/main`),
-      /3 remote cache hit/,
-    )
-
-    // With the printed settings, a build survives the eviction of an output that was a hit.
-    const { lines } = TOOL_SETTINGS.bazel({
-      name: 'main',
-      origin: b.file.http ?? '',
-      mayWrite: true,
-    })
-    bazel.write('.bazelrc', lines.join('\n'))
-    bazel.write('mesh-token.bazelrc', `build --remote_header='Authorization=Bearer ${token}'`)
-    for (const flags of [[], ['--config=mesh-lazy']]) {
-      await bazel.clean()
-      assert.match(
-        (await bazel.build('--remote_executor=', ...flags, '//app:second')).text,
-        /2 remote cache hit/,
-      )
-      if (flags.length === 0) assert(existsSync(join(bazel.directory, 'bazel-bin/app/first.txt')))
-    }
-    await order(root, 'caches/main/clear', {})
-    bazel.write(
-      'app/BUILD',
-      readFileSync(join(bazel.directory, 'app/BUILD'), 'utf8').replace('ls app', 'ls -a app'),
-    )
-    const { code, text } = await bazel.build(
-      '--remote_executor=',
-      '--config=mesh-lazy',
-      '//app:second',
-    )
-    assert.deepEqual([code, /retrying/.test(text)], [0, true], text)
   },
 )

@@ -4,8 +4,9 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { bearerPath } from '../../../src/node/api/web/access.ts'
-import { openMesh } from '../meshes.ts'
+import { openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
+import { hashIn } from '../../../src/nix/store-path.ts'
 
 test('nix: objects are uploaded over HTTP by who may submit', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
@@ -92,3 +93,35 @@ test('nix: an upload that is not what it says is refused', { timeout: 60_000 }, 
   )
   assert.equal((await fetch(`${node.file.http}/nix/${object}.narinfo`)).status, 404)
 })
+
+test(
+  'nix: a path whose contents no node has is a miss, and is uploaded again',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const netrc = join(mesh.directory, 'netrc')
+    const nix = openNix(t, mesh.directory, { 'netrc-file': netrc })
+    if (nix === undefined) return
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const [a, b] = await Promise.all([
+      mesh.start({ name: 'a', role: 'client', parents: [root], isProcess: true }),
+      mesh.start({ name: 'b', role: 'client', parents: [root] }),
+    ])
+    const [path = ''] = await nix.lines('nix-store', '--add', 'prelude.nix')
+    const upload = async ({ directory, file }: typeof a): Promise<void> => {
+      writeFileSync(
+        netrc,
+        `machine 127.0.0.1 login any password ${readFileSync(bearerPath(directory), 'latin1')}`,
+      )
+      await nix.lines('nix', 'copy', '--to', `${file.http}/nix`, path)
+    }
+    const status = async (): Promise<number> =>
+      (await fetch(`${b.file.http}/nix/${hashIn(path)}.narinfo`)).status
+    await upload(a)
+    await until('the path at the other node', async () => (await status()) === 200 || undefined)
+    await a.kill()
+    assert.equal(await status(), 404)
+    await upload(b)
+    assert.equal(await status(), 200)
+  },
+)

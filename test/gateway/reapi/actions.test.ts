@@ -5,6 +5,7 @@ import { mkdtempDisposableSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
 import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/protobuf.ts'
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
@@ -88,6 +89,9 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     obtain: () => Promise.resolve(false),
     obtainAll: () => Promise.resolve(),
     gather: () => Promise.resolve(false),
+    endpointId: undefined,
+    onOutputs: () => undefined,
+    watchers: { share: () => undefined, areElsewhere: async () => false },
     cacheStamp: () => Promise.resolve(''),
   })
 }
@@ -399,8 +403,10 @@ test('reapi: an action is ended when its client does not come back', async () =>
   clock.step(9_000)
   await watch(new GrpcError(STATUS.cancelled, 'it has given up'))
   clock.step(900)
+  await setImmediate()
   assert.deepEqual(cancelled, [])
   clock.step(200)
+  await setImmediate()
   assert.deepEqual(cancelled, [operation.name])
 })
 

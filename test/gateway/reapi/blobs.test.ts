@@ -34,7 +34,6 @@ import {
   WRITE,
   WRITE_ANSWER,
 } from '../../../src/gateway/reapi/messages.ts'
-import { ToldBlobs } from '../../../src/gateway/reapi/told-blobs.ts'
 import type { FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { Uploads } from '../../../src/store/uploads.ts'
 import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../../src/wire/digest.ts'
@@ -53,28 +52,25 @@ interface Place extends AsyncDisposable {
   readonly store: FsBlobStore
   /** What `obtain` finds. */
   readonly elsewhere: Map<Digest, Uint8Array>
-  readonly told: ToldBlobs
 }
 
 async function open(clock?: ManualClock): Promise<Place> {
   const here = await openStore(clock)
   const { store } = here
   const elsewhere = new Map<Digest, Uint8Array>()
-  const told = new ToldBlobs()
   const obtain = async (digest: Digest): Promise<boolean> => {
     const bytes = elsewhere.get(digest)
     if (bytes === undefined) throw new MeshError('MESH0501', 'nobody has it')
     await store.put(bytes)
     return true
   }
-  const blobs = { store, obtain, told, gather: async () => false }
+  const blobs = { store, obtain, gather: async () => false }
   const uploads = new Uploads({ clock: new ManualClock(), store })
   const client = await openClient(new Map(blobMethods(async () => blobs, uploads)))
   return {
     client,
     store,
     elsewhere,
-    told,
     async [Symbol.asyncDispose]() {
       await client[Symbol.asyncDispose]()
       uploads[Symbol.dispose]()
@@ -278,18 +274,6 @@ test('reapi: a blob is missing under another size, and the empty one never is', 
   const asked = [ref, { ...ref, size: 99 }, absent, absent, { digest: EMPTY_DIGEST, size: 0 }]
   assert.deepEqual(await missingOf(place, asked), [{ ...ref, size: 99 }, absent])
   assert.deepEqual(await missingOf(place, [{ ...ref, size: 99 }]), [{ ...ref, size: 99 }])
-})
-
-test('reapi: what a result has named is not missing while another node has it', async () => {
-  await using place = await open()
-  const { store, elsewhere, told } = place
-  const [dropped, lost, sent] = [randomBytes(100), randomBytes(100), randomBytes(100)]
-  for (const bytes of [dropped, sent]) elsewhere.set(refOfBytes(bytes).digest, bytes)
-  told.add([refOfBytes(dropped), refOfBytes(lost)])
-  // Nobody is asked for what only the client may have.
-  const refs = [dropped, lost, sent].map((bytes) => refOfBytes(bytes))
-  assert.deepEqual(await missingOf(place, refs), refs.slice(1))
-  assert.equal(await store.sizeOf(refOfBytes(dropped).digest), 100)
 })
 
 test('reapi: batches answer for each blob, up to the size that is told', async () => {

@@ -104,13 +104,13 @@ const held = (answer: Answer): Question => ({
 test('web-door: a login link works once, and for five minutes', async (t) => {
   const port = await openPort(t)
   const by = { principal: port.principals.local }
-  const code = port.sessions.invite(by)
+  const code = await port.sessions.invite(by)
   port.clock.step(5 * MINUTE_MS)
   const first = await port.login(code)
   assert.equal(first.status, 200)
   const again = await port.login(code)
   assert.deepEqual([again.status, codeOf(again)], [403, 'MESH0111'])
-  const late = port.sessions.invite(by)
+  const late = await port.sessions.invite(by)
   port.clock.step(5 * MINUTE_MS + 1)
   assert.equal((await port.login(late)).status, 403)
   assert.equal((await port.get('/', held(first))).status, 200)
@@ -119,17 +119,17 @@ test('web-door: a login link works once, and for five minutes', async (t) => {
 test('web-door: the cookie is for this site, this path and no script; over TLS for TLS alone', async (t) => {
   const port = await openPort(t)
   const invite = () => port.sessions.invite({ principal: port.principals.local })
-  const plain = cookieOf(await port.login(invite()))
+  const plain = cookieOf(await port.login(await invite()))
   const attributes = '; Path=/; HttpOnly; SameSite=Strict; Max-Age=43200'
   assert.match(plain, new RegExp(`^mesh_[0-9a-f]{8}=[\\w-]{43}${attributes}$`))
-  const secure = cookieOf(await port.login(invite(), port.https))
+  const secure = cookieOf(await port.login(await invite(), port.https))
   assert.match(secure, new RegExp(`^mesh_[0-9a-f]{8}=[\\w-]{43}${attributes}; Secure$`))
 })
 
 test('web-door: a session ends after twelve hours, at a logout, and with the member', async (t) => {
   const port = await openPort(t)
   const page = async (login: Answer): Promise<number> => (await port.get('/', held(login))).status
-  const enter = (by: Caller): Promise<Answer> => port.login(port.sessions.invite(by))
+  const enter = async (by: Caller): Promise<Answer> => port.login(await port.sessions.invite(by))
   const local = await enter({ principal: port.principals.local })
   const other = await enter({ principal: port.principals.local })
   assert.equal((await port.get('/logout', { ...held(other), method: 'POST' })).status, 303)
@@ -145,7 +145,7 @@ test('web-door: a session ends after twelve hours, at a logout, and with the mem
 
 test('web-door: pages run no scripts but their own, and stand in no frame', async (t) => {
   const port = await openPort(t)
-  const login = await port.login(port.sessions.invite({ principal: port.principals.local }))
+  const login = await port.login(await port.sessions.invite({ principal: port.principals.local }))
   for (const answer of [await port.get('/login'), await port.get('/', held(login)), login]) {
     const { headers } = answer
     assert.equal(
@@ -196,10 +196,11 @@ test('web-door: the script is kept by browsers until it changes, and sent as sma
 
 test('web-door: logins outlive the node; a logout and a strange file do not', async (t) => {
   const port = await openPort(t)
-  const enter = () => port.login(port.sessions.invite({ principal: port.principals.local }))
+  const enter = async () =>
+    port.login(await port.sessions.invite({ principal: port.principals.local }))
   const [stays, leaves] = [held(await enter()), held(await enter())]
   const ann = { proof: port.ann.prove({ principal: port.ann.node }, null, HOUR_MS) }
-  const member = held(await port.login(port.sessions.invite(ann)))
+  const member = held(await port.login(await port.sessions.invite(ann)))
   await port.get('/logout', { ...leaves, method: 'POST' })
   await port.sessions.written()
   const deps = { clock: port.clock, random, log, principals: port.principals }
@@ -217,7 +218,7 @@ test('web-door: logins outlive the node; a logout and a strange file do not', as
 
 test('web-door: another host name and another origin are refused, whatever is shown', async (t) => {
   const port = await openPort(t)
-  const login = await port.login(port.sessions.invite({ principal: port.principals.local }))
+  const login = await port.login(await port.sessions.invite({ principal: port.principals.local }))
   const { headers } = held(login)
   const own = `127.0.0.1:${port.port}`
   const cases: [headers: Record<string, string>, status: number][] = [
@@ -242,7 +243,7 @@ test('web-door: behind a reverse proxy pages have its host and origin, and blobs
   const proxied = 'https://mesh.example:8443'
   const port = await openPort(t, proxied)
   const host = 'mesh.example'
-  const code = port.sessions.invite({ principal: port.principals.local })
+  const code = await port.sessions.invite({ principal: port.principals.local })
   const login = await ask(`${port.url}/login`, {
     ...{ method: 'POST', body: code, headers: { host, origin: proxied } },
   })

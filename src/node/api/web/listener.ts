@@ -99,6 +99,7 @@ export class WebListener {
     const isGreeting = request.method === 'POST' && (path === GREETING_PATH || path === '/login')
     try {
       this.#limit(isGreeting ? this.#greetings : this.#questions, request, response)
+      await this.#deps.sessions.ready(request.headers.cookie)
       if (path === GREETING_PATH) await this.#greet(request, response)
       else if (isPage(path)) await this.#page(path, request, response)
       else if (path.startsWith(INSTALL_PATH)) await this.#install(path, response)
@@ -226,11 +227,11 @@ export class WebListener {
         return send(response, 200, HTML, loginPage(versionsOf(await this.#loadAssets())))
       case 'POST /login': {
         const code = Buffer.from(await this.#body(request, CODE_BYTES_MAX)).toString()
-        response.setHeader('set-cookie', sessions.redeem(code, { isSecure }))
+        response.setHeader('set-cookie', await sessions.redeem(code, { isSecure }))
         return send(response, 200, 'application/json', '{}')
       }
       case 'POST /logout':
-        sessions.end(request.headers.cookie)
+        await sessions.end(request.headers.cookie)
         return redirect(response, '/login')
       default:
         if (request.method === 'GET' && isPlace(path)) return await this.#show(request, response)

@@ -12,6 +12,7 @@ import type { Random } from '../../../base/random.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/digest.ts'
 import type { Caller, Principals } from '../../trust/principals.ts'
+import type { SharedLogins } from './shared-logins.ts'
 
 const CODE_MS = 5 * 60_000
 const SESSION_MS = 12 * 3600_000
@@ -44,7 +45,9 @@ export interface SessionsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly principals: Pick<Principals, 'local' | 'shared'>
+  readonly principals: Pick<Principals, 'local' | 'shared' | 'prove'>
+  /** At an endpoint: the logins that count at all endpoints. */
+  readonly shared?: SharedLogins | undefined
 }
 
 export class Sessions {
@@ -76,12 +79,31 @@ export class Sessions {
   }
 
   /** For a link: whoever opens it first is `asker` here. */
-  invite(asker: Caller): string {
+  async invite(asker: Caller): Promise<string> {
+    const { shared, principals } = this.#deps
+    // Other endpoints cannot verify a user of a node without a certificate.
+    if (shared !== undefined && (asker.proof ?? asker.principal?.holder) !== undefined)
+      return shared.add('link', principals.prove(asker, null, CODE_MS + SESSION_MS), CODE_MS)
     return this.#keep(this.#codes, asker, CODE_MS, CODES_MAX)
   }
 
   /** The cookie for a code, as `set-cookie` wants it. Throws MESH0111 for one that was used or is too old. */
-  redeem(code: string, options: { readonly isSecure: boolean }): string {
+  async redeem(code: string, options: { readonly isSecure: boolean }): Promise<string> {
+    const cookie = (await this.#redeemShared(code)) ?? this.#redeemOwn(code)
+    const secure = options.isSecure ? '; Secure' : ''
+    return `${cookie}; Path=/; HttpOnly; SameSite=Strict; Max-Age=${SESSION_MS / 1000}${secure}`
+  }
+
+  async #redeemShared(code: string): Promise<string | undefined> {
+    const { shared } = this.#deps
+    await shared?.caughtUp()
+    const proof = shared?.find('link', code)
+    if (shared === undefined || proof === undefined) return undefined
+    const [secret] = await Promise.all([shared.add('session', proof, SESSION_MS), shared.end(code)])
+    return `${shared.cookie}=${secret}`
+  }
+
+  #redeemOwn(code: string): string {
     const key = sha256(code)
     const held = this.#codes.get(key)
     this.#codes.delete(key)
@@ -91,11 +113,19 @@ export class Sessions {
       })
     const secret = this.#keep(this.#sessions, held.asker, SESSION_MS, SESSIONS_MAX)
     this.#write()
-    const secure = options.isSecure ? '; Secure' : ''
-    return `${this.#cookie}=${secret}; Path=/; HttpOnly; SameSite=Strict; Max-Age=${SESSION_MS / 1000}${secure}`
+    return `${this.#cookie}=${secret}`
+  }
+
+  /** Resolves when `find` knows these cookies as the other endpoints do. */
+  async ready(cookies: string | undefined): Promise<void> {
+    if (this.#sharedSecretIn(cookies) !== undefined) await this.#deps.shared?.caughtUp()
   }
 
   find(cookies: string | undefined): Caller | undefined {
+    const sharedSecret = this.#sharedSecretIn(cookies)
+    const proof =
+      sharedSecret === undefined ? undefined : this.#deps.shared?.find('session', sharedSecret)
+    if (proof !== undefined) return { proof }
     const secret = this.#secretIn(cookies)
     const held = secret === undefined ? undefined : this.#sessions.get(sha256(secret))
     return held !== undefined && held.untilWallMs >= this.#deps.clock.wallMs()
@@ -103,14 +133,17 @@ export class Sessions {
       : undefined
   }
 
-  end(cookies: string | undefined): void {
+  async end(cookies: string | undefined): Promise<void> {
     const secret = this.#secretIn(cookies)
     if (secret !== undefined && this.#sessions.delete(sha256(secret))) this.#write()
+    const sharedSecret = this.#sharedSecretIn(cookies)
+    if (sharedSecret !== undefined) await this.#deps.shared?.end(sharedSecret)
   }
 
   /** Resolves when what was said so far is on disk. */
-  written(): Promise<void> {
-    return this.#writing
+  async written(): Promise<void> {
+    await this.#writing
+    await this.#deps.shared?.written()
   }
 
   #keep(held: Map<Digest, Held>, asker: Caller, forMs: number, countMax: number): string {
@@ -120,9 +153,13 @@ export class Sessions {
     return secret
   }
 
-  #secretIn(cookies = ''): string | undefined {
-    const [, secret] =
-      new RegExp(`(?:^|;\\s*)${this.#cookie}=([\\w-]{16,64})(?:;|$)`).exec(cookies) ?? []
+  #sharedSecretIn(cookies: string | undefined): string | undefined {
+    const { shared } = this.#deps
+    return shared && this.#secretIn(cookies, shared.cookie)
+  }
+
+  #secretIn(cookies = '', name = this.#cookie): string | undefined {
+    const [, secret] = new RegExp(`(?:^|;\\s*)${name}=([\\w-]{16,64})(?:;|$)`).exec(cookies) ?? []
     return secret
   }
 

@@ -66,7 +66,11 @@ export class BuiltObjects {
       isOpen(one) ? 'open' : 'withheld',
     )
     return {
-      objects: open.map(({ path, closure }) => ({ path, closure })),
+      objects: open.map(({ path, closure, upload }) => ({
+        path,
+        closure,
+        ...(upload && { upload }),
+      })),
       ...(withheld.length === 0 ? {} : { withheld: withheld.map(({ path }) => path) }),
     }
   }

@@ -14,6 +14,7 @@ import { pullRoute } from '../../blobs/copy-routes.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import { checkWait } from '../calls/callers.ts'
+import { recordHashOf, uploadRecord, withSignatures } from '../../../gateway/nix/upload-records.ts'
 
 /** Uploads of one member. Each is a line of the audit log, whose size is bounded. */
 const UPLOADS = { perSecond: 10, burst: 100_000 }
@@ -42,7 +43,9 @@ export class UploadedObjects {
   }
 
   /** Throws MESH0605. */
-  async take({ objects, node, discarded = [] }: NewObjects, by: string): Promise<ObjectsTaken> {
+  async take(uploads: NewObjects, by: string): Promise<ObjectsTaken> {
+    const { node, discarded = [], derivations = [] } = uploads
+    const objects = [...uploads.objects, ...derivations]
     const { clock, audit } = this.#deps
     const member = memberOf(by)
     for (let count = objects.length + discarded.length; count > 0; count--)
@@ -67,16 +70,31 @@ export class UploadedObjects {
 
   async #decide(object: IndexedObject, node: string): Promise<boolean> {
     const { objects, storeObjects, signal } = this.#deps
-    const hash = hashIn(object.path)
-    const [indexed] = await objects.find([hash])
-    // Under the name of a derivation the index has the log of its build.
-    if (isDerivation(object.path) || (indexed && isDerivation(indexed.path))) return false
-    if (indexed !== undefined && indexed.closure.digest !== object.closure.digest) {
-      const known = await storeObjects.findWhole(hash, signal)
-      if (known !== undefined)
-        return encodeClosure(new Map([[known.path, known]])).entry.digest === object.closure.digest
-    }
-    await objects.add([object])
+    const { path, closure, upload } = object
+    const hash = hashIn(path)
+    const [[indexed], [record]] = await Promise.all([
+      objects.find([hash]),
+      objects.find([recordHashOf(hash)]),
+    ])
+    // Under the name of a derivation the index has the log of its build, so only the record has the file.
+    const isFile = isDerivation(path)
+    if (isFile && upload === undefined) return false
+    if (indexed && (indexed.upload !== undefined || isDerivation(indexed.path) !== isFile))
+      return false
+    const before = isFile ? record : (indexed ?? record)
+    const isPlaced = before?.closure.digest === closure.digest
+    const known =
+      before === undefined || isPlaced ? undefined : await storeObjects.findWhole(hash, signal)
+    if (known && encodeClosure(new Map([[known.path, known]])).entry.digest !== closure.digest)
+      return false
+    const first = record?.closure.digest === closure.digest ? record.upload : undefined
+    // A false content address would make Nix refuse a path that the mesh has served so far.
+    const info = upload && (isPlaced || known ? withSignatures(first, upload) : upload)
+    await objects.add([
+      ...(isFile || known ? [] : [{ path, closure }]),
+      ...(info ? [uploadRecord(hash, closure, info)] : []),
+    ])
+    if (known !== undefined) return true
     await this.#copy(object, node)
     return true
   }

@@ -1,0 +1,51 @@
+/**
+ * An upload has a second entry in the index of objects, with the signatures, deriver and content address of its narinfo.
+ * The entry under the path itself cannot hold them: any closure with that path replaces it, and for a derivation it
+ * names the build log.
+ */
+import { encodeNix32 } from '../../nix/nix32.ts'
+import type { NarInfo } from '../../nix/narinfo.ts'
+import { sha256, type BlobRef } from '../../wire/digest.ts'
+import { UPLOAD_SIGNATURES_MAX, UploadInfo } from '../../wire/store-objects.ts'
+import type { IndexedObject } from './object-index.ts'
+
+/** The key of the record for the path with this hash. */
+export const recordHashOf = (hash: string): string =>
+  encodeNix32(Buffer.from(sha256(`upload ${hash}`), 'hex').subarray(0, 20))
+
+/** `closure` has only the uploaded object, so its digest identifies the contents that `upload` describes. */
+export const uploadRecord = (
+  hash: string,
+  { digest, size }: BlobRef,
+  upload: UploadInfo,
+): IndexedObject => ({
+  path: `/nix/store/${recordHashOf(hash)}-upload`,
+  closure: { digest, size },
+  upload,
+})
+
+/** Leaves out malformed fields, for which Nix would refuse the whole narinfo. */
+export function uploadInfoOf(
+  info: Pick<NarInfo, 'signatures' | 'deriver' | 'contentAddress'>,
+): UploadInfo {
+  const { shape } = UploadInfo
+  const deriver = shape.deriver.safeParse(info.deriver).data
+  const contentAddress = shape.contentAddress.safeParse(info.contentAddress).data
+  const signatures = info.signatures.filter(
+    (one) => shape.signatures.element.safeParse(one).success,
+  )
+  return {
+    signatures: signatures.slice(0, UPLOAD_SIGNATURES_MAX),
+    ...(deriver && { deriver }),
+    ...(contentAddress && { contentAddress }),
+  }
+}
+
+/** A later upload of a path adds signatures, and changes nothing else. */
+export const withSignatures = (first: UploadInfo | undefined, later: UploadInfo): UploadInfo => ({
+  ...first,
+  signatures: [...new Set([...(first?.signatures ?? []), ...later.signatures])].slice(
+    0,
+    UPLOAD_SIGNATURES_MAX,
+  ),
+})

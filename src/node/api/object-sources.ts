@@ -1,0 +1,40 @@
+/** Where the Nix binary cache gets blobs. An endpoint asks the other endpoints and the keepers first, which needs no root. */
+import type { StoreObjectsDeps } from '../../gateway/nix/store-objects.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { BlobRef } from '../../wire/digest.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import type { EndpointLinks } from '../caches/endpoint-links.ts'
+
+interface Deps {
+  readonly store: BlobStore
+  readonly blobs: Blobs
+  readonly endpointLinks: EndpointLinks
+}
+
+type Sources = Pick<
+  StoreObjectsDeps,
+  'obtain' | 'obtainBlob' | 'announce' | 'sizeAtEndpoints' | 'mayFetchLater'
+>
+
+export function objectSources(
+  { store, blobs, endpointLinks }: Deps,
+  { isEndpoint }: { readonly isEndpoint: boolean },
+): Sources {
+  endpointLinks.handle('size', ({ digest }) => store.sizeOf(digest))
+  const isMissing = async (ref: BlobRef): Promise<boolean> =>
+    (await store.missing([ref])).length > 0
+  const obtain: Sources['obtain'] = (entry, signal) =>
+    blobs.obtain([entry], { peers: endpointLinks.records, signal })
+  return {
+    obtain,
+    async obtainBlob({ digest, size }, signal) {
+      if (await isMissing({ digest, size }))
+        await obtain({ kind: 'file', digest, size, executable: false }, signal)
+    },
+    announce: ({ digest, size }) => blobs.index.announcer.add(digest, size, 'root'),
+    sizeAtEndpoints: async (digest) => (await endpointLinks.callAll({ kind: 'size', digest }))[0],
+    // A laptop must not download every path that Nix asks about.
+    mayFetchLater: async (ref, signal) =>
+      !isEndpoint && (await isMissing(ref)) && (await blobs.isHeld(ref, signal)),
+  }
+}

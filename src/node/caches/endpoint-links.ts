@@ -1,0 +1,91 @@
+/** Calls the other endpoints over the links of the caches, and answers their calls. Other nodes do neither. */
+import type { Clock } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { orLate } from '../../base/or-late.ts'
+import { EndpointAnswer, type EndpointCall } from '../../wire/endpoint-messages.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import { may } from '../../wire/trust/roles.ts'
+import type { Standing } from '../trust/standing.ts'
+import type { Peer } from './cache-peers.ts'
+
+/** A caller waits this long for a silent endpoint. */
+const WAIT_MS = 2_000
+/** After this time the link is closed, and the next link begins with the whole state. */
+const ANSWER_MS = 10_000
+
+type Kind = EndpointCall['kind']
+type CallOf<K extends Kind> = Extract<EndpointCall, { kind: K }>
+type Handler<C> = (call: C) => Promise<number | void> | number | void
+
+export class EndpointLinks {
+  readonly #clock: Clock
+  readonly #isEndpoint: boolean
+  readonly #linked = new Set<Peer>()
+  /** Keepers that are no endpoints, and nodes of an older version. */
+  readonly #unable = new WeakSet<Peer>()
+  readonly #handlers = new Map<Kind, Handler<EndpointCall>>()
+  readonly #states: (() => Iterable<EndpointCall>)[] = []
+
+  constructor(clock: Clock, { isEndpoint }: { readonly isEndpoint: boolean }) {
+    this.#clock = clock
+    this.#isEndpoint = isEndpoint
+  }
+
+  /** The connected endpoints and keepers. */
+  get records(): PeerRecord[] {
+    return [...this.#linked].map(({ node }) => node.record)
+  }
+
+  handle<K extends Kind>(kind: K, handler: Handler<CallOf<K>>): void {
+    const fits = (call: EndpointCall): call is CallOf<K> => call.kind === kind
+    this.#handlers.set(kind, (call) => (fits(call) ? handler(call) : undefined))
+  }
+
+  /** Each new link gets these calls, so that an endpoint which was offline catches up. */
+  sendOnLink(state: () => Iterable<EndpointCall>): void {
+    this.#states.push(state)
+  }
+
+  onLink(peer: Peer): void {
+    if (!this.#isEndpoint) return
+    this.#linked.add(peer)
+    void peer.link.closed.then(() => this.#linked.delete(peer))
+    for (const state of this.#states) void this.#sendAll(peer, state())
+  }
+
+  async #sendAll(peer: Peer, calls: Iterable<EndpointCall>): Promise<void> {
+    for (const call of calls) if ((await this.#call(peer, call)) === undefined) return
+  }
+
+  /** The values that connected endpoints answer in time. Never rejects. */
+  async callAll(call: EndpointCall): Promise<number[]> {
+    const answers = await Promise.all(
+      [...this.#linked]
+        .filter((peer) => !this.#unable.has(peer))
+        .map((peer) =>
+          orLate(this.#clock, this.#call(peer, call), { limitMs: WAIT_MS, late: undefined }),
+        ),
+    )
+    return answers.flatMap((answer) => answer?.value ?? [])
+  }
+
+  async #call(peer: Peer, call: EndpointCall): Promise<EndpointAnswer | undefined> {
+    try {
+      return await peer.link.call({ method: 'endpoint', call }, EndpointAnswer, ANSWER_MS)
+    } catch (error) {
+      if (hasCode(error, 'MESH0210', 'MESH0603', 'MESH0604')) this.#unable.add(peer)
+      // The call may have carried a logout, which the next link repeats.
+      else peer.link.close()
+      return undefined
+    }
+  }
+
+  /** Throws MESH0603 and MESH0604. */
+  async answer(call: EndpointCall, { roles }: Standing): Promise<EndpointAnswer> {
+    if (!this.#isEndpoint) throw new MeshError('MESH0604', 'this node is no endpoint')
+    if (!may(roles, 'answer'))
+      throw new MeshError('MESH0603', `a node with the roles ${roles.join()} cannot be an endpoint`)
+    const value = await this.#handlers.get(call.kind)?.(call)
+    return { value: typeof value === 'number' ? value : null }
+  }
+}

@@ -1,0 +1,50 @@
+/** The endpoints that feed one open request, and the sum of their reports. */
+import { remember } from '../../base/oldest.ts'
+import { OPEN_IDLE_MS, REPORT_SLOWEST_MAX, type BuildReport } from '../../wire/build-report.ts'
+
+/** Nodes and reports of one request; beyond it the one that was heard longest ago is forgotten. */
+const SHARES_MAX = 256
+
+export class SharedReports {
+  readonly #heardMs = new Map<string, number>()
+  readonly #reports = new Map<string, BuildReport>()
+
+  heard(node: string, nowMs: number): void {
+    remember(this.#heardMs, node, nowMs, SHARES_MAX)
+  }
+
+  left(node: string): void {
+    this.#heardMs.delete(node)
+  }
+
+  /** The nodes that have neither left nor fallen silent. */
+  active(nowMs: number): string[] {
+    return [...this.#heardMs].flatMap(([node, atMs]) => (nowMs - atMs < OPEN_IDLE_MS ? [node] : []))
+  }
+
+  /** Replaces the report of one share, and returns the sum of all. */
+  sumWith(share: string, report: BuildReport): BuildReport {
+    remember(this.#reports, share, { ...report, misses: [], local: [] }, SHARES_MAX)
+    const all = [...this.#reports.values()]
+    const sum = (name: keyof BuildReport['counts']): number =>
+      Math.min(
+        Number.MAX_SAFE_INTEGER,
+        all.reduce((total, { counts }) => total + counts[name], 0),
+      )
+    return {
+      ...report,
+      counts: {
+        localHit: sum('localHit'),
+        remoteHit: sum('remoteHit'),
+        remote: sum('remote'),
+        local: sum('local'),
+        failed: sum('failed'),
+      },
+      slowest: all
+        .flatMap(({ slowest }) => slowest)
+        .toSorted((a, b) => b.ms - a.ms)
+        .slice(0, REPORT_SLOWEST_MAX),
+      failed: all.flatMap(({ failed }) => failed).slice(0, REPORT_SLOWEST_MAX),
+    }
+  }
+}

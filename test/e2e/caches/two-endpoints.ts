@@ -1,0 +1,51 @@
+/** A root, the cache `main`, and the endpoints `a` and `b` behind nginx. */
+import { readFileSync } from 'node:fs'
+import type { TestContext } from 'node:test'
+import { RequestView } from '../../../src/wire/api.ts'
+import { PassMade } from '../../../src/wire/trust/members.ts'
+import { invocationHeaders, RemoteClient } from '../../gateway/reapi/remote-client.ts'
+import { certify } from '../../support/test-authority.ts'
+import { joinRoot } from '../join-root.ts'
+import { freePort, openMesh, type Daemon } from '../meshes.ts'
+import { balance } from '../nginx.ts'
+import { order, untilReplicas } from './cache-client.ts'
+
+const hostOf = ({ file }: Daemon): string => new URL(file.http ?? '').host
+
+export async function openTwoEndpoints(t: TestContext) {
+  const stack = new AsyncDisposableStack()
+  t.after(() => stack.disposeAsync())
+  const mesh = stack.use(await openMesh(t))
+  const tls = certify(mesh.directory, '127.0.0.1')
+  const port = await freePort()
+  const origin = `https://127.0.0.1:${port}`
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  await Promise.all(['a', 'b'].map((name) => joinRoot(mesh, root, { name, role: 'store,client' })))
+  const startEndpoint = (name: string): Promise<Daemon> =>
+    mesh.start({ name, args: ['--endpoint-plain', '--http-url', origin], isProcess: name === 'a' })
+  const [a, b] = await Promise.all([startEndpoint('a'), startEndpoint('b')])
+  stack.use(await balance(mesh.directory, { port, endpoints: [hostOf(a), hostOf(b)], tls }))
+  await order(root, 'caches/main', {})
+  await untilReplicas(root, 'a', 'b')
+  const { pass } = PassMade.parse(await order(root, 'passes', { ttlMs: 600_000 }))
+  return {
+    ...{ mesh, root, a, b, origin, tls, pass, startEndpoint },
+    ca: readFileSync(tls.authority),
+    requests: async () => RequestView.array().parse(await order(root, 'requests')),
+    startWorker: async (name = 'w1'): Promise<Daemon> => {
+      await joinRoot(mesh, root, { name, role: 'worker' })
+      const worker = await mesh.start({ name, listen: 'none', cpus: 2 })
+      await mesh.desk(root).untilReady(name)
+      return worker
+    },
+    /** All of these clients belong to one invocation. */
+    clientAt: ({ file }: Daemon, token = pass): RemoteClient => {
+      const client = new RemoteClient(file.http ?? '', {
+        ...invocationHeaders('one'),
+        authorization: `Bearer ${token}`,
+      })
+      client.grpc.session.on('error', () => undefined)
+      return stack.use(client)
+    },
+  }
+}
