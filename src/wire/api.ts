@@ -723,5 +723,7 @@ export const CacheStamp = z.object({
    * from a node that coordinates while the root is offline.
    */
   invalidations: z.string().nullish(),
+  /** Digests of the userlands, files and kernels that workers have. Null while no worker has reported. */
+  hosts: z.array(z.string()).nullish(),
 })
 export type CacheStamp = z.infer<typeof CacheStamp>

@@ -5,11 +5,12 @@
  */
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { EMPTY_DIGEST, type BlobRef } from '../../wire/digest.ts'
+import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { blobsNamedBy } from '../reapi/named-blobs.ts'
 import { readStored } from '../reapi/stored-blobs.ts'
-import type { OpenCache } from './open-cache.ts'
+import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
+import type { CacheValue } from '../../wire/cache-messages.ts'
 
 /**
  * The blobs that a result names; undefined if the cache lacks one of them. The result is in the store, and `prefix` is the
@@ -37,6 +38,45 @@ export async function outputsOf(
     return (await hasAll(outputs, false)) ? outputs : undefined
   } catch (error) {
     if (hasCode(error, 'MESH0501')) return undefined
+    throw error
+  }
+}
+
+export const casKey = (digest: Digest): string => `cas/${digest}`
+
+/** The `refs` are blobs of the store that become values of the cache with the result. */
+export async function putResult(
+  deps: { readonly store: BlobStore; readonly cache: OpenCache },
+  key: string,
+  {
+    bytes,
+    refs,
+    headers,
+  }: { readonly bytes: Uint8Array; readonly refs: readonly BlobRef[] } & Pick<
+    CacheValue,
+    'headers'
+  >,
+): Promise<void> {
+  const { cache } = deps
+  await counted(cache, async () => {
+    for (const { size } of refs) checkWrite(cache, size)
+    const result = await receiveValue(deps, bytes, undefined)
+    const blobs = refs.filter(({ digest }) => digest !== EMPTY_DIGEST)
+    await cache.put([
+      ...blobs.map(({ digest, size }) => [casKey(digest), { blob: { digest, size } }] as const),
+      [key, { blob: result, ...(headers && { headers }) }],
+    ])
+    const writtenBytes = blobs.reduce((sum, { size }) => sum + size, result.size)
+    cache.count('bazel', { writes: 1, writtenBytes })
+  })
+}
+
+/** Counts a write that fails as refused. */
+export async function counted<T>(cache: OpenCache, write: () => Promise<T>): Promise<T> {
+  try {
+    return await write()
+  } catch (error) {
+    cache.count('bazel', { refused: 1 })
     throw error
   }
 }

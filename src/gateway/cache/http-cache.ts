@@ -27,6 +27,7 @@ import {
 } from './dialects.ts'
 import { HotValues } from './hot-values.ts'
 import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
+import { executedKey, type ExecutedResults } from './executed-results.ts'
 
 const KEY_CHARS_MAX = 1_024
 /** Uploads under way; one more is refused. */
@@ -67,18 +68,23 @@ interface Exchange {
 export class HttpCache {
   readonly #store: BlobStore
   readonly #log: Logger
+  readonly #executed: ExecutedResults
   readonly #hot: HotValues
   #uploadCount = 0
 
-  constructor({
-    clock,
-    store,
-    log,
-  }: {
-    readonly clock: Clock
-    readonly store: BlobStore
-    readonly log: Logger
-  }) {
+  constructor(
+    {
+      clock,
+      store,
+      log,
+    }: {
+      readonly clock: Clock
+      readonly store: BlobStore
+      readonly log: Logger
+    },
+    executed: ExecutedResults,
+  ) {
+    this.#executed = executed
     this.#hot = new HotValues(clock)
     this.#store = store
     this.#log = log
@@ -124,13 +130,22 @@ export class HttpCache {
     let isHit = false
     try {
       checkKey(key)
-      const [value] = await cache.find([key], { isRead: true })
+      const isResult = bazel?.kind === 'ac' && tool !== 'ccache'
+      const blob =
+        isResult && bazel.prefix === ''
+          ? await this.#executed.find(cache, bazel.digest, { mayExecute: false })
+          : undefined
+      const [value] = blob ? [{ blob }] : await cache.find([key], { isRead: true })
       isHit =
         value !== undefined &&
-        (bazel?.kind !== 'ac' ||
-          tool === 'ccache' ||
+        (!isResult ||
+          blob !== undefined ||
           (await this.#isWholeResult(cache, value.blob, bazel.prefix))) &&
-        (await this.#sendValue(cache, value, exchange))
+        (await this.#sendValue(
+          cache,
+          value,
+          blob && bazel ? { ...exchange, key: executedKey(bazel.digest) } : exchange,
+        ))
       if (!isHit) send(response, 404, 'text/plain', 'not in the cache\n')
       else if (request.method === 'GET') cache.count(tool, { readBytes: value?.blob.size ?? 0 })
     } finally {

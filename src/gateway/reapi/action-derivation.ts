@@ -53,6 +53,8 @@ export interface ActionDerivation extends Wanted {
   readonly derivation: Derivation
   /** False for `do_not_cache`. */
   readonly isCacheable: boolean
+  /** The action names an image without a digest, so the name may stand for another image later. */
+  readonly hasMovableImage: boolean
 }
 
 interface Deps extends Pick<Blobs, 'store'> {
@@ -128,6 +130,9 @@ export async function derivationOf(
   const isCacheable = !action.get(ACTION.doNotCache)
   return {
     isCacheable,
+    hasMovableImage: [imageName, kernelName].some(
+      (one) => one !== undefined && !/@sha256:[0-9a-f]{64}$/.test(one),
+    ),
     hasDirectoryBlobs: format === DIRECTORY_FORMAT.directory || format === DIRECTORY_FORMAT.both,
     directory,
     outputs,

@@ -3,7 +3,8 @@
  * finds its operation again; one that does not come back ends it.
  *
  * The name of an operation is the id of its request. If the request is that of an invocation, the name is the id of the part,
- * a slash, and the name of the job.
+ * a slash, and the name of the job. `CACHE:` comes first if the result is for a named cache, since WaitExecution has no
+ * instance name.
  */
 import assert from 'node:assert/strict'
 import type { Timer } from '../../base/clock.ts'
@@ -14,7 +15,7 @@ import { PRIORITY_DEFAULT, RequestView } from '../../wire/api.ts'
 import { answered } from '../../wire/answered.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/derivation.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/tree.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
@@ -35,12 +36,16 @@ import {
   digestMessage,
   EXECUTE,
   EXECUTION_POLICY,
+  INSTANCE,
   OPERATION,
   OPERATION_METADATA,
   refOf,
   STAGE,
 } from './messages.ts'
 import { callerOf, type Caller } from './request-metadata.ts'
+import { originOf, type ExecutedResults } from '../cache/executed-results.ts'
+import type { OpenCache } from '../cache/open-cache.ts'
+import { CacheName } from '../../wire/caches.ts'
 
 /** A client hears of its action at least this often: some give up a connection that is silent. */
 const TELL_MS = 20_000
@@ -54,6 +59,7 @@ const ENDED_MAX = 1_000
 
 export interface ExecutionDeps extends ResponseDeps {
   readonly random: Random
+  readonly executed: Pick<ExecutedResults, 'add' | 'find'>
   /** The id of this node, if it is an endpoint. */
   readonly endpointId: string | undefined
   /** A client that has lost its connection may wait for its operation at another endpoint. */
@@ -75,6 +81,8 @@ export interface Client {
   readonly connection: Connection
   /** The client may be on another machine. */
   readonly isRemote: boolean
+  /** Undefined for an instance name that is no cache. */
+  readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
 }
 
 interface Operation {
@@ -86,6 +94,8 @@ interface Operation {
   /** The user of its request. */
   readonly user: string
   readonly action: BlobRef
+  /** The named cache that gets the result. */
+  cache?: OpenCache | undefined
   stage: (typeof STAGE)[keyof typeof STAGE]
   response: Uint8Array | undefined
   /** Clients that wait for it. */
@@ -134,20 +144,15 @@ export class Executions {
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
-  /** The `ActionResult` that this node remembers. */
-  async cached(
-    action: Digest,
-    { user, headers, connection }: Client,
-  ): Promise<Uint8Array | undefined> {
-    const caller = callerOf(headers)
-    const invocation = this.#invocations.of(user, caller, connection)
-    const result = await this.known.find(action, { text: caller.text, user })
-    if (result !== undefined) invocation?.countHit()
-    return result
+  /** A lookup keeps its invocation active. Returns the function that counts it as a hit. */
+  lookedUp({ user, headers, connection }: Client): () => void {
+    const invocation = this.#invocations.of(user, callerOf(headers), connection)
+    return () => invocation?.countHit()
   }
 
   /** Throws RESOURCE_EXHAUSTED. */
-  begin(request: Message, { user, requests, headers, connection }: Client): Operation {
+  begin(request: Message, client: Client): Operation {
+    const { user, requests, headers, connection } = client
     const { random, clock } = this.#deps
     const id = randomId(random, 'r')
     const caller = callerOf(headers)
@@ -156,6 +161,7 @@ export class Executions {
       { name: id, user, action: refOf(request.get(EXECUTE.action)), caller, invocation },
       async (operation) => {
         const queuedMs = clock.wallMs()
+        operation.cache = await writableCache(client, request.get(INSTANCE))
         const isFresh = request.get(EXECUTE.skipCacheLookup)
         const action = await this.#derive(operation, requests, {
           // A request runs a name once, and a client may send an action again.
@@ -187,10 +193,11 @@ export class Executions {
    * Also one of another endpoint, or from before a restart. The owner of the request decides whether another user may read
    * it. Throws NOT_FOUND and MESH0603.
    */
-  async find(name: string, { user, requests, headers, connection }: Client): Promise<Operation> {
+  async find(name: string, client: Client): Promise<Operation> {
+    const { user, requests, headers, connection } = client
     const known = this.#operations.get(name)
     if (known?.user === user) return known
-    const { path, job } = placeOf(name)
+    const { path, job, instance } = placeOf(name)
     const query = job === undefined ? '' : `?derivation=${encodeURIComponent(job)}`
     const answer = await requests.ask(`${path}/graph${query}`)
     // After NOT_FOUND a client submits its action anew, and that waits for a root that is not reached.
@@ -208,6 +215,7 @@ export class Executions {
     const invocation = isShared ? this.#invocations.of(user, caller, connection) : undefined
     if (invocation !== undefined) invocation.isResumed = true
     const resume = async (operation: Operation): Promise<Finished> => {
+      if (request.user === user) operation.cache = await writableCache(client, instance)
       const isFresh = derivation.run.cache === false
       const action = await this.#derive(operation, requests, { name: derivation.name, isFresh })
       const { id, priority = PRIORITY_DEFAULT } = request
@@ -256,7 +264,8 @@ export class Executions {
       onAccepted: (id) => {
         if (operation.stage !== STAGE.unknown) return
         this.#operations.delete(operation.name)
-        operation.name = operation.invocation === undefined ? id : `${id}/${derivation.name}`
+        const place = operation.invocation === undefined ? id : `${id}/${derivation.name}`
+        operation.name = operation.cache === undefined ? place : `${operation.cache.name}:${place}`
         this.#operations.set(operation.name, operation)
         this.#setStage(operation, STAGE.queued)
       },
@@ -381,7 +390,7 @@ export class Executions {
     using _ = invocation?.hold()
     try {
       const finished = await execute(operation)
-      const { action, ending, isDerivedHere } = finished
+      const { ending } = finished
       const hasMoved =
         operation.watchers === 0 && (await this.#deps.watchers.areElsewhere(operation.name))
       if (!hasMoved) invocation?.count(caller.request, ending)
@@ -390,11 +399,7 @@ export class Executions {
         { ...finished, name: operation.name },
         abort.signal,
       )
-      const isDone = isDerivedHere && ending.outputs !== undefined
-      // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
-      const { image, vm } = action.derivation
-      if (isDone && action.isCacheable && image === undefined && vm?.kernel === undefined)
-        await this.#remember(operation, action, response.result)
+      await this.#remember(operation, finished, response.result)
       operation.response = response.bytes
     } catch (error) {
       operation.response = errorResponse(error)
@@ -409,20 +414,43 @@ export class Executions {
   }
 
   async #remember(
-    { action, user, speaker: { text } }: Operation,
-    { derivation }: ActionDerivation,
-    result: Result,
+    { action, user, cache, speaker: { text } }: Operation,
+    { action: derived, ending, isDerivedHere }: Finished,
+    built: Result,
   ): Promise<void> {
+    const { derivation, isCacheable } = derived
+    const output = ending.outputs?.['out']
+    if (!isCacheable || output?.kind !== 'dir') return
+    const result = { ...built, origin: originOf(derived, output, text) }
+    await this.#deps.executed.add(cache, action.digest, result)
+    // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
+    if (!isDerivedHere || derivation.image !== undefined || derivation.vm?.kernel !== undefined)
+      return
     if (derivation.run.cache === false) this.known.expireStamp()
     this.known.forgetUploaded(action.digest, { text, user })
     await this.known.add(action.digest, result, { text })
   }
 }
 
+/** A cache that cannot be opened fails no action. */
+async function writableCache(
+  { cacheNamed }: Client,
+  instance: string,
+): Promise<OpenCache | undefined> {
+  if (!CacheName.safeParse(instance).success) return undefined
+  const cache = await cacheNamed(instance).catch(() => undefined)
+  return cache?.mayWrite === true ? cache : undefined
+}
+
 /** Where the job of an operation is. `job` is undefined if it has a request of its own. */
-function placeOf(name: string): { id: string; path: string; job: string | undefined } {
-  const [id = '', job] = name.split(/\/(.*)/s)
-  return { id, path: `/api/requests/${encodeURIComponent(id)}`, job }
+function placeOf(name: string): {
+  instance: string
+  id: string
+  path: string
+  job: string | undefined
+} {
+  const [, instance = '', id = '', job] = /^(?:([^:/]*):)?([^/]*)(?:\/(.*))?$/s.exec(name) ?? []
+  return { instance, id, path: `/api/requests/${encodeURIComponent(id)}`, job }
 }
 
 export function operationMessage({ name, action, stage, response }: Operation): Uint8Array {

@@ -8,6 +8,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import type { ClientText } from './client-text.ts'
 import { missingOf } from './stored-blobs.ts'
+import type { Origin } from '../cache/executed-results.ts'
 
 /** In memory, of all results together. */
 const RESULTS_BYTES_MAX = 64 * 1024 * 1024
@@ -20,6 +21,8 @@ export interface Result {
   /** `ActionResult`. */
   readonly bytes: Uint8Array
   readonly refs: readonly BlobRef[]
+  /** Set for a result that the mesh has built. */
+  readonly origin?: Origin
 }
 
 interface Teller {
@@ -52,20 +55,20 @@ export class KnownResults {
     this.#looked = undefined
   }
 
-  async add(action: Digest, { bytes, refs }: Result, { text, user }: Teller): Promise<void> {
+  async add(action: Digest, result: Result, { text, user }: Teller): Promise<void> {
     const stamp = await this.#stamp()
     if (stamp === undefined) return
     const key = keyOf(action, { text, user })
     this.#forget(key)
-    this.#results.set(key, { bytes, refs, stamp })
-    this.#bytes += bytesOf({ bytes, refs })
+    this.#results.set(key, { ...result, stamp })
+    this.#bytes += bytesOf(result)
     for (const oldest of this.#results.keys()) {
       if (this.#bytes <= RESULTS_BYTES_MAX) return
       this.#forget(oldest)
     }
   }
 
-  async find(action: Digest, { text, user }: Teller): Promise<Uint8Array | undefined> {
+  async find(action: Digest, { text, user }: Teller): Promise<Result | undefined> {
     return (
       (await this.#find(keyOf(action, { text, user }))) ??
       (await this.#find(keyOf(action, { text })))
@@ -81,10 +84,10 @@ export class KnownResults {
     return (await missingOf(this.#deps.store, refs)).length === 0
   }
 
-  async #find(key: string): Promise<Uint8Array | undefined> {
+  async #find(key: string): Promise<Result | undefined> {
     const result = this.#results.get(key)
     if (result === undefined || result.stamp !== (await this.#stamp())) return undefined
-    return (await this.#areHere(result.refs)) ? result.bytes : undefined
+    return (await this.#areHere(result.refs)) ? result : undefined
   }
 
   #forget(key: string): void {

@@ -1,8 +1,8 @@
 /** A named cache behind the Remote Execution API, for calls that have its name as their instance name. */
 import type { BlobStore } from '../../store/blob-store.ts'
 import { checkDigest } from '../../store/check-digest.ts'
-import { EMPTY_DIGEST, type Digest } from '../../wire/digest.ts'
-import { outputsOf } from '../cache/bazel-results.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { casKey, counted, outputsOf } from '../cache/bazel-results.ts'
 import { checkWrite, receiveValue, type OpenCache } from '../cache/open-cache.ts'
 import type { ClientBlobs } from './blob-methods.ts'
 import type { Result } from './known-results.ts'
@@ -13,8 +13,6 @@ interface Deps {
   readonly cache: OpenCache
 }
 
-const casKey = (digest: Digest): string => `cas/${digest}`
-
 /** The `ActionResult` that a writer of the cache has uploaded. A cache that cannot be asked has none. */
 export async function findResult(deps: Deps, action: Digest): Promise<Result | undefined> {
   const { store, cache } = deps
@@ -24,38 +22,7 @@ export async function findResult(deps: Deps, action: Digest): Promise<Result | u
     const bytes = value && refs && (await readStored(store, value.blob))
     return refs && bytes && { bytes, refs }
   }
-  const result = await find().catch(() => undefined)
-  cache.count('bazel', result ? { hits: 1, readBytes: result.bytes.byteLength } : { misses: 1 })
-  return result
-}
-
-/** The `refs` are blobs of the store that become values of the cache with the result. */
-export async function putResult(
-  deps: Deps,
-  action: Digest,
-  { bytes, refs }: Result,
-): Promise<void> {
-  const { cache } = deps
-  await counted(cache, async () => {
-    for (const { size } of refs) checkWrite(cache, size)
-    const result = await receiveValue(deps, bytes, undefined)
-    const blobs = refs.filter(({ digest }) => digest !== EMPTY_DIGEST)
-    await cache.put([
-      ...blobs.map((blob) => [casKey(blob.digest), { blob }] as const),
-      [`ac/${action}`, { blob: result }],
-    ])
-    const writtenBytes = blobs.reduce((sum, { size }) => sum + size, result.size)
-    cache.count('bazel', { writes: 1, writtenBytes })
-  })
-}
-
-async function counted<T>(cache: OpenCache, write: () => Promise<T>): Promise<T> {
-  try {
-    return await write()
-  } catch (error) {
-    cache.count('bazel', { refused: 1 })
-    throw error
-  }
+  return find().catch(() => undefined)
 }
 
 /** The blobs of the cache and no others, for one call of a client that has no other rights in the mesh. */

@@ -33,9 +33,13 @@ import {
 } from './messages.ts'
 import { blobsNamedBy } from './named-blobs.ts'
 import { callerOf } from './request-metadata.ts'
-import { blobsOfCache, findResult, putResult } from './named-cache.ts'
+import { blobsOfCache, findResult } from './named-cache.ts'
 import { CACHE_METHODS, METHOD_RIGHTS } from './method-rights.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
+import { putResult } from '../cache/bazel-results.ts'
+import { readStored } from './stored-blobs.ts'
+import type { ClientText } from './client-text.ts'
+import type { Digest } from '../../wire/digest.ts'
 
 /** Versions of the API: clients refuse a server that is for none of theirs. */
 const LOW = encode(set(VERSION.major, 2))
@@ -91,10 +95,17 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         )
         const { client, cacheNamed } = admittedOf(call)
         const cache = await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
-        const known = client && (await executions.cached(digest, client))
-        if (known !== undefined) return known
-        const uploaded = cache && (await findResult({ store, cache }, digest))
-        if (uploaded !== undefined) return uploaded.bytes
+        const countHit = client && executions.lookedUp(client)
+        const { text } = callerOf(call.headers)
+        const built = await builtResult(deps, executions, digest, {
+          cache,
+          text,
+          user: client?.user,
+        })
+        if (built !== undefined) countHit?.()
+        const bytes = built ?? (cache && (await findResult({ store, cache }, digest))?.bytes)
+        cache?.count('bazel', bytes ? { hits: 1, readBytes: bytes.byteLength } : { misses: 1 })
+        if (bytes !== undefined) return bytes
         // The mesh may have it all the same, which is found out when the action is to run.
         throw new GrpcError(STATUS.notFound, `the action cache has no result for ${digest}`)
       }),
@@ -117,7 +128,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
         const bytes = result.encoded
         if (result.get(ACTION_RESULT.exitCode) !== 0) return bytes
-        if (cache !== undefined) await putResult({ store, cache }, digest, { bytes, refs })
+        if (cache !== undefined) await putResult({ store, cache }, `ac/${digest}`, { bytes, refs })
         else
           await executions.known.add(
             digest,
@@ -185,6 +196,31 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
       return [path, checked]
     }),
   )
+}
+
+/** A result from the named cache's executed ones, or for a member from this node's memory. */
+async function builtResult(
+  { store, executed }: ReapiDeps,
+  { known }: Executions,
+  action: Digest,
+  {
+    cache,
+    text,
+    user,
+  }: {
+    readonly cache: OpenCache | undefined
+    readonly text: ClientText
+    readonly user: string | undefined
+  },
+): Promise<Uint8Array | undefined> {
+  const remembered = async (): Promise<Uint8Array | undefined> => {
+    const result = user === undefined ? undefined : await known.find(action, { text, user })
+    if (result !== undefined) await executed.add(cache, action, result)
+    return result?.bytes
+  }
+  const blob =
+    cache && (await executed.find(cache, action, { text, mayExecute: user !== undefined }))
+  return (blob && (await readStored(store, blob))) ?? (await remembered())
 }
 
 /** A cache that is down must not fail a build. Wrong credentials do, so that they are noticed. */

@@ -24,6 +24,8 @@ import { problemOf } from '../process/problem.ts'
 import { isOwnPeer } from './local-peer.ts'
 import { bearerTokenIn, type WebAccess } from './web/access.ts'
 import { pathOf } from './web/listener.ts'
+import { ExecutedResults } from '../../gateway/cache/executed-results.ts'
+import { followHosts } from './worker-hosts.ts'
 
 /** Requests of one user at one node; more are misses, or refused writes. */
 const REQUESTS = { perSecond: 50_000, burst: 200_000 }
@@ -40,12 +42,15 @@ interface EndpointDeps {
   readonly log: Logger
   readonly store: BlobStore
   readonly caches: LateCaches
+  /** Asks the root for its cache stamp. */
+  readonly askStamp: () => Promise<unknown>
   readonly web: Pick<WebAccess, 'callerOf' | 'admit'>
   /** Answers reads of the store and of the binary caches. */
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
 }
 
 export class Endpoint {
+  readonly executed: ExecutedResults
   readonly #deps: EndpointDeps
   readonly #config: EndpointConfig | undefined
   readonly #http: HttpCache
@@ -55,7 +60,12 @@ export class Endpoint {
   constructor(deps: EndpointDeps, config: EndpointConfig | undefined) {
     this.#deps = deps
     this.#config = config
-    this.#http = new HttpCache(deps)
+    this.executed = new ExecutedResults({
+      ...deps,
+      resultsOf: (keys) => deps.caches.index.actions.resultsOf(keys),
+      hosts: followHosts(deps.clock, deps.askStamp),
+    })
+    this.#http = new HttpCache(deps, this.executed)
   }
 
   get isEnabled(): boolean {

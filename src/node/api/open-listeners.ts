@@ -31,6 +31,7 @@ import { Sessions } from './web/sessions.ts'
 import { SharedLogins } from './web/shared-logins.ts'
 import { OutputTrees } from './output-trees.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
+import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 
 export interface ListenersDeps extends Pick<PublicEndpoint, 'cas' | 'bulk'> {
   readonly clock: Clock
@@ -78,11 +79,16 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   let opened: ListenerParts | undefined
   /** Loaded for the first client that speaks it. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
-  const ready = Promise.withResolvers<LateCaches>()
+  const ready = Promise.withResolvers<ListenerParts>()
   /** Loaded for the first client of a cache or of the Remote Execution API, which waits until the node has started. */
   const endpoint = onDemand(async () => {
-    const [{ Endpoint }, caches] = await Promise.all([import('./endpoint.ts'), ready.promise])
-    return new Endpoint({ ...deps, caches, web: access }, config.endpoint)
+    const [{ Endpoint }, { caches, coordinator }] = await Promise.all([
+      import('./endpoint.ts'),
+      ready.promise,
+    ])
+    const askStamp = (): Promise<unknown> =>
+      queryCoordinator({ coordinator, by: { principal: principals.node } }, '/api/cache-stamp')
+    return new Endpoint({ ...deps, caches, askStamp, web: access }, config.endpoint)
   }).get
   const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)
   const { principals, doorkeeper } = members
@@ -183,7 +189,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     },
     async open(parts, socket) {
       opened = parts
-      ready.resolve(parts.caches)
+      ready.resolve(parts)
       const listenerProblems = (): string[] => [
         ...(certificate?.problems() ?? []),
         ...(deps.members.trust.registrar ? [] : deps.members.warnings()),

@@ -93,15 +93,17 @@ export function openReapi(
     if (from === undefined)
       return { client: undefined, cacheNamed: (name) => endpoint.open(name, credential, socket) }
     const by = backend.askerOf(from, { ...NO_CALL, route: String(headers[':path']), needs })
+    const cacheNamed = (name: string) => endpoint.openInstance(name, credential, socket)
     return {
       client: {
+        cacheNamed,
         user: by.principal?.user ?? '',
         requests: requestsOf(backend, from, by),
         headers,
         connection: isForwarded({ headers }) ? PROXY : session,
         isRemote: endpoint.isEnabled,
       },
-      cacheNamed: (name) => endpoint.openInstance(name, credential, socket),
+      cacheNamed,
     }
   }
   const fetchOutputs = async (refs: readonly BlobRef[]): Promise<boolean> =>
@@ -113,6 +115,7 @@ export function openReapi(
       random,
       store,
       uploads,
+      executed: endpoint.executed,
       system: systemOfKernel(),
       async obtain(digest, options, signal) {
         const { size, isTree } = options

@@ -47,13 +47,24 @@ export class Freshness {
 
   /** Changes whenever a result that was a cache hit may be none any more: other nodes then drop their copies. */
   get stamp(): Digest {
-    const { state, marks, nodes } = this.#ledger
+    const { state, marks } = this.#ledger
+    return sha256(
+      [state.epoch, marks.replacedCount, state.nodeFacts.revoked.size, this.#hosts()].join(),
+    )
+  }
+
+  /** The digests by which an endpoint judges results itself; null while nothing is known of the workers. */
+  get hosts(): string[] | null {
+    return this.#workers().isUnknown ? null : this.#hosts()
+  }
+
+  #hosts(): string[] {
+    const { nodes } = this.#ledger
     const bases = [...nodes.values()].flatMap(({ environments }) =>
       environments.map(({ base }) => base),
     )
     const { digests, kernels } = this.#workers()
-    const workers = [...new Set([...bases, ...digests, ...kernels])].toSorted()
-    return sha256([state.epoch, marks.replacedCount, state.nodeFacts.revoked.size, workers].join())
+    return [...new Set([...bases, ...digests, ...kernels])].toSorted()
   }
 
   /** A result does not name its kernel, but the digest of its action covers it. */

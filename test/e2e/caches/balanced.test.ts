@@ -10,6 +10,7 @@ import { publicKeyIn } from '../../../src/nix/narinfo.ts'
 import { hashIn } from '../../../src/nix/store-path.ts'
 import { JobView } from '../../../src/wire/api.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
+import { PassMade } from '../../../src/wire/trust/members.ts'
 import { CAS } from '../../gateway/reapi/remote-client.ts'
 import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
 import { Bazel } from '../bazel/bazel.ts'
@@ -71,6 +72,7 @@ genrule(name = "sum", srcs = [":n%d" % n for n in range(12)], outs = ["sum.txt"]
       `--remote_executor=${grpcs}`,
       '--remote_retries=10',
       '--jobs=6',
+      '--remote_instance_name=main',
       '//many:sum',
     )
     await Promise.race([
@@ -86,10 +88,9 @@ genrule(name = "sum", srcs = [":n%d" % n for n in range(12)], outs = ["sum.txt"]
     assert.deepEqual(others, [])
     const jobs = JobView.array().parse(await order(root, `jobs?request=${request?.id}`))
     assert(jobs.some(({ name }) => name.startsWith('many_sum.Genrule-')))
-    assert.match(
-      await build(token, '--remote_executor=', `--remote_cache=${origin}/cache/main`),
-      /3 remote cache hit/,
-    )
+    const { text: reader } = await makeToken(root, { name: 'dev', mayWrite: false })
+    for (const flags of [asCache, ['--remote_executor=', `--remote_cache=${origin}/cache/main`]])
+      assert.match(await build(reader, ...flags, '//many:sum'), /16 remote cache hit/)
 
     // With the printed settings, a build survives the eviction of an output that was a hit.
     const { lines } = TOOL_SETTINGS.bazel({
@@ -177,12 +178,12 @@ test(
       )
     }
 
+    await root.stop()
     await a.stop()
     await nix(reader, 'copy', '--from', cache, '--trusted-public-keys', ci.publicKey, path)
     assert.deepEqual(await reader.known(path), await writer.known(path))
     assert.deepEqual(await reader.lines('nix-store', '--query', '--deriver', path), [derivation])
 
-    await root.stop()
     // A miss must not make nginx take the endpoint for dead.
     const client = new CacheClient(origin, { token: pass, authority: tls.authority })
     assert.equal(await client.put('k', 'value'), 200)
@@ -271,5 +272,50 @@ test(
       [...new Message(messages[0] ?? encode()).get(m.FIND_MISSING_ANSWER.missing)].map(m.refOf),
       refs.slice(1),
     )
+  },
+)
+
+test(
+  'endpoints: an executed result is a hit for the readers of its cache, while it is the result of the mesh',
+  { timeout: 120_000, skip: lacks('openssl', 'nginx') },
+  async (t) => {
+    const { mesh, root, a, b, pass, startWorker, clientAt } = await openTwoEndpoints(t)
+    await startWorker()
+    const { text: token } = await makeToken(root, { name: 'dev', mayWrite: false })
+    const [ci, reader] = [clientAt(a, pass, 'main'), clientAt(b, token, 'main')]
+    const action = await ci.action('cat /proc/sys/kernel/random/uuid > o', {
+      inputs: { source: 'secret' },
+      outputs: ['o'],
+    })
+    const untilMiss = () =>
+      until('a miss', async () => (await reader.cached(action)) === undefined || undefined)
+    const publish = async (): Promise<unknown> => {
+      const { outputs } = await ci.execute(action)
+      assert.deepEqual(await until('a hit', () => reader.cached(action)), outputs)
+      return outputs
+    }
+    const submitter = clientAt(
+      b,
+      PassMade.parse(await order(a, 'passes', { ttlMs: 600_000 })).pass,
+      'main',
+    )
+    const other = await submitter.action('echo other > o', { outputs: ['o'] })
+    assert.deepEqual((await submitter.execute(other)).outputs, { o: 'other\n' })
+    const first = await publish()
+    assert.equal(await reader.cached(other), undefined, 'only writers fill the cache')
+    assert.equal(await new CacheClient(b.file.http, { token }).get(`cas/${sha256('secret')}`), 404)
+
+    await submitter.execute(action, set(m.EXECUTE.skipCacheLookup, true))
+    await untilMiss()
+    assert.notDeepEqual(await publish(), first)
+
+    const revoked = await mesh.desk(root).mesh('nodes', 'revoke', 'w1', '--since', '1h')
+    assert.equal(revoked.code, 0, revoked.stderr)
+    await untilMiss()
+    await startWorker('w2')
+    const last = await publish()
+    await root.stop()
+    await a.stop()
+    assert.deepEqual(await reader.cached(action), last)
   },
 )

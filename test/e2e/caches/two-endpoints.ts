@@ -1,12 +1,12 @@
 /** A root, the cache `main`, and the endpoints `a` and `b` behind nginx. */
 import { readFileSync } from 'node:fs'
 import type { TestContext } from 'node:test'
-import { RequestView } from '../../../src/wire/api.ts'
+import { CacheStamp, RequestView } from '../../../src/wire/api.ts'
 import { PassMade } from '../../../src/wire/trust/members.ts'
 import { invocationHeaders, RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { certify } from '../../support/test-authority.ts'
 import { joinRoot } from '../join-root.ts'
-import { freePort, openMesh, type Daemon } from '../meshes.ts'
+import { freePort, openMesh, until, type Daemon } from '../meshes.ts'
 import { balance } from '../nginx.ts'
 import { order, untilReplicas } from './cache-client.ts'
 
@@ -36,15 +36,22 @@ export async function openTwoEndpoints(t: TestContext) {
       await joinRoot(mesh, root, { name, role: 'worker' })
       const worker = await mesh.start({ name, listen: 'none', cpus: 2 })
       await mesh.desk(root).untilReady(name)
+      // Results from before a worker's first scan of its files do not say which files those were.
+      await until(
+        'the scan of the worker',
+        async () =>
+          (CacheStamp.parse(await order(root, 'cache-stamp')).hosts?.length ?? 0) > 1 || undefined,
+      )
       return worker
     },
     /** All of these clients belong to one invocation. */
-    clientAt: ({ file }: Daemon, token = pass): RemoteClient => {
+    clientAt: ({ file }: Daemon, token = pass, instance = ''): RemoteClient => {
       const client = new RemoteClient(file.http ?? '', {
         ...invocationHeaders('one'),
         authorization: `Bearer ${token}`,
       })
       client.grpc.session.on('error', () => undefined)
+      client.instance = instance
       return stack.use(client)
     },
   }

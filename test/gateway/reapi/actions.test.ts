@@ -89,6 +89,7 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     obtain: () => Promise.resolve(false),
     obtainAll: () => Promise.resolve(),
     gather: () => Promise.resolve(false),
+    executed: { add: async () => undefined, find: async () => undefined },
     endpointId: undefined,
     onOutputs: () => undefined,
     watchers: { share: () => undefined, areElsewhere: async () => false },
@@ -100,6 +101,7 @@ const OK = { status: 200, body: '{}' }
 const ANN = {
   user: 'ann',
   isRemote: false,
+  cacheNamed: async () => undefined,
   headers: {},
   connection: { destroyed: false, once: () => undefined },
 }

@@ -50,7 +50,7 @@ test('reapi: what a client has built itself is for its own user, and memory has 
   const first = sha256('first')
   await known.add(first, { bytes: Buffer.from('by ann'), refs: [] }, ANN)
   assert.equal(await known.find(first, { ...ANN, user: 'bob' }), undefined)
-  assert.equal(String(await known.find(first, ANN)), 'by ann')
+  assert.equal(String((await known.find(first, ANN))?.bytes), 'by ann')
   const big = { bytes: Buffer.alloc(40 * 1024 * 1024), refs: [] }
   await known.add(sha256('second'), big, MESH)
   assert.notEqual(await known.find(first, ANN), undefined)

@@ -62,6 +62,8 @@ export interface Begun {
 
 export class RemoteClient implements AsyncDisposable {
   readonly grpc: GrpcClient
+  /** The instance name of reads, lookups and executions. */
+  instance = ''
   readonly #headers: Readonly<Record<string, string>> | undefined
 
   constructor(url: string, headers?: Readonly<Record<string, string>>) {
@@ -83,7 +85,9 @@ export class RemoteClient implements AsyncDisposable {
 
   async read(digest: Message | undefined): Promise<Buffer> {
     const { digest: hash, size } = m.refOf(digest)
-    const request = encode(set(m.READ.resource, `blobs/${hash}/${size}`))
+    const request = encode(
+      set(m.READ.resource, `${this.instance && `${this.instance}/`}blobs/${hash}/${size}`),
+    )
     const { status, text, messages } = await this.grpc.call(
       '/google.bytestream.ByteStream/Read',
       request,
@@ -140,7 +144,7 @@ export class RemoteClient implements AsyncDisposable {
   async execute(action: Uint8Array, ...fields: readonly Pair[]): Promise<Executed> {
     const answer = await this.grpc.call(
       `/${m.API}.Execution/Execute`,
-      encode(set(m.EXECUTE.action, action), ...fields),
+      encode(set(m.EXECUTE.action, action), set(m.INSTANCE, this.instance), ...fields),
     )
     return this.#executed(answer)
   }
@@ -205,7 +209,7 @@ export class RemoteClient implements AsyncDisposable {
 
   /** The outputs in the action cache; undefined for a miss. */
   async cached(action: Uint8Array): Promise<Executed['outputs'] | undefined> {
-    const request = encode(set(m.GET_ACTION_RESULT.action, action))
+    const request = encode(set(m.GET_ACTION_RESULT.action, action), set(m.INSTANCE, this.instance))
     const { messages } = await this.grpc.call(`/${m.API}.ActionCache/GetActionResult`, request)
     return messages[0] && this.outputsOf(new Message(messages[0]))
   }

@@ -377,6 +377,7 @@ const ROUTES: readonly Route[] = [
     needs: 'look',
     answer: ({ driver, actions, self, secrets }): CacheStamp => ({
       stamp: driver.scheduler.freshness.stamp,
+      hosts: driver.scheduler.freshness.hosts,
       invalidations:
         secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
     }),

@@ -1,0 +1,159 @@
+/**
+ * Results of actions that a writer of a named cache has executed under its name. The cache gets the `ActionResult` and its
+ * blobs. The entry also names the signed result that it was made from, and is a hit only while that is the mesh's current
+ * result of the job.
+ */
+import type { Logger } from 'pino'
+import * as z from 'zod'
+import { messageOf } from '../../base/errors.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import {
+  inVirtualMachine,
+  jobKey,
+  resolveDerivation,
+  type Derivation,
+} from '../../wire/derivation.ts'
+import { DigestHex, sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import type { ActionResult } from '../../wire/result.ts'
+import type { ClientText } from '../reapi/client-text.ts'
+import { outputsOf, putResult } from './bazel-results.ts'
+import type { OpenCache } from './open-cache.ts'
+
+/** Results that are written in the background; the client of a further one waits for its write. */
+const WRITES_MAX = 256
+
+/** Stored in the headers of the entry, one field in each. */
+const Stored = z.object({
+  /** The key of the job as it was submitted, and as the policy for virtual machines would change it. */
+  jobs: z.array(DigestHex).max(2),
+  /** The hash of the output's digest, which itself would give access to the output. */
+  output: DigestHex,
+  /** The hash of the workers' environments when the root gave the result. */
+  hosts: z.string(),
+  traits: z.object({ text: z.string(), hasHostKernel: z.boolean(), hasMovableImage: z.boolean() }),
+})
+type Stored = z.infer<typeof Stored>
+export type Origin = Omit<Stored, 'hosts'>
+
+export function originOf(
+  {
+    derivation,
+    hasMovableImage,
+  }: { readonly derivation: Derivation; readonly hasMovableImage: boolean },
+  output: BlobRef,
+  text: ClientText,
+): Origin {
+  const { vm } = derivation
+  const forms =
+    vm === undefined ? [derivation, inVirtualMachine(derivation, { isRoot: false })] : [derivation]
+  return {
+    jobs: forms.flatMap((form) => resolveDerivation(form, () => undefined) ?? []).map(jobKey),
+    output: sha256(output.digest),
+    traits: {
+      text: text.name,
+      hasHostKernel: vm !== undefined && vm.kernel === undefined,
+      hasMovableImage,
+    },
+  }
+}
+
+export interface ExecutedDeps {
+  readonly log: Logger
+  readonly store: BlobStore
+  /** Verified results that are neither revoked nor withdrawn, the newest first. */
+  readonly resultsOf: (
+    jobKeys: readonly Digest[],
+  ) => Promise<ReadonlyMap<Digest, readonly { readonly result: ActionResult }[]>>
+  /** Digests of the workers' files and kernels, as the root last reported them; undefined if it never has. */
+  readonly hosts: () => Promise<readonly string[] | undefined>
+}
+
+interface Reader {
+  /** Unknown over HTTP. */
+  readonly text?: ClientText
+  readonly mayExecute: boolean
+}
+
+/** No path of a URL has a space, so clients can neither read nor write these keys. */
+export const executedKey = (action: Digest): string => `executed ${action}`
+
+export class ExecutedResults {
+  readonly #deps: ExecutedDeps
+  #writeCount = 0
+
+  constructor(deps: ExecutedDeps) {
+    this.#deps = deps
+  }
+
+  /** Does nothing for a client that may only read the cache. Never rejects. */
+  async add(
+    cache: OpenCache | undefined,
+    action: Digest,
+    result: {
+      readonly bytes: Uint8Array
+      readonly refs: readonly BlobRef[]
+      readonly origin?: Origin
+    },
+  ): Promise<void> {
+    const { store, log, hosts } = this.#deps
+    const { origin } = result
+    if (cache?.mayWrite !== true || origin === undefined) return
+    const write = async (): Promise<void> => {
+      const stored: Stored = { ...origin, hosts: hashOf((await hosts()) ?? []) }
+      const headers = Object.entries(stored).map(([name, value]): [string, string] => [
+        name,
+        JSON.stringify(value),
+      ])
+      await putResult({ store, cache }, executedKey(action), { ...result, headers })
+    }
+    this.#writeCount += 1
+    const written = write()
+      .catch((error: unknown) =>
+        log.debug(
+          { cache: cache.name, reason: messageOf(error) },
+          'an executed result was not cached',
+        ),
+      )
+      .finally(() => (this.#writeCount -= 1))
+    if (this.#writeCount > WRITES_MAX) await written
+  }
+
+  /** The blob with the `ActionResult`, which is in the store afterwards. Any failure is a miss. */
+  find(cache: OpenCache, action: Digest, reader: Reader): Promise<BlobRef | undefined> {
+    return this.#find(cache, action, reader).catch(() => undefined)
+  }
+
+  async #find(
+    cache: OpenCache,
+    action: Digest,
+    { text, mayExecute }: Reader,
+  ): Promise<BlobRef | undefined> {
+    const [value] = await cache.find([executedKey(action)], { isRead: true })
+    if (value?.headers === undefined) return undefined
+    const stored = Stored.parse(
+      Object.fromEntries(value.headers.map(([name, json]) => [name, JSON.parse(json)])),
+    )
+    if (text !== undefined && text.name !== stored.traits.text) return undefined
+    // Execute resolves the name of the image again, and then renews this entry.
+    if (mayExecute && stored.traits.hasMovableImage) return undefined
+    if (!(await this.#isCurrent(stored))) return undefined
+    return (await outputsOf({ store: this.#deps.store, cache }, value.blob)) && value.blob
+  }
+
+  async #isCurrent({ jobs, output, hosts: before, traits }: Stored): Promise<boolean> {
+    const found = await this.#deps.resultsOf(jobs)
+    const result = jobs
+      .flatMap((job) => found.get(job)?.[0]?.result ?? [])
+      .find(({ outputs: { out } }) => out?.kind === 'dir' && sha256(out.digest) === output)
+    if (result === undefined) return false
+    const hasHostKernel = traits.hasHostKernel || result.jobKey !== jobs[0]
+    if (result.userland === null && !hasHostKernel) return true
+    const hosts = await this.#deps.hosts()
+    if (hosts === undefined) return true
+    return result.hostFiles === undefined || hasHostKernel
+      ? hashOf(hosts) === before
+      : hosts.includes(result.hostFiles)
+  }
+}
+
+const hashOf = (hosts: readonly string[]): string => sha256(hosts.join())
