@@ -15,6 +15,7 @@ import { NODE_FILE, type NodeFile } from '../wire/node-file.ts'
 import { ephemeralMsOf } from '../wire/trust/certificate.ts'
 import { HEARTBEAT_MS } from '../wire/work-messages.ts'
 import { followStore } from './blobs/follow-store.ts'
+import { PinGoal } from './blobs/pin-goal.ts'
 import { SpaceGoal } from './blobs/space-goal.ts'
 import type { BucketSaver } from './bucket/bucket-saver.ts'
 import { openLateCaches, type LateCaches } from './caches/late-caches.ts'
@@ -301,7 +302,8 @@ async function takePart(
 ): Promise<void> {
   const { signer, members, plane, host, store, worker, ownNode, room, signal } = parts
   coordinator.start(parts.record())
-  if (!config.roles.includes('store'))
+  if (config.roles.includes('store')) stack.use(new PinGoal({ ...parts, clock }))
+  else
     stack.use(
       new SpaceGoal({
         clock,

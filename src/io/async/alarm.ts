@@ -14,6 +14,12 @@ export class Alarm {
     for (const wake of this.#sleepers) wake()
   }
 
+  /** Calls the listener at each ring. */
+  onRing(listener: () => void): Disposable {
+    this.#sleepers.add(listener)
+    return { [Symbol.dispose]: () => this.#sleepers.delete(listener) }
+  }
+
   /** Resolves at the next ring, after `limitMs`, or when the signal aborts. */
   wait(limitMs: number, signal?: AbortSignal): Promise<void> {
     if (signal?.aborted === true) return Promise.resolve()

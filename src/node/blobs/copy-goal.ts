@@ -32,3 +32,9 @@ export const shortfallOf = (missing: readonly Missing[]): Shortfall => ({
   waiting: missing.length,
   problem: missing[0]?.problem,
 })
+
+export const sumOfShortfalls = (all: readonly Shortfall[]): Shortfall => ({
+  waiting: all.reduce((sum, { waiting }) => sum + waiting, 0),
+  unavailable: all.reduce((sum, { unavailable = 0 }) => sum + unavailable, 0),
+  problem: all.find(({ problem }) => problem !== undefined)?.problem,
+})

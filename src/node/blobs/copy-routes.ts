@@ -15,6 +15,8 @@ export const NOT_HERE = 'this node does not have all of its blobs'
 export interface Missing {
   readonly entry: Entry
   readonly problem: string
+  /** A download failed at its sources, not at this node. */
+  readonly isNotGiven?: boolean
 }
 
 /** Tries once to copy the entries, and returns those that have not arrived. An error stands for all of them. */
@@ -57,8 +59,10 @@ export function pullRoute(blobs: Pick<Blobs, 'obtain'>, peers: readonly PeerReco
       return []
     } catch (error) {
       signal.throwIfAborted()
-      if (entries.length === 1 || !hasCode(error, 'MESH0501', 'MESH0210', 'MESH0211'))
+      if (!hasCode(error, 'MESH0501', 'MESH0210', 'MESH0211'))
         return allMissing(entries, messageOf(error))
+      if (entries.length === 1)
+        return entries.map((entry) => ({ entry, problem: messageOf(error), isNotGiven: true }))
       return (await mapLimited(entries, ALONE_AT_ONCE, (entry) => route([entry], signal))).flat()
     }
   }

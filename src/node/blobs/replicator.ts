@@ -19,7 +19,13 @@ import {
 } from '../../wire/copies.ts'
 import type { Entry } from '../../wire/tree.ts'
 import { CopyBacklog } from './copy-backlog.ts'
-import { shortfallOf, type Goal, type Shortfall, type Watched } from './copy-goal.ts'
+import {
+  shortfallOf,
+  sumOfShortfalls,
+  type Goal,
+  type Shortfall,
+  type Watched,
+} from './copy-goal.ts'
 import { CopyQueue } from './copy-queue.ts'
 import { allMissing, NO_STORE, NOT_HERE, type Missing, type Route } from './copy-routes.ts'
 import { transferMs } from './transfer-limit.ts'
@@ -209,6 +215,11 @@ export class Replicator implements Disposable {
     })
   }
 
+  /** Grows with each change of nodes. */
+  get changeCount(): number {
+    return this.#changeCount
+  }
+
   get counts(): ReadonlyMap<CopyReason, Readonly<CopyCounts>> {
     return this.#counts
   }
@@ -219,15 +230,17 @@ export class Replicator implements Disposable {
     const byReason = Map.groupBy([...ofGoals, ...this.#retrying], ([reason]) => reason)
     return sumOfCopies(
       reasons.map((reason) => {
-        const sum = sumOfCopies(
-          (byReason.get(reason) ?? []).map(([, { waiting, unavailable = 0, problem }]) => ({
-            waiting,
-            unavailable,
-            problems: problem === undefined ? [] : [this.#describe(reason, problem)],
-          })),
-        )
-        // A goal's shortfall includes the entries that it has queued.
-        return { ...sum, waiting: Math.max(sum.waiting, this.#counts.get(reason)?.queued ?? 0) }
+        const {
+          waiting,
+          unavailable = 0,
+          problem,
+        } = sumOfShortfalls((byReason.get(reason) ?? []).map(([, shortfall]) => shortfall))
+        return {
+          // A goal's shortfall includes the entries that it has queued.
+          waiting: Math.max(waiting, this.#counts.get(reason)?.queued ?? 0),
+          unavailable,
+          problems: problem === undefined ? [] : [this.#describe(reason, problem)],
+        }
       }),
     )
   }

@@ -8,6 +8,7 @@ import { Alarm } from '../../io/async/alarm.ts'
 import type { CatalogNode } from '../../wire/cache-catalog.ts'
 import { CACHE_FRAME_BYTES_MAX, CACHE_ITEMS_MAX, Held } from '../../wire/cache-messages.ts'
 import type { BlobRef } from '../../wire/digest.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
 import { CACHE_PROTOCOL } from '../../wire/work-messages.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
@@ -23,6 +24,8 @@ export interface Peer {
   readonly node: CatalogNode
   readonly link: CacheLink
 }
+
+type FetchFrom = (held: readonly BlobRef[], from: PeerRecord) => Promise<unknown>
 
 interface Wanted {
   node: CatalogNode
@@ -134,17 +137,23 @@ export class CachePeers implements Disposable {
    * Fetches those of the blobs that a connected node has, and returns how many that were. Nodes are asked directly, since
    * the root's index lacks small blobs and may be down. Throws what the store throws, and MESH0501.
    */
-  async gather(refs: readonly BlobRef[]): Promise<number> {
+  async gather(
+    refs: readonly BlobRef[],
+    fetch: FetchFrom = (held, from) => this.#fetch(held, from),
+  ): Promise<number> {
     const peers = await this.firstConnected(() => true)
     let count = 0
     for (let at = 0; at < refs.length && peers.length > 0; at += CACHE_ITEMS_MAX)
-      count += await this.#gatherFrom(peers, refs.slice(at, at + CACHE_ITEMS_MAX))
+      count += await this.#gatherFrom(peers, refs.slice(at, at + CACHE_ITEMS_MAX), fetch)
     return count
   }
 
   /** Blobs are fetched from the first node that says it has them, so a silent node delays only what no other one has. */
-  async #gatherFrom(peers: readonly Peer[], refs: readonly BlobRef[]): Promise<number> {
-    const { blobs } = this.#deps
+  async #gatherFrom(
+    peers: readonly Peer[],
+    refs: readonly BlobRef[],
+    fetch: FetchFrom,
+  ): Promise<number> {
     const rest = new Map(refs.map((ref) => [ref.digest, ref]))
     const wantedCount = rest.size
     const answers = new Map(
@@ -159,11 +168,18 @@ export class CachePeers implements Disposable {
       answers.delete(peer)
       const held = digests.flatMap((digest) => rest.get(digest) ?? [])
       if (held.length === 0) continue
-      const hints = blobs.sourcesOf([peer.node.record])
-      await blobs.fetcher.fetchAll(held, { hints, signal: this.#lifetime.signal })
+      await fetch(held, peer.node.record)
       for (const { digest } of held) rest.delete(digest)
     }
     return wantedCount - rest.size
+  }
+
+  #fetch(refs: readonly BlobRef[], from: PeerRecord): Promise<unknown> {
+    const { blobs } = this.#deps
+    return blobs.fetcher.fetchAll(refs, {
+      hints: blobs.sourcesOf([from]),
+      signal: this.#lifetime.signal,
+    })
   }
 
   [Symbol.dispose](): void {

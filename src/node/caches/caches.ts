@@ -39,6 +39,7 @@ import { CachePeers, type CachePeersDeps, type Peer } from './cache-peers.ts'
 import { CacheReporter } from './cache-reporter.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 import { LOADING_MS } from './keeper-lookups.ts'
+import type { KeptBlobsDeps } from './kept-blobs.ts'
 import { openReplica, type OpenReplica } from './open-replica.ts'
 import { RemoteIndex } from './remote-index.ts'
 import type { EndpointLinks } from './endpoint-links.ts'
@@ -47,7 +48,9 @@ import { EndpointAnswer } from '../../wire/endpoint-messages.ts'
 /** A node that the catalog does not list connects to so many of those with an index, keepers first. */
 const CONTACTS_MAX = 4
 
-export interface CachesDeps extends Omit<CachePeersDeps, 'onLink'> {
+export interface CachesDeps
+  extends Omit<CachePeersDeps, 'onLink'>, Pick<KeptBlobsDeps, 'replicator' | 'bucket'> {
+  readonly blobs: CachePeersDeps['blobs'] & KeptBlobsDeps['blobs']
   readonly clock: Clock
   readonly log: Logger
   readonly store: FsBlobStore

@@ -21,7 +21,8 @@ import type { CacheIndex } from './cache-index.ts'
 import { inTime } from './in-time.ts'
 import { Replication } from './replication.ts'
 import { CacheSweeper } from './sweeper.ts'
-import { ValueCopier } from './value-copier.ts'
+import { openKeeper } from './open-keeper.ts'
+import type { KeptBlobsDeps } from './kept-blobs.ts'
 
 /** Writers of one cache among which the largest are looked for. */
 const WRITERS_READ_MAX = 10_000
@@ -49,17 +50,19 @@ export interface OpenReplica extends AsyncDisposable {
   state(): Promise<ReplicaState>
 }
 
-export function openReplica(deps: {
-  readonly clock: Clock
-  readonly log: Logger
-  readonly store: FsBlobStore
-  readonly catalog: CatalogFollower
-  readonly cacheIndex: CacheIndex
-  readonly peers: CachePeers
-  readonly blobs: Pick<Blobs, 'fromBucket'>
-  /** Called when `state` may have changed. */
-  readonly onChange: () => void
-}): OpenReplica {
+export function openReplica(
+  deps: KeptBlobsDeps & {
+    readonly clock: Clock
+    readonly log: Logger
+    readonly store: FsBlobStore
+    readonly catalog: CatalogFollower
+    readonly cacheIndex: CacheIndex
+    readonly peers: CachePeers
+    readonly blobs: Pick<Blobs, 'fromBucket'>
+    /** Called when `state` may have changed. */
+    readonly onChange: () => void
+  },
+): OpenReplica {
   const { clock, log, store, catalog, peers, blobs } = deps
   const { table, replica, scope, actions } = deps.cacheIndex
   const lifetime = new AbortController()
@@ -81,7 +84,7 @@ export function openReplica(deps: {
       await table.endRefill()
   }
   replica.onChange = deps.onChange
-  const copier = new ValueCopier({ ...deps, table, grown: replica.grown })
+  const copier = openKeeper({ ...deps, table, grown: replica.grown })
   const replication: Replication = new Replication({
     ...deps,
     table,
@@ -91,7 +94,7 @@ export function openReplica(deps: {
     onCaughtUp,
   })
   const sweeper = new CacheSweeper({ ...deps, table, scope, replica })
-  const running = [copier.run(lifetime.signal), sweeper.run(lifetime.signal)]
+  const running = sweeper.run(lifetime.signal)
   const watching = store.onSpace(deps.onChange)
   const followed = new WeakSet<Peer['link']>()
   const holdingOf = async (cache: string): Promise<Holding> => {
@@ -119,13 +122,13 @@ export function openReplica(deps: {
     },
     onCatalog() {
       sweeper.wake()
-      copier.retry()
+      copier.onCatalog()
     },
     onLink(peer) {
       if (followed.has(peer.link)) return
       followed.add(peer.link)
       void replication.follow(peer)
-      copier.retry()
+      deps.replicator.nodesChanged()
     },
     async state() {
       const failure = replica.problem ?? copier.problem
@@ -133,6 +136,7 @@ export function openReplica(deps: {
       return {
         holdings: await Promise.all([...(catalog.current?.byId.keys() ?? [])].map(holdingOf)),
         copiedFrom: failure === undefined ? replication.copiedFrom : [],
+        copies: deps.replicator.state(['cache', 'output']),
         unreached: peers.unreached.flatMap(({ hasIndex, record }) =>
           hasIndex ? [record.peerId] : [],
         ),
@@ -142,7 +146,7 @@ export function openReplica(deps: {
     async [Symbol.asyncDispose]() {
       lifetime.abort()
       watching[Symbol.dispose]()
-      await Promise.all(running)
+      await Promise.all([running, copier[Symbol.asyncDispose]()])
     },
   }
 }

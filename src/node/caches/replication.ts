@@ -18,7 +18,7 @@ import {
 } from '../../wire/cache-messages.ts'
 import type { Peer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
-import type { ValueCopier } from './value-copier.ts'
+import type { Keeper } from './open-keeper.ts'
 
 /** A call for changes is answered after this time at the latest, which shows that the link is alive. */
 const POLL_MS = 20_000
@@ -45,7 +45,7 @@ interface ReplicationDeps {
   readonly table: EntryTable
   readonly scope: CacheScope
   readonly replica: Replica
-  readonly copier: ValueCopier
+  readonly copier: Keeper
   readonly catalog: Pick<CatalogFollower, 'current' | 'self' | 'take'>
   /** Called when `copiedFrom` has changed. */
   readonly onChange: () => void

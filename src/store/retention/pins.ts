@@ -10,6 +10,7 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import { isDigest, type Digest } from '../../wire/digest.ts'
 import { replaceFile, syncDirectory } from '../../io/fs/replace-file.ts'
 import { KeptEntry } from './kept.ts'
+import { Listeners } from './listeners.ts'
 
 const PINS_MAX = 10_000
 const LABEL_LENGTH_MAX = 200
@@ -30,6 +31,7 @@ export type Pin = z.infer<typeof Pin>
 export class Pins {
   readonly #directory: string
   readonly #pins = new Map<Digest, Pin>()
+  readonly #added = new Listeners<Pin>()
   readonly #onAdded: (entry: KeptEntry) => void
 
   /** Reads what is there; a few milliseconds per thousand pins. */
@@ -74,6 +76,11 @@ export class Pins {
     replaceFile(this.#path(parsed.digest), `${JSON.stringify(parsed)}\n`)
     this.#pins.set(parsed.digest, parsed)
     this.#onAdded(parsed)
+    void this.#added.tell(parsed)
+  }
+
+  onAdded(listener: (pin: Pin) => void): Disposable {
+    return this.#added.add(listener)
   }
 
   /** False when there was none. */

@@ -1,0 +1,82 @@
+/**
+ * The pins of a store node should be complete there, and their blobs should be on a second store node, from which damage
+ * is repaired. The second copy is not pinned, but each walk counts as its use.
+ */
+import type { Clock } from '../../base/clock.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { asEntry, lackingOf } from '../../store/whole-entries.ts'
+import type { Blobs } from './blobs.ts'
+import { GATHER_MS, shortfallOf, type Goal, type Shortfall } from './copy-goal.ts'
+import { NO_STORE, NOT_HERE, pullRoute, type Missing } from './copy-routes.ts'
+import type { Replicator } from './replicator.ts'
+
+/** Pinned trees are walked at this interval, and when pins or store nodes have changed. */
+const WALK_MS = 24 * 3600_000
+/** The root places images itself, under labels of this form. */
+const IMAGE_LABEL = /^image \S+ for \S+$/
+
+interface PinGoalDeps {
+  readonly clock: Clock
+  readonly store: FsBlobStore
+  readonly blobs: Blobs
+  readonly replicator: Replicator
+}
+
+export class PinGoal implements Goal, AsyncDisposable {
+  readonly reason = 'pin'
+  readonly gatherMs = GATHER_MS
+  readonly roundMs = 60_000
+  readonly #deps: PinGoalDeps
+  readonly #stack = new AsyncDisposableStack()
+  #missing: readonly Missing[] = []
+  #walked: { readonly state: string; readonly atMs: number } | undefined
+
+  constructor(deps: PinGoalDeps) {
+    this.#deps = deps
+    const watched = this.#stack.use(deps.replicator.watch(this))
+    this.#stack.use(deps.store.pins.onAdded(() => watched.wake()))
+    this.#stack.use(
+      deps.store.onGone(({ reason }) => {
+        if (reason !== 'damaged') return
+        this.#walked = undefined
+        watched.wake()
+      }),
+    )
+  }
+
+  async repair(signal: AbortSignal): Promise<boolean> {
+    const { clock, store, blobs, replicator } = this.#deps
+    const { reason } = this
+    const entries = store.pins
+      .list()
+      .filter(({ label }) => !IMAGE_LABEL.test(label))
+      .map(asEntry)
+    const stores = entries.length === 0 ? [] : await blobs.index.stores(signal).catch(() => [])
+    const state = [
+      ...stores.map(({ peerId }) => peerId),
+      ...entries.map(({ digest }) => digest),
+    ].join()
+    if (this.#walked?.state === state && clock.nowMs() - this.#walked.atMs < WALK_MS) return true
+    this.#walked = { state, atMs: clock.nowMs() }
+    const lacking = await lackingOf(store, entries)
+    const notHere = await replicator.copy(
+      { reason, entries: lacking, route: pullRoute(blobs, []) },
+      signal,
+    )
+    const notThere = stores.length === 0 ? [] : await replicator.copy({ reason, entries }, signal)
+    this.#missing = [
+      ...notHere,
+      ...notThere.filter(({ problem }) => problem !== NO_STORE && problem !== NOT_HERE),
+    ]
+    if (this.#missing.length > 0) this.#walked = undefined
+    return this.#missing.length === 0
+  }
+
+  shortfall(): Shortfall {
+    return shortfallOf(this.#missing)
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#stack.disposeAsync()
+  }
+}

@@ -1,0 +1,212 @@
+/**
+ * A keeper should have the blobs of every entry in its index. One goal follows the change log. A second one returns to
+ * the gaps, the ranges of the log whose blobs did not arrive, and audits the whole log for blobs that were lost later.
+ */
+import type { Clock } from '../../base/clock.ts'
+import { copyRetryMs } from '../../base/copy-retry.ts'
+import { Alarm } from '../../io/async/alarm.ts'
+import type { EntryTable } from '../../store/caches/entry-table.ts'
+import type { CacheEntry } from '../../wire/cache-messages.ts'
+import type { CopyReason } from '../../wire/copies.ts'
+import { sumOfShortfalls, type Shortfall, type Watched } from '../blobs/copy-goal.ts'
+import type { Replicator } from '../blobs/replicator.ts'
+
+const BATCH = 256
+/** Beyond this number the last gap grows instead. */
+const GAPS_MAX = 256
+/** Blobs without a source are looked for this long, and for as long as a node with caches is offline. */
+const UNAVAILABLE_MS = 3600_000
+const FIRST_AUDIT_MS = 600_000
+const AUDIT_MS = 24 * 3600_000
+
+export interface Pass {
+  /** A change may be a use at another node, so only `new` counts as a use of the blobs in this store. */
+  readonly kind: 'new' | 'retry' | 'audit'
+  /** The time since the first failure. */
+  readonly failedForMs: number
+}
+
+export interface KeptKind {
+  readonly reason: CopyReason
+  /** The name of the stored position up to which no blob is awaited. */
+  readonly mark: string
+  readonly gatherMs: () => number | undefined
+  /** Downloads the blobs of these entries that the store lacks. */
+  readonly fetch: (
+    entries: readonly CacheEntry[],
+    pass: Pass,
+    signal: AbortSignal,
+  ) => Promise<Shortfall>
+}
+
+interface KeeperGoalDeps {
+  readonly clock: Clock
+  readonly replicator: Replicator
+  readonly table: Pick<EntryTable, 'head' | 'changes' | 'markOf' | 'setMark'>
+  readonly isKeeper: () => boolean
+  readonly isPeerOffline: () => boolean
+  /** Called when the position or the shortfall has changed. */
+  readonly onChange: () => void
+}
+
+interface Gap {
+  readonly after: number
+  readonly upTo: number
+  readonly sinceMs: number
+  shortfall: Shortfall
+  failureCount: number
+  /** Half of the retry's wait, so that the gap is due when the replicator runs the goal again. */
+  dueAtMs: number
+}
+
+export class KeeperGoal implements AsyncDisposable {
+  readonly #deps: KeeperGoalDeps
+  readonly #kind: KeptKind
+  readonly #following: Watched
+  readonly #repairing: Watched
+  readonly #advanced: Alarm
+  /** The entries up to here have had their first try. */
+  #position: number
+  #gaps: Gap[] = []
+  #auditAtMs: number
+  #changeCount = 0
+
+  constructor(deps: KeeperGoalDeps, kind: KeptKind) {
+    const { clock, table, replicator, isKeeper } = deps
+    const { reason } = kind
+    this.#deps = deps
+    this.#kind = kind
+    this.#advanced = new Alarm(clock)
+    this.#position = table.markOf(kind.mark)
+    this.#auditAtMs = clock.nowMs() + FIRST_AUDIT_MS
+    this.#following = replicator.watch({
+      reason,
+      get gatherMs() {
+        return kind.gatherMs()
+      },
+      repair: (signal) => this.#follow(signal),
+      shortfall: () => ({ waiting: isKeeper() ? Math.max(0, table.head - this.#position) : 0 }),
+    })
+    this.#repairing = replicator.watch({
+      reason,
+      roundMs: FIRST_AUDIT_MS,
+      repair: (signal) => this.#repair(signal),
+      shortfall: () => this.shortfall,
+    })
+  }
+
+  get shortfall(): Shortfall {
+    return sumOfShortfalls(this.#gaps.map(({ shortfall }) => shortfall))
+  }
+
+  /** This node has the blobs of the entries up to this position, except those that no connected node has. */
+  get copiedUpTo(): number {
+    return Math.min(
+      this.#position,
+      ...this.#gaps.flatMap(({ after, shortfall }) => (shortfall.waiting > 0 ? after : [])),
+    )
+  }
+
+  logGrew(): void {
+    if (this.#deps.isKeeper()) this.#following.wake()
+  }
+
+  /** To be called when the store has lost blobs by damage. */
+  auditNow(): void {
+    this.#auditAtMs = 0
+    this.#repairing.wake()
+  }
+
+  /** Waits for the first try of all present entries. */
+  async untilTried(limitMs: number): Promise<void> {
+    const { table, isKeeper } = this.#deps
+    const { head } = table
+    await this.#advanced.until(() => !isKeeper() || this.#position >= head, limitMs)
+  }
+
+  async #follow(signal: AbortSignal): Promise<boolean> {
+    const { table, isKeeper } = this.#deps
+    if (!isKeeper()) {
+      // The store may evict anything before this node is a keeper again.
+      this.#position = 0
+      this.#gaps = []
+      await this.#save()
+    }
+    for (const { head } = table; isKeeper() && this.#position < head;) {
+      this.#position = await this.#tryBatch(this.#position, 'new', signal)
+      this.#advanced.ring()
+      await this.#save()
+    }
+    return true
+  }
+
+  /** Returns the position after the batch. */
+  async #tryBatch(after: number, kind: Pass['kind'], signal: AbortSignal): Promise<number> {
+    const { clock, table } = this.#deps
+    const { entries, upTo } = await table.changes(after, BATCH)
+    const shortfall = await this.#kind.fetch(entries, { kind, failedForMs: 0 }, signal)
+    signal.throwIfAborted()
+    const { waiting, unavailable = 0 } = shortfall
+    // An audit also meets all blobs that every node has evicted, and leaves failures to the next audit.
+    if (kind === 'audit' || waiting + unavailable === 0) return upTo
+    const last = this.#gaps.length < GAPS_MAX ? undefined : this.#gaps.pop()
+    this.#gaps.push({
+      after: last?.after ?? after,
+      upTo,
+      sinceMs: clock.nowMs(),
+      failureCount: 1,
+      dueAtMs: clock.nowMs() + copyRetryMs(1) / 2,
+      shortfall: last === undefined ? shortfall : sumOfShortfalls([last.shortfall, shortfall]),
+    })
+    this.#repairing.wake()
+    return upTo
+  }
+
+  async #repair(signal: AbortSignal): Promise<boolean> {
+    const { clock, isKeeper, replicator } = this.#deps
+    const haveNodesChanged = this.#changeCount !== replicator.changeCount
+    this.#changeCount = replicator.changeCount
+    // A new gap wakes this goal, which must not end the waits of all older ones.
+    for (const gap of this.#gaps.toReversed())
+      if (haveNodesChanged || clock.nowMs() >= gap.dueAtMs) await this.#retry(gap, signal)
+    if (clock.nowMs() >= this.#auditAtMs) {
+      this.#auditAtMs = clock.nowMs() + AUDIT_MS
+      for (let at = 0, end = this.#position; at < end && isKeeper();)
+        at = await this.#tryBatch(at, 'audit', signal)
+    }
+    return this.#gaps.length === 0
+  }
+
+  async #retry(gap: Gap, signal: AbortSignal): Promise<void> {
+    const { clock, table, isPeerOffline } = this.#deps
+    const failedForMs = clock.nowMs() - gap.sinceMs
+    let sum: Shortfall = { waiting: 0 }
+    for (let at = gap.after; at < gap.upTo;) {
+      const { entries, upTo } = await table.changes(at, Math.min(BATCH, gap.upTo - at))
+      sum = sumOfShortfalls([
+        sum,
+        await this.#kind.fetch(entries, { kind: 'retry', failedForMs }, signal),
+      ])
+      signal.throwIfAborted()
+      at = upTo
+    }
+    gap.shortfall = sum
+    gap.failureCount += 1
+    gap.dueAtMs = clock.nowMs() + copyRetryMs(gap.failureCount) / 2
+    const mayAppear =
+      (sum.unavailable ?? 0) > 0 && (failedForMs < UNAVAILABLE_MS || isPeerOffline())
+    if (sum.waiting === 0 && !mayAppear) this.#gaps = this.#gaps.filter((other) => other !== gap)
+    await this.#save()
+  }
+
+  async #save(): Promise<void> {
+    const { table, onChange } = this.#deps
+    const position = this.#gaps[0]?.after ?? this.#position
+    onChange()
+    if (table.markOf(this.#kind.mark) !== position) await table.setMark(this.#kind.mark, position)
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([this.#following, this.#repairing].map((one) => one[Symbol.asyncDispose]()))
+  }
+}

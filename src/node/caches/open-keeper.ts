@@ -1,0 +1,86 @@
+/** Gives the replicator the goals of a keeper. Values and outputs have one each, since a write waits for its value's copy. */
+import type { Alarm } from '../../io/async/alarm.ts'
+import { wantedBy } from '../../store/caches/built-in.ts'
+import type { EntryTable } from '../../store/caches/entry-table.ts'
+import { asEntry } from '../../store/whole-entries.ts'
+import type { CacheEntry } from '../../wire/cache-messages.ts'
+import { GATHER_MS } from '../blobs/copy-goal.ts'
+import type { CachePeers } from './cache-peers.ts'
+import type { CatalogFollower } from './catalog-follower.ts'
+import { KeeperGoal } from './keeper-goal.ts'
+import { KeptBlobs, type KeptBlobsDeps, type WantedOutput } from './kept-blobs.ts'
+
+export interface Keeper extends AsyncDisposable {
+  /** This node has the blobs of the entries up to this position of its log, except those that no connected node has. */
+  readonly position: number
+  /** Why values of named caches were not copied. */
+  readonly problem: string | undefined
+  onCatalog(): void
+  /** Waits for the values of the present entries of named caches. */
+  untilCopied(limitMs: number): Promise<void>
+}
+
+interface KeeperDeps extends KeptBlobsDeps {
+  readonly table: EntryTable
+  readonly peers: CachePeers
+  readonly catalog: Pick<CatalogFollower, 'self' | 'current'>
+  /** Rings when the change log has grown. */
+  readonly grown: Alarm
+  readonly onChange: () => void
+}
+
+export function openKeeper(deps: KeeperDeps): Keeper {
+  const { store, peers, catalog, grown } = deps
+  const stack = new AsyncDisposableStack()
+  const kept = new KeptBlobs(deps)
+  const hasNamedCaches = (): boolean => (catalog.current?.byId.size ?? 0) > 0
+  const common = {
+    ...deps,
+    isKeeper: () => catalog.self?.isKeeper === true,
+    isPeerOffline: () => peers.unreached.length > 0,
+  }
+  const values = new KeeperGoal(common, {
+    reason: 'cache',
+    mark: 'copied',
+    gatherMs: () => (hasNamedCaches() ? undefined : GATHER_MS),
+    fetch: (entries, pass, signal) =>
+      kept.fetchValues(
+        entries.flatMap(({ inline, blob }) => (inline === undefined ? blob : [])),
+        pass,
+        signal,
+      ),
+  })
+  const outputs = new KeeperGoal(common, {
+    reason: 'output',
+    mark: 'outputs copied',
+    gatherMs: () => GATHER_MS,
+    fetch: (entries, pass, signal) => kept.fetchOutputs(entries.flatMap(outputsOf), pass, signal),
+  })
+  for (const goal of [values, outputs]) {
+    stack.use(goal)
+    stack.use(grown.onRing(() => goal.logGrew()))
+    stack.use(store.onGone(({ reason }) => (reason === 'damaged' ? goal.auditNow() : undefined)))
+  }
+  return {
+    get position() {
+      return Math.min(values.copiedUpTo, outputs.copiedUpTo)
+    },
+    get problem() {
+      return values.shortfall.problem
+    },
+    onCatalog() {
+      values.logGrew()
+      deps.replicator.nodesChanged()
+    },
+    async untilCopied(limitMs) {
+      if (hasNamedCaches()) await values.untilTried(limitMs)
+    },
+    [Symbol.asyncDispose]: () => stack.disposeAsync(),
+  }
+}
+
+function outputsOf(entry: CacheEntry): WantedOutput[] {
+  if (entry.inline === undefined) return []
+  const { blobs, builder } = wantedBy(entry)
+  return blobs.map((blob) => ({ entry: asEntry(blob), builder, usedAtWallMs: entry.usedAtWallMs }))
+}

@@ -1,0 +1,109 @@
+/** The replicator's queue, retries and background uploads. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { COPY_BACKLOG_MAX } from '../../../src/node/blobs/copy-backlog.ts'
+import { COPIES_QUEUED_MAX, COPIES_RUNNING_MAX } from '../../../src/node/blobs/copy-queue.ts'
+import {
+  allMissing,
+  NOT_HERE,
+  type Missing,
+  type Route,
+} from '../../../src/node/blobs/copy-routes.ts'
+import type { CopyReason } from '../../../src/wire/copies.ts'
+import type { Entry } from '../../../src/wire/tree.ts'
+import { fileEntry } from '../../scheduler/samples.ts'
+import { never, StepClock, turnOver } from '../../store/support.ts'
+import { replicatorOn } from '../../support/replicator.ts'
+
+const [A, B, C] = [fileEntry('a'), fileEntry('b'), fileEntry('c')]
+
+async function pass(clock: StepClock, seconds: number): Promise<void> {
+  await turnOver()
+  for (let second = 0; second < seconds; second++) {
+    clock.step(1_000)
+    await turnOver()
+  }
+}
+
+test('replicator: the highest priority gets a free slot, and the lowest leaves a full queue', async () => {
+  using replicator = replicatorOn(new StepClock())
+  const started: { reason: CopyReason; end: () => void }[] = []
+  const copy = (reason: CopyReason): Promise<Missing[]> => {
+    const route: Route = () =>
+      new Promise((resolve) => void started.push({ reason, end: () => resolve([]) }))
+    return replicator.copy({ reason, entries: [A], route }, never)
+  }
+  for (let at = 0; at < COPIES_RUNNING_MAX; at++) void copy(at < 32 ? 'request' : 'source')
+  const dropped = copy('log')
+  for (let at = 1; at < COPIES_QUEUED_MAX; at++) void copy('output')
+  void copy('hand-over')
+  assert.match((await dropped)[0]?.problem ?? '', /4096 transfers are queued/)
+  assert.equal(replicator.state().waiting, COPIES_RUNNING_MAX + COPIES_QUEUED_MAX)
+  started[0]?.end()
+  await turnOver()
+  assert.deepEqual(
+    started.slice(COPIES_RUNNING_MAX).map(({ reason }) => reason),
+    ['hand-over'],
+  )
+})
+
+test('replicator: ensure retries only what failed, sooner when a node connects, and names the rest', async () => {
+  const clock = new StepClock()
+  const startMs = clock.nowMs()
+  const tries: [number, number][] = []
+  using replicator = replicatorOn(clock, async (entries) => {
+    tries.push([(clock.nowMs() - startMs) / 1000, entries.length])
+    return [
+      ...allMissing(
+        entries.filter((entry) => entry === C),
+        NOT_HERE,
+      ),
+      ...allMissing([B], 'full'),
+    ]
+  })
+  const stop = new AbortController()
+  const ensured = replicator.ensure({ reason: 'hand-over', entries: [A, B, C] }, stop.signal)
+  await pass(clock, 30)
+  assert.deepEqual(replicator.state(), {
+    waiting: 1,
+    unavailable: 0,
+    problems: ['self (hand-over): full'],
+  })
+  replicator.nodesChanged()
+  await pass(clock, 1)
+  assert.deepEqual(
+    tries.map((one) => one.join(':')),
+    ['0:3', '1:1', '5:1', '21:1', '31:1'],
+  )
+  stop.abort()
+  assert.deepEqual(await ensured, [...allMissing([C], NOT_HERE), ...allMissing([B], 'full')])
+  assert.equal(replicator.state().waiting, 0)
+})
+
+test('replicator: background uploads travel together, and are bounded in number and tries', async () => {
+  const clock = new StepClock()
+  const batches: (readonly Entry[])[] = []
+  using replicator = replicatorOn(clock, async (entries) => {
+    batches.push(entries)
+    return allMissing(
+      entries.filter((entry) => entry === B),
+      'full',
+    )
+  })
+  for (const entry of [A, B, fileEntry('')]) replicator.add('log', [entry])
+  await pass(clock, 1_500)
+  assert.deepEqual(batches, [[A, B], [B], [B], [B], [B], [B], [B]])
+  batches.length = 0
+  const many = Array.from({ length: COPY_BACKLOG_MAX + 1 }, (_, at) => fileEntry(String(at)))
+  replicator.add('log', many)
+  assert.deepEqual(await replicator.flush(never), [])
+  assert.deepEqual(batches.flat(), many.slice(1))
+})
+
+test('replicator: without a store node, no background upload keeps waiting', async () => {
+  const clock = new StepClock()
+  using replicator = replicatorOn(clock)
+  replicator.add('log', [A])
+  await pass(clock, 1)
+  assert.deepEqual(replicator.state(), { waiting: 0, unavailable: 0, problems: [] })
+})
