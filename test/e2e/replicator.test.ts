@@ -9,7 +9,7 @@ import { RequestView, Status } from '../../src/wire/api.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { ownClient } from '../node/nodes-here.ts'
 import { derivation, requestId, requestWire } from '../scheduler/samples.ts'
-import { order } from './caches/cache-client.ts'
+import { order, send } from './caches/cache-client.ts'
 import { freePort, openMesh, tcp, until, type Daemon } from './meshes.ts'
 
 const pathOf = (node: Daemon, text: string): string =>
@@ -67,7 +67,11 @@ test(
       const digest = sha256('pinned')
       await send(
         `http://localhost/cas/${digest}`,
-        { method: 'PUT', socketPath: s1.file.socket },
+        {
+          method: 'PUT',
+          socketPath: s1.file.socket,
+          headers: { 'content-type': 'application/octet-stream' },
+        },
         'pinned',
       )
       await order(s1, 'pins', { digest, kind: 'file', label: '' })
@@ -77,7 +81,11 @@ test(
     await t.test('a keeper repairs outputs that vanish from its disk', async () => {
       for (const text of ['deep\n', 'pinned']) {
         rmSync(pathOf(s1, text))
-        await mesh.desk(s1).mesh('verify')
+        // A HEAD request makes the node notice the loss.
+        await send(`http://localhost/cas/${sha256(text)}`, {
+          method: 'HEAD',
+          socketPath: s1.file.socket,
+        })
         await untilHas(s1, [text])
       }
     })

@@ -39,6 +39,7 @@ const WAITING_KEEPERS = 8 * KEEPERS
 const EAGER_ASKERS_MAX = 64
 
 interface Asker {
+  readonly sinceWallMs: number
   principal: Principal
   endpoint: EndpointUrls | undefined
   version: number
@@ -107,7 +108,13 @@ export class CatalogFeed {
       (endpoint !== undefined || record.roles.includes('store'))
     ) {
       const known = this.#askers.get(node)
-      this.#askers.set(node, { ...known, principal, endpoint, version })
+      this.#askers.set(node, {
+        sinceWallMs: this.#deps.clock.wallMs(),
+        ...known,
+        principal,
+        endpoint,
+        version,
+      })
       if (this.#isNews(record, endpoint, known)) await this.place()
       this.#confirmed.ring()
     }
@@ -210,7 +217,7 @@ export class CatalogFeed {
     const tags = holderTags()
     const rootLoopback = recordOf(signer.peerId)?.loopback
     const candidates = new Map<string, Candidate>()
-    for (const [peerId, { principal, endpoint, replica }] of this.#askers) {
+    for (const [peerId, { principal, endpoint, replica, sinceWallMs }] of this.#askers) {
       const record = recordOf(peerId)
       if (record === undefined) {
         this.#askers.delete(peerId)
@@ -219,7 +226,7 @@ export class CatalogFeed {
       const isRoot = peerId === signer.peerId
       const hasTag = isRoot || tags.length === 0 || tags.some((tag) => principal.tags.includes(tag))
       candidates.set(peerId, {
-        ...{ record, endpoint, isRoot },
+        ...{ record, endpoint, isRoot, sinceWallMs },
         mayHold: hasTag && record.roles.includes('store') && may(principal.roles, 'holdCaches'),
         isReachable: record.addresses.some(
           (address) => record.loopback === rootLoopback || !isLoopback(address.split('/')[2] ?? ''),

@@ -11,6 +11,7 @@ export const KEEPERS = 2
 export const REPLACE_MS = 10 * 60_000
 /** The same for a keeper that vanished. */
 export const REPLACE_LOST_MS = 30_000
+const SUCCESSOR_MS = 60_000
 /** A node that is gone for this long is no longer listed. Until then it may come back with entries that no other has. */
 export const FORGET_MS = 7 * 24 * 3600_000
 
@@ -21,6 +22,8 @@ export interface Candidate {
   /** The node's roles and tags allow it to hold caches. */
   readonly mayHold: boolean
   readonly isRoot: boolean
+  /** When the node connected. */
+  readonly sinceWallMs?: number
   readonly hasBucket?: boolean
   /** Other machines can dial it. */
   readonly isReachable: boolean
@@ -53,6 +56,19 @@ export function rankedKeepers(
   return saver === undefined ? ranked : [...new Set([saver, ...ranked])]
 }
 
+/** A store node that connected after the keeper was lost, or shortly before, is taken for its replacement. */
+function hasSuccessor(
+  { goneAtWallMs = Infinity }: StoredNode,
+  candidates: ReadonlyMap<string, Candidate>,
+): boolean {
+  return candidates
+    .values()
+    .some(
+      ({ mayHold, sinceWallMs = -Infinity }) =>
+        mayHold && sinceWallMs >= goneAtWallMs - SUCCESSOR_MS,
+    )
+}
+
 export function placed(
   nodes: readonly StoredNode[],
   candidates: ReadonlyMap<string, Candidate>,
@@ -68,6 +84,7 @@ export function placed(
     ...gone.filter(
       (node) =>
         goneMs(node) < (node.isExpectedBack ? REPLACE_MS : REPLACE_LOST_MS) &&
+        !hasSuccessor(node, candidates) &&
         !names.has(node.record.name),
     ),
     ...nodes.filter(({ record }) => candidates.get(record.peerId)?.leaves === 'for now'),
