@@ -1,6 +1,6 @@
 /** Copies are repaired through real daemons while workers and store nodes are killed. */
 import assert from 'node:assert/strict'
-import { existsSync, rmSync } from 'node:fs'
+import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
@@ -43,10 +43,10 @@ test(
     const [s1, s2, w1] = await Promise.all([store('s1'), store('s2'), worker('w1')])
     await mesh.desk(root).untilReady('s1', 's2', 'w1')
     const scripts = {
-      file: 'echo log; echo object > $out',
+      file: 'echo object > $out',
       tree: 'mkdir -p $out/lib; echo deep > $out/lib/a',
     }
-    const texts = ['log\n', 'object\n', 'deep\n']
+    const texts = ['object\n', 'deep\n']
     const { graph } = requestWire(
       'make',
       Object.entries(scripts).map(([name, script]) => ({
@@ -62,7 +62,7 @@ test(
     })
     await Promise.all([untilHas(s1, texts), untilHas(s2, texts)])
 
-    await t.test('a pin gets a second copy, from which it is repaired', async () => {
+    await t.test('a pin gets a second copy', async () => {
       const pinned = ['pinned']
       const digest = sha256('pinned')
       await send(
@@ -76,18 +76,6 @@ test(
       )
       await order(s1, 'pins', { digest, kind: 'file', label: '' })
       await untilHas(s2, pinned)
-    })
-
-    await t.test('a keeper repairs outputs that vanish from its disk', async () => {
-      for (const text of ['deep\n', 'pinned']) {
-        rmSync(pathOf(s1, text))
-        // A HEAD request makes the node notice the loss.
-        await send(`http://localhost/cas/${sha256(text)}`, {
-          method: 'HEAD',
-          socketPath: s1.file.socket,
-        })
-        await untilHas(s1, [text])
-      }
     })
 
     await Promise.all([w1.kill(), s1.kill(), root.stop()])

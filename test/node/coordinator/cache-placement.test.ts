@@ -89,3 +89,11 @@ test('cache placement: a keeper whose name returns with another key is not await
   const empty = { ...a, record: { ...a.record, peerId: 'new' } }
   assert.deepEqual(keepers(place(place([], [a, b]), [b, empty])), ['a', 'b'])
 })
+
+test('cache placement: a store node that joins replaces a lost keeper at once', () => {
+  const [a, b] = [candidate('a'), candidate('b')]
+  const gone = place(place([], [a, b]), [b], REPLACE_MS)
+  const keepersWith = (sinceWallMs: number) =>
+    keepers(place(gone, [b, candidate('c', { sinceWallMs })], REPLACE_MS + 1))
+  assert.deepEqual([keepersWith(0), keepersWith(REPLACE_MS + 1)], [['b'], ['b', 'c']])
+})

@@ -1,0 +1,59 @@
+/** A keeper's way through its change log: gaps, restarts and audits. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { KeeperGoal } from '../../../src/node/caches/keeper-goal.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+import { StepClock, turnOver } from '../../store/support.ts'
+import { replicatorOn } from '../../support/replicator.ts'
+
+test('keeper-goal: a failed copy holds up no other, survives a restart, and a later loss is repaired', async () => {
+  const clock = new StepClock()
+  using replicator = replicatorOn(clock)
+  const all = Array.from({ length: 600 }, (_, size) => ({
+    ...{ cache: 'c', key: sha256(String(size)), blob: { digest: sha256(String(size)), size } },
+    ...{ writer: '', version: 0, writtenAtWallMs: 0, usedAtWallMs: 0 },
+  }))
+  const here = new Set<number>()
+  const failing = new Set([300])
+  let mark = 0
+  const table = {
+    head: all.length,
+    changes: async (after: number, count: number) => ({
+      entries: all.slice(after, after + count),
+      upTo: Math.min(all.length, after + count),
+      hasMore: after + count < all.length,
+    }),
+    markOf: () => mark,
+    setMark: async (_: string, position: number) => void (mark = position),
+  }
+  const open = (): KeeperGoal =>
+    new KeeperGoal(
+      { clock, replicator, table, isKeeper: () => true, isPeerOffline: () => false, onChange() {} },
+      {
+        ...{ reason: 'output', mark: 'm', gatherMs: () => undefined },
+        async fetch(entries) {
+          for (const { blob } of entries) if (!failing.has(blob.size)) here.add(blob.size)
+          return { waiting: entries.filter(({ blob }) => !here.has(blob.size)).length }
+        },
+      },
+    )
+  {
+    await using first = open()
+    await turnOver()
+    assert.deepEqual([here.size, first.copiedUpTo, mark], [599, 256, 256])
+  }
+  await using goal = open()
+  await turnOver()
+  assert.equal(replicator.state().waiting, 1)
+  failing.clear()
+  clock.step(1_000)
+  await turnOver()
+  assert.deepEqual(
+    [here.size, goal.copiedUpTo, mark, replicator.state().waiting],
+    [600, 600, 600, 0],
+  )
+  here.delete(7)
+  goal.auditNow()
+  await turnOver()
+  assert(here.has(7))
+})
