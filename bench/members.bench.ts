@@ -15,17 +15,11 @@ import { openCluster, type Cluster, type Daemon } from '../scripts/cluster.ts'
 import { systemClock } from '../src/base/clock.ts'
 import { systemRandom } from '../src/base/random.ts'
 import { mapLimited } from '../src/io/async/map-limited.ts'
-import { joinMesh } from '../src/node/program/join/join-mesh.ts'
 import { createParents } from '../src/node/links/parents.ts'
 import { Links } from '../src/node/links/links.ts'
-import { openHost, type Host } from '../src/node/links/libp2p-host.ts'
-import { identityOf, type Identity } from '../src/node/process/identity.ts'
-import { Doorkeeper } from '../src/node/trust/doorkeeper.ts'
-import type { Membership } from '../src/node/trust/membership-file.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
-import { decodeJoinToken } from '../src/wire/trust/join-token.ts'
-import { openJoined } from '../src/wire/trust/trust-book.ts'
 import { Trusted, WORK_PROTOCOL, type Call } from '../src/wire/work-messages.ts'
+import { hostOf, joined, type Member } from './member-host.ts'
 import { ownCpuSeconds, residentBytes } from './processes.ts'
 import { compared, figure, median, quantile, timed, type Context, type Subject } from './subject.ts'
 
@@ -38,45 +32,6 @@ const clock = systemClock()
 const random = systemRandom()
 const log = pino({ level: 'silent' })
 const deps = { clock, random, log }
-
-interface Member {
-  readonly identity: Identity
-  readonly name: string
-  readonly membership: Membership
-}
-
-async function joined(token: string, name: string, signal: AbortSignal): Promise<Member> {
-  const identity = identityOf(new Uint8Array(random.bytes(32)))
-  const { membership } = await joinMesh(deps, {
-    token: decodeJoinToken(token),
-    identity,
-    name,
-    program: 'bench',
-    signal,
-  })
-  return { identity, name, membership }
-}
-
-/** The network side of a member. */
-function hostOf({ identity, name, membership }: Member, listen: readonly string[]): Promise<Host> {
-  const { book } = openJoined(membership, identity.peerId, clock.wallMs())
-  return openHost(deps, {
-    privateKeySeed: identity.seed,
-    listen,
-    greeter: new Doorkeeper(
-      {
-        clock,
-        log,
-        book,
-        certificate: () => membership.certificate,
-        take: async (facts) => void book.take(facts),
-        admits: () => false,
-      },
-      { program: 'bench', name, peerId: identity.peerId, start: { id: name, place: '' } },
-    ),
-    connectionsMax: 100,
-  })
-}
 
 /** It knows what the root knows. */
 function answered(call: Call): Promise<Uint8Array<ArrayBuffer>> {

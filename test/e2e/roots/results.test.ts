@@ -1,9 +1,10 @@
 /** The action cache outlives a move, a fail-over and a restore of the root. Outputs are random, so a rebuild shows. */
 import assert from 'node:assert/strict'
-import { existsSync } from 'node:fs'
+import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
+import { releasedPrograms } from '../../compat/released.ts'
 import { startEtcd } from '../../support/etcd.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
@@ -11,7 +12,7 @@ import { startS3Server } from '../../support/s3-server.ts'
 import { throwAway, untilSaved } from '../bucket/bucket-mesh.ts'
 import { lastBuild, outcomesOf, succeeds } from '../compiles.ts'
 import { joinRoot } from '../join-root.ts'
-import { openMesh, until, type Desk } from '../meshes.ts'
+import { freePort, openMesh, tcp, until, type Desk } from '../meshes.ts'
 import { printed, SeveralRoots, untilRoots } from './several-roots.ts'
 
 const draw = (desk: Desk, name: string, ...flags: string[]) =>
@@ -102,5 +103,36 @@ test(
     assert.deepEqual(await compile(desk, 'int a = 1;'), built)
     assert.deepEqual(outcomesOf(await lastBuild(desk)), { remoteHit: 1 })
     assert.notEqual((await compile(desk, 'int a = 2;')).stdout, built.stdout)
+  },
+)
+
+test(
+  'results: the cache of a released root migrates, and reaches a keeper that is upgraded later',
+  { timeout: 240_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const released = { programs: await releasedPrograms() }
+    const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()) }
+    let root = await mesh.start({ ...ofRoot, ...released })
+    const ofWorker = { name: 'w1', role: 'worker,store', parents: [root] }
+    const worker = await mesh.start({ ...ofWorker, ...released })
+    const desk = mesh.desk(root)
+    const drawWhenReady = () => desk.untilReady('w1').then(() => draw(desk, 'old'))
+    const drawn = await drawWhenReady()
+    await root.stop()
+    root = await mesh.start(ofRoot)
+    assert.equal(await drawWhenReady(), drawn)
+    await worker.stop()
+    const upgraded = await mesh.start(ofWorker)
+    const [{ action } = assert.fail()] = await desk.jobs()
+    await until(
+      'the copy',
+      async () => (await fetch(`${upgraded.file.http}/ac/${action}`)).ok || undefined,
+    )
+    await root.stop()
+    assert(!existsSync(join(root.directory, 'actions')))
+    rmSync(join(root.directory, 'caches'), { recursive: true })
+    await mesh.start(ofRoot)
+    assert.equal(await drawWhenReady(), drawn)
   },
 )
