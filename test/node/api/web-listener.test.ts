@@ -30,7 +30,7 @@ const MINUTE_MS = 60_000
 const SUBJECT = sha256('POST /api/jobs/j-1/hold\n')
 const random = systemRandom()
 /** The port of a root, with people at it, and time that the test makes pass. */
-async function openPort(t: TestContext, proxied?: string) {
+async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const clock = new StepClock()
   const place = temporaryDirectory()
   const directory = place.path
@@ -71,7 +71,7 @@ async function openPort(t: TestContext, proxied?: string) {
   )
   const server = await openPublic(
     {
-      ...{ clock, log, gate, web, proxied },
+      ...{ clock, log, gate, web, proxied, allowsPlain },
       cas: async (_, response) => response.end('a blob').writableEnded,
       metrics: async () => '',
       failing: () => [],
@@ -351,6 +351,11 @@ test('web-door: plain HTTP from elsewhere is told to use https', async (t) => {
     return
   }
   const port = await openPort(t)
+  const ofProxy = { localAddress: outer, headers: { host: 'mesh.example' } }
+  for (const allowsPlain of [false, true]) {
+    const endpoint = await openPort(t, 'https://mesh.example', allowsPlain)
+    assert.equal((await endpoint.get('/login', ofProxy)).status, allowsPlain ? 200 : 421)
+  }
   for (const path of ['/', '/login', '/api/top']) {
     const refused = await port.get(path, { localAddress: outer })
     assert.deepEqual(

@@ -1,0 +1,57 @@
+/** When an executed result in a named cache is still a hit. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { pino } from 'pino'
+import { ExecutedResults, originOf } from '../../src/gateway/cache/executed-results.ts'
+import type { OpenCache } from '../../src/gateway/cache/open-cache.ts'
+import { BYTES_AS_LATIN, UNICODE } from '../../src/gateway/reapi/client-text.ts'
+import type { CacheValue } from '../../src/wire/cache-messages.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { derivation } from '../scheduler/samples.ts'
+import { RESULT } from '../wire/samples.ts'
+import { openStore } from './reapi/real-store.ts'
+
+test('executed results: a hit needs the signed result, and a worker with the same files', async () => {
+  await using here = await openStore()
+  const entries = new Map<string, CacheValue>()
+  const written = Promise.withResolvers<void>()
+  const cache: OpenCache = {
+    ...{ name: 'main', user: 'ci', mayWrite: true, valueBytesMax: 1_000 },
+    find: async (keys) => keys.map((key) => entries.get(key)),
+    async put(values) {
+      for (const [key, value] of values) entries.set(key, value)
+      written.resolve()
+    },
+    count: () => undefined,
+  }
+  const origin = originOf(
+    { derivation: derivation('a'), hasMovableImage: true },
+    { digest: sha256('out'), size: 77 },
+    UNICODE,
+  )
+  const [jobKey = assert.fail()] = origin.jobs
+  const hostFiles = sha256('gcc 12')
+  const signed = new Map([[jobKey, [{ result: { ...RESULT, jobKey, hostFiles } }]]])
+  let hosts = [hostFiles]
+  const executed = new ExecutedResults({
+    log: pino({ level: 'silent' }),
+    store: here.store,
+    resultsOf: async () => signed,
+    hosts: async () => hosts,
+  })
+  await executed.add(cache, RESULT.action, { bytes: new Uint8Array(), refs: [], origin })
+  await written.promise
+  const isHit = async (reader = {}): Promise<boolean> =>
+    (await executed.find(cache, RESULT.action, { text: UNICODE, mayExecute: false, ...reader })) !==
+    undefined
+
+  assert.equal(await isHit(), true)
+  assert.equal(await isHit({ text: BYTES_AS_LATIN }), false)
+  assert.equal(await isHit({ mayExecute: true }), false, 'Execute resolves the image again')
+  hosts = [sha256('gcc 13')]
+  assert.equal(await isHit(), false)
+  hosts.push(hostFiles)
+  assert.equal(await isHit(), true)
+  signed.clear()
+  assert.equal(await isHit(), false)
+})
