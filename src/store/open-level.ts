@@ -55,12 +55,12 @@ export async function openLevel(place: LevelPlace): Promise<Database> {
 /** Opens a database that can be made anew, and reads it with `load`. A damaged database is deleted first. */
 export async function openCache<T>(
   deps: { readonly log: Logger },
-  options: { readonly directory: string },
+  options: Pick<LevelPlace, 'directory' | 'writeBufferBytes'>,
   load: (db: Database) => Promise<T>,
 ): Promise<T> {
   const { directory } = options
   const attempt = async (): Promise<T> => {
-    const db = await openLevel({ directory, ...CACHE })
+    const db = await openLevel({ ...CACHE, ...options })
     try {
       return await load(db)
     } catch (error) {

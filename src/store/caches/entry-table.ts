@@ -20,11 +20,13 @@ import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/cache-messages.ts
 import { decodeObject, encodeBriefly } from '../../wire/codec/cbor.ts'
 import { digestFromBytes, type Digest } from '../../wire/digest.ts'
 import { openCache } from '../open-level.ts'
-import { isBuiltIn, isSignedBy, signedBytesOf } from './built-in.ts'
+import { isBuiltIn, isSignedBy } from './built-in.ts'
 import { chargeOf, isLive, merged } from './entry-rules.ts'
 import { digestsIn, packed, RowStore, type Rows } from './row-store.ts'
 
 const NUMBER_BYTES = 8
+/** Keys are random, so each flushed buffer has Level rewrite its first levels. */
+const WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 const BATCH = 1_000
 /** A cache over its quota is trimmed to this share of it, so that not every write evicts. */
 const TRIMMED_SHARE = 0.99
@@ -70,7 +72,11 @@ export function openEntryTable(
   deps: { readonly clock: Clock; readonly log: Logger },
   options: { readonly directory: string },
 ): Promise<EntryTable> {
-  return openCache(deps, options, async (db) => new EntryTable(deps.clock, new RowStore(db)))
+  return openCache(
+    deps,
+    { ...options, writeBufferBytes: WRITE_BUFFER_BYTES },
+    async (db) => new EntryTable(deps.clock, new RowStore(db)),
+  )
 }
 
 class EntryTable implements AsyncDisposable {
@@ -156,7 +162,7 @@ class EntryTable implements AsyncDisposable {
   /** Merges entries of any origin. Those of unknown caches, and those that are expired or cleared, are left out. */
   merge(entries: readonly CacheEntry[], caches: ReadonlyMap<string, CatalogCache>): Promise<void> {
     return this.#rows.transact((rows) => {
-      const nowWallMs = this.#expiryWallMs
+      const [nowWallMs, seqBefore] = [this.#expiryWallMs, this.#seq]
       for (const told of entries) {
         const cache = caches.get(told.cache)
         if (cache === undefined || !isLive(told, cache, nowWallMs)) continue
@@ -165,21 +171,24 @@ class EntryTable implements AsyncDisposable {
         const bytes = rows.get(row)
         const known = this.#unlessVoid(bytes)
         if (known && isLive(known, cache, nowWallMs) && !replaces(told, known, cache)) continue
-        if (bytes !== undefined) this.#remove(rows, row)
-        this.#add(rows, row, told)
+        const before = known ?? (bytes && entryIn(bytes))
+        if (before !== undefined) unlist(rows, before, numberIn(bytes))
+        this.#list(rows, row, told)
+        // Most changes are uses, which leave the sums and groups as they are.
+        if (before !== undefined && isCountedAlike(before, told)) continue
+        if (before !== undefined) count(rows, before, -1)
+        count(rows, told, 1)
       }
+      if (this.#seq !== seqBefore) rows.set(ID, numbers(this.id))
     })
   }
 
-  #add(rows: Rows, row: string, entry: CacheEntry): void {
+  #list(rows: Rows, row: string, entry: CacheEntry): void {
     const seq = ++this.#seq
     rows.set(row, Buffer.concat([numbers(seq), encodeBriefly(CacheEntry, entry)]))
     rows.set(`l${sortable(seq)}`, Buffer.from(row, 'latin1'))
     rows.set(useRow(entry), NOTHING)
     rows.set(HEAD, numbers(seq))
-    rows.set(ID, numbers(this.id))
-    regroup(rows, entry, [entry.key])
-    count(rows, entry, 1)
   }
 
   #remove(rows: Rows, row: string): void {
@@ -187,9 +196,7 @@ class EntryTable implements AsyncDisposable {
     if (bytes === undefined) return
     const entry = entryIn(bytes)
     rows.set(row, undefined)
-    rows.set(`l${sortable(numberIn(bytes))}`, undefined)
-    rows.set(useRow(entry), undefined)
-    regroup(rows, entry, [])
+    unlist(rows, entry, numberIn(bytes))
     count(rows, entry, -1)
   }
 
@@ -334,12 +341,27 @@ export type { EntryTable }
 /** Signatures are verified only in a conflict, which is rare: a forged entry neither displaces nor blocks a real one. */
 function replaces(told: CacheEntry, known: CacheEntry, cache: CatalogCache): boolean {
   const isLater = merged(known, told) === told
-  if (!isBuiltIn(cache) || withSignature(told).equals(withSignature(known))) return isLater
+  if (!isBuiltIn(cache) || isSameWrite(told, known)) return isLater
   return isLater ? isSignedBy(told, cache.signer) : !isSignedBy(known, cache.signer)
 }
 
-const withSignature = (entry: CacheEntry): Buffer =>
-  Buffer.concat([signedBytesOf(entry), entry.signature ?? NOTHING])
+const isCountedAlike = (a: CacheEntry, b: CacheEntry): boolean =>
+  a.writtenAtWallMs === b.writtenAtWallMs &&
+  a.group === b.group &&
+  a.writer === b.writer &&
+  a.blob.digest === b.blob.digest &&
+  a.blob.size === b.blob.size
+
+const isSameWrite = (a: CacheEntry, b: CacheEntry): boolean =>
+  isCountedAlike(a, b) &&
+  Buffer.compare(a.inline ?? NOTHING, b.inline ?? NOTHING) === 0 &&
+  Buffer.compare(a.signature ?? NOTHING, b.signature ?? NOTHING) === 0
+
+/** Takes an entry out of the change log and the order of use. */
+function unlist(rows: Rows, entry: CacheEntry, seq: number): void {
+  rows.set(`l${sortable(seq)}`, undefined)
+  rows.set(useRow(entry), undefined)
+}
 
 /** Takes the entry's key out of its group, and puts `first` at the front. */
 function regroup(rows: Rows, { cache, key, group }: CacheEntry, first: readonly Digest[]): void {
@@ -350,8 +372,10 @@ function regroup(rows: Rows, { cache, key, group }: CacheEntry, first: readonly 
   rows.set(row, keys.length === 0 ? undefined : Buffer.from(keys.join(''), 'hex'))
 }
 
-/** Adds an entry to the sums of its cache, its writer and its value, or takes it out of them. */
-function count(rows: Rows, { cache, writer, blob, inline }: CacheEntry, sign: 1 | -1): void {
+/** Adds an entry to the sums of its cache, writer and value and to its group, or takes it out of them. */
+function count(rows: Rows, entry: CacheEntry, sign: 1 | -1): void {
+  const { cache, key, writer, blob, inline } = entry
+  regroup(rows, entry, sign === 1 ? [key] : [])
   const ofWriter = inline ? [] : [`w${cache}${Buffer.from(writer).toString('latin1')}`]
   for (const row of [`t${cache}`, ...ofWriter]) {
     const { entries, bytes } = usageIn(rows.get(row))

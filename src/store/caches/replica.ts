@@ -12,7 +12,7 @@ import type { EntryTable } from './entry-table.ts'
 
 /** Uses of entries are written together, after this time or at this number. A crash loses only these. */
 const USES_MS = 10_000
-const USES_MAX = 10_000
+const USES_MAX = 2_000
 /** A use rewrites and replicates the whole entry, so entries with inline values record one at most this often. */
 const INLINE_USE_MS = 10 * 60_000
 
