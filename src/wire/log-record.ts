@@ -124,3 +124,10 @@ export async function* printedIn(log: AsyncIterable<Uint8Array>): AsyncGenerator
   for await (const bytes of log)
     for (const record of decoder.push(bytes)) if (record.stream !== 'mesh') yield record.bytes
 }
+
+/** The start of the note that ends a log whose rest no node gives. */
+export const lostLogText = (offsetBytes: number): string =>
+  offsetBytes === 0 ? 'the log cannot be read' : `the log breaks off at byte ${offsetBytes}`
+
+export const isLostLogNote = (text: string): boolean =>
+  /^the log (cannot be read|breaks off at byte \d+): /.test(text)

@@ -43,6 +43,10 @@ test(
     assert.equal(submitted.code, 0, submitted.stderr)
     const id = submitted.stdout.trim()
     assert.equal((await ben.mesh('wait', id)).code, 0)
+    const printing = ['run', '--unsealed', '--', 'sh', '-c', 'echo printed']
+    const writing = ['run', '--unsealed', '-o', 'file', '--', 'sh', '-c', 'echo written > file']
+    for (const command of [printing, writing])
+      assert.equal((await mesh.desk(w1).mesh(...command)).code, 0)
     await w1.stop()
     const [loud, silent, got] = await Promise.all([
       ben.mesh('logs', `${id}/loud`),
@@ -61,5 +65,13 @@ test(
     assert.deepEqual([silent.code, silent.stdout], [0, ''])
     assert.equal(got.code, 75, got.stderr)
     assert.match(got.stderr, new RegExp(`rebuild it if no node has it: mesh wait ${id} -o DIR`))
+
+    // A cache hit whose log or output no node has is a miss.
+    await mesh.start({ name: 'w2', role: 'worker', parents: [root] })
+    await ben.untilReady('w2')
+    const [printed, written] = await Promise.all([ben.mesh(...printing), ben.mesh(...writing)])
+    assert.deepEqual([printed.code, printed.stdout], [0, 'printed\n'], printed.stderr)
+    assert.equal(written.code, 0, written.stderr)
+    assert.equal(ben.read('file'), 'written\n')
   },
 )

@@ -9,7 +9,7 @@
  */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { EXIT, MeshError } from '../../base/errors.ts'
+import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
 import { PRIORITY_DEFAULT } from '../../wire/api.ts'
 import {
@@ -58,6 +58,11 @@ import { withProgram } from '../run/run-program.ts'
 /** Exit codes beside those of the command, as `docker run`, `env` and shells have them. */
 const EXIT_MESH_FAILED = 125
 const EXIT_NOT_FOUND = 127
+
+interface Caching {
+  /** The command runs even if it has a cached result, and replaces that. */
+  readonly isUncached: boolean
+}
 
 export async function run(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args, { patienceMs: FOLLOW_PATIENCE_MS })
@@ -111,11 +116,11 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const program = args.operand(0)
   const found = findOnPath(program, context.env['PATH'] ?? '')
   let sent: Entry | undefined
-  const submit = (requiresProgram: boolean): Promise<Submitted> =>
+  const submit = (requiresProgram: boolean, { isUncached }: Caching): Promise<Submitted> =>
     untilSteady(async () => {
       const upload = new Upload()
       sent = await packInputs(context, upload, inputs)
-      const plain = describe(args, outputs, sent)
+      const plain = describe(args, outputs, sent, { isUncached })
       const described = vm === undefined ? plain : inVirtualMachine(plain, vm)
       const placed = inImages(described, images, args.text('system') === undefined)
       const whole = withProgram(placed, program, found)
@@ -130,7 +135,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
           keepGoing: false,
           noWait: false,
           takesCopy: true,
-          replacesCached: args.flag('no-cache') && !args.flag('network'),
+          replacesCached: isUncached && !args.flag('network'),
         },
         notice,
       )
@@ -138,13 +143,24 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     }, notice)
   const output = new CommandOutput(client, context)
   const deps = { client, context, output, say, notice }
-  // Where no worker has the program, the command runs anyway: the shell there gives the usual message and exit code.
-  const followed =
-    (await followRun(deps, await submit(true))) ?? (await followRun(deps, await submit(false)))
-  if (followed === undefined)
-    throw new MeshError('MESH0001', 'the request was not followed to its end')
+  const execute = async (caching: Caching): Promise<readonly [Followed, number]> => {
+    // Where no worker has the program, the command runs anyway: the shell there gives the usual message and exit code.
+    const result =
+      (await followRun(deps, await submit(true, caching))) ??
+      (await followRun(deps, await submit(false, caching)))
+    if (result === undefined)
+      throw new MeshError('MESH0001', 'the request was not followed to its end')
+    try {
+      return [result, await finish(deps, result, { outputs, sent })]
+    } catch (error) {
+      if (caching.isUncached || result.job?.cached !== true || !hasCode(error, 'MESH0501'))
+        throw error
+      notice('no node has the cached output, so the command runs again')
+      return execute({ isUncached: true })
+    }
+  }
+  const [followed, code] = await execute({ isUncached: args.flag('no-cache') })
   const { request: ended, job } = followed
-  const code = await finish(deps, followed, { outputs, sent })
   if (job?.cached === true)
     notice('this result is from the cache; --no-cache runs the command again')
   const hint =
@@ -195,6 +211,7 @@ function describe(
   args: Arguments,
   outputs: readonly string[],
   inputs: Entry | undefined,
+  { isUncached }: Caching,
 ): Derivation {
   const env: Record<string, string> = {}
   for (const pair of args.all('env')) {
@@ -248,7 +265,7 @@ function describe(
         args.parsed('timeout', parseDuration, 'a duration such as "30m"') ??
         DEFAULT_LIMITS.timeoutMs,
       // What a command reads from the network is in no key.
-      ...(args.flag('network') || args.flag('no-cache') ? { cache: false } : {}),
+      ...(args.flag('network') || isUncached ? { cache: false } : {}),
       ...(args.flag('keep-failed') ? { keepFailed: true } : {}),
     },
   }
@@ -262,7 +279,11 @@ async function finish(
 ): Promise<number> {
   using _ = job && tellOfLostRoot({ client, clock: context.clock }, job.id, say)
   if (request.state === 'done') {
-    if (job !== undefined) await output.complete(job)
+    const loss = job && (await output.complete(job))
+    if (loss !== undefined)
+      throw new MeshError('MESH0501', `the output of the command is incomplete: ${loss}`, {
+        hints: ['run the command again'],
+      })
     const [entry] = Object.values(request.outputs).flatMap((made) => Object.values(made))
     if (entry !== undefined && outputs.length > 0)
       await bringBack(
@@ -278,7 +299,8 @@ async function finish(
   const [failure] = request.failures
   const attempt = decisiveAttempt(job?.attempts ?? [])
   if (failure?.code === 'MESH0401' && job !== undefined && attempt !== undefined) {
-    await output.complete(job)
+    const loss = await output.complete(job)
+    if (loss !== undefined) say(loss)
     if (failure.kept !== undefined)
       await context.stderr.write(`mesh: what it left is kept: mesh get ${failure.kept} -o DIR\n`)
     return attempt.exitCode ?? EXIT.buildFailed

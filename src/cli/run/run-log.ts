@@ -1,6 +1,7 @@
 /** Copies the stdout and stderr of a `mesh run` command from its log to the user's own. */
 import type { JobView } from '../../wire/api.ts'
 import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { isLostLogNote } from '../../wire/log-record.ts'
 import type { Client } from '../client/client.ts'
 import type { Context } from '../invocation/context.ts'
 import { readLog } from '../client/read-log.ts'
@@ -32,7 +33,7 @@ export class CommandOutput {
   stderrTail = ''
   #place = beginOf(undefined)
   #stop = new AbortController()
-  #reading: Promise<void> = Promise.resolve()
+  #reading: Promise<unknown> = Promise.resolve()
 
   constructor(client: Client, context: Context) {
     this.#client = client
@@ -55,23 +56,24 @@ export class CommandOutput {
       .catch(() => undefined)
   }
 
-  /** The rest, once the job has ended: from its stored log, which is whole. */
-  async complete(job: JobView): Promise<void> {
+  /** The rest, once the job has ended: from its stored log, which is whole. Returns the reason if no node gives it. */
+  async complete(job: JobView): Promise<string | undefined> {
     // A cancelled command may run for two more seconds, in case that somebody else asks for it. Nobody waits here for that.
     if (job.state === 'cancelled') this.#stop.abort()
     await this.#reading
-    if (job.state === 'cancelled') return
+    if (job.state === 'cancelled') return undefined
     const attempt = decisiveAttempt(job.attempts)?.n
     const place = attempt === this.#place.attempt ? this.#place : beginOf(attempt)
-    if (place.endBytes === job.logBytes) return
-    await this.#read(job.id, place, { follow: false, signal: new AbortController().signal })
+    if (place.endBytes === job.logBytes) return undefined
+    return await this.#read(job.id, place, { follow: false, signal: new AbortController().signal })
   }
 
   async #read(
     job: string,
     place: Place,
     options: { readonly follow: boolean; readonly signal: AbortSignal },
-  ): Promise<void> {
+  ): Promise<string | undefined> {
+    let loss: string | undefined
     const { attempt, endBytes: offsetBytes, seen } = place
     const of = attempt === undefined ? {} : { attempt }
     for await (const { stream, bytes, endBytes } of readLog(this.#client, this.#context, {
@@ -79,7 +81,11 @@ export class CommandOutput {
       ...options,
     })) {
       // The last of them may stand for a part of the log that could not be read, and which is read at the end.
-      if (stream === 'mesh') continue
+      if (stream === 'mesh') {
+        const note = Buffer.from(bytes).toString().trimEnd()
+        if (isLostLogNote(note)) loss = note
+        continue
+      }
       place.endBytes = endBytes ?? offsetBytes
       const fresh = bytes.subarray(Math.max(0, this.#shownBytes[stream] - seen[stream]))
       seen[stream] += bytes.byteLength
@@ -89,5 +95,6 @@ export class CommandOutput {
       if (stream === 'stdout') this.isMidLine = fresh.at(-1) !== 10
       else this.stderrTail = (this.stderrTail + Buffer.from(fresh).toString()).slice(-TAIL_CHARS)
     }
+    return loss
   }
 }

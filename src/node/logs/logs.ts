@@ -16,7 +16,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import { LOG_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { LogProgress } from '../../wire/log-progress.ts'
-import { encodeLogRecord } from '../../wire/log-record.ts'
+import { encodeLogRecord, lostLogText } from '../../wire/log-record.ts'
 import { LogRequest, LogTarget } from '../../wire/log-messages.ts'
 import { showsAll, type LogView } from '../../wire/log-view.ts'
 import { LOG_PROTOCOL } from '../../wire/work-messages.ts'
@@ -350,10 +350,8 @@ function patienceFor({ isLive, attempt }: LogTarget, { follow }: LogOptions): nu
 
 /** What stands where a log should go on and does not. */
 function goneText({ ended, isLive }: LogTarget, why: string, offsetBytes: number): string {
-  const what =
-    offsetBytes === 0 ? 'the log cannot be read' : `the log breaks off at byte ${offsetBytes}`
   const end = isLive
     ? 'the attempt had not ended when its node was last heard of'
     : (ended ?? 'the attempt has ended')
-  return `${what}: ${why}; ${end}`
+  return `${lostLogText(offsetBytes)}: ${why}; ${end}`
 }
