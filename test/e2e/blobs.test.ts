@@ -43,7 +43,8 @@ function worker(mesh: Mesh, root: Daemon, number: number, isProcess = false): Pr
   return mesh.start({
     name: `w${number}`,
     isProcess,
-    role: 'worker,store',
+    // A keeper would fetch the outputs before a job needs them.
+    role: 'worker',
     listen: 'none',
     cpus: Math.min(2, number),
     parents: [root],

@@ -6,7 +6,7 @@ import type { CopyReason } from '../../wire/copies.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { Entry } from '../../wire/tree.ts'
 import { GATHER_MS, type Goal, type Shortfall } from './copy-goal.ts'
-import { NO_STORE, NOT_HERE, type Missing, type Route } from './copy-routes.ts'
+import { NO_STORE, NOT_HERE, type Route } from './copy-routes.ts'
 
 /** Beyond this number the oldest entries stay on this node alone. */
 export const COPY_BACKLOG_MAX = 4_096
@@ -31,11 +31,6 @@ export class CopyBacklog implements Goal {
   }
 
   async repair(signal: AbortSignal): Promise<boolean> {
-    await this.send(signal)
-    return this.#waiting.size === 0
-  }
-
-  async send(signal: AbortSignal): Promise<Missing[]> {
     const batch = [...this.#waiting.values()]
     const missing = await this.#copy(
       batch.map(({ entry }) => entry),
@@ -47,7 +42,7 @@ export class CopyBacklog implements Goal {
       if (!again.has(one.entry) || ++one.failureCount >= COPY_TRIES_MAX)
         this.#waiting.delete(one.entry.digest)
     this.#problem = this.#waiting.size === 0 ? undefined : failed[0]?.problem
-    return failed
+    return this.#waiting.size === 0
   }
 
   shortfall(): Shortfall {

@@ -151,13 +151,6 @@ export class Replicator implements Disposable {
     return opened
   }
 
-  /** Tries the uploads of `add` now. Never rejects. */
-  async flush(signal: AbortSignal): Promise<Missing[]> {
-    return (
-      await Promise.all(this.#backlogs.values().map(([backlog]) => backlog.send(signal)))
-    ).flat()
-  }
-
   /** Runs the goal now, when it is woken, when nodes change, after a failure, and once in each round. */
   watch(goal: Goal): Watched {
     const { clock } = this.#deps

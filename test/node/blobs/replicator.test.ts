@@ -96,7 +96,7 @@ test('replicator: background uploads travel together, and are bounded in number 
   batches.length = 0
   const many = Array.from({ length: COPY_BACKLOG_MAX + 1 }, (_, at) => fileEntry(String(at)))
   replicator.add('log', many)
-  assert.deepEqual(await replicator.flush(never), [])
+  await pass(clock, 1)
   assert.deepEqual(batches.flat(), many.slice(1))
 })
 
