@@ -17,7 +17,7 @@ export const COPY_REASONS = [
 ] as const
 export type CopyReason = (typeof COPY_REASONS)[number]
 
-export const COPY_PROBLEMS_MAX = 16
+const COPY_PROBLEMS_MAX = 16
 export const COPY_PROBLEM_CHARS_MAX = 1_024
 
 export const CopiesState = z.object({
