@@ -37,16 +37,16 @@ test(
       assert.deepEqual([ran.code, ran.stdout], [0, 'inside\n'], ran.stderr)
     }
 
+    const printing = ['run', '--unsealed', '--', 'sh', '-c', 'echo printed']
+    const writing = ['run', '--unsealed', '-o', 'file', '--', 'sh', '-c', 'echo written > file']
+    for (const command of [printing, writing])
+      assert.equal((await mesh.desk(w1).mesh(...command)).code, 0)
     const failed = await ann.mesh('run', '--unsealed', '--', 'sh', '-c', 'echo the reason; exit 3')
     assert.equal(failed.code, 3, failed.stderr)
     const submitted = await ann.mesh('submit', '-d', ann.write('g.mesh.toml', GRAPH))
     assert.equal(submitted.code, 0, submitted.stderr)
     const id = submitted.stdout.trim()
     assert.equal((await ben.mesh('wait', id)).code, 0)
-    const printing = ['run', '--unsealed', '--', 'sh', '-c', 'echo printed']
-    const writing = ['run', '--unsealed', '-o', 'file', '--', 'sh', '-c', 'echo written > file']
-    for (const command of [printing, writing])
-      assert.equal((await mesh.desk(w1).mesh(...command)).code, 0)
     await w1.stop()
     const [loud, silent, got] = await Promise.all([
       ben.mesh('logs', `${id}/loud`),
