@@ -289,9 +289,10 @@ test(
     })
     const untilMiss = () =>
       until('a miss', async () => (await reader.cached(action)) === undefined || undefined)
-    const publish = async (): Promise<unknown> => {
-      const { outputs } = await ci.execute(action)
-      assert.deepEqual(await until('a hit', () => reader.cached(action)), outputs)
+    const publish = async (one = action): Promise<unknown> => {
+      const { outputs, status, message } = await ci.execute(one)
+      assert.equal(status, 0, message)
+      assert.deepEqual(await until('a hit', () => reader.cached(one)), outputs)
       return outputs
     }
     const submitter = clientAt(
@@ -313,9 +314,10 @@ test(
     assert.equal(revoked.code, 0, revoked.stderr)
     await untilMiss()
     await startWorker('w2')
-    const last = await publish()
+    // The open requests rebuild the revoked action, which replaces its result at any time.
+    const last = await publish(other)
     await root.stop()
     await a.stop()
-    assert.deepEqual(await reader.cached(action), last)
+    assert.deepEqual(await reader.cached(other), last)
   },
 )
