@@ -187,7 +187,8 @@ export class KeptBlobs {
   }
 
   #isInBucket(ref: BlobRef): boolean {
-    return this.#deps.bucket?.source.lacksAll?.([ref]) === false
+    const { source } = this.#deps.bucket ?? {}
+    return source !== undefined && (ref.size === 0 || source.lacksAll?.([ref]) === false)
   }
 
   #skips({ kind }: Pass): boolean {
