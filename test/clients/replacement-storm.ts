@@ -1,0 +1,129 @@
+/** Replaces every node in a seeded order under load, and kills keepers in between. MESH_STORM_SEED and MESH_STORM_ROUNDS vary it. */
+import assert from 'node:assert/strict'
+import { randomUUID } from 'node:crypto'
+import { test } from 'node:test'
+import { Status } from '../../src/wire/api.ts'
+import { sha256 } from '../../src/wire/digest.ts'
+import { throwAway } from '../e2e/bucket/bucket-mesh.ts'
+import { CacheClient, makeToken, order, untilReplicas } from '../e2e/caches/cache-client.ts'
+import { openMesh, until, type Daemon, type Desk } from '../e2e/meshes.ts'
+import { printed } from '../e2e/roots/several-roots.ts'
+import { startEtcd } from '../support/etcd.ts'
+import { Farm, LACKS_TOOLS } from './farm.ts'
+
+const SEED = process.env['MESH_STORM_SEED'] ?? '1'
+const ROUNDS = Number(process.env['MESH_STORM_ROUNDS'] ?? 2)
+const KILLS_PER_ROUND = 2
+const WRITES_PER_JOB = 5
+
+const shuffled = <T>(items: readonly T[], salt: string): T[] =>
+  items
+    .map((item, at) => ({ item, rank: sha256(`${SEED} ${salt} ${at}`) }))
+    .toSorted((a, b) => a.rank.localeCompare(b.rank))
+    .map(({ item }) => item)
+
+const storesOf = ({ nodes }: Farm): Daemon[] =>
+  [...nodes].flatMap(([node, role]) => (role === 'store' ? node : []))
+
+/** The output is random, so a rebuild cannot pass for a hit. */
+async function runJob(desk: Desk, number: number): Promise<string> {
+  desk.write(
+    'job.mesh.toml',
+    `mesh = 1
+[derivation.id]
+builder = "/bin/sh"
+args = ["-c", "mkdir $out; cat /proc/sys/kernel/random/uuid > $out/id # ${number}"]
+sealed = false
+`,
+  )
+  await printed(desk, 'submit', 'job.mesh.toml')
+  return desk.read('result/id')
+}
+
+/** Two copies survive one loss at a time, so a kill waits until the mesh reports that it has both. */
+async function killKeeper(farm: Farm, salt: string): Promise<string> {
+  const stores = storesOf(farm)
+  await untilReplicas(await farm.roots.leader(), ...stores.map(({ name }) => name).toSorted())
+  const desk = await farm.atLeader()
+  await until(
+    'all copies',
+    async () => (await desk.ask(Status, '/api/status'))?.copies?.waiting === 0 || undefined,
+  )
+  const [victim = assert.fail('no keeper runs')] = shuffled(stores, salt)
+  farm.nodes.delete(victim)
+  await throwAway(victim)
+  await farm.add('store')
+  return victim.name
+}
+
+test(
+  `replacement storm: nothing is lost with seed ${SEED}`,
+  { timeout: 3_600_000, skip: LACKS_TOOLS },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    await using etcd = await startEtcd(mesh.directory)
+    const farm = new Farm(mesh)
+    await farm.start(etcd.urls)
+    const root = await farm.roots.leader()
+    await order(root, 'caches/main', {})
+    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
+    const cacheAt = (salt: string): CacheClient =>
+      new CacheClient(shuffled(storesOf(farm), salt)[0]?.file.http, { token })
+    const first = await farm.build()
+    const client = await farm.add('client')
+    const results: string[] = []
+    const keys: string[] = []
+    const over = new AbortController()
+
+    const load = async (desk: Desk): Promise<void> => {
+      while (!over.signal.aborted) {
+        results.push(await runJob(desk, results.length))
+        for (const key of Array.from({ length: WRITES_PER_JOB }, () => randomUUID()))
+          // A write to an endpoint that is being killed fails, and does not count.
+          if (
+            (await cacheAt(String(keys.length))
+              .put(key, key)
+              .catch(() => 0)) === 200
+          )
+            keys.push(key)
+      }
+    }
+    const storm = async (): Promise<void> => {
+      for (let round = 0; round < ROUNDS; round++) {
+        const others = [...farm.nodes].flatMap(([node, role]) =>
+          role === 'root' || role === 'worker' ? node : [],
+        )
+        const kills = Array.from({ length: KILLS_PER_ROUND }, () => 'kill' as const)
+        for (const [at, step] of shuffled(
+          [...others, ...kills, 'store', 'store'] as const,
+          String(round),
+        ).entries()) {
+          over.signal.throwIfAborted()
+          if (step === 'kill') t.diagnostic(`killed ${await killKeeper(farm, `${round} ${at}`)}`)
+          else {
+            const node =
+              step === 'store' ? (storesOf(farm)[0] ?? assert.fail('no keeper runs')) : step
+            await farm.replace(node)
+            t.diagnostic(`replaced ${node.name} after ${results.length} jobs`)
+          }
+        }
+      }
+    }
+    await Promise.all(
+      [load(mesh.desk(client)), storm()].map((task) => task.finally(() => over.abort())),
+    )
+    farm.nodes.delete(client)
+    await throwAway(client)
+
+    t.diagnostic(`${results.length} jobs and ${keys.length} cache writes were confirmed`)
+    assert(results.length > 0 && keys.length > 0)
+    const desk = mesh.desk(await farm.add('client'))
+    const lost: string[] = []
+    for (const [at, key] of keys.entries())
+      if ((await cacheAt(key).get(key)) !== key) lost.push(`write ${at}`)
+    for (const [at, result] of results.entries())
+      if ((await runJob(desk, at)) !== result) lost.push(`job ${at}`)
+    assert.deepEqual(lost, [])
+    await farm.assertOnlyHits(first)
+  },
+)
