@@ -381,7 +381,7 @@ async function publish(
 function daemonOf(
   { clock, log, config, stack }: Ground,
   { directory, members, worker, ownNode, power }: NodeParts,
-  { local, finder }: OpenedCoordinator,
+  { local, finder, teller }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: NodeFile; readonly handOver: HandOver },
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
@@ -413,7 +413,9 @@ function daemonOf(
       await Promise.all([planned.drain(signal), power.finish()])
     },
     running,
-    handBack: () => planned.finish(),
+    async handBack() {
+      await Promise.all([planned.finish(), teller?.flush()])
+    },
     stop() {
       stopped ??= rm(join(directory.path, NODE_FILE), { force: true }).then(() =>
         stack.disposeAsync(),

@@ -37,7 +37,7 @@ sealed = false
 `,
   )
   await printed(desk, 'submit', 'job.mesh.toml')
-  return desk.read('result/id')
+  return desk.read('result/id/id')
 }
 
 /** Two copies survive one loss at a time, so a kill waits until the mesh reports that it has both. */

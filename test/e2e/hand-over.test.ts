@@ -2,12 +2,15 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { releasedPrograms } from '../compat/released.ts'
+import { startEtcd } from '../support/etcd.ts'
 import { lacks } from '../support/needs.ts'
 import { keysIn, startS3Server } from '../support/s3-server.ts'
 import { succeed, throwAway, untilLoaded, untilSaved } from './bucket/bucket-mesh.ts'
 import { order, send, untilCache } from './caches/cache-client.ts'
 import { checked, retire, retireSafely } from './departures.ts'
+import { joinRoot } from './join-root.ts'
 import { openMesh, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
+import { SeveralRoots } from './roots/several-roots.ts'
 
 const KEYS = Array.from({ length: 10 }, (_, at) => `key${at}`)
 const RANDOM = ['run', '--', 'cat', '/proc/sys/kernel/random/uuid']
@@ -156,5 +159,22 @@ test(
     const c = await start('c', 11)
     await assertEntries(c, 'one')
     assert.equal(await succeed(mesh.desk(c), ...RANDOM), result)
+  },
+)
+
+test(
+  'hand-over: a worker finds a root that was added just before the leader stopped',
+  { timeout: 120_000, skip: lacks('etcd', 'etcdctl') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    await using etcd = await startEtcd(mesh.directory)
+    const roots = new SeveralRoots(mesh)
+    const first = await roots.start('r1', '--etcd', etcd.urls.join())
+    await joinRoot(mesh, first, { name: 'w1', role: 'worker' })
+    await mesh.start({ name: 'w1', listen: 'none' })
+    await mesh.desk(first).untilReady('w1')
+    await roots.add('r2')
+    await retireSafely(first)
+    await mesh.desk(await roots.leader('r1')).untilReady('w1')
   },
 )

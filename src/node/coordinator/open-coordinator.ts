@@ -98,6 +98,7 @@ export async function openCoordinator(
       traces,
       rootsApi: rootsApiOf(deps.roots ?? singleRoot(self, version), {
         members,
+        beforeMove: async () => teller?.flush(),
         onResumed: async () => cachesApi?.tokens.resume(),
       }),
       caches() {

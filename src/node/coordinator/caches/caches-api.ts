@@ -1,8 +1,10 @@
 /** The root's API for named caches: see wire/caches.ts for users, and wire/cache-catalog.ts for nodes. */
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
+import { deadline } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { onDemand, type OnDemand } from '../../../base/on-demand.ts'
+import { orAborted } from '../../../base/or-aborted.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { listSome } from '../../../base/units.ts'
 import { isWriter } from '../../../store/caches/entry-rules.ts'
@@ -50,6 +52,8 @@ import { CacheViews } from './cache-views.ts'
 import { CatalogFeed, type FeedDeps } from './catalog-feed.ts'
 import type { OidcGrants } from './oidc-grants.ts'
 import { TrafficHistory } from './traffic-history.ts'
+
+const PLACE_MS = 500
 
 export interface CachesApiDeps extends Pick<
   FeedDeps,
@@ -156,7 +160,9 @@ class CachesApi implements AsyncDisposable {
 
   /** Chooses the keepers now, and returns the nodes of the catalog. */
   async place(): Promise<CacheState['nodes']> {
-    await this.#feed.place()
+    // The write may wait for an etcd that was stopped first.
+    using limit = deadline(this.#deps.clock, PLACE_MS, () => new Error('the write is slow'))
+    await orAborted(this.#feed.place(), limit.signal).catch(() => undefined)
     return this.#book.state.nodes
   }
 

@@ -11,6 +11,7 @@ import type { RootSettings } from '../../trust/mesh-settings.ts'
 import type { Members } from '../../trust/open-members.ts'
 
 const TELL_MS = 10_000
+const FLUSH_MS = 1_000
 
 /** The numbers and flags behind the metrics and the readiness of a root on etcd. */
 export interface RootsHealth {
@@ -46,7 +47,15 @@ export interface RootsApi extends Engine {
 
 export function rootsApiOf(
   engine: Engine,
-  { members, onResumed }: { readonly members: Members; readonly onResumed: () => Promise<void> },
+  {
+    members,
+    onResumed,
+    beforeMove,
+  }: {
+    readonly members: Members
+    readonly beforeMove?: () => Promise<void>
+    readonly onResumed: () => Promise<void>
+  },
 ): RootsApi {
   const { restoration } = members.trust
   const view = (): RootsView => {
@@ -56,7 +65,10 @@ export function rootsApiOf(
   }
   return {
     view,
-    move: (name) => engine.move(name),
+    async move(name) {
+      await beforeMove?.()
+      return engine.move(name)
+    },
     remove: (name) => engine.remove(name),
     settings: () => members.settings?.values,
     async confirmRestore() {
@@ -114,10 +126,16 @@ export class RootsTeller {
     for (const [link, told] of this.#told) if (told !== list) void this.#tell(link, list)
   }
 
+  /** To be called before the leader steps down: a child that has not heard of the next one would never find it. */
+  async flush(): Promise<void> {
+    const list = this.#roots.list()
+    await Promise.all([...this.#told.keys()].map((link) => this.#tell(link, list, FLUSH_MS)))
+  }
+
   /** Nodes of version 0.1 answer with an error. A call that is lost ends with its link. */
-  async #tell(link: PeerLink, list: RootList): Promise<void> {
+  async #tell(link: PeerLink, list: RootList, limitMs = TELL_MS): Promise<void> {
     this.#told.set(link, list)
-    using limit = deadline(this.#clock, TELL_MS, () => new Error('the node does not answer'))
+    using limit = deadline(this.#clock, limitMs, () => new Error('the node does not answer'))
     const call = encodeObject(Call, { method: 'roots', list })
     await link
       .call({ method: 'down', to: link.peerId, call }, Done, { signal: limit.signal })
