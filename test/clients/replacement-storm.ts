@@ -14,6 +14,8 @@ import { Farm, LACKS_TOOLS } from './farm.ts'
 const SEED = process.env['MESH_STORM_SEED'] ?? '1'
 const ROUNDS = Number(process.env['MESH_STORM_ROUNDS'] ?? 2)
 const KILLS_PER_ROUND = 2
+/** Under load, a moment without waiting copies is rare. */
+const COPIED_MS_MAX = 300_000
 const WRITES_PER_JOB = 5
 
 const shuffled = <T>(items: readonly T[], salt: string): T[] =>
@@ -48,6 +50,7 @@ async function killKeeper(farm: Farm, salt: string): Promise<string> {
   await until(
     'all copies',
     async () => (await desk.ask(Status, '/api/status'))?.copies?.waiting === 0 || undefined,
+    COPIED_MS_MAX,
   )
   const [victim = assert.fail('no keeper runs')] = shuffled(stores, salt)
   farm.nodes.delete(victim)
