@@ -243,6 +243,7 @@ async function callBlobs(client: CheckingClient, from: object): Promise<void> {
   })
   for (const method of ['GET', 'HEAD']) await client.call(`${method} /cas/{hex}`, { id: digest })
   await client.call('POST /api/blobs/announce', { body: [ref] })
+  await client.call('POST /api/cache-hits', { body: { derivations: [] } })
   await client.call('POST /api/blobs/fetch', {
     body: [{ ...ref, kind: 'file', executable: false }],
   })
