@@ -379,7 +379,7 @@ async function publish(
 }
 
 function daemonOf(
-  { clock, log, config, stack }: Ground,
+  { clock, log, config, stack, roots }: Ground,
   { directory, members, worker, ownNode, power }: NodeParts,
   { local, finder, teller }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: NodeFile; readonly handOver: HandOver },
@@ -410,6 +410,8 @@ function daemonOf(
       await worker?.reload(next)
     },
     async drain(signal) {
+      // Jobs still end during the refresh, so the hand-over comes after it.
+      if (roots !== undefined) await roots.refresh()
       await Promise.all([planned.drain(signal), power.finish()])
     },
     running,

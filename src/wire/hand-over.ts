@@ -71,6 +71,8 @@ export type HandOverPlan = z.infer<typeof HandOverPlan>
 export const Offer = z.object({
   takes: z.boolean(),
   blobs: z.array(BlobRefWire).max(OFFERED_BLOBS_MAX).optional(),
+  /** A blob in the successor's bucket is not lacking. */
+  countsBucket: z.boolean().optional(),
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX).optional(),
   pin: Pin.optional(),
 })

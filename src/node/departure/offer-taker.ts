@@ -41,8 +41,9 @@ export class OfferTaker {
     this.#pulled = new Alarm(deps.clock)
   }
 
-  async answer(from: PeerRecord, { takes, blobs = [], entries, pin }: Offer): Promise<Lacking> {
-    const { store } = this.#deps
+  async answer(from: PeerRecord, offer: Offer): Promise<Lacking> {
+    const { takes, blobs = [], entries, pin, countsBucket = false } = offer
+    const store = countsBucket ? this.#deps.blobs.served : this.#deps.store
     const pull = takes && blobs.length > 0 ? await this.#pull(from, blobs) : { isBusy: false }
     const lacking: BlobRef[] = []
     for (const blob of blobs) if (!(await store.has(blob.digest))) lacking.push(blob)

@@ -121,7 +121,7 @@ export class Pass {
       this.#problems.push('only the pins of store nodes are handed over; run mesh pin on one')
     else if (this.#options.copies)
       for (const to of successors) {
-        await this.#successors.place(refs, [to])
+        await this.#successors.place(refs, [to], { countsBucket: false })
         if ((await this.#successors.offer(to, { takes: true, pin }))?.lacksPin === false) return
       }
     this.#lone.pins.push(cidOf(digest, kind === 'dir' ? 'object' : 'raw'))
@@ -193,7 +193,9 @@ export class Pass {
   /** Returns the blobs that only this node has afterwards, and counts them. */
   async #place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
     const unsaved = refs.filter((ref) => this.#bucket?.has(ref) !== true)
-    const left = await this.#successors.place(unsaved, nodes)
+    // A node with the bucket has a newer listing of it than its successors.
+    const countsBucket = this.#deps.saver === undefined
+    const left = await this.#successors.place(unsaved, nodes, { countsBucket })
     for (const { size } of left.filter(({ digest }) => !this.#seen.has(digest))) {
       this.#lone.blobs += 1
       this.#lone.bytes += size

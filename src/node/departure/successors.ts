@@ -73,11 +73,15 @@ export class Successors {
   }
 
   /** Returns the blobs that none of the nodes has afterwards. */
-  async place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
+  async place(
+    refs: readonly BlobRef[],
+    nodes: readonly Successor[],
+    { countsBucket }: Pick<Offer, 'countsBucket'>,
+  ): Promise<BlobRef[]> {
     const left: BlobRef[] = []
     for (let at = 0; at < refs.length; at += OFFERED_BLOBS_MAX) {
       let blobs = refs.slice(at, at + OFFERED_BLOBS_MAX)
-      for (const to of nodes) blobs = await this.#lacking(to, blobs, { takes: false })
+      for (const to of nodes) blobs = await this.#lacking(to, blobs, { takes: false, countsBucket })
       if (this.#options.copies) for (const to of nodes) blobs = await this.#copy(to, blobs)
       // A blob that was evicted or found damaged meanwhile cannot be lost any more.
       left.push(...blobs.filter(({ digest }) => this.#deps.store.isListed(digest)))
@@ -88,11 +92,11 @@ export class Successors {
   async #lacking(
     to: Successor,
     refs: BlobRef[],
-    { takes }: Pick<Offer, 'takes'>,
+    how: Pick<Offer, 'takes' | 'countsBucket'>,
   ): Promise<BlobRef[]> {
     let blobs = refs
     while (blobs.length > 0) {
-      const answer = await this.offer(to, { takes, blobs })
+      const answer = await this.offer(to, { ...how, blobs })
       if (answer === undefined) break
       const lacking = new Set(answer.blobs)
       blobs = blobs.filter(({ digest }) => lacking.has(digest))

@@ -25,6 +25,8 @@ const CALL_MS = 5_000
 /** A move waits this long for a former leader to come back as a standby. */
 const RESTART_MS = 10_000
 
+const READ_MS = 1_000
+
 const listed = ({ state }: Election): KnownRoot[] =>
   state.known.filter(({ instance }) => !state.removed.includes(instance))
 
@@ -92,6 +94,12 @@ export class Leadership implements Roots {
         : { term: this.#term.number, leader: this.#name, roots }
     this.#listed = { of: election.state, list }
     return list
+  }
+
+  async refresh(): Promise<void> {
+    const { changed } = this.#candidate.election
+    // The first read may have begun before this call.
+    for (let reads = 0; reads < 2; reads++) await changed.wait(READ_MS, this.#term.lost)
   }
 
   view(): RootsView {

@@ -29,6 +29,8 @@ export interface Roots {
   readonly standby: StandbyGrant
   /** The same object until the list changes. */
   list(): RootList
+  /** Waits briefly until `list` has the roots that have started by now. */
+  refresh(): Promise<void>
   view(): RootsView
   health(): RootsHealth
   settings(): readonly RootSettings[]
