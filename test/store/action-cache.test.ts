@@ -98,6 +98,11 @@ test('action cache: finds results by action, and the latest eight by job, after 
     await assert.rejects(mesh.root(), { code: 'MESH0105' })
   }
   await using root = await mesh.root()
+  await root.table.caches()
+  assert.deepEqual(
+    [0, root.table.head - 3].map((after) => root.table.changesAtMost(after)),
+    [40, 3],
+  )
   assert.deepEqual(await hits(root), names.toReversed().slice(0, 8))
   assert.equal(await root.actions.find(sha256('x')), undefined)
   const signed = await root.actions.find(sha256('3'))
@@ -162,18 +167,19 @@ test('action cache: after a fail-back, a result counts only once a keeper has se
   assert.deepEqual(await hits(root), ['new', 'b'])
 })
 
-test('action cache: a replacement that no keeper confirmed does not return at the next root', async () => {
-  using mesh = newMesh()
-  await using keeper = await mesh.keeper()
-  await using first = await mesh.root('r1', { isConfirmed: false })
-  await first.actions.keep([built('a', 'old')])
-  await copy(first, keeper)
-  await first.actions.keep([built('a', 'new')])
-  assert.deepEqual(await hits(first), ['new'])
-  await using second = await mesh.root('r2')
-  await copy(keeper, second)
-  assert.deepEqual(await hits(second), [])
-})
+for (const isConfirmed of [false, true])
+  test(`action cache: a keeper that missed a replacement, which ${isConfirmed ? 'another' : 'none'} confirmed, does not undo it`, async () => {
+    using mesh = newMesh()
+    await using keeper = await mesh.keeper()
+    await using first = await mesh.root('r1', { isConfirmed })
+    await first.actions.keep([built('a', 'old')])
+    await copy(first, keeper)
+    await first.actions.keep([built('a', 'new')])
+    assert.deepEqual(await hits(first), ['new'])
+    await using second = await mesh.root('r2')
+    await copy(keeper, second)
+    assert.deepEqual(await hits(second), [])
+  })
 
 test('action cache: a withdrawal covers one builder and time, at keepers, at the next root and after a restore', async () => {
   using mesh = newMesh()

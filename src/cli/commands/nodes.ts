@@ -18,7 +18,9 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
   if (verb === 'forget' && second !== undefined) return forget(context, args, second)
   if (verb === 'check' && second !== undefined) return check(context, args, second)
   const isNameAlone =
-    verb !== undefined && second === undefined && !['show', 'revoke', 'forget'].includes(verb)
+    verb !== undefined &&
+    second === undefined &&
+    !['show', 'check', 'revoke', 'forget'].includes(verb)
   const name = isNameAlone ? verb : second
   if (verb !== undefined && !isNameAlone && (verb !== 'show' || name === undefined))
     throw new MeshError(

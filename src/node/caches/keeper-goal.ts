@@ -42,7 +42,7 @@ export interface KeptKind {
 interface KeeperGoalDeps {
   readonly clock: Clock
   readonly replicator: Replicator
-  readonly table: Pick<EntryTable, 'head' | 'changes' | 'markOf' | 'setMark'>
+  readonly table: Pick<EntryTable, 'head' | 'changes' | 'changesAtMost' | 'markOf' | 'setMark'>
   readonly isKeeper: () => boolean
   readonly isPeerOffline: () => boolean
   /** Called when the position or the shortfall has changed. */
@@ -85,7 +85,7 @@ export class KeeperGoal implements AsyncDisposable {
         return kind.gatherMs()
       },
       repair: (signal) => this.#follow(signal),
-      shortfall: () => ({ waiting: isKeeper() ? Math.max(0, table.head - this.#position) : 0 }),
+      shortfall: () => ({ waiting: isKeeper() ? table.changesAtMost(this.#position) : 0 }),
     })
     this.#repairing = replicator.watch({
       reason,

@@ -1,20 +1,31 @@
 /** The part of the action cache that is in the root's durable state, and so in etcd and in backups. */
 import * as z from 'zod'
+import { remember } from '../../base/oldest.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { Withdrawals, type Withdrawal } from '../../store/results/withdrawals.ts'
+import type { CacheEntry } from '../../wire/cache-messages.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import { isDigest } from '../../wire/digest.ts'
+import { DigestBytes, isDigest, type Digest } from '../../wire/digest.ts'
 import type { Document } from '../state/documents.ts'
+
+/** Older replacements rely on the keeper that has confirmed them. */
+const REPLACED_MAX = 1_000
 
 const Stored = z.object({
   /** The id of the replica to which a leader wrote last; 0 if none has. */
   replica: z.int(),
   withdrawals: Withdrawals,
+  /** By action, the time up to which its results were replaced. */
+  replaced: z
+    .array(z.tuple([DigestBytes, z.int()]))
+    .max(REPLACED_MAX)
+    .optional(),
 })
 
 export class ResultState {
   readonly #document: Document | undefined
   #stored: z.infer<typeof Stored> = { replica: 0, withdrawals: [] }
+  replaced = new Map<Digest, number>()
   #claiming: Promise<void> | undefined
 
   /** A node that is not the root has no document. Throws MESH0104 and MESH0109. */
@@ -27,6 +38,7 @@ export class ResultState {
       without: 'those that a keeper has stay in force',
     }
     this.#stored = readPrivateObject(Stored, document, texts) ?? this.#stored
+    this.replaced = new Map(this.#stored.replaced)
   }
 
   get withdrawals(): Withdrawal[] {
@@ -36,6 +48,12 @@ export class ResultState {
   /** The marks are in force even if they cannot be stored. */
   setWithdrawals(withdrawals: Withdrawal[]): Promise<void> {
     this.#stored = { ...this.#stored, withdrawals }
+    return this.#write()
+  }
+
+  addReplaced(entries: readonly CacheEntry[]): Promise<void> {
+    for (const { key, writtenAtWallMs } of entries)
+      remember(this.replaced, key, writtenAtWallMs, REPLACED_MAX)
     return this.#write()
   }
 
@@ -58,6 +76,8 @@ export class ResultState {
   }
 
   async #write(): Promise<void> {
-    await this.#document?.write(() => encodeObject(Stored, this.#stored))
+    await this.#document?.write(() =>
+      encodeObject(Stored, { ...this.#stored, replaced: [...this.replaced] }),
+    )
   }
 }

@@ -87,6 +87,8 @@ class EntryTable implements AsyncDisposable {
   /** The session that wrote first. It identifies the change log. */
   readonly id: number
   readonly #voidUpTo = new Map<string, number>()
+  /** The last answer of `caches`, and the caches that were written since. */
+  #ids = new Set<string>()
   #seq: number
 
   constructor(clock: Clock, rows: RowStore) {
@@ -185,6 +187,7 @@ class EntryTable implements AsyncDisposable {
 
   #list(rows: Rows, row: string, entry: CacheEntry): void {
     const seq = ++this.#seq
+    this.#ids.add(entry.cache)
     rows.set(row, Buffer.concat([numbers(seq), encodeBriefly(CacheEntry, entry)]))
     rows.set(`l${sortable(seq)}`, Buffer.from(row, 'latin1'))
     rows.set(useRow(entry), NOTHING)
@@ -228,6 +231,12 @@ class EntryTable implements AsyncDisposable {
     return this.#rows.get(`v${packed(digest)}`) !== undefined
   }
 
+  /** Positions jump at each start, so their difference is no count. */
+  changesAtMost(after: number): number {
+    const total = this.#ids.values().reduce((sum, id) => sum + this.usageOf(id).entries, 0)
+    return Math.min(total, Math.max(0, this.head - after))
+  }
+
   usageOf(cache: string): Usage {
     return usageIn(this.#rows.get(`t${cache}`))
   }
@@ -242,7 +251,14 @@ class EntryTable implements AsyncDisposable {
 
   /** The ids of the caches that have entries here. */
   async caches(): Promise<string[]> {
-    return (await this.#rows.range({ prefix: 't', countMax: BATCH })).map(([row]) => row.slice(1))
+    const ids = (await this.#rows.range({ prefix: 't', countMax: BATCH })).map(([row]) =>
+      row.slice(1),
+    )
+    this.#ids = new Set([
+      ...ids,
+      ...this.#ids.values().filter((id) => this.usageOf(id).entries > 0),
+    ])
+    return ids
   }
 
   /** Evicts expired entries, and the least recently used ones if the cache is over its quota. */

@@ -48,9 +48,11 @@ export function isTrusted(book: Revocations, result: ActionResult): boolean {
 
 interface ActionCacheDeps extends SignedEntriesDeps {
   readonly book: Revocations
-  /** The root also keeps withdrawals in its durable state, since all keepers may be offline when one is made. */
+  /** The root also keeps withdrawals and recent replacements in its durable state, since keepers may miss them. */
   readonly state: {
     readonly withdrawals: Withdrawal[]
+    readonly replaced: ReadonlyMap<Digest, number>
+    addReplaced(entries: readonly CacheEntry[]): Promise<void>
     setWithdrawals(marks: Withdrawal[]): Promise<void>
   }
 }
@@ -116,7 +118,7 @@ export class ActionCache {
     const marks = [...state.withdrawals, ...found.flatMap(marksIn)]
     const seen = new Set([WITHDRAWALS_KEY])
     return found.flatMap(({ key, inline, writtenAtWallMs }) => {
-      if (seen.has(key)) return []
+      if (seen.has(key) || writtenAtWallMs <= (state.replaced.get(key) ?? -1)) return []
       seen.add(key)
       const signed = decodeSignedResult(inline)
       const result = claimOf(signed)
@@ -145,9 +147,11 @@ export class ActionCache {
       const during = { sinceWallMs: old.endedAtWallMs, untilWallMs: old.endedAtWallMs }
       return [{ builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }]
     })
+    if (marks.length === 0) return
     // A keeper that missed a replacement would give the old result to the next root.
-    if (marks.length > 0 && !(await this.#deps.keepers.confirmWrites()))
-      await this.publishWithdrawals(marks)
+    const { keepers, state } = this.#deps
+    const [isConfirmed] = await Promise.all([keepers.confirmWrites(), state.addReplaced(replaced)])
+    if (!isConfirmed) await this.publishWithdrawals(marks)
   }
 
   /** Invalidates the results that a node worked on in that time, and returns their number. Reads all results. */

@@ -23,6 +23,7 @@ test('keeper-goal: a failed copy holds up no other, survives a restart, and a la
       upTo: Math.min(all.length, after + count),
       hasMore: after + count < all.length,
     }),
+    changesAtMost: (after: number): number => table.head - after,
     markOf: () => mark,
     setMark: async (_: string, position: number) => void (mark = position),
   }

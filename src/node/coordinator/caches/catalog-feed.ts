@@ -3,6 +3,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { withLastResult } from '../../../base/last-result.ts'
+import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { Alarm } from '../../../io/async/alarm.ts'
 import { isWriter } from '../../../store/caches/entry-rules.ts'
 import {
@@ -30,6 +31,9 @@ import { KEEPERS, placed, rankedKeepers, type Candidate } from './placement.ts'
 const HOLD_MS = 10_000
 /** Nodes that serve no cache ask this often. */
 const IDLE_MS = 2 * 60_000
+/** They ask more often while few do, since they have to know the present keepers when the root fails. */
+const EAGER_MS = 10_000
+const EAGER_CALLS = { perSecond: 5, burst: 50 }
 /** A node that the root does not know yet, because it has just connected to a relay. */
 const UNKNOWN_MS = 1_000
 /** A command waits this long for the nodes to apply its change. */
@@ -71,6 +75,7 @@ export class CatalogFeed {
   readonly #askers = new Map<string, Asker>()
   readonly #changed: Alarm
   readonly #confirmed: Alarm
+  readonly #eagerCalls = new TokenBuckets(EAGER_CALLS)
   #waiting = new Set<string>()
   #placing: Promise<void> = Promise.resolve()
   readonly #sign = withLastResult((state: CacheState, ..._changes: readonly unknown[]) =>
@@ -122,9 +127,13 @@ export class CatalogFeed {
     if (mayWait && isWaiting())
       await this.#changed.until(() => book.state.version !== version, HOLD_MS, signal)
     signal.throwIfAborted()
-    const againMs = record === undefined ? UNKNOWN_MS : isWaiting() ? 0 : IDLE_MS
+    const againMs = record === undefined ? UNKNOWN_MS : isWaiting() ? 0 : this.#idleMs()
     if (version >= book.state.version) return { againMs }
     return { catalog: this.#sign(book.state, certificate(), rulesVersion()), againMs }
+  }
+
+  #idleMs(): number {
+    return this.#eagerCalls.take('', this.#deps.clock.nowMs()) === 0 ? EAGER_MS : IDLE_MS
   }
 
   /** Whether the node may change the placement now. A thousand workers that connect at once are left to the next beat. */

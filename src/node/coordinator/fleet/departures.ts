@@ -154,7 +154,7 @@ export class Departures {
     return packed(encodeObject(Lacking, answer.lacking))
   }
 
-  /** Throws MESH0601 for an unknown name, MESH0602 for an ambiguous one, and MESH0604 for a node that cannot be asked. */
+  /** Throws MESH0601 for an unknown name, MESH0602 for an ambiguous one, and MESH0505 for a node that is offline. */
   async check(call: UserCall): Promise<CheckProgress> {
     const { driver, calls, roots, self } = this.#deps
     this.#checkRoot()
@@ -189,7 +189,7 @@ export class Departures {
     if (peerId === undefined)
       throw known.length > 0 || root !== undefined
         ? new MeshError(
-            'MESH0604',
+            'MESH0505',
             `${name} is offline, so its data cannot be checked; start it, or read the end of its log`,
           )
         : new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, { hints })
