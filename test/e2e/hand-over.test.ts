@@ -1,12 +1,20 @@
 /** Nodes that get SIGTERM and are then deleted lose nothing, or name the data that is lost. */
 import assert from 'node:assert/strict'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import { releasedPrograms } from '../compat/released.ts'
 import { startEtcd } from '../support/etcd.ts'
 import { lacks } from '../support/needs.ts'
 import { keysIn, startS3Server } from '../support/s3-server.ts'
 import { succeed, throwAway, untilLoaded, untilSaved } from './bucket/bucket-mesh.ts'
-import { order, send, untilCache } from './caches/cache-client.ts'
+import {
+  CacheClient,
+  makeToken,
+  order,
+  send,
+  untilCache,
+  untilReplicas,
+} from './caches/cache-client.ts'
 import { checked, retire, retireSafely } from './departures.ts'
 import { joinRoot } from './join-root.ts'
 import { openMesh, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
@@ -176,5 +184,42 @@ test(
     await roots.add('r2')
     await retireSafely(first)
     await mesh.desk(await roots.leader('r1')).untilReady('w1')
+  },
+)
+
+test(
+  'hand-over: a rolling update of ephemeral keepers leaves two new ones',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const desk = mesh.desk(root)
+    desk.write(
+      'token',
+      await succeed(desk, 'token', 'create', '-q', '--ephemeral', '--uses', '4', '--role', 'store'),
+    )
+    const start = async (name: string): Promise<Daemon> => {
+      const args = ['--name', name, '--join-token-file', join(desk.directory, 'token')]
+      const node = await mesh.start({ name, isProcess: true, args })
+      await desk.untilReady(name)
+      return node
+    }
+    const [a, b] = await Promise.all([start('a'), start('b')])
+    await order(root, 'caches/main', {})
+    await untilReplicas(root, 'a', 'b')
+    await writeEntries(root, 'one')
+    await start('c')
+    await retireSafely(a)
+    const d = await start('d')
+    await retireSafely(b)
+    await untilEntries(root, d, 10)
+    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: false })
+    for (const key of KEYS)
+      assert.equal(await new CacheClient(d.file.http, { token }).get(key), `one${key}`)
+    await untilCache(
+      root,
+      'two new keepers',
+      ({ nodes, problems }) => nodes.length === 2 && problems.length === 0,
+    )
   },
 )
