@@ -35,7 +35,13 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
     'POST /api/blobs/announce',
   ],
   readResults: ['GET /ac/:hex'],
-  submit: ['PUT /api/requests/:id', 'POST /api/nix/objects', 'POST /api/nix/serve', 'PUT /nix/*'],
+  submit: [
+    'POST /api/cache-hits',
+    'PUT /api/requests/:id',
+    'POST /api/nix/objects',
+    'POST /api/nix/serve',
+    'PUT /nix/*',
+  ],
   machine: [
     'POST /api/local-builds',
     'GET /api/jobs/:id/shell',

@@ -60,6 +60,7 @@ const CALLS: readonly [operation: string | undefined, call: Call][] = [
   ['lead', { method: 'appeared', digests: [] }],
   ['lead', { method: 'down', to: MEMBER.peerId, call: bytes }],
   ['lead', { method: 'power' }],
+  ['lead', { method: 'handOver', call: { kind: 'bucket' } }],
   ['lead', { method: 'roots', list: { term: 1, leader: 'r1', roots: [] } }],
   ['lead', { method: 'survey', path: '/api/nodes', depth: 0 }],
   ['lead', { method: 'pull', entries: [], from: [] }],
