@@ -4,6 +4,7 @@ import { BucketState } from './bucket.ts'
 import { CopiesState } from './copies.ts'
 import { BlobRefJson, DigestHex } from './digest.ts'
 import { GraphJson, RunLimits } from './derivation.ts'
+import { DirectUpdate, SessionId } from './direct.ts'
 import { EnvironmentJson } from './environment.ts'
 import { DerivationName, NodeName, PeerId, RequestId, text } from './names.ts'
 import { Fact } from './machine-fact.ts'
@@ -48,6 +49,8 @@ export const Submission = z.object({
    * request that took them. An older coordinator ignores the field and makes an ordinary request.
    */
   partOf: RequestId.optional(),
+  /** With `partOf`: the client sends its jobs to slots on workers, where the root allows that. */
+  session: SessionId.optional(),
 })
 export type Submission = z.infer<typeof Submission>
 
@@ -208,6 +211,8 @@ export const Bytes = z.object({ peer: count, mirror: count, local: count, root: 
 export type Bytes = z.infer<typeof Bytes>
 
 export const RequestView = z.object({
+  /** Only in the answer to a part with a session. */
+  direct: DirectUpdate.optional(),
   id: RequestId,
   name: z.string(),
   user: z.string(),
@@ -296,7 +301,12 @@ export const Event = z.discriminatedUnion('type', [
     root: z.enum(['lost', 'back']).optional(),
   }),
   /** Jobs of an open request that have ended. Only streams without events of jobs have it. */
-  z.object({ type: z.literal('results'), at: iso, results: z.array(JobResult) }),
+  z.object({
+    type: z.literal('results'),
+    at: iso,
+    results: z.array(JobResult),
+    direct: z.array(DirectUpdate).optional(),
+  }),
   /** The last one of a stream. */
   z.object({ type: z.literal('end'), at: iso, request: RequestView }),
 ])

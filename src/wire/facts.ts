@@ -26,6 +26,7 @@ import {
 } from './names.ts'
 import { Measured, Usage } from './result.ts'
 import { SLOTS_MAX } from './slots.ts'
+import { SessionId } from './direct.ts'
 import { Traceparent } from './traceparent.ts'
 import { EntryWire } from './tree.ts'
 import { ProofBytes } from './trust/proof.ts'
@@ -80,6 +81,7 @@ export const RequestWire = z.object({
   replacesCached: z.boolean().optional(),
   /** As in a `Submission`, and unsigned for the same reason. */
   partOf: RequestId.optional(),
+  session: SessionId.optional(),
   /** The owner's own request to build a finished job again elsewhere; whose result this is compared with. */
   audits: z.object({ job: JobId, vote: VoteWire }).optional(),
   submittedAtWall: wallMs,

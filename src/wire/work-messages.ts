@@ -62,6 +62,8 @@ export const FEATURE_IMAGES = 'images'
 export const FEATURE_VM = 'vm'
 /** In the hello of a node that asks holders which it cannot dial to dial it. */
 export const FEATURE_CALL_BACK = 'call-back'
+/** In the hello of a node whose worker serves slots. */
+export const FEATURE_SLOTS = 'slots'
 
 /** A lease runs this long after the last exchange; both sides count on their own monotonic clock. */
 export const LEASE_MS = 20_000
@@ -84,6 +86,9 @@ export const Limits = RunLimits.omit({
   verify: true,
   credentials: true,
   cache: true,
+}).extend({
+  /** A slot is to start no further job. */
+  isRecalled: z.boolean().optional(),
 })
 export type Limits = z.infer<typeof Limits>
 
@@ -93,6 +98,7 @@ export function sameLimits(a: Limits | undefined, b: Limits): boolean {
     a.maxSilentMs === b.maxSilentMs &&
     a.maxLogBytes === b.maxLogBytes &&
     a.maxOutputBytes === b.maxOutputBytes &&
+    a.isRecalled === b.isRecalled &&
     a.keepFailed === b.keepFailed &&
     a.fatal?.join('\n') === b.fatal?.join('\n')
   )

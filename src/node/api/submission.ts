@@ -27,6 +27,7 @@ export function requestFrom(
     ...(submission.traceparent === undefined ? {} : { traceparent: submission.traceparent }),
     ...(submission.replacesCached === true ? { replacesCached: true } : {}),
     ...(submission.partOf === undefined ? {} : { partOf: submission.partOf }),
+    ...(submission.session === undefined ? {} : { session: submission.session }),
     submittedAtWall: by.wallMs,
   }
 }
