@@ -110,6 +110,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'caches',
     'bucket',
     'worker',
+    'direct',
     'departure',
     'coordinator',
     'logs',

@@ -225,6 +225,10 @@ async function openApi(
       storeObjects: parts.storeObjects,
       blobs,
       logs,
+      direct: {
+        run: async () => ({ kind: 'lost', mayHaveStarted: false }),
+        release: async () => undefined,
+      },
       worker,
       room: parts.room,
       principals: members.principals,

@@ -46,6 +46,7 @@ import type { WebAccess } from './web/access.ts'
 import { SEE_SPACE } from '../../views/problems.ts'
 import type { StoreRoom } from '../worker/store-room.ts'
 import { Bodies } from './bodies.ts'
+import type { DirectJobs } from '../direct/direct-jobs.ts'
 
 export interface ApiParts extends HitDeps {
   readonly clock: Clock
@@ -66,6 +67,7 @@ export interface ApiParts extends HitDeps {
   readonly blobs: Blobs
   readonly bucket: BucketSaver | undefined
   readonly logs: Logs
+  readonly direct: DirectJobs
   readonly worker: NodeWorker | undefined
   readonly room: Pick<StoreRoom, 'now'>
   readonly principals: Principals
