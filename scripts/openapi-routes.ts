@@ -296,6 +296,18 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
       'Hits',
       { needs: 'submit' },
     ),
+    'POST /api/direct-jobs': post(
+      'Run a job in a slot of its session',
+      'DirectJob',
+      'DirectOutcome',
+      { needs: 'submit' },
+    ),
+    'POST /api/direct-jobs/release': post(
+      'End the slots of a session',
+      'SlotRelease',
+      'SlotRelease',
+      { needs: 'submit' },
+    ),
     'GET /ac/{hex}': get('Get the signed action cache entry of an action', 'application/cbor', {
       needs: 'readResults',
       others: { 400: 'The digest is malformed.', 404: 'The action cache has no entry.' },

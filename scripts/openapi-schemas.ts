@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { Totals } from '../src/node/api/status.ts'
 import { Invitation } from '../src/node/api/web/access.ts'
+import { DirectJob, DirectOutcome, Release as SlotRelease } from '../src/wire/direct-jobs.ts'
 import { HitQuery, Hits } from '../src/wire/cache-hits.ts'
 import * as api from '../src/wire/api.ts'
 import { BuildReport, ReportOrder } from '../src/wire/build-report.ts'
@@ -62,6 +63,9 @@ const SCHEMAS = {
   ShellReady: api.ShellReady,
   BlobRefs: api.BlobRefs,
   Entries: api.Entries,
+  DirectJob,
+  DirectOutcome,
+  SlotRelease,
   HitQuery,
   Hits,
   FetchAnswer: api.FetchAnswer,

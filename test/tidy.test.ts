@@ -52,12 +52,14 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
     ],
     packages: ['*'],
   },
+  jobs: { folders: ['wire', 'base'], packages: ['zod'] },
   gateway: {
-    folders: ['nix', 'store', 'files', 'formats', 'io', 'views', 'wire', 'base'],
+    folders: ['jobs', 'nix', 'store', 'files', 'formats', 'io', 'views', 'wire', 'base'],
     packages: ['*'],
   },
   node: {
     folders: [
+      'jobs',
       'gateway',
       'install',
       'nix',
@@ -78,6 +80,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   web: { folders: ['views', 'wire', 'base'], packages: ['preact', 'preact/*', 'uplot'] },
   cli: {
     folders: [
+      'jobs',
       'nix',
       'install',
       'proc',

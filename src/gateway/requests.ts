@@ -1,4 +1,5 @@
 /** The mesh as a user of it sees it: what clients of other protocols need to have something built. */
+import type { DirectPort } from '../jobs/port.ts'
 import { Event } from '../wire/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { ApiAnswer } from '../wire/work-messages.ts'
@@ -16,6 +17,7 @@ export interface Requests {
   /** `isBrief` leaves out the events of jobs. */
   events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
+  readonly direct?: DirectPort
   /** Lets all nodes find what was uploaded here. */
   readonly announce: Announce
 }

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import type { Client } from '../../src/cli/client/client.ts'
-import { collectBytes } from '../../src/io/async/collect-bytes.ts'
 import { BatchAnswer, RequestView, Status, type Event, type JobResult } from '../../src/wire/api.ts'
 import { BuildReport } from '../../src/wire/build-report.ts'
 import type { Derivation } from '../../src/wire/derivation.ts'
@@ -10,9 +9,8 @@ import { sha256 } from '../../src/wire/digest.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import { ownClient } from '../node/nodes-here.ts'
 import { derivation, requestId, requestWire } from '../scheduler/samples.ts'
+import { openJobClient, scriptJob, textOf } from './job-client.ts'
 import { freePort, openMesh, tcp, until, type Daemon, type Mesh } from './meshes.ts'
-import { OpenRequest } from '../../src/cli/compile/build/open-request.ts'
-import type { Submittable } from '../../src/cli/compile/job/derivation.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { turnOver } from '../store/support.ts'
 
@@ -151,17 +149,6 @@ test('open request: it goes on after a restart of the root, and one cancel ends 
   assert.deepEqual([id, state, isOpen, counts.total], [BUILD, 'cancelled', false, 3])
 })
 
-const submittable = (name: string, script: string): Submittable => ({
-  derivation: job(name, script),
-  blobs: new Map(),
-})
-
-async function textOf(client: Client, { outputs }: JobResult): Promise<string> {
-  const out = outputs?.['out']
-  assert(out?.kind === 'file')
-  return Buffer.from(await collectBytes(client.blob(out), 100)).toString()
-}
-
 test("open request: a colleague gets a cache hit from the worker's store, and a new build when that is gone", async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
@@ -169,30 +156,28 @@ test("open request: a colleague gets a cache hit from the worker's store, and a 
     mesh.start({ name, role: 'worker', args: ['--isolation', 'host'], parents: [root] })
   const begin = async (name: string) => {
     const dev = await mesh.start({ name, role: 'client', parents: [root] })
-    const client = await ownClient(t, { ready: dev.file })
-    const request = new OpenRequest(client, { id: requestId(name), name }, () => undefined)
-    t.after(() => request.leave(new Error('the test has ended')))
-    return { client, request }
+    return openJobClient(t, dev, { name, isResident: false })
   }
   const [w1, ann, bob] = await Promise.all([worker('w1'), begin('ann'), begin('bob')])
   await mesh.desk(root).untilReady('w1', 'ann', 'bob')
+  await using _ = bob
   const [kept, lost] = [
-    submittable('kept', 'echo kept > $out'),
-    submittable('lost', 'echo lost > $out'),
-  ]
-  await Promise.all([ann.request.run(kept), ann.request.run(lost)])
-  await ann.request.report({ isLast: true })
-  const hit = await bob.request.run(kept)
-  assert.deepEqual([hit.cached, await textOf(bob.client, hit)], [true, 'kept\n'])
+    ['kept', 'echo kept > $out'],
+    ['lost', 'echo lost > $out'],
+  ] as const
+  await Promise.all([ann.run(...kept), ann.run(...lost)])
+  await ann.jobs.queue.close()
+  const hit = await bob.run(...kept)
+  assert.deepEqual([hit.cached, await bob.textOf(hit)], [true, 'kept\n'])
 
   await worker('w2')
   await mesh.desk(root).untilReady('w2')
   await w1.stop()
-  const stale = await bob.request.run(lost)
-  await assert.rejects(textOf(bob.client, stale), { code: 'MESH0501' })
-  const rebuilt = await bob.request.rebuild(lost)
-  assert.deepEqual([rebuilt.node, await textOf(bob.client, rebuilt)], ['w2', 'lost\n'])
-  assert.equal(await bob.request.rebuild(lost), rebuilt)
+  const stale = await bob.run(...lost)
+  await assert.rejects(bob.textOf(stale), { code: 'MESH0501' })
+  const rebuilt = await bob.jobs.rebuild(scriptJob(...lost), 'lost', t.signal)
+  assert.deepEqual([rebuilt.node, await bob.textOf(rebuilt)], ['w2', 'lost\n'])
+  assert.equal((await bob.run(...lost)).node, 'w2')
 })
 
 test('open request: while the workers have a queue of its jobs, new ones gather in one part', async (t) => {
@@ -205,13 +190,13 @@ test('open request: while the workers have a queue of its jobs, new ones gather 
   })
   const desk = mesh.desk(root)
   await desk.untilReady('root')
-  const client = await ownClient(t, { ready: root.file })
+  await using build = await openJobClient(t, root, { isResident: false })
+  const { client, jobs } = build
   const clock = new ManualClock()
   const setTimer = t.mock.method(client.context.clock, 'setTimer', clock.setTimer.bind(clock))
   const send = t.mock.method(client, 'send')
-  const request = new OpenRequest(client, { id: BUILD, name: 'make' }, () => undefined)
   const run = (name: string): void =>
-    void request.run(submittable(name, `sleep 600 # ${name}`)).catch(() => undefined)
+    void build.run(name, `sleep 600 # ${name}`).catch(() => undefined)
   const untilTotal = (total: number): Promise<RequestView> =>
     desk.untilRequest(
       `of ${total} jobs`,
@@ -221,10 +206,9 @@ test('open request: while the workers have a queue of its jobs, new ones gather 
   await untilTotal(8)
   // The answer to this part says that a job runs.
   run('i')
-  await until('the second part', async () => {
-    clock.step(500)
-    return send.mock.calls[1]?.result
-  })
+  await turnOver()
+  clock.step(500)
+  await until('the second part', async () => send.mock.calls[1]?.result)
   await turnOver()
 
   for (const name of ['j', 'k']) {
@@ -236,5 +220,5 @@ test('open request: while the workers have a queue of its jobs, new ones gather 
   await untilTotal(11)
   assert.equal(send.mock.callCount(), 3)
   setTimer.mock.restore()
-  await request.cancel(new Error('the test has ended'))
+  await jobs.queue.cancel(new Error('the test has ended'))
 })

@@ -108,6 +108,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
       invite: unasked,
       pass: unasked,
       hits: unasked,
+      direct: unasked,
       status: unasked,
       submit: unasked,
       accept: unasked,

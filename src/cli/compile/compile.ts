@@ -82,7 +82,18 @@ function buildOf(
     // The build outlives the command that began it.
     const lasting: Context = Object.create(context, { gone: { value: undefined } })
     const onEnd = (): void => void builds.delete(key)
-    build = new Build({ context: lasting, args, settings, cpus, derivations, onEnd }, identity)
+    build = new Build(
+      {
+        context: lasting,
+        args,
+        settings,
+        cpus,
+        derivations,
+        onEnd,
+        isResident: context.gone !== undefined,
+      },
+      identity,
+    )
     builds.set(key, build)
   }
   return build
@@ -190,7 +201,7 @@ class Run {
 
   async #take(plan: Plan, ended: Ended, stamp: string | undefined): Promise<number> {
     const { context, settings } = this.#deps
-    const { bytes, failure, cached, node, buildMs, job } = ended
+    const { bytes, failure, cached, node, buildMs = 0, job = failure?.job } = ended
     const result = bytes && decodeResult(bytes)
     if (bytes !== undefined && result !== undefined) {
       if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)

@@ -26,7 +26,8 @@ import { GrpcError, STATUS } from '../grpc/status.ts'
 import { unary } from '../grpc/unary.ts'
 import { eventsOf, type Requests } from '../requests.ts'
 import { digestMessage, PAIR, SHA256, STATUS_MESSAGE, withSha256 } from './messages.ts'
-import { RootDeadline } from './root-deadline.ts'
+import { RootDeadline } from '../../jobs/root-deadline.ts'
+import { ROOT_PATIENCE } from './job-port.ts'
 
 const ASSETS = 'build.bazel.remote.asset.v1'
 export const FETCH_BLOB = { uris: texts(4), qualifiers: parts(5), digestFunction: int(6) }
@@ -192,7 +193,7 @@ async function build(
     takesCopy: true,
   })
   const abort = new AbortController()
-  using deadline = new RootDeadline(clock, abort)
+  using deadline = new RootDeadline(clock, abort, ROOT_PATIENCE)
   const signal = AbortSignal.any([called, abort.signal])
   const cancel = (): void => void requests.cancel(id).catch(() => undefined)
   signal.addEventListener('abort', cancel, { once: true })

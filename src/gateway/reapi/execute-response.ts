@@ -11,7 +11,7 @@ import type { ActionResults, Ended, Wanted } from './action-result.ts'
 import type { Blobs } from './blob-methods.ts'
 import { metadataOf } from './executed-metadata.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
-import type { Ending } from './job-queue.ts'
+import type { Ending } from '../../jobs/port.ts'
 import type { Result } from './known-results.ts'
 import {
   anyMessage,

@@ -1,6 +1,6 @@
 /** Where and when an action ran, as `ExecutedActionMetadata`: clients tell the times of tests and builds by it. */
 import { encode, set } from '../grpc/protobuf.ts'
-import type { Ending } from './job-queue.ts'
+import type { Ending } from '../../jobs/port.ts'
 import { DURATION, EXECUTED } from './messages.ts'
 
 export function metadataOf(

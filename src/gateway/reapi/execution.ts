@@ -12,6 +12,8 @@ import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { PRIORITY_DEFAULT, RequestView } from '../../wire/api.ts'
+import { JobQueue } from '../../jobs/job-queue.ts'
+import { cancelJob, type Ending, type Job } from '../../jobs/port.ts'
 import { answered } from '../../wire/answered.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/derivation.ts'
@@ -28,7 +30,7 @@ import { BYTES_AS_LATIN, UNICODE, type ClientText } from './client-text.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
 import { InputRoots, MissingBlobs } from './input-roots.ts'
 import { Invocations, type Connection, type Invocation } from './invocations.ts'
-import { cancelJob, JobQueue, type Ending, type Job } from './job-queue.ts'
+import { portOf, ROOT_PATIENCE } from './job-port.ts'
 import { KnownResults, type Result } from './known-results.ts'
 import {
   anyMessage,
@@ -182,8 +184,8 @@ export class Executions {
         }
         const queue =
           invocation?.queueFor(requests, kind) ??
-          new JobQueue(this.#deps, requests, { ...kind, id })
-        const ending = await queue.run(this.#jobOf(operation, action), requests)
+          new JobQueue(this.#deps, portOf(requests), { ...kind, id, patience: ROOT_PATIENCE })
+        const ending = await queue.run(this.#jobOf(operation, action), portOf(requests))
         return { action, ending, queuedMs, isDerivedHere: true }
       },
     )
@@ -224,9 +226,9 @@ export class Executions {
       const queue =
         shared?.has(derivation.name) === false
           ? shared
-          : new JobQueue(this.#deps, requests, { ...kind, id })
+          : new JobQueue(this.#deps, portOf(requests), { ...kind, id, patience: ROOT_PATIENCE })
       this.#setStage(operation, STAGE.queued)
-      const ending = await queue.resume(this.#jobOf(operation, action), requests, request)
+      const ending = await queue.resume(this.#jobOf(operation, action), portOf(requests), request)
       return { action, ending, queuedMs: Date.parse(request.submittedAt), isDerivedHere: false }
     }
     return (
@@ -317,7 +319,7 @@ export class Executions {
     const { id, job } = placeOf(name)
     if (user === client.user) abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
     else if (job === undefined) answered(await client.requests.cancel(encodeURIComponent(id)))
-    else await cancelJob(client.requests, id, job)
+    else await cancelJob(portOf(client.requests), id, job)
   }
 
   /** What the operation is now, then what it becomes, up to its end. Only its own user keeps it alive, or ends it by leaving. */

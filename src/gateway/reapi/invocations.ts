@@ -4,9 +4,11 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { randomId, type Random } from '../../base/random.ts'
+import { JobQueue, type Group, type QueueOptions } from '../../jobs/job-queue.ts'
+import type { Ending } from '../../jobs/port.ts'
 import { REPORT_SLOWEST_MAX, REPORT_TEXT_MAX, type BuildReport } from '../../wire/build-report.ts'
 import type { Requests } from '../requests.ts'
-import { JobQueue, type Ending, type Group, type QueueOptions } from './job-queue.ts'
+import { portOf, ROOT_PATIENCE } from './job-port.ts'
 import type { Caller } from './request-metadata.ts'
 
 /** An invocation without an unfinished action ends after this time without a call. It may be busy with local actions. */
@@ -121,7 +123,8 @@ export class Invocation implements Group {
     const key = `${kind.priority} ${kind.replacesCached}`
     const queue =
       this.#queues.get(key) ??
-      new JobQueue(this.#deps, requests, {
+      new JobQueue(this.#deps, portOf(requests), {
+        patience: ROOT_PATIENCE,
         ...kind,
         id: id ?? randomId(this.#deps.random, 'r'),
         group: this,
@@ -161,7 +164,7 @@ export class Invocation implements Group {
       this.mayContinue() ? QUIET_MS : DISCONNECTED_MS,
       () => {
         this.#onEnd()
-        for (const queue of this.#queues.values()) queue.close()
+        for (const queue of this.#queues.values()) void queue.close()
       },
     )
   }

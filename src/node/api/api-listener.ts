@@ -218,6 +218,10 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     async accept(id, body, from) {
       await accept(id, body, from)
     },
+    direct: (by) => ({
+      run: (job, signal) => parts.direct.run(job, principalOf(by).user, ending(signal)),
+      release: (session) => parts.direct.release(session, principalOf(by).user),
+    }),
     hits: (derivations, by, signal) =>
       fetchHits(parts, derivations, principalOf(by), ending(signal)),
     async invite(by, body) {

@@ -20,6 +20,8 @@ import {
   PREFER_BRIEF,
   type Status,
 } from '../../wire/api.ts'
+import type { DirectPort } from '../../jobs/port.ts'
+import { DirectJob, Release } from '../../wire/direct-jobs.ts'
 import { HitQuery, type Hits } from '../../wire/cache-hits.ts'
 import type { Derivation } from '../../wire/derivation.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
@@ -35,6 +37,7 @@ import type { LogOptions } from '../logs/logs.ts'
 import { problemOf } from '../process/problem.ts'
 import { Uploads } from '../../store/uploads.ts'
 import { addStorageRoutes, type StorageDeps } from './storage.ts'
+import { withSmallOutputs } from './small-outputs.ts'
 import { storeBatch } from './blob-batch.ts'
 import { addLocalBuildRoutes } from './local-builds.ts'
 import { addNixRoutes, type NixEndpoint } from './nix.ts'
@@ -61,6 +64,8 @@ export interface ApiBackend {
   accept(id: string, body: unknown, from: Incoming): Promise<void>
   /** The cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
   hits(derivations: readonly Derivation[], by: Caller, signal: AbortSignal): Promise<Hits>
+  /** Sends this user's jobs to the slots that it has on workers. */
+  direct(by: Caller): DirectPort
   /** For a browser: a code that logs it in as this asker. */
   invite(
     by: Caller,
@@ -140,6 +145,7 @@ export const requestsOf = (backend: ApiBackend, from: Incoming, by: Caller): Req
   events: (id, signal, isBrief) => backend.events(id, by, signal, isBrief),
   log: (job, signal) =>
     backend.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),
+  direct: backend.direct(by),
   announce: (uploads) => backend.announce(uploads, by),
 })
 
@@ -245,6 +251,18 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       whenClientLeaves(reply.raw),
     ),
   )
+  app.post('/api/direct-jobs', needs('submit'), async (request, reply) => {
+    const job = parseWith(DirectJob, request.body, 'direct job')
+    return withSmallOutputs(
+      backend.store,
+      await backend.direct(askerOf(request)).run(job, whenClientLeaves(reply.raw)),
+    )
+  })
+  app.post('/api/direct-jobs/release', needs('submit'), async (request) => {
+    const release = parseWith(Release, request.body, 'release of slots')
+    await backend.direct(askerOf(request)).release(release.session)
+    return release
+  })
   app.post('/api/blobs/missing', needs('writeBlobs'), async (request) => {
     const refs = parseWith(BlobRefs, request.body, 'blob references')
     return (await backend.store.missing(refs)).map((ref) => ref.digest)

@@ -6,6 +6,7 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Invocations } from '../../../src/gateway/reapi/invocations.ts'
 import { callerOf } from '../../../src/gateway/reapi/request-metadata.ts'
+import { portOf } from '../../../src/gateway/reapi/job-port.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
 import { viewOfWaiting } from '../../../src/node/coordinator/uplink/waiting-requests.ts'
 import { Submission } from '../../../src/wire/api.ts'
@@ -53,7 +54,7 @@ function start() {
   const job = { title: '', signal: new AbortController().signal }
   const events = { onAccepted: () => undefined, onRunning: () => undefined }
   const run = (name: string) =>
-    queue.run({ ...job, ...events, derivation: derivation(name) }, requests)
+    queue.run({ ...job, ...events, derivation: derivation(name) }, portOf(requests))
   return { clock, parts, areLast, invocation, call, run }
 }
 

@@ -37,6 +37,8 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
   readResults: ['GET /ac/:hex'],
   submit: [
     'POST /api/cache-hits',
+    'POST /api/direct-jobs',
+    'POST /api/direct-jobs/release',
     'PUT /api/requests/:id',
     'POST /api/nix/objects',
     'POST /api/nix/serve',

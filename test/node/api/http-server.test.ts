@@ -32,6 +32,7 @@ async function openNode(parts: Partial<ApiBackend> = {}) {
     invite: unasked,
     pass: unasked,
     hits: unasked,
+    direct: unasked,
     answer: unasked,
     status: unasked,
     submit: unasked,

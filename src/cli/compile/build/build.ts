@@ -5,10 +5,11 @@ import { onDemand } from '../../../base/on-demand.ts'
 import { checkedBytes } from '../../../files/checked-bytes.ts'
 import { batched } from '../../../io/async/batcher.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
-import { Status, type JobResult } from '../../../wire/api.ts'
-import { OPEN_IDLE_MS } from '../../../wire/build-report.ts'
+import type { Ending } from '../../../jobs/port.ts'
+import { Status } from '../../../wire/api.ts'
 import { HIT_JOBS_MAX, Hits } from '../../../wire/cache-hits.ts'
 import type { Derivation } from '../../../wire/derivation.ts'
+import { sha256 } from '../../../wire/digest.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { openClient, type Client } from '../../client/client.ts'
 import { imageOf } from '../../image/obtain-image.ts'
@@ -26,11 +27,9 @@ import { Dispatcher, type Placement } from './dispatcher.ts'
 import { isOver, type Identity } from './identity.ts'
 import { InvalidationStamp } from './invalidation-stamp.ts'
 import type { LocalCpus } from './local-cpus.ts'
-import { OpenRequest } from './open-request.ts'
+import { MeshJobs } from './mesh-jobs.ts'
 
 const TICK_MS = 500
-/** How often the report is sent while compiles end. */
-const REPORT_MS = 3_000
 const STATUS_MS = 30_000
 /** Compiles that no build tool started count as one build until they pause for this long. */
 const LOOSE_IDLE_MS = 10_000
@@ -46,7 +45,7 @@ export const concernsAll = (error: unknown): boolean =>
   error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
 
 /** A job that the mesh has ended; `bytes` is its result unless it failed. */
-export interface Ended extends JobResult {
+export interface Ended extends Ending {
   readonly bytes: Buffer | undefined
 }
 
@@ -56,12 +55,13 @@ interface Deps {
   readonly settings: Settings
   readonly cpus: LocalCpus
   readonly derivations: Derivations
+  readonly isResident: boolean
   readonly onEnd: () => void
 }
 
 interface Connection {
   readonly client: Client
-  readonly request: OpenRequest
+  readonly request: MeshJobs
   readonly lookUp: (derivation: Derivation) => Promise<Hits['outputs'][number] | undefined>
 }
 
@@ -83,7 +83,6 @@ export class Build {
   #timer: Timer
   #activeCount = 0
   #activeAtMs: number
-  #reportedAtMs: number
   #statusAtMs = Number.NEGATIVE_INFINITY
 
   constructor(deps: Deps, identity: Identity) {
@@ -114,9 +113,9 @@ export class Build {
           isCrowded,
         }
       },
-      () => void this.#connection?.request.cancel(new Error('the compile was interrupted')),
+      () => void this.#connection?.request.queue.cancel(new Error('the compile was interrupted')),
     )
-    this.#activeAtMs = this.#reportedAtMs = context.clock.nowMs()
+    this.#activeAtMs = context.clock.nowMs()
     this.#timer = context.clock.setTimer(TICK_MS, () => this.#tick())
   }
 
@@ -159,8 +158,7 @@ export class Build {
     this.#deps.onEnd()
     const connection = await this.#connected.ifOpen()
     if (connection === undefined) return
-    await connection.request.report({ report: this.log.stats(), isLast })
-    connection.request.leave(new Error('the build has ended'))
+    await connection.request.queue.close({ isLast })
     connection.client[Symbol.dispose]()
   }
 
@@ -182,32 +180,32 @@ export class Build {
     const outputs = await connection?.lookUp(submittable.derivation).catch(() => undefined)
     if (!connection || !outputs) throw error
     return this.#download(connection.client, {
-      name,
-      job: '',
       cached: true,
       node: null,
-      buildMs: 0,
       outputs,
     })
   }
 
-  async #submit(submittable: Submittable): Promise<Ended> {
+  async #submit(submittable: Submittable, signal = new AbortController().signal): Promise<Ended> {
     const { client, request } = await this.#connected.get()
-    const result = await request.run(submittable)
+    const result = await request.run(submittable, signal)
     try {
       return await this.#download(client, result)
     } catch (error) {
       if (!hasCode(error, 'MESH0501')) throw error
-      return this.#download(client, await request.rebuild(submittable))
+      return this.#download(client, await request.rebuild(submittable, result.name, signal))
     }
   }
 
-  async #download(client: Client, result: JobResult): Promise<Ended> {
+  async #download(client: Client, { blobs, ...result }: Ending): Promise<Ended> {
     const { failure } = result
     if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
       throw new MeshError('MESH0301', failure.message)
     const out = result.outputs?.['out']
     if (out?.kind !== 'file') return { ...result, bytes: undefined }
+    const [, inline] = blobs?.find(([digest]) => digest === out.digest) ?? []
+    const given = Buffer.from(inline ?? '', 'base64')
+    if (sha256(given) === out.digest) return { ...result, bytes: given }
     const bytes = await collectBytes(checkedBytes(client.blob(out), out), RESULT_BYTES_MAX)
     return { ...result, bytes: Buffer.from(bytes.buffer) }
   }
@@ -218,10 +216,11 @@ export class Build {
     let check = this.#checks.get(key)
     if (check === undefined) {
       check = this.#run(checkJob, `check-${command.program.split('/').at(-1)}`).then(
-        ({ bytes, failure, job }) => {
+        ({ bytes, failure }) => {
           const printed = bytes && decodeResult(bytes)?.stderr.toString()
           if (printed !== undefined && commandLinesOf(printed) === toolchain.check.expected) return
-          const why = failure === undefined ? '' : `: ${failure.message}; see mesh logs ${job}`
+          const why =
+            failure === undefined ? '' : `: ${failure.message}; see mesh logs ${failure.job}`
           throw new MeshError(
             'MESH0406',
             `${command.program} does not work on a worker as it does here${why}`,
@@ -239,7 +238,12 @@ export class Build {
 
   async #connect(): Promise<Connection> {
     const client = await openClient(this.#deps.context, this.#deps.args)
-    const request = new OpenRequest(client, this.#identity, (id) => this.log.add({ request: id }))
+    const request = new MeshJobs(client, {
+      ...this.#identity,
+      isResident: this.#deps.isResident,
+      report: () => this.log.stats(),
+      onRequest: (id) => this.log.add({ request: id }),
+    })
     const lookUp = batched(
       HIT_JOBS_MAX,
       async (derivations: readonly Derivation[]) =>
@@ -262,12 +266,7 @@ export class Build {
     }
     this.#timer = clock.setTimer(TICK_MS, () => this.#tick())
     if (this.#connection === undefined) return
-    const { client, request } = this.#connection
-    const hasNews = this.#activeAtMs > this.#reportedAtMs
-    if (nowMs - this.#reportedAtMs >= (hasNews ? REPORT_MS : OPEN_IDLE_MS / 3)) {
-      this.#reportedAtMs = nowMs
-      void request.report({ ...(hasNews ? { report: this.log.stats() } : {}), isLast: false })
-    }
+    const { client } = this.#connection
     if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
       this.#statusAtMs = nowMs
       client.json(Status, '/api/status').then(

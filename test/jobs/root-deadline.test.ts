@@ -1,15 +1,16 @@
 /** The deadline for a root that is lost after it has accepted a request. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { RootDeadline } from '../../../src/gateway/reapi/root-deadline.ts'
-import { ManualClock } from '../../node/manual-clock.ts'
+import { RootDeadline } from '../../src/jobs/root-deadline.ts'
+import { ROOT_PATIENCE } from '../../src/gateway/reapi/job-port.ts'
+import { ManualClock } from '../node/manual-clock.ts'
 
 const notice = (root: 'lost' | 'back') => ({ type: 'notice', at: '', text: '', root }) as const
 
 test('reapi: a root that is lost while an action runs is waited for five minutes at a time', () => {
   const clock = new ManualClock()
   const abort = new AbortController()
-  using deadline = new RootDeadline(clock, abort)
+  using deadline = new RootDeadline(clock, abort, ROOT_PATIENCE)
   deadline.see(notice('lost'))
   clock.step(299_000)
   deadline.see(notice('back'))

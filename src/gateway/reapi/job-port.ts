@@ -1,0 +1,34 @@
+/** Connects the job queue to this node's API, with the credentials of one gRPC call. */
+import type { JobPort } from '../../jobs/port.ts'
+import type { RootPatience } from '../../jobs/root-deadline.ts'
+import { answered } from '../../wire/answered.ts'
+import { RequestView } from '../../wire/api.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { GrpcError, STATUS } from '../grpc/status.ts'
+import { eventsOf, type Requests } from '../requests.ts'
+
+const ROOT_MS = 5 * 60_000
+
+export const ROOT_PATIENCE: RootPatience = {
+  waitMs: () => ROOT_MS,
+  error: () =>
+    new GrpcError(
+      STATUS.failedPrecondition,
+      `MESH0120: the root was not reached for ${ROOT_MS / 60_000} min; see: mesh status`,
+    ),
+}
+
+export const portOf = (requests: Requests): JobPort => ({
+  async submit(id, part) {
+    if (part.partOf !== undefined)
+      return parseWith(RequestView, answered(await requests.submitPart(id, part)), 'request')
+    await requests.submit(id, part)
+    return { id, accepted: 'owned' }
+  },
+  cancel: (id) => requests.cancel(id),
+  get: async (path) => answered(await requests.ask(path)),
+  post: async (path, body) =>
+    answered(await requests.ask(path, body === undefined ? '' : JSON.stringify(body))),
+  events: (id, signal, isBrief) => eventsOf(requests.events(id, signal, isBrief)),
+  direct: requests.direct,
+})

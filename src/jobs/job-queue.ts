@@ -1,0 +1,537 @@
+/**
+ * The client of an open request, for `mesh cc` and the Remote Execution API. Jobs that arrive while one part is on its way
+ * travel together in the next, and one stream brings all results. Where the root leases slots, a session sends the jobs to
+ * the workers, and their results come sooner. An older root makes an ordinary request of each part, so then each part has
+ * one job.
+ */
+import type { Clock, Timer } from '../base/clock.ts'
+import { MeshError } from '../base/errors.ts'
+import { randomId, type Random } from '../base/random.ts'
+import type { Event, JobView, RequestView } from '../wire/api.ts'
+import type { BuildReport, ReportOrder } from '../wire/build-report.ts'
+import { decisiveAttempt } from '../wire/decisive-attempt.ts'
+import { cancelJob, type Ending, type Job, type JobPort, type Taker } from './port.ts'
+import { RootDeadline, type RootPatience } from './root-deadline.ts'
+import { Session } from './session.ts'
+
+const PART_JOBS_MAX = 256
+/** Characters of the arguments in one part; a single job may have more. */
+const PART_CHARS_MAX = 1024 * 1024
+/** Cancels within this time are sent together, and so are the jobs that clients ask for again after a restart. */
+const GATHER_MS = 100
+/** A report also keeps the request open. */
+const REPORT_MS = 5_000
+/** New jobs gather this long while the workers have enough to do. A part costs the root far more than a job in it. */
+const PART_MS = 500
+const ROOT_SLOW_MS = 1_000
+const SINGLE_PARTS_MAX = 16
+
+/** The build whose jobs share a request. */
+export interface Group {
+  readonly title: string
+  /** Set at an endpoint, since other endpoints may have jobs in the same request. */
+  readonly share: ReportOrder['share']
+  report(): BuildReport
+  /** Whether its client may send more jobs. */
+  mayContinue(): boolean
+}
+
+export interface QueueOptions {
+  /** The id of the request that the first job begins. */
+  readonly id: string
+  readonly priority: number
+  readonly replacesCached: boolean
+  readonly patience: RootPatience
+  /**
+   * A job may run twice, and its name stands for its content. Other processes may add equal jobs to the request, or cancel
+   * it to build locally.
+   */
+  readonly areJobsPure?: boolean
+  /** Without one the queue is for a single job. */
+  readonly group?: Group
+}
+
+interface Pending extends PromiseWithResolvers<Ending> {
+  readonly job: Job
+  /** Undefined until a request has it. */
+  request?: Taker
+  /** Only ordinary requests have events of jobs. */
+  view?: JobView
+  session?: Session | undefined
+}
+
+export class JobQueue {
+  readonly #deps: { readonly clock: Clock; readonly random: Random }
+  readonly #options: QueueOptions
+  /** By the name of the derivation. A cancelled job stays until the mesh has been told. */
+  readonly #pending = new Map<string, Pending>()
+  #unsent: Pending[] = []
+  readonly #resumed: [Pending, Taker][] = []
+  readonly #streams = new Map<
+    string,
+    { readonly request: Taker; readonly abort: AbortController }
+  >()
+  /** With the credentials of the latest call: those of an earlier one may have expired. */
+  #port: JobPort
+  #id: string
+  #root: 'unknown' | 'older' | 'current' = 'unknown'
+  /** The request that took the last part. */
+  #joinedId: string | undefined
+  /** The last one takes new jobs. Earlier ones belong to requests that are full. */
+  #sessions: Session[] = []
+  /** For pure jobs: the results that the stream has brought, since a request runs a name once. */
+  readonly #ended = new Map<string, Ending>()
+  readonly #sending = new Set<Promise<void>>()
+  #partTimer: Timer | undefined
+  #reportTimer: Timer | undefined
+  /** The jobs that run, as the root said last. */
+  #runningCount = 0
+  #wasLastCached = false
+  #isGathering = false
+
+  constructor(
+    deps: { readonly clock: Clock; readonly random: Random },
+    port: JobPort,
+    options: QueueOptions,
+  ) {
+    this.#deps = deps
+    this.#port = port
+    this.#options = options
+    this.#id = options.id
+  }
+
+  get slotCount(): number {
+    return this.#sessions.at(-1)?.slotCount ?? 0
+  }
+
+  /** Whether a job of this name is unfinished or was cancelled. */
+  has(name: string): boolean {
+    const ending = this.#ended.get(name)
+    return this.#pending.has(name) || (ending !== undefined && !ending.outputs && !ending.failure)
+  }
+
+  /** Throws the reason of the job's signal, and whatever keeps the mesh from running the job. */
+  run(job: Job, port: JobPort): Promise<Ending> {
+    const ended = this.#ended.get(job.derivation.name)
+    if (ended !== undefined) return Promise.resolve(ended)
+    const pending = this.#add(job, port)
+    this.#unsent.push(pending)
+    this.#joinSession(pending)
+    queueMicrotask(() => this.#sendMore())
+    return pending.promise
+  }
+
+  /** The same for a job that the request has already. */
+  resume(job: Job, port: JobPort, request: Taker): Promise<Ending> {
+    const pending = this.#add(job, port)
+    this.#resumed.push([pending, request])
+    this.#gather()
+    return pending.promise
+  }
+
+  /** Ends this client's part, and with `isLast` closes the open requests. No job is waited for any more. Never rejects. */
+  async close({ isLast } = { isLast: true }): Promise<void> {
+    // The root may not have heard yet of jobs that slots have built.
+    for (this.#sendNow(); this.#sending.size > 0; this.#sendNow()) await Promise.all(this.#sending)
+    this.#cancelAbandoned()
+    if (this.#sessions.length > 0) await this.#closeSessions()
+    this.#reportTimer?.cancel()
+    const open = [...this.#streams.values()].flatMap(({ request }) =>
+      request.isOpen === true ? request.id : [],
+    )
+    for (const id of this.#streams.keys()) this.#leave(id)
+    await Promise.all(open.map((id) => this.#report(id, isLast)))
+  }
+
+  /** Fails all unfinished jobs, and cancels their requests. Later jobs go into a new request. Never rejects. */
+  async cancel(reason: unknown): Promise<void> {
+    const ids = [...this.#streams.keys()]
+    for (const id of ids) this.#leave(id)
+    this.#unsent = []
+    this.#reject([...this.#pending.values()], reason)
+    this.#beginAnew()
+    await Promise.allSettled(ids.map((id) => this.#port.cancel(id)))
+  }
+
+  #beginAnew(): void {
+    this.#id = randomId(this.#deps.random, 'r')
+    this.#ended.clear()
+    this.#runningCount = 0
+  }
+
+  async #closeSessions(): Promise<void> {
+    await Promise.all(this.#sessions.splice(0).map((session) => session.close()))
+  }
+
+  /** A result that replaces a cached one must be stored before its client sees it, so it takes the durable path. */
+  #joinSession(pending: Pending): void {
+    const { clock, random } = this.#deps
+    const { group, replacesCached, areJobsPure: mayRunTwice = false } = this.#options
+    if (
+      group === undefined ||
+      replacesCached ||
+      this.#port.direct === undefined ||
+      this.#root === 'older'
+    )
+      return
+    let session = this.#sessions.at(-1)
+    if (session === undefined || (session.request ?? this.#id) !== this.#id) {
+      session = new Session(
+        {
+          clock,
+          port: () => this.#port,
+          onBuilt: (name, ending) => this.#end(name, ending),
+          onDemand: () => this.#sendMore(),
+        },
+        { id: randomId(random, 's', 16), mayRunTwice },
+      )
+      this.#sessions.push(session)
+    }
+    if (pending.session === session) return
+    pending.session?.remove(pending.job.derivation.name)
+    pending.session = session
+    if (this.#isPending(pending)) session.add(pending.job)
+  }
+
+  #isPending(one: Pending): boolean {
+    return this.#pending.get(one.job.derivation.name) === one
+  }
+
+  #add(job: Job, port: JobPort): Pending {
+    const { signal, derivation } = job
+    signal.throwIfAborted()
+    this.#port = port
+    const pending: Pending = { job, ...Promise.withResolvers<Ending>() }
+    this.#pending.set(derivation.name, pending)
+    const abandon = (): void => {
+      if (!this.#isPending(pending)) return
+      pending.reject(signal.reason)
+      pending.session?.remove(derivation.name)
+      if (this.#unsent.includes(pending)) {
+        this.#unsent = this.#unsent.filter((one) => one !== pending)
+        this.#pending.delete(derivation.name)
+      } else this.#gather()
+    }
+    signal.addEventListener('abort', abandon, { once: true })
+    const forget = (): void => signal.removeEventListener('abort', abandon)
+    pending.promise.then(forget, forget)
+    return pending
+  }
+
+  // ---- submitting
+
+  #sendMore(): void {
+    if (this.#unsent.length > 0 && this.#mayGather())
+      this.#partTimer ??= this.#deps.clock.setTimer(PART_MS, () => this.#sendNow())
+    else this.#sendNow()
+  }
+
+  /** Whether the unsent jobs would only queue. A cache hit would not, and hits come in runs. */
+  #mayGather(): boolean {
+    const unsentCount = this.#unsent.length
+    if (this.#root !== 'current' || this.#wasLastCached || unsentCount >= PART_JOBS_MAX)
+      return false
+    if (this.slotCount > 0) return this.#sessions.at(-1)?.mayGather() === true
+    const queuedCount = this.#pending.size - unsentCount - this.#runningCount
+    // Jobs of other clients may need other workers than those that are busy.
+    return (
+      this.#options.areJobsPure === true &&
+      this.#runningCount > 0 &&
+      queuedCount > Math.max(this.#runningCount, unsentCount)
+    )
+  }
+
+  #sendNow(): void {
+    this.#partTimer?.cancel()
+    this.#partTimer = undefined
+    while (
+      this.#unsent.length > 0 &&
+      this.#sending.size < (this.#root === 'older' ? SINGLE_PARTS_MAX : 1)
+    ) {
+      const sent = this.#send(this.#nextPart()).finally(() => {
+        this.#sending.delete(sent)
+        this.#sendMore()
+      })
+      this.#sending.add(sent)
+    }
+  }
+
+  #nextPart(): Pending[] {
+    let chars = 0
+    const isTrial =
+      this.#root === 'unknown' && this.#streams.size === 0 && this.#options.areJobsPure !== true
+    const countMax = isTrial || this.#root === 'older' ? 1 : PART_JOBS_MAX
+    const end = this.#unsent.findIndex(({ job }, at) => {
+      for (const word of job.derivation.args) chars += word.length
+      return at >= countMax || (at > 0 && chars > PART_CHARS_MAX)
+    })
+    return this.#unsent.splice(0, end < 0 ? this.#unsent.length : end)
+  }
+
+  /** Never throws. */
+  async #send(part: readonly Pending[]): Promise<void> {
+    for (const one of part) this.#joinSession(one)
+    const session = part[0]?.session
+    const slow = session && this.#deps.clock.setTimer(ROOT_SLOW_MS, () => session.rootIsSlow())
+    session?.partSent()
+    try {
+      await this.#submit(part, session)
+    } catch (error) {
+      // The mesh refuses a whole part because of one derivation.
+      const isOffline = error instanceof MeshError && error.code.startsWith('MESH01')
+      if (part.length > 1 && !isOffline) for (const one of part) await this.#send([one])
+      else this.#reject(part, error)
+    }
+    slow?.cancel()
+  }
+
+  async #submit(part: readonly Pending[], session: Session | undefined): Promise<void> {
+    const { group, priority, replacesCached, areJobsPure } = this.#options
+    const derivations = part.map(({ job }) => job.derivation)
+    const wanted = derivations.map(({ name }) => name)
+    const name =
+      group === undefined || this.#root === 'older' ? (part[0]?.job.title ?? '') : group.title
+    const partOf = this.#id
+    const id = group === undefined ? partOf : randomId(this.#deps.random, 'r')
+    const request = await this.#port.submit(id, {
+      ...{ graph: { v: 1, name, derivations, wanted }, priority, replacesCached, takesCopy: true },
+      keepGoing: group !== undefined,
+      ...(group && { partOf }),
+      ...(session && { session: session.id }),
+    })
+    if (
+      areJobsPure &&
+      request.state === 'cancelled' &&
+      request.id === partOf &&
+      partOf !== this.#joinedId
+    ) {
+      this.#beginAnew()
+      this.#unsent.unshift(...part.filter((one) => this.#isPending(one)))
+      return
+    }
+    if (
+      partOf !== this.#id &&
+      !part.some((one) => this.#isPending(one)) &&
+      !this.#streams.has(request.id)
+    ) {
+      // All was cancelled while the part was on its way.
+      await this.#port.cancel(request.id)
+      return
+    }
+    this.#joinedId = request.id
+    this.#runningCount = request.counts?.running ?? 0
+    for (const { job } of part) job.onAccepted?.(id)
+    this.#taken(part, request)
+    if (request.direct !== undefined && session?.request === request.id)
+      session.update(request.direct)
+  }
+
+  #taken(some: readonly Pending[], request: Taker): void {
+    if (request.accepted === 'owned')
+      this.#root = request.isOpen === undefined ? 'older' : 'current'
+    // A request that is full or closed has a successor.
+    if (request.isOpen === true) this.#id = request.id
+    for (const one of some) one.request = request
+    const session = request.isOpen === true ? some[0]?.session : undefined
+    // Slots belong to one request.
+    if (session !== undefined && (session.request ??= request.id) !== request.id)
+      session.giveBack(
+        request.id,
+        some.map(({ job }) => job.derivation.name),
+      )
+    if (!this.#streams.has(request.id)) void this.#follow(request)
+    if (some.some(({ job }) => job.signal.aborted)) this.#gather()
+  }
+
+  // ---- following
+
+  /** Never throws. */
+  async #follow(request: Taker): Promise<void> {
+    const { id } = request
+    const abort = new AbortController()
+    const stream = { request, abort }
+    this.#streams.set(id, stream)
+    if (request.isOpen === true) this.#reportLater()
+    const isBrief = request.isOpen !== undefined || request.accepted === 'local'
+    let reason: unknown
+    try {
+      using deadline = new RootDeadline(this.#deps.clock, abort, this.#options.patience)
+      for await (const event of this.#port.events(id, abort.signal, isBrief)) {
+        if (this.#streams.get(id) !== stream) return
+        deadline.see(event)
+        this.#hear(request, event)
+      }
+    } catch (error) {
+      reason = error
+    }
+    if (this.#streams.get(id) !== stream) return
+    this.#streams.delete(id)
+    if (abort.signal.aborted) {
+      reason = abort.signal.reason
+      if (this.#options.areJobsPure !== true) this.#cancelRequest(id)
+    }
+    reason ??= new MeshError('MESH0505', `the events of ${id} ended early`)
+    this.#reject(this.#pendingOf(id), reason)
+  }
+
+  #hear({ id, accepted }: Taker, event: Event): void {
+    if (event.type === 'results') {
+      const { results, direct = [] } = event
+      const sessions = this.#sessions.filter(({ request }) => request === id)
+      for (const result of results) this.#end(result.name, result)
+      this.#wasLastCached = results.some(({ cached }) => cached)
+      for (const session of sessions) {
+        if (this.#wasLastCached) session.sawHit()
+        for (const update of direct) session.update(update)
+      }
+      this.#sendMore()
+    } else if (event.type === 'job') {
+      const pending = this.#pending.get(event.job.name)
+      if (pending !== undefined) pending.view = event.job
+      pending?.job.onRunning?.(event.job.state === 'running')
+    } else if (event.type === 'request') {
+      this.#runningCount = event.request.counts.running
+      for (const name of event.started ?? []) this.#pending.get(name)?.job.onRunning?.(true)
+      if (accepted === 'owned' || event.request.accepted === 'local') return
+      // This node kept the part while the root was away. Only now is it known which request took it.
+      this.#leave(id)
+      this.#taken(this.#pendingOf(id), event.request)
+    } else if (event.type === 'end') {
+      this.#streams.delete(id)
+      for (const { job, view } of this.#pendingOf(id))
+        this.#end(job.derivation.name, endingIn(event.request, job.derivation.name, view))
+      this.#ended.clear()
+    }
+  }
+
+  #end(name: string, ending: Ending): void {
+    const pending = this.#pending.get(name)
+    this.#pending.delete(name)
+    pending?.resolve(ending)
+    pending?.session?.remove(name)
+    if (this.#options.areJobsPure)
+      this.#ended.set(name, { ...ending, attempt: undefined, blobs: undefined })
+    // Nobody else ends the stream of an open request in which a single job was resumed.
+    if (this.#options.group === undefined && pending?.request?.isOpen !== undefined)
+      this.#leave(pending.request.id)
+  }
+
+  #reject(some: readonly Pending[], reason: unknown): void {
+    for (const { job, reject, session } of some.filter((one) => this.#isPending(one))) {
+      session?.remove(job.derivation.name)
+      this.#pending.delete(job.derivation.name)
+      reject(reason)
+    }
+  }
+
+  #pendingOf(id: string): Pending[] {
+    return [...this.#pending.values().filter(({ request }) => request?.id === id)]
+  }
+
+  #leave(id: string): void {
+    this.#streams.get(id)?.abort.abort()
+    this.#streams.delete(id)
+  }
+
+  #gather(): void {
+    const act = (): void => {
+      this.#isGathering = false
+      // A new stream begins with the results so far.
+      const resumed = this.#resumed.splice(0)
+      for (const [, { id }] of resumed) this.#leave(id)
+      for (const [pending, request] of resumed) this.#taken([pending], request)
+      this.#cancelAbandoned()
+    }
+    if (this.#options.group === undefined) act()
+    else if (!this.#isGathering) {
+      this.#isGathering = true
+      this.#deps.clock.setTimer(GATHER_MS, act)
+    }
+  }
+
+  // ---- cancelling and reporting
+
+  /** A client that has left with all of its jobs ends the request as a whole. */
+  #cancelAbandoned(): void {
+    const { group } = this.#options
+    const isWanted = ({ job }: Pending): boolean => !job.signal.aborted
+    const isAnyWanted = this.#pending.values().some(isWanted)
+    for (const { request } of [...this.#streams.values()]) {
+      const { id, isOpen, accepted } = request
+      const all = this.#pendingOf(id)
+      const abandoned = all.filter((one) => !isWanted(one))
+      // The id of a kept part may stand for the whole request by the time that a cancel arrives.
+      if (abandoned.length === 0 || (accepted === 'local' && isAnyWanted)) continue
+      this.#reject(abandoned, undefined)
+      const isWhole =
+        isOpen === undefined
+          ? abandoned.length === all.length
+          : !isAnyWanted && group?.mayContinue() === false
+      if (!isWhole) {
+        for (const { job } of abandoned) {
+          this.#end(job.derivation.name, { cached: false, node: null })
+          void this.#cancelJob(id, job.derivation.name)
+        }
+        if (group === undefined) this.#leave(id)
+        continue
+      }
+      this.#leave(id)
+      const isShared = isOpen === true && group?.share !== undefined
+      if (isShared) for (const { job } of abandoned) void this.#cancelJob(id, job.derivation.name)
+      // Bazel gives up all other actions when one fails.
+      const hasFailed = isOpen === true && (group?.report().counts.failed ?? 0) > 0
+      if (hasFailed) void this.#report(id, true)
+      else if (isShared) {
+        this.#beginAnew()
+        void this.#report(id, true, { isInterrupted: true })
+      } else this.#cancelRequest(id)
+    }
+  }
+
+  /** Later jobs go into a new request. */
+  #cancelRequest(id: string): void {
+    this.#beginAnew()
+    this.#port.cancel(id).catch(() => undefined)
+  }
+
+  /** Never throws: a job that is not cancelled ends with its request. */
+  async #cancelJob(request: string, name: string): Promise<void> {
+    await cancelJob(this.#port, request, name).catch(() => undefined)
+  }
+
+  #reportLater(): void {
+    this.#reportTimer ??= this.#deps.clock.setTimer(REPORT_MS, () => {
+      this.#reportTimer = undefined
+      for (const { request } of this.#streams.values()) {
+        const { id, isOpen } = request
+        // A request that has a successor closes by itself after its last job.
+        if (isOpen !== true || (id !== this.#id && this.#pendingOf(id).length === 0)) continue
+        void this.#report(id, false)
+        this.#reportLater()
+      }
+    })
+  }
+
+  /** A lost report does no harm: the next one has it all, and silence closes a request too. */
+  async #report(
+    id: string,
+    isLast: boolean,
+    how: Pick<ReportOrder, 'isInterrupted'> = {},
+  ): Promise<void> {
+    const { group } = this.#options
+    const order: ReportOrder = { report: group?.report(), isLast, share: group?.share, ...how }
+    await this.#port.post(`/api/requests/${id}/report`, order).catch(() => undefined)
+  }
+}
+
+/** An ordinary request tells the results of its jobs when it ends. */
+function endingIn({ outputs, failures, counts }: RequestView, name: string, job?: JobView): Ending {
+  const attempt = decisiveAttempt(job?.attempts ?? [])
+  return {
+    cached: job?.cached ?? counts.built === 0,
+    node: attempt?.node ?? null,
+    outputs: outputs[name],
+    failure: failures.find((failure) => failure.name === name),
+    attempt,
+  }
+}

@@ -1,0 +1,39 @@
+/** Limits how long a build waits for a lost root. Build tools do not show what a job waits for. */
+import type { Clock, Timer } from '../base/clock.ts'
+import type { Event } from '../wire/api.ts'
+
+export interface RootPatience {
+  waitMs(): number
+  error(): Error
+}
+
+/** Reads the events of one request, and aborts once the root has been offline for too long. */
+export class RootDeadline implements Disposable {
+  readonly #clock: Clock
+  readonly #abort: AbortController
+  readonly #patience: RootPatience
+  #timer: Timer | undefined
+
+  constructor(clock: Clock, abort: AbortController, patience: RootPatience) {
+    this.#clock = clock
+    this.#abort = abort
+    this.#patience = patience
+  }
+
+  see(event: Event): void {
+    if (event.type === 'request') this.#set(event.request.accepted === 'local')
+    else if (event.type === 'notice' && event.root !== undefined) this.#set(event.root === 'lost')
+  }
+
+  #set(isOffline: boolean): void {
+    if (!isOffline) return this[Symbol.dispose]()
+    this.#timer ??= this.#clock.setTimer(this.#patience.waitMs(), () =>
+      this.#abort.abort(this.#patience.error()),
+    )
+  }
+
+  [Symbol.dispose](): void {
+    this.#timer?.cancel()
+    this.#timer = undefined
+  }
+}

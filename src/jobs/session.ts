@@ -1,0 +1,256 @@
+/**
+ * Sends the jobs of one request to the slots that the root has leased to this client. Only a success ends a job here. In
+ * every other case the job goes to another slot, or its end comes from the root.
+ */
+import type { Clock, Timer } from '../base/clock.ts'
+import type { Digest } from '../wire/digest.ts'
+import type { DirectOutcome } from '../wire/direct-jobs.ts'
+import { shapeOf, type DirectUpdate, type Pool, type ReturnedJobs } from '../wire/direct.ts'
+import type { Ending, Job, JobPort } from './port.ts'
+
+/** After this many cache misses in a row, a job that may run twice does not wait for its lookup. */
+const MISSES_MIN = 8
+/** While jobs are this short, each slot has a second one queued at its worker, which hides the round trip. */
+const SHORT_MS = 3_000
+/** A worker gets no job for this long after it bounced one, or after its connection failed. */
+const PAUSE_MS = { bounced: 100, lost: 10_000 }
+const TRIES_MAX = 4
+const RETURN_AGAIN_MS = 1_000
+const RETURNED_MAX = 10_000
+
+interface Ticket {
+  readonly job: Job
+  readonly shape: Digest
+  state: 'new' | 'cleared' | 'withheld'
+  /** Set from the job's dispatch on, until it may be dispatched again. */
+  sent?: AbortController | undefined
+  tries: number
+}
+
+interface Lane {
+  pool: Pool
+  inFlight: number
+  pause?: { readonly why: keyof typeof PAUSE_MS; readonly timer: Timer } | undefined
+}
+
+interface SessionDeps {
+  readonly clock: Clock
+  readonly port: () => JobPort
+  readonly onBuilt: (name: string, ending: Ending) => void
+  /** Called when `mayGather` may have become false. */
+  readonly onDemand: () => void
+}
+
+export class Session {
+  readonly id: string
+  /** The request that took the session's first part. */
+  request: string | undefined
+  readonly #deps: SessionDeps
+  readonly #mayRunTwice: boolean
+  readonly #tickets = new Map<string, Ticket>()
+  /** By shape, in the order of arrival. */
+  readonly #waiting = new Map<Digest, Set<Ticket>>()
+  #lanes = new Map<string, Lane>()
+  #missCount = 0
+  #openAtLastPart = 0
+  /** A moving average of the jobs' durations. */
+  #buildMs: number | undefined
+  #hasHadSlots = false
+  #isClosed = false
+
+  constructor(
+    deps: SessionDeps,
+    { id, mayRunTwice }: { readonly id: string; readonly mayRunTwice: boolean },
+  ) {
+    this.#deps = deps
+    this.id = id
+    this.#mayRunTwice = mayRunTwice
+  }
+
+  get slotCount(): number {
+    return this.#lanes
+      .values()
+      .reduce((sum, { pool, pause }) => sum + (pause ? 0 : pool.slots.length), 0)
+  }
+
+  get #skipsLookups(): boolean {
+    return this.#mayRunTwice && this.#missCount >= MISSES_MIN
+  }
+
+  /** Whether the slots stay busy without a new part, and the root knows roughly how many are needed. */
+  mayGather(): boolean {
+    const { slotCount } = this
+    if (slotCount === 0 || this.#waiting.size > 1) return false
+    if (this.#skipsLookups) return this.#tickets.size <= 1.5 * this.#openAtLastPart + 1
+    const [waiting = new Set<Ticket>()] = this.#waiting.values()
+    return waiting.values().drop(slotCount).next().value?.state === 'cleared'
+  }
+
+  partSent(): void {
+    this.#openAtLastPart = this.#tickets.size
+  }
+
+  sawHit(): void {
+    this.#missCount = 0
+  }
+
+  /** Keeps the slots busy during a fail-over. */
+  rootIsSlow(): void {
+    this.#missCount = MISSES_MIN
+    this.#dispatch()
+  }
+
+  add(job: Job): void {
+    const shape = shapeOf(job.derivation)
+    if (shape === undefined) return
+    const ticket: Ticket = { job, shape, state: 'new', tries: 0 }
+    this.#tickets.set(job.derivation.name, ticket)
+    this.#enqueue(ticket)
+    this.#dispatch()
+  }
+
+  /** Stops the job if a worker has it. */
+  remove(name: string): void {
+    const ticket = this.#tickets.get(name)
+    if (ticket === undefined) return
+    this.#tickets.delete(name)
+    this.#dequeue(ticket)
+    ticket.sent?.abort()
+  }
+
+  update({ session, cleared, withheld, pools }: DirectUpdate): void {
+    if (session !== this.id) return
+    for (const ticket of cleared.flatMap((name) => this.#tickets.get(name) ?? [])) {
+      if (ticket.state === 'new') this.#missCount += 1
+      ticket.state = 'cleared'
+      if (ticket.sent === undefined) this.#enqueue(ticket)
+    }
+    for (const ticket of withheld.flatMap((name) => this.#tickets.get(name) ?? [])) {
+      this.#missCount = 0
+      ticket.state = 'withheld'
+      this.#dequeue(ticket)
+    }
+    if (pools !== undefined) this.#setPools(pools)
+    this.#dispatch()
+  }
+
+  #setPools(pools: readonly Pool[]): void {
+    const before = this.#lanes
+    this.#lanes = new Map()
+    for (const pool of pools.filter(({ slots }) => slots.length > 0)) {
+      const key = `${pool.shape} ${pool.peerId}`
+      this.#lanes.set(key, Object.assign(before.get(key) ?? { inFlight: 0 }, { pool }))
+      this.#hasHadSlots = true
+    }
+  }
+
+  #enqueue(ticket: Ticket): void {
+    this.#waiting.set(
+      ticket.shape,
+      (this.#waiting.get(ticket.shape) ?? new Set<Ticket>()).add(ticket),
+    )
+  }
+
+  #dequeue(ticket: Ticket): void {
+    const waiting = this.#waiting.get(ticket.shape)
+    if (waiting?.delete(ticket) === true && waiting.size === 0) this.#waiting.delete(ticket.shape)
+  }
+
+  #dispatch(): void {
+    const returned: string[] = []
+    for (const [shape, waiting] of this.#waiting) {
+      const lanes = [...this.#lanes.values().filter(({ pool }) => pool.shape === shape)]
+      const isCutOff = lanes.length > 0 && lanes.every(({ pause }) => pause?.why === 'lost')
+      for (const ticket of waiting) {
+        const isHopeless = isCutOff || ticket.tries >= TRIES_MAX
+        if (ticket.state === 'new' && (isHopeless || !this.#skipsLookups)) continue
+        if (isHopeless) {
+          returned.push(ticket.job.derivation.name)
+          continue
+        }
+        const lane = this.#freeLane(lanes, waiting.size)
+        if (lane === undefined) break
+        void this.#send(ticket, lane)
+      }
+    }
+    if (this.request !== undefined) this.giveBack(this.request, returned)
+  }
+
+  /** The last jobs of a build wait here for the first slot that is free. */
+  #freeLane(lanes: readonly Lane[], waitingCount: number): Lane | undefined {
+    const loadOf = ({ inFlight, pool, pause }: Lane): number =>
+      pause ? Infinity : inFlight / pool.slots.length
+    const mayQueue = (this.#buildMs ?? Infinity) < SHORT_MS && waitingCount >= lanes.length
+    const least = Math.min(...lanes.map(loadOf))
+    return least < (mayQueue ? 2 : 1) ? lanes.find((lane) => loadOf(lane) === least) : undefined
+  }
+
+  /** Never rejects. */
+  async #send(ticket: Ticket, lane: Lane): Promise<void> {
+    const { port, onBuilt, onDemand } = this.#deps
+    const { derivation } = ticket.job
+    const { signal } = (ticket.sent = new AbortController())
+    const isQueued = lane.inFlight >= lane.pool.slots.length
+    const lost: DirectOutcome = { kind: 'lost', mayHaveStarted: true }
+    this.#dequeue(ticket)
+    lane.inFlight += 1
+    ticket.job.onRunning?.(true)
+    const job = { session: this.id, worker: lane.pool.record, derivation }
+    const outcome =
+      (await port()
+        .direct?.run(job, signal)
+        .catch(() => lost)) ?? lost
+    lane.inFlight -= 1
+    if (signal.aborted) return this.#dispatch()
+    if (outcome.kind === 'built') {
+      const { result, blobs } = outcome
+      this.#buildMs = 0.75 * (this.#buildMs ?? result.buildMs) + 0.25 * result.buildMs
+      this.#tickets.delete(derivation.name)
+      onBuilt(derivation.name, { ...result, blobs })
+    } else if (outcome.kind === 'reported') this.#missCount = 0
+    else {
+      if (outcome.kind === 'bounced' && isQueued) this.#buildMs = undefined
+      else ticket.tries += 1
+      if (outcome.kind === 'lost' && outcome.mayHaveStarted && !this.#mayRunTwice)
+        ticket.tries = TRIES_MAX
+      this.#pause(lane, outcome.kind)
+      ticket.sent = undefined
+      if (ticket.state !== 'withheld') this.#enqueue(ticket)
+    }
+    this.#dispatch()
+    onDemand()
+  }
+
+  #pause(lane: Lane, why: keyof typeof PAUSE_MS): void {
+    lane.pause?.timer.cancel()
+    const timer = this.#deps.clock.setTimer(PAUSE_MS[why], () => {
+      lane.pause = undefined
+      this.#dispatch()
+    })
+    lane.pause = { why, timer }
+  }
+
+  /** Has the root run these jobs. The call is repeated until the root answers or the session closes. */
+  giveBack(request: string, names: readonly string[]): void {
+    const { clock, port } = this.#deps
+    for (const name of names) this.remove(name)
+    for (let at = 0; at < names.length && !this.#isClosed; at += RETURNED_MAX) {
+      const body: ReturnedJobs = { session: this.id, names: names.slice(at, at + RETURNED_MAX) }
+      port()
+        .post(`/api/requests/${request}/return`, body)
+        .catch(() => clock.setTimer(RETURN_AGAIN_MS, () => this.giveBack(request, body.names)))
+    }
+  }
+
+  /** Resolves when the workers have reported their jobs to the root. Never rejects: idle slots also end by themselves. */
+  async close(): Promise<void> {
+    this.#isClosed = true
+    for (const name of this.#tickets.keys()) this.remove(name)
+    for (const { pause } of this.#lanes.values()) pause?.timer.cancel()
+    if (this.#hasHadSlots)
+      await this.#deps
+        .port()
+        .direct?.release(this.id)
+        .catch(() => undefined)
+  }
+}

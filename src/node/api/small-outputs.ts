@@ -1,0 +1,26 @@
+/** Adds the small output files of a direct job to the answer, which saves its client a call for each. */
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { DirectOutcome } from '../../wire/direct-jobs.ts'
+
+const INLINE_BYTES_MAX = 512 * 1024
+
+export async function withSmallOutputs(
+  store: BlobStore,
+  outcome: DirectOutcome,
+): Promise<DirectOutcome> {
+  if (outcome.kind !== 'built') return outcome
+  const blobs: [Digest, string][] = []
+  let bytes = 0
+  for (const output of Object.values(outcome.result.outputs ?? {})) {
+    if (output.kind !== 'file' || (bytes += output.size) > INLINE_BYTES_MAX) continue
+    await using reader = await store.open(output.digest)
+    if (reader !== undefined)
+      blobs.push([
+        output.digest,
+        Buffer.from(await collectBytes(reader, output.size)).toString('base64'),
+      ])
+  }
+  return { ...outcome, blobs }
+}

@@ -1,0 +1,113 @@
+/** Jobs that go straight to slots on workers: what users see of them, and how they survive failures. */
+import assert from 'node:assert/strict'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import type { Ending } from '../../src/jobs/port.ts'
+import { openJobClient } from './job-client.ts'
+import { freePort, openMesh, tcp, until } from './meshes.ts'
+import { printed } from './roots/several-roots.ts'
+
+const options = { timeout: 180_000 }
+const WORKER = { role: 'worker', cpus: 2, args: ['--isolation', 'host'] }
+/** Only the answer of a worker has blobs. */
+const isDirect = ({ blobs }: Ending) => blobs !== undefined
+
+test('direct: jobs have their logs, failures, cancels and cache entries', options, async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const [dev] = await Promise.all([
+    mesh.start({ name: 'dev', role: 'client', listen: 'none', parents: [root] }),
+    mesh.start({ name: 'w1', ...WORKER, parents: [root] }),
+  ])
+  const desk = mesh.desk(dev)
+  await desk.untilReady('w1')
+  const script = (at: number) => `echo log ${at}; echo ${at} > $out`
+  {
+    await using build = await openJobClient(t, dev)
+    const endings = await Array.fromAsync({ length: 20 }, (_, at) =>
+      build.run(`n${at}`, script(at)),
+    )
+    for (const [at, ending] of endings.entries())
+      assert.equal(await build.textOf(ending), `${at}\n`)
+    assert(endings.filter(isDirect).length > 10)
+
+    const { failure } = await build.run('bad', 'echo broken; exit 3')
+    assert.deepEqual([failure?.code, failure?.node], ['MESH0401', 'w1'])
+    assert.match(failure?.logTail ?? '', /broken/)
+
+    const pid = join(desk.directory, 'pid')
+    const long = build.run('long', `echo $$ > ${pid}; exec sleep 600`)
+    const { id } = await desk.untilJob('long', 'building')
+    assert.match(await printed(desk, 'why', id), /w1/)
+    await printed(desk, 'cancel', id)
+    assert.equal((await long).outputs, undefined)
+    await until(
+      'the end of its process',
+      async () => !existsSync(`/proc/${desk.read('pid').trim()}`) || undefined,
+    )
+  }
+  const { counts } = await desk.untilRequest('closed', ({ isOpen }) => isOpen === false)
+  assert.deepEqual([counts.total, counts.built, counts.failed, counts.cancelled], [22, 20, 1, 1])
+  assert.equal((await desk.jobs()).length, 22)
+  assert.equal(await printed(desk, 'logs', (await desk.job('n19')).id), 'log 19\n')
+
+  await using other = await openJobClient(t, root, { name: 'colleague' })
+  const hit = await other.run('same', script(19))
+  assert.deepEqual([hit.cached, await other.textOf(hit)], [true, '19\n'])
+})
+
+test(
+  'direct: two users share the slots, through a killed worker and a restart of the root',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const ofRoot = { name: 'root', role: 'root', isProcess: true, listen: tcp(await freePort()) }
+    const root = await mesh.start(ofRoot)
+    const below = { parents: [root] }
+    const [ann, bob, w1] = await Promise.all([
+      mesh.start({ name: 'ann', role: 'client', ...below }),
+      mesh.start({ name: 'bob', role: 'client', ...below }),
+      mesh.start({ name: 'w1', ...WORKER, ...below, isProcess: true }),
+      mesh.start({ name: 'w2', ...WORKER, ...below, listen: 'none' }),
+    ])
+    await mesh.desk(root).untilReady('ann', 'bob', 'w1', 'w2')
+    const over = new AbortController()
+    const ended: string[] = []
+    const work = async (node: typeof ann) => {
+      await using build = await openJobClient(t, node, { name: node.name })
+      let count = 0
+      const lane = async () => {
+        while (!over.signal.aborted) {
+          const name = `${node.name}${count++}`
+          const ending = await build.run(name, `sleep 0.2; echo ${name} > $out`)
+          assert.equal(await build.textOf(ending), `${name}\n`)
+          if (isDirect(ending)) ended.push(node.name)
+        }
+      }
+      await Promise.all(Array.from({ length: 8 }, lane)).finally(() => over.abort())
+    }
+    const working = [work(ann)]
+    const untilMore = (...users: string[]) => {
+      ended.length = 0
+      const hasMore = (user: string) => ended.filter((one) => one === user).length >= 10
+      return Promise.race([
+        ...working,
+        until(`direct jobs of ${users.join()}`, async () => users.every(hasMore) || undefined),
+      ])
+    }
+    try {
+      await untilMore('ann')
+      working.push(work(bob))
+      await untilMore('ann', 'bob')
+      await root.kill()
+      await mesh.desk(await mesh.start(ofRoot)).untilReady('ann', 'bob', 'w1', 'w2')
+      await untilMore('ann', 'bob')
+      await w1.kill()
+      await untilMore('ann', 'bob')
+    } finally {
+      over.abort()
+    }
+    await Promise.all(working)
+  },
+)

@@ -1,0 +1,50 @@
+/** The client of `mesh cc` inside a test, with shell scripts as its jobs. */
+import assert from 'node:assert/strict'
+import type { TestContext } from 'node:test'
+import { derivedId } from '../../src/base/random.ts'
+import type { Client } from '../../src/cli/client/client.ts'
+import { MeshJobs } from '../../src/cli/compile/build/mesh-jobs.ts'
+import { collectBytes } from '../../src/io/async/collect-bytes.ts'
+import type { Ending } from '../../src/jobs/port.ts'
+import { thisSystem } from '../../src/cli/submit/submission.ts'
+import { derivation } from '../scheduler/samples.ts'
+import type { Daemon } from './meshes.ts'
+import { ownClient } from '../node/nodes-here.ts'
+
+const counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
+
+export const scriptJob = (name: string, script: string) => ({
+  derivation: {
+    ...derivation(name),
+    system: thisSystem(),
+    builder: '/bin/sh',
+    args: ['-c', script],
+    sealed: false,
+  },
+  blobs: new Map(),
+})
+
+export async function textOf(client: Client, { outputs }: Ending) {
+  const out = outputs?.['out']
+  assert(out?.kind === 'file')
+  return Buffer.from(await collectBytes(client.blob(out), out.size)).toString()
+}
+
+/** Only a resident client gets slots. */
+export async function openJobClient(
+  t: TestContext,
+  { file }: Daemon,
+  { name = 'make', isResident = true } = {},
+) {
+  const client = await ownClient(t, { ready: file })
+  const id = derivedId('r', name)
+  const report = () => ({ counts, misses: [], local: [], slowest: [], failed: [] })
+  const jobs = new MeshJobs(client, { id, name, isResident, report, onRequest() {} })
+  return {
+    ...{ id, client, jobs },
+    run: (job: string, script: string, signal = new AbortController().signal) =>
+      jobs.run(scriptJob(job, script), signal),
+    textOf: (ending: Ending) => textOf(client, ending),
+    [Symbol.asyncDispose]: () => jobs.queue.close(),
+  }
+}
