@@ -55,6 +55,11 @@ import { diskLimitOf } from './executor/limit-failure.ts'
 import { shareOut, type Share } from './host/local-share.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { Runnable } from './probe/systems.ts'
+import { slotLeaseOf, type SlotLease } from './slots/job-lease.ts'
+import { LeasedSlots } from './slots/leased-slots.ts'
+import type { SendReport } from './slots/slot-reporter.ts'
+import type { StartedJob } from './slots/slot.ts'
+import type { Userland } from '../wire/environment.ts'
 import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
 import type { Digest } from '../wire/digest.ts'
 import { OVERLAID_VARIABLE } from '../wire/remote-action.ts'
@@ -92,6 +97,10 @@ export interface WorkerDeps extends KeptLogsDeps {
   readonly speed?: () => number
   /** The digest of the host's files, if it is known and they have not changed since that time. */
   readonly hostFilesSince?: (wallMs: number) => Digest | undefined
+  /** Whether the machine still has these programs. */
+  readonly hasUserland: (userland: Userland) => boolean
+  /** Reports the jobs of slots to the root. */
+  readonly reportJobs: SendReport
   /** Called whenever `running` or `finished` have changed. */
   readonly onChange: () => void
 }
@@ -120,7 +129,10 @@ type Made =
   | { readonly kind: 'stored'; readonly outputs: Outputs; readonly usage: Usage }
   | { readonly kind: 'ended'; readonly outcome: AttemptOutcome; readonly usage: Usage | null }
 
+type OnFinished = (finished: FinishedAttempt) => void
+
 export class Worker {
+  readonly leased: LeasedSlots
   /** When the disk was last found full. */
   #diskFullAtMs = Number.NEGATIVE_INFINITY
   readonly #deps: WorkerDeps
@@ -130,6 +142,8 @@ export class Worker {
   readonly #expected: ExpectedInputs
   readonly #directories: AttemptDirectories
   readonly #running = new Map<string, Attempt>()
+  /** The running attempts that are jobs of slots. The granter sees only their slots. */
+  readonly #inSlots = new WeakSet<Attempt>()
   readonly #finished = new Map<string, FinishedAttempt>()
   readonly #tasks = new Set<Promise<void>>()
   /** Oldest first. */
@@ -146,6 +160,12 @@ export class Worker {
     const onError = (err: unknown): void =>
       deps.log.warn({ err }, 'a spare directory was not removed')
     this.#directories = new AttemptDirectories({ ...deps, onError }, options.directory)
+    const { clock, log, hasUserland, reportJobs: send } = deps
+    this.leased = new LeasedSlots({
+      ...{ clock, log, hasUserland, send },
+      start: (lease) => this.#beginInSlot(lease),
+      cancel: (attempts) => this.#cancel(attempts),
+    })
   }
 
   /** Removes what attempts of an earlier process left behind, but for their logs. */
@@ -168,12 +188,18 @@ export class Worker {
   /** Processors that all builds of this node have together, whatever their granters say; undefined for no limit. */
   setSlots(slots: number | undefined): void {
     this.#slots = slots
+    this.#trimLeased()
     this.#share()
   }
 
-  /** Builds that run, paused ones included. */
+  /** Builds that run, paused ones included. A slot counts as one, also between its jobs. */
   get buildCount(): number {
-    return this.#builds.length
+    return this.#builds.filter((attempt) => !this.#inSlots.has(attempt)).length + this.leased.count
+  }
+
+  #trimLeased(): void {
+    const { count } = this.leased
+    if (count > 0) this.leased.trim((this.#slots ?? Infinity) - (this.buildCount - count))
   }
 
   /** In the order in which they were begun. */
@@ -204,7 +230,9 @@ export class Worker {
   // ---- what is, and what should be
 
   get running(): RunningAttempt[] {
-    return [...this.#running.values()].map(({ told }) => told)
+    return [...this.#running.values()]
+      .filter((attempt) => !this.#inSlots.has(attempt))
+      .map(({ told }) => told)
   }
 
   get finished(): FinishedAttempt[] {
@@ -224,13 +252,18 @@ export class Worker {
       const attempt = this.#running.get(id)
       if (attempt !== undefined) attempt.cpus = cpus
     }
+    this.#cancel(orders.cancel)
+    this.#trimLeased()
     this.#share()
-    for (const id of orders.cancel)
-      this.#running.get(id)?.abort.abort(new MeshError('MESH0304', 'nobody needs it any more'))
     const ackedCount = orders.ack.filter((id) => this.#finished.delete(id)).length
     // While an attempt runs, the message about its next change also tells that outcomes are gone.
     if (orders.grants.length > 0 || (ackedCount > 0 && this.#running.size === 0))
       this.#changedSoon()
+  }
+
+  #cancel(attempts: readonly string[]): void {
+    for (const id of attempts)
+      this.#running.get(id)?.abort.abort(new MeshError('MESH0304', 'nobody needs it any more'))
   }
 
   /** Leases that wait for a processor of this machine: what they take is brought meanwhile. */
@@ -256,10 +289,12 @@ export class Worker {
 
   /** Ends everything that runs. */
   async stop(): Promise<void> {
+    this.leased.drain()
     for (const { abort } of this.#running.values())
       abort.abort(new MeshError('MESH0108', 'the node is stopping'))
     await this.#expected.stop()
     await this.idle()
+    this.leased[Symbol.dispose]()
     await this.#directories[Symbol.asyncDispose]()
   }
 
@@ -283,16 +318,52 @@ export class Worker {
 
   #begin(lease: Lease): void {
     if (this.#running.has(lease.attempt) || this.#finished.has(lease.attempt)) return
-    const attempt = new Attempt(
-      { clock: this.#deps.clock, onPhase: () => this.#changedSoon() },
-      { lease, directory: join(this.#options.directory, lease.attempt) },
+    const attempt = this.#add(lease, () => this.#changedSoon())
+    const onFinished = (finished: FinishedAttempt): void => {
+      this.#finished.set(attempt.id, finished)
+      this.#changed()
+    }
+    const slot = slotLeaseOf(lease, (each) => this.#expected.actionOf(each))
+    this.#track(
+      slot === undefined
+        ? this.#run(attempt, onFinished)
+        : this.#holdSlot(attempt, slot, onFinished),
     )
+  }
+
+  #beginInSlot(lease: Lease): StartedJob {
+    const attempt = this.#add(lease, () => undefined)
+    this.#inSlots.add(attempt)
+    const { promise, resolve } = Promise.withResolvers<FinishedAttempt>()
+    this.#track(this.#run(attempt, resolve))
+    return { attempt, finished: promise }
+  }
+
+  #add(lease: Lease, onPhase: () => void): Attempt {
+    const directory = join(this.#options.directory, lease.attempt)
+    const attempt = new Attempt({ clock: this.#deps.clock, onPhase }, { lease, directory })
     this.#running.set(attempt.id, attempt)
-    const task = this.#run(attempt).finally(() => this.#tasks.delete(task))
+    return attempt
+  }
+
+  #track(work: Promise<void>): void {
+    const task = work.finally(() => this.#tasks.delete(task))
     this.#tasks.add(task)
   }
 
-  async #run(attempt: Attempt): Promise<void> {
+  #finish(attempt: Attempt, outcome: AttemptOutcome, usage: Usage | null): FinishedAttempt {
+    attempt.enter(attempt.phase)
+    const { id, phases, bytes, measured } = attempt
+    this.#running.delete(id)
+    attempt.end()
+    return { attempt: id, outcome, usage, phases, bytes, ...(measured && { measured }) }
+  }
+
+  async #holdSlot(attempt: Attempt, slot: SlotLease, onFinished: OnFinished): Promise<void> {
+    onFinished(this.#finish(attempt, await this.leased.hold(attempt, slot), null))
+  }
+
+  async #run(attempt: Attempt, onFinished: OnFinished): Promise<void> {
     const { log } = this.#deps
     const { id: attemptId, lease } = attempt
     let outcome: AttemptOutcome
@@ -310,22 +381,10 @@ export class Worker {
     if ('message' in outcome && outcome.message !== undefined)
       outcome = { ...outcome, message: withoutSecrets(outcome.message, attempt.credentials) }
     outcome = await this.#keptLogs.conclude(attempt, outcome)
-    attempt.enter(attempt.phase)
-    const { phases, bytes, measured } = attempt
-    this.#finished.set(attemptId, {
-      attempt: attemptId,
-      outcome,
-      usage,
-      phases,
-      bytes,
-      ...(measured === undefined ? {} : { measured }),
-    })
-    this.#running.delete(attemptId)
-    attempt.end()
-    this.#changed()
+    onFinished(this.#finish(attempt, outcome, usage))
     // Nobody waits for this.
     try {
-      await this.#directories.clear(attempt.directory, measured?.diskBytes)
+      await this.#directories.clear(attempt.directory, attempt.measured?.diskBytes)
     } catch (error) {
       log.warn({ err: error, attempt: attemptId }, 'directory of an attempt could not be removed')
     }

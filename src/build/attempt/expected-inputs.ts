@@ -4,6 +4,7 @@
  */
 import { forgetOldest } from '../../base/oldest.ts'
 import { decodeAction, type Action } from '../../wire/action.ts'
+import { SLOT_VARIABLE } from '../../wire/slot-leases.ts'
 import type { Lease } from '../../wire/work-messages.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { Runnable } from '../probe/systems.ts'
@@ -64,6 +65,8 @@ export class ExpectedInputs {
 
   async #bring(lease: Lease): Promise<void> {
     const action = this.actionOf(lease)
+    // The image of a slot is a placeholder.
+    if (SLOT_VARIABLE in action.env) return
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending
     await obtainInputs(obtain, action, { name: lease.name, hints: lease, signal })

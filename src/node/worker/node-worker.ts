@@ -20,10 +20,14 @@ import { hostCopier } from '../../build/inputs/host-copies.ts'
 import { openMaterialized, type MaterializedTrees } from '../../build/inputs/materialized.ts'
 import { measureSpeed } from '../../build/host/measure-speed.ts'
 import { Shells, type ShellDeps } from '../../build/shells.ts'
+import type { SendReport } from '../../build/slots/slot-reporter.ts'
 import { Worker } from '../../build/worker.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { Environment } from '../../wire/environment.ts'
+import { answered } from '../../wire/answered.ts'
+import { encodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import { toolOf, type Environment, type Userland } from '../../wire/environment.ts'
+import { SlotJobs, SlotsReported, type SlotJob } from '../../wire/slot-leases.ts'
 import type { Fact } from '../../wire/machine-fact.ts'
 import type { Signer } from '../../wire/signature.ts'
 import type { ApiAnswer, DesiredMessage, SyncMessage } from '../../wire/work-messages.ts'
@@ -187,6 +191,8 @@ export class NodeWorker implements AsyncDisposable {
         untilRoom: (sizeBytes, signal) => untilRoom({ clock, store }, sizeBytes, signal),
         speed: () => this.#speed ?? 1,
         hostFilesSince: (wallMs) => this.#hostFiles.digestSince(wallMs),
+        hasUserland: (userland) => this.environments.some((own) => includes(own, userland)),
+        reportJobs: (jobs) => reportJobs(deps, jobs),
         onChange: () => this.#divide(),
         ...(config.checks.length === 0
           ? {}
@@ -313,6 +319,7 @@ export class NodeWorker implements AsyncDisposable {
   async drain(): Promise<void> {
     this.#isDraining = true
     this.#onChange()
+    this.builds.leased.drain()
     await this.builds.idle()
   }
 
@@ -400,6 +407,21 @@ export class NodeWorker implements AsyncDisposable {
     if (name === 'dedicated' && untilWall === undefined) return []
     return [`policy ${name}: ${cpus} of ${plural(of, 'cpu')} now: ${reason}`]
   }
+}
+
+const includes = (own: Userland, { base, tools }: Userland): boolean =>
+  own.base === base && Object.entries(tools).every(([tool, digest]) => toolOf(own, tool) === digest)
+
+async function reportJobs(
+  { order, signer }: NodeWorkerDeps,
+  jobs: SlotJob[],
+): ReturnType<SendReport> {
+  const report = {
+    node: signer.peerId,
+    jobs: Buffer.from(encodeObject(SlotJobs, jobs)).toString('base64'),
+  }
+  const answer = await order('/api/slot-reports', JSON.stringify(report))
+  return parseWith(SlotsReported, answered(answer), 'answer to a report')
 }
 
 /** With the digests of programs that derivations asked for, and the images that are ready here. */

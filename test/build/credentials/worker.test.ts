@@ -93,6 +93,8 @@ async function open(
         obtain,
         hold,
         signer: BUILDER,
+        hasUserland: () => true,
+        reportJobs: () => assert.fail('there are no slots'),
         onChange() {},
         ...(credentials === undefined ? {} : { credentials }),
       },

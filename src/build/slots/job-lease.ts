@@ -1,0 +1,77 @@
+/** Recognises the lease of a slot, and derives the leases of its jobs from it. Pure. */
+import { derivedId } from '../../base/random.ts'
+import { ACTION_INLINE_BYTES_MAX } from '../../wire/action-limits.ts'
+import { encodeAction, entriesOfAction, makeAction, type Action } from '../../wire/action.ts'
+import { jobKey, resolveDerivation, type Derivation } from '../../wire/derivation.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import { SLOT_VARIABLE, SlotTerms } from '../../wire/slot-leases.ts'
+import { traceparentOf } from '../../wire/traceparent.ts'
+import { Limits, type Lease } from '../../wire/work-messages.ts'
+
+export interface SentJob {
+  readonly derivation: Derivation
+  /** Nodes that probably have the inputs. */
+  readonly peers: readonly PeerRecord[]
+  /** Takes the job out of the queue. */
+  readonly dropped: AbortSignal
+  /** Kills the job once it runs. */
+  readonly cancelled: AbortSignal
+}
+
+export interface SlotLease {
+  readonly lease: Lease
+  readonly terms: SlotTerms
+  readonly fingerprint: Digest
+}
+
+/** Undefined for an ordinary lease, and for a malformed one, whose attempt then reports the error. */
+export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): SlotLease | undefined {
+  try {
+    const { env, vm, fingerprint } = decode(lease)
+    const json = env[SLOT_VARIABLE]
+    // An older root passes a user's variable on, which must not get a job out of its virtual machine.
+    if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
+    return { lease, fingerprint, terms: SlotTerms.parse(JSON.parse(json)) }
+  } catch {
+    return undefined
+  }
+}
+
+/** Undefined for a derivation that makes no valid action. */
+export function jobLeaseOf(
+  { lease, terms, fingerprint }: SlotLease,
+  { derivation, peers }: SentJob,
+  attempt: string,
+): Lease | undefined {
+  const resolved = resolveDerivation(derivation, () => undefined)
+  if (resolved === undefined || resolved.fetch !== undefined) return undefined
+  const action = makeAction(resolved, { system: lease.host ?? resolved.system }, fingerprint)
+  const bytes = bytesOf(action)
+  if (bytes === undefined || bytes.byteLength > ACTION_INLINE_BYTES_MAX) return undefined
+  const places = [...peers.keys()]
+  const { traceparent } = lease
+  return {
+    ...lease,
+    attempt,
+    job: derivedId('j', `${terms.request}/${derivation.name}`),
+    name: derivation.name,
+    action: bytes,
+    jobKey: jobKey(resolved),
+    limits: Limits.parse(derivation.run),
+    hints: entriesOfAction(action).flatMap((entry): Lease['hints'] =>
+      entry.kind === 'symlink' ? [] : [[entry.digest, places]],
+    ),
+    peers: [...peers],
+    urls: [],
+    traceparent: traceparent && traceparentOf({ id: terms.request, traceparent }, attempt),
+  }
+}
+
+function bytesOf(action: Action): Lease['action'] | undefined {
+  try {
+    return encodeAction(action)
+  } catch {
+    return undefined
+  }
+}

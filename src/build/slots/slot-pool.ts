@@ -1,0 +1,49 @@
+/** The slots that one session has on this worker for one shape, and the queue that they share. */
+import type { Clock } from '../../base/clock.ts'
+import type { SlotJob } from '../../wire/slot-leases.ts'
+import type { SentJob } from './job-lease.ts'
+import type { Slot } from './slot.ts'
+
+/** A client sends two jobs for each slot, and may know of slots before their leases arrive. Further jobs bounce. */
+const QUEUED_MAX = 1_024
+/** A job behind long ones bounces after this time, since another worker may be idle by then. */
+const QUEUED_MS_MAX = 2_000
+
+export class SlotPool {
+  /** The slots that take jobs. The oldest idle one gets the next job, so that surplus slots stay idle and end. */
+  readonly slots = new Set<Slot>()
+  readonly #queue = new Set<(slot: Slot | undefined) => void>()
+  readonly #clock: Clock
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  /** The finished job; undefined if it did not start. */
+  async run(job: SentJob): Promise<SlotJob | undefined> {
+    if (job.dropped.aborted || this.#queue.size >= QUEUED_MAX) return undefined
+    return await new Promise((resolve) => {
+      const start = (slot: Slot | undefined): void => {
+        this.#queue.delete(start)
+        timer.cancel()
+        job.dropped.removeEventListener('abort', drop)
+        resolve(slot?.run(job))
+      }
+      const drop = (): void => start(undefined)
+      const timer = this.#clock.setTimer(QUEUED_MS_MAX, drop)
+      job.dropped.addEventListener('abort', drop)
+      this.#queue.add(start)
+      this.dispatch()
+    })
+  }
+
+  /** To be called when a slot is added, becomes idle or is recalled. */
+  dispatch(): void {
+    for (const start of this.#queue) {
+      const slot = this.slots.values().find((each) => each.isIdle && each.checkLease())
+      if (slot === undefined && this.slots.size > 0) return
+      // The check may have recalled a slot, which dispatches too.
+      if (this.#queue.has(start)) start(slot)
+    }
+  }
+}

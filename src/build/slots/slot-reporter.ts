@@ -1,0 +1,124 @@
+/** Reports the jobs of this worker's slots to the root, in batches, and repeats finished ones until the root answers. */
+import type { Logger } from 'pino'
+import type * as z from 'zod'
+import type { Clock, Timer } from '../../base/clock.ts'
+import { orLate } from '../../base/or-late.ts'
+import type { SlotJob, SlotsReported } from '../../wire/slot-leases.ts'
+import { HEARTBEAT_MS } from '../../wire/work-messages.ts'
+
+const REPORT_MS = 1_000
+const ANSWER_MS_MAX = 5_000
+/** A finished job is dropped after this time without an answer: its client has the result, and only the cache loses it. */
+const UNREPORTED_MS_MAX = 60_000
+/** With this many unreported jobs no further one starts. */
+const UNREPORTED_MAX = 8_192
+/** In one report. */
+const FINISHED_MAX = 256
+const RUNNING_MAX = 768
+
+type Answer = z.infer<typeof SlotsReported>
+/** Throws if the root does not take the report. */
+export type SendReport = (jobs: SlotJob[]) => Promise<Answer>
+
+interface SlotReporterDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly send: SendReport
+  readonly running: () => SlotJob[]
+  readonly onAnswer: (cancel: readonly string[], sentAtMs: number) => void
+}
+
+interface Unreported {
+  readonly job: SlotJob
+  readonly atMs: number
+  readonly resolve: () => void
+}
+
+export class SlotReporter implements Disposable {
+  readonly #deps: SlotReporterDeps
+  readonly #unreported: Unreported[] = []
+  #timer: Timer | undefined
+  #pauseMs = REPORT_MS
+  #last = { running: '', atMs: 0 }
+  #isSending = false
+  #isUrgent = false
+  #hasFailed = false
+  #isClosed = false
+
+  constructor(deps: SlotReporterDeps) {
+    this.#deps = deps
+  }
+
+  get isUnanswered(): boolean {
+    return this.#hasFailed && this.#unreported.length > 0
+  }
+
+  get isFull(): boolean {
+    return this.#unreported.length >= UNREPORTED_MAX
+  }
+
+  /** Resolves when the root has this finished job and all earlier ones, or when they are dropped. */
+  add(job: SlotJob): Promise<void> {
+    const { promise, resolve } = Promise.withResolvers<void>()
+    this.#unreported.push({ job, resolve, atMs: this.#deps.clock.nowMs() })
+    this.schedule()
+    return promise
+  }
+
+  schedule(): void {
+    if (this.#isSending || this.#isClosed) return
+    this.#timer ??= this.#deps.clock.setTimer(this.#pauseMs, () => void this.#report())
+  }
+
+  /** Sends the finished jobs without the usual pause. */
+  flush(): void {
+    if (this.#unreported.length === 0 || this.#hasFailed || this.#isClosed) return
+    if (this.#isSending) this.#isUrgent = true
+    else void this.#report()
+  }
+
+  async #report(): Promise<void> {
+    const { clock, running } = this.#deps
+    this.#timer?.cancel()
+    this.#timer = undefined
+    this.#isUrgent = false
+    this.#isSending = true
+    await this.#sendBatch()
+    this.#isSending = false
+    const oldestMs = clock.nowMs() - UNREPORTED_MS_MAX
+    this.#remove(this.#unreported.findLastIndex(({ atMs }) => atMs <= oldestMs) + 1)
+    if (this.#isUrgent) this.flush()
+    if (this.#unreported.length > 0 || running().length > 0) this.schedule()
+  }
+
+  async #sendBatch(): Promise<void> {
+    const { clock, log, send, onAnswer } = this.#deps
+    const finished = this.#unreported.slice(0, FINISHED_MAX).map(({ job }) => job)
+    const jobs = this.#deps.running().slice(0, RUNNING_MAX)
+    const now = { running: JSON.stringify(jobs.map(({ running }) => running)), atMs: clock.nowMs() }
+    const isKnown = now.running === this.#last.running && now.atMs - this.#last.atMs < HEARTBEAT_MS
+    if (finished.length === 0 && (jobs.length === 0 || isKnown)) return
+    this.#isUrgent = this.#unreported.length > finished.length
+    const sending = send([...finished, ...jobs]).catch((error: unknown) => {
+      if (!this.#hasFailed) log.info({ err: error }, 'jobs of slots were not reported')
+      return undefined
+    })
+    const answer = await orLate(clock, sending, { limitMs: ANSWER_MS_MAX, late: undefined })
+    this.#hasFailed = answer === undefined
+    if (answer === undefined) return
+    this.#last = now
+    this.#pauseMs = Math.min(HEARTBEAT_MS, Math.max(REPORT_MS, answer.againMs))
+    this.#remove(finished.length)
+    onAnswer(answer.cancel, now.atMs)
+  }
+
+  #remove(count: number): void {
+    for (const { resolve } of this.#unreported.splice(0, count)) resolve()
+  }
+
+  [Symbol.dispose](): void {
+    this.#isClosed = true
+    this.#timer?.cancel()
+    this.#remove(this.#unreported.length)
+  }
+}
