@@ -24,6 +24,7 @@ import { isLoopback, parseListenAddress } from './config/config-values.ts'
 import type { MetricsSource } from './api/metrics.ts'
 import { HandOver } from './departure/hand-over.ts'
 import { PlannedStop } from './departure/planned-stop.ts'
+import { openDirectJobs } from './direct/direct-jobs.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { Logs } from './logs/logs.ts'
 import { openParts, type Ground, type NodeParts } from './node-parts.ts'
@@ -208,6 +209,16 @@ async function openApi(
     (channel) => blobs.accept(channel),
     (channel) => void logs.serve(channel, signal),
   )
+  const direct = await openDirectJobs(
+    {
+      ...{ clock, log: log.child({ component: 'direct' }), host, store, blobs, signal },
+      signer: parts.signer,
+      self: record,
+      slots: worker?.builds.leased,
+      isRevoked: (peerId) => members.trust.book?.revocationOf(peerId) !== undefined,
+    },
+    { isStore: config.roles.includes('store') },
+  )
   await parts.doors.open(
     {
       clock,
@@ -225,10 +236,7 @@ async function openApi(
       storeObjects: parts.storeObjects,
       blobs,
       logs,
-      direct: {
-        run: async () => ({ kind: 'lost', mayHaveStarted: false }),
-        release: async () => undefined,
-      },
+      direct,
       worker,
       room: parts.room,
       principals: members.principals,

@@ -38,7 +38,7 @@ import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work-messages.ts'
 import { BlobIndexClient, type BlobIndex } from './blob-index-client.ts'
-import { noRoute } from './peer-routes.ts'
+import { noRoute, type ChannelKind } from './peer-routes.ts'
 import { firstOpen, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
 import { ReadMeter } from './read-meter.ts'
 import { StoreRelay } from './store-relay.ts'
@@ -516,6 +516,11 @@ export class Blobs implements AsyncDisposable {
   ): Promise<number | undefined> {
     for await (const [size] of this.#sizesAt(sources, digest, { signal })) return size
     return undefined
+  }
+
+  /** A channel to the node, on a connection that either side dials. Throws MESH0120 without a route. */
+  openChannel(to: PeerRecord, kind: ChannelKind): Promise<FrameChannel> {
+    return this.#peers.openChannel(to, kind)
   }
 
   /** Dials a node that wants blobs of this one and cannot dial it. */

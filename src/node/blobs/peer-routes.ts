@@ -32,6 +32,12 @@ export interface PeerRoutesDeps {
   readonly index: Pick<BlobIndex, 'locate'>
 }
 
+export interface ChannelKind {
+  readonly protocol: string
+  readonly frameBytesMax: number
+}
+const CAS: ChannelKind = { protocol: CAS_PROTOCOL, frameBytesMax: CAS_FRAME_BYTES_MAX }
+
 interface Probe {
   readonly decided: Promise<void>
   isBlocked: boolean
@@ -85,11 +91,11 @@ export class PeerRoutes {
     return this.#isDialBlocked(peer)
   }
 
-  /** Opens a CAS channel on a connection that either node dials. Throws the error of this node's dial. */
-  async open(peer: PeerRecord): Promise<FrameChannel> {
+  /** Opens a channel on a connection that either node dials. Throws the error of this node's dial. */
+  async open(peer: PeerRecord, kind = CAS): Promise<FrameChannel> {
     const isBlocked = await this.#isDialBlocked(peer)
     const calledBack = new AbortController()
-    const dial = this.#dial(peer, AbortSignal.any([this.#signal, calledBack.signal]))
+    const dial = this.#dial(peer, kind, AbortSignal.any([this.#signal, calledBack.signal]))
     const callBack = async (): Promise<void> => {
       await this.#callBack(peer).ended
       if (this.#deps.host.isConnected(peer.peerId)) calledBack.abort()
@@ -100,7 +106,7 @@ export class PeerRoutes {
     } catch (error) {
       await (calling ?? callBack())
       if (!calledBack.signal.aborted) throw error
-      return await this.#dial(peer, this.#signal)
+      return await this.#dial(peer, kind, this.#signal)
     }
   }
 
@@ -108,17 +114,20 @@ export class PeerRoutes {
   async answer(peer: PeerRecord): Promise<void> {
     const isBlocked = await this.#isDialBlocked(peer)
     // The connection stays, and the peer opens its own channel on it.
-    const dial = this.#dial(peer, this.#signal).then((channel) => channel.close())
+    const dial = this.#dial(peer, CAS, this.#signal).then((channel) => channel.close())
     if (!isBlocked) return dial
     dial.catch(() => undefined)
     throw noRoute(peer.name)
   }
 
-  #dial({ peerId, addresses }: PeerRecord, signal: AbortSignal): Promise<FrameChannel> {
+  #dial(
+    { peerId, addresses }: PeerRecord,
+    { protocol, frameBytesMax }: ChannelKind,
+    signal: AbortSignal,
+  ): Promise<FrameChannel> {
     const best = this.#routes.get(peerId)?.libp2p?.address
     const ordered = addresses.toSorted((a, b) => Number(b === best) - Number(a === best))
-    const options = { frameBytesMax: CAS_FRAME_BYTES_MAX, signal }
-    return this.#deps.host.open({ peerId, addresses: ordered }, CAS_PROTOCOL, options)
+    return this.#deps.host.open({ peerId, addresses: ordered }, protocol, { frameBytesMax, signal })
   }
 
   async #isDialBlocked(peer: PeerRecord): Promise<boolean> {

@@ -13,7 +13,7 @@ import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import type { DataPlane } from './data-plane.ts'
-import { noRoute, PeerRoutes, type PeerRoutesDeps } from './peer-routes.ts'
+import { noRoute, PeerRoutes, type ChannelKind, type PeerRoutesDeps } from './peer-routes.ts'
 
 /** HTTP sources and CAS links kept open; beyond it the one that was used longest ago is closed. */
 const SOURCES_MAX = 256
@@ -95,6 +95,19 @@ export class PeerSources implements AsyncDisposable {
     if ((await Promise.race([link, this.#routes.isLinkBlocked(peer)])) === true)
       throw noRoute(peer.name)
     return link
+  }
+
+  /** A channel of another protocol over the same routes. Throws MESH0210, and MESH0120 as soon as the route seems blocked. */
+  async openChannel(to: PeerRecord, kind: ChannelKind): Promise<FrameChannel> {
+    const peer = this.#verified(to)
+    const opening = this.#routes.open(peer, kind)
+    if ((await Promise.race([opening, this.#routes.isLinkBlocked(peer)])) !== true) return opening
+    // If the dial succeeds after all, its connection serves the next channel.
+    opening.then(
+      (channel) => channel.close(),
+      () => undefined,
+    )
+    throw noRoute(peer.name)
   }
 
   /** Dials a peer that cannot dial this node. Throws MESH0210 and MESH0120. */

@@ -1,9 +1,140 @@
-/** The direct path as the API and the gateways of a node use it. */
+/** The direct path of a node: sends its clients' jobs to workers, serves those of other nodes, and passes streams on. */
+import { remember } from '../../base/oldest.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { orLate } from '../../base/or-late.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { decodeObject } from '../../wire/codec/cbor.ts'
+import { jobKey, resolveDerivation } from '../../wire/derivation.ts'
+import type { Digest } from '../../wire/digest.ts'
 import type { DirectJob, DirectOutcome } from '../../wire/direct-jobs.ts'
+import { PeerRecord } from '../../wire/peer-record.ts'
+import { JobRoutes, type JobRoutesDeps } from './job-routes.ts'
+import { serveJobs, type JobServerDeps } from './job-server.ts'
+import { answerOf, outcomeOf } from './outcomes.ts'
+import { WorkerLink, type OutgoingJob } from './worker-link.ts'
+
+/** Workers with a stream; jobs for further ones count as lost. */
+const WORKER_LINKS_MAX = 2_048
+const CONNECT_MS_MAX = 5_000
+/** A worker that was not reached is not dialled again for this long. */
+const REDIAL_MS = 2_000
+const RELEASE_MS_MAX = 1_000
+/** Storing this many carried blobs takes about as long as handling a job. */
+const BLOBS_PER_JOB = 16
 
 export interface DirectJobs {
-  /** Runs the job in a slot of its worker. An abort cancels the job, and throws the signal's reason. */
+  /**
+   * Runs the job in a slot of its worker. An abort cancels the job, and throws the signal's reason. Throws MESH0210 for a
+   * malformed record.
+   */
   run(job: DirectJob, user: string, signal: AbortSignal): Promise<DirectOutcome>
   /** Ends the session's slots on the workers that got its jobs. Never rejects. */
   release(session: string, user: string): Promise<void>
+}
+
+interface DirectDeps extends JobRoutesDeps, Pick<JobServerDeps, 'isRevoked'> {
+  readonly store: BlobStore
+  readonly self: () => PeerRecord
+  /** Undefined on a node without a worker. */
+  readonly slots: JobServerDeps['slots'] | undefined
+}
+
+/** The streams end with the host. */
+export async function openDirectJobs(
+  deps: DirectDeps,
+  { isStore }: { readonly isStore: boolean },
+): Promise<DirectJobs> {
+  const { slots, host } = deps
+  const routes = new JobRoutes(deps)
+  if (isStore) await routes.forward()
+  if (slots !== undefined)
+    await routes.accept((channel, neighbour) => {
+      const onJob = (blobCount: number): void =>
+        host.worked(neighbour, 1 + blobCount / BLOBS_PER_JOB)
+      return serveJobs({ ...deps, slots, onJob }, channel)
+    })
+  return new Holder(deps, routes)
+}
+
+class Holder implements DirectJobs {
+  readonly #deps: DirectDeps
+  readonly #routes: JobRoutes
+  /** All three are by peer id. */
+  readonly #links = new Map<string, WorkerLink>()
+  readonly #opening = new Map<string, Promise<WorkerLink | undefined>>()
+  readonly #redialAtMs = new Map<string, number>()
+
+  constructor(deps: DirectDeps, routes: JobRoutes) {
+    this.#deps = deps
+    this.#routes = routes
+  }
+
+  async run(
+    { session, worker, derivation }: DirectJob,
+    user: string,
+    signal: AbortSignal,
+  ): Promise<DirectOutcome> {
+    const { signer, isRevoked } = this.#deps
+    const record = decodeObject(PeerRecord, Buffer.from(worker, 'base64'), 'record of a worker')
+    const resolved = resolveDerivation(derivation, () => undefined)
+    if (resolved === undefined || isRevoked(record.peerId)) return { kind: 'bounced' }
+    const job = { session, user, derivation, resolved }
+    if (record.peerId === signer.peerId) return await orAborted(this.#runHere(job, signal), signal)
+    const link = this.#links.get(record.peerId) ?? (await orAborted(this.#connect(record), signal))
+    return (await link?.run(job, signal)) ?? { kind: 'lost', mayHaveStarted: false }
+  }
+
+  async release(session: string, user: string): Promise<void> {
+    const { clock, signer, slots } = this.#deps
+    const releases = [...this.#links.values()].map((link) => link.release(session, user))
+    if (slots !== undefined) releases.push(slots.release({ holder: signer.peerId, session, user }))
+    await orLate(clock, Promise.allSettled(releases), { limitMs: RELEASE_MS_MAX, late: [] })
+  }
+
+  async #runHere(
+    { session, user, derivation, resolved }: OutgoingJob,
+    signal: AbortSignal,
+  ): Promise<DirectOutcome> {
+    const { peerId } = this.#deps.signer
+    const pool = await this.#deps.slots?.poolFor({ holder: peerId, session, user }, derivation)
+    const done = await pool?.run({ derivation, peers: [], dropped: signal, cancelled: signal })
+    return outcomeOf(answerOf(0, done), {
+      name: derivation.name,
+      key: jobKey(resolved),
+      worker: peerId,
+    })
+  }
+
+  async #connect(worker: PeerRecord): Promise<WorkerLink | undefined> {
+    const { clock } = this.#deps
+    const { peerId } = worker
+    let opening = this.#opening.get(peerId)
+    if (opening === undefined) {
+      const isFull = this.#links.size + this.#opening.size >= WORKER_LINKS_MAX
+      if (isFull || clock.nowMs() < (this.#redialAtMs.get(peerId) ?? -Infinity)) return undefined
+      const link = this.#open(worker).finally(() => this.#opening.delete(peerId))
+      opening = orLate(clock, link, { limitMs: CONNECT_MS_MAX, late: undefined })
+      this.#opening.set(peerId, opening)
+    }
+    return await opening
+  }
+
+  async #open(worker: PeerRecord): Promise<WorkerLink | undefined> {
+    const { clock, log, host, blobs } = this.#deps
+    const { peerId } = worker
+    const onBuilt = (digests: readonly Digest[]): void => {
+      host.worked(peerId, 1)
+      blobs.index.told({ peers: [worker], providers: digests.map((digest) => [digest, [0]]) })
+    }
+    try {
+      const link = new WorkerLink({ ...this.#deps, onBuilt }, await this.#routes.open(worker))
+      this.#links.set(peerId, link)
+      void link.closed.then(() => this.#links.delete(peerId))
+      return link
+    } catch (error) {
+      log.info({ err: error, peer: worker.name }, 'worker was not reached for direct jobs')
+      remember(this.#redialAtMs, peerId, clock.nowMs() + REDIAL_MS, WORKER_LINKS_MAX)
+      return undefined
+    }
+  }
 }

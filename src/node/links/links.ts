@@ -8,6 +8,7 @@ import {
   WORK_FRAME_BYTES_MAX,
   type FrameChannel,
 } from '../../wire/codec/frame-channel.ts'
+import { JOB_PROTOCOL } from '../../wire/job-messages.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
 import {
   CACHE_PROTOCOL,
@@ -17,6 +18,7 @@ import {
   FEATURE_IMAGES,
   FEATURE_KEEP,
   FEATURE_REFUSE,
+  FEATURE_SLOTS,
   FEATURE_TOKEN,
   FEATURE_TREE,
   FEATURE_VM,
@@ -27,7 +29,7 @@ import {
 import type { Host } from './libp2p-host.ts'
 import { openPeerLink, type LinkHandlers, type PeerLink } from './peer-link.ts'
 
-export const PROTOCOLS = [WORK_PROTOCOL, CAS_PROTOCOL, LOG_PROTOCOL, CACHE_PROTOCOL]
+export const PROTOCOLS = [WORK_PROTOCOL, CAS_PROTOCOL, LOG_PROTOCOL, CACHE_PROTOCOL, JOB_PROTOCOL]
 /** Streams that one peer may open of each protocol. */
 const WORK_STREAMS_MAX = 4
 const BULK_STREAMS_MAX = 64
@@ -79,6 +81,7 @@ export class Links {
         FEATURE_IMAGES,
         FEATURE_VM,
         FEATURE_CALL_BACK,
+        FEATURE_SLOTS,
       ],
       mesh: own.mesh,
       protocols: PROTOCOLS,

@@ -59,7 +59,12 @@ export function unseal(box: Uint8Array, { publicKey, privateKey }: BoxKeys): Uin
   }
 }
 
-function sharedKey(own: KeyObject, other: Uint8Array, info: readonly Uint8Array[]): Uint8Array {
+/** Throws MESH0210 for an invalid public key. */
+export function sharedKey(
+  own: KeyObject,
+  other: Uint8Array,
+  info: readonly Uint8Array[],
+): Uint8Array {
   if (other.byteLength !== BOX_KEY_BYTES)
     throw new MeshError('MESH0210', `a key of X25519 has ${BOX_KEY_BYTES} bytes`)
   const publicKey = createPublicKey({

@@ -1,0 +1,106 @@
+/** Chooses the blobs that travel with a job or its answer. A wrong guess costs time only: the receiver fetches what it lacks. */
+import { isBelowUsr } from '../../build/inputs/host-copies.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { treeOrNone } from '../../store/trees/tree-or-none.ts'
+import { isCompile } from '../../wire/compile-action.ts'
+import type { ResolvedDerivation } from '../../wire/derivation.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { CARRIED_BLOBS_MAX } from '../../wire/job-messages.ts'
+import type { Entry } from '../../wire/tree.ts'
+
+/** Bytes before compression. */
+const INPUT_BYTES_MAX = 1024 * 1024
+const IMAGE_BYTES_MAX = 256 * 1024
+const OUTPUT_BYTES_MAX = 2 * 1024 * 1024
+const SEEN_MAX = 32_768
+const PUTS_AT_ONCE = 32
+
+type Store = Pick<BlobStore, 'read' | 'put'>
+
+/** A small integer takes no memory of its own, and a collision is only a wrong guess. */
+const shortOf = (digest: Digest): number => Number.parseInt(digest.slice(0, 7), 16)
+
+/** The blobs that a worker probably has, because earlier jobs on this stream used them. */
+export class SeenBlobs {
+  readonly #seen = new Set<number>()
+
+  /** False if the blob was seen before. */
+  add(digest: Digest): boolean {
+    if (this.#seen.has(shortOf(digest))) return false
+    if (this.#seen.size >= SEEN_MAX) this.#seen.clear()
+    this.#seen.add(shortOf(digest))
+    return true
+  }
+
+  forget(digests: readonly Digest[]): void {
+    for (const digest of digests) this.#seen.delete(shortOf(digest))
+  }
+}
+
+export class Cargo {
+  readonly blobs: Uint8Array<ArrayBuffer>[] = []
+  readonly digests: Digest[] = []
+  readonly omitted: BlobRef[] = []
+  readonly #store: Store
+  readonly #seen: SeenBlobs
+
+  constructor(store: Store, seen = new SeenBlobs()) {
+    this.#store = store
+    this.#seen = seen
+  }
+
+  async addInputs({ builder, args, inputs, image = [] }: ResolvedDerivation): Promise<void> {
+    // The first layer of a compile has the project, which may lie below /usr too.
+    const ownLayers = isCompile({ argv: [builder, ...args], image }) ? 1 : 0
+    await this.#add([...Object.values(inputs), ...image.slice(0, ownLayers)], INPUT_BYTES_MAX)
+    await this.#add(image.slice(ownLayers), IMAGE_BYTES_MAX, isBelowUsr)
+  }
+
+  addOutputs(outputs: readonly Entry[]): Promise<void> {
+    return this.#add(outputs, OUTPUT_BYTES_MAX)
+  }
+
+  /** Listings come before files: without one the receiver needs a further round trip. */
+  async #add(
+    roots: readonly Entry[],
+    bytesMax: number,
+    isInstalled?: (path: string) => boolean,
+  ): Promise<void> {
+    const budget = { bytes: bytesMax }
+    const files: BlobRef[] = roots.filter((entry) => entry.kind === 'file')
+    const directories = roots
+      .filter((entry) => entry.kind === 'dir')
+      .map((ref) => ({ ref, path: '' }))
+    for (const { ref, path } of directories) {
+      const listing = this.#seen.add(ref.digest) ? await this.#take(ref, budget) : undefined
+      const hasOwnFiles = isInstalled?.(`${path}/file`) !== true
+      for (const { name, entry } of (listing && treeOrNone(listing)) ?? [])
+        if (entry.kind === 'dir') directories.push({ ref: entry, path: `${path}/${name}` })
+        else if (entry.kind === 'file' && hasOwnFiles) files.push(entry)
+    }
+    for (const ref of files) if (this.#seen.add(ref.digest)) await this.#take(ref, budget)
+  }
+
+  async #take(
+    { digest, size }: BlobRef,
+    budget: { bytes: number },
+  ): Promise<Uint8Array | undefined> {
+    const fits = size <= budget.bytes && this.blobs.length < CARRIED_BLOBS_MAX
+    // The receiver's fetch reports a blob that has another size or cannot be read.
+    const bytes = fits ? await this.#store.read(digest, size).catch(() => undefined) : undefined
+    if (bytes !== undefined) {
+      budget.bytes -= size
+      this.blobs.push(new Uint8Array(bytes))
+      this.digests.push(digest)
+    } else if (this.omitted.length < CARRIED_BLOBS_MAX) this.omitted.push({ digest, size })
+    return bytes
+  }
+}
+
+/** Throws MESH0503 for a full disk. */
+export function storeCarried(store: Store, blobs: readonly Uint8Array[]): Promise<BlobRef[]> {
+  return mapLimited(blobs, PUTS_AT_ONCE, (bytes) =>
+    store.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }),
+  )
+}

@@ -1,0 +1,133 @@
+/** Opens and accepts the channels of job streams: on a connection that either node dials, or through a store node. */
+import type { Logger } from 'pino'
+import { setLimit, type Clock } from '../../base/clock.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import {
+  JOB_FORWARD_PROTOCOL,
+  JOB_FRAME_BYTES_MAX,
+  JOB_PROTOCOL,
+  JOB_TUNNEL_PROTOCOL,
+} from '../../wire/job-messages.ts'
+import { PeerRecord } from '../../wire/peer-record.ts'
+import type { Signer } from '../../wire/signature.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import { noRoute } from '../blobs/peer-routes.ts'
+import type { Host } from '../links/libp2p-host.ts'
+import { acceptTunnel, openTunnel } from './tunnel.ts'
+
+const HANDSHAKE_MS_MAX = 5_000
+const STORES_TRIED_MAX = 4
+/** From one peer. A holder needs one stream, and may have lost earlier ones. */
+const STREAMS_MAX = 4
+const TUNNELS_MAX = 64
+const FRAMES = { frameBytesMax: JOB_FRAME_BYTES_MAX }
+
+export interface JobRoutesDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly host: Host
+  readonly signer: Signer
+  readonly blobs: Pick<Blobs, 'openChannel' | 'index'>
+  /** Aborts when the node stops. */
+  readonly signal: AbortSignal
+}
+
+export class JobRoutes {
+  readonly #deps: JobRoutesDeps
+
+  constructor(deps: JobRoutesDeps) {
+    this.#deps = deps
+  }
+
+  /** Throws if there is no route. */
+  async open(worker: PeerRecord): Promise<FrameChannel> {
+    const { blobs, signer, signal, log } = this.#deps
+    const note = (err: unknown): void =>
+      log.debug({ err, peer: worker.name }, 'route of a job stream failed')
+    try {
+      return await blobs.openChannel(worker, { protocol: JOB_PROTOCOL, ...FRAMES })
+    } catch (error) {
+      note(error)
+    }
+    const stores = (await blobs.index.recentStores(signal)).filter(
+      ({ peerId }) => peerId !== worker.peerId,
+    )
+    for (const store of stores.slice(0, STORES_TRIED_MAX))
+      try {
+        const channel = await blobs.openChannel(store, {
+          protocol: JOB_FORWARD_PROTOCOL,
+          ...FRAMES,
+        })
+        return await this.#handshake(channel, async () => {
+          await channel.send(encodeObject(PeerRecord, worker))
+          return await openTunnel(channel, signer, worker.peerId)
+        })
+      } catch (error) {
+        note(error)
+      }
+    throw noRoute(worker.name)
+  }
+
+  /** On a worker. `neighbour` is the node at the other end of the connection: the holder, or a store node. */
+  async accept(serve: (channel: FrameChannel, neighbour: string) => Promise<void>): Promise<void> {
+    await this.#handle(JOB_PROTOCOL, STREAMS_MAX, (channel) => serve(channel, channel.remotePeer))
+    await this.#handle(JOB_TUNNEL_PROTOCOL, TUNNELS_MAX, async (channel) =>
+      serve(
+        await this.#handshake(channel, () => acceptTunnel(channel, this.#deps.signer)),
+        channel.remotePeer,
+      ),
+    )
+  }
+
+  /** On a store node. */
+  forward(): Promise<void> {
+    return this.#handle(JOB_FORWARD_PROTOCOL, TUNNELS_MAX, async (holder) => {
+      const worker = await this.#handshake(holder, async () => {
+        const record = decodeObject(
+          PeerRecord,
+          (await holder.receive()) ?? new Uint8Array(),
+          'record of a worker',
+        )
+        return await this.#deps.blobs.openChannel(record, {
+          protocol: JOB_TUNNEL_PROTOCOL,
+          ...FRAMES,
+        })
+      })
+      await Promise.race([pipe(holder, worker), pipe(worker, holder)]).finally(() => worker.close())
+    })
+  }
+
+  #handle(
+    protocol: string,
+    streamsMax: number,
+    serve: (channel: FrameChannel) => Promise<void>,
+  ): Promise<void> {
+    const { host, log } = this.#deps
+    return host.handle(protocol, { ...FRAMES, streamsMax }, (channel) => {
+      void serve(channel)
+        .catch((error: unknown) => log.debug({ err: error, protocol }, 'job stream ended'))
+        .finally(() => channel.close())
+    })
+  }
+
+  /** Closes the channel if `exchange` fails or takes too long. */
+  async #handshake(
+    channel: FrameChannel,
+    exchange: () => Promise<FrameChannel>,
+  ): Promise<FrameChannel> {
+    const timer = setLimit(this.#deps.clock, HANDSHAKE_MS_MAX, () => channel.close())
+    try {
+      return await exchange()
+    } catch (error) {
+      channel.close()
+      throw error
+    } finally {
+      timer.cancel()
+    }
+  }
+}
+
+async function pipe(from: FrameChannel, to: FrameChannel): Promise<void> {
+  for (let frame = await from.receive(); frame; frame = await from.receive()) await to.send(frame)
+}

@@ -1,0 +1,133 @@
+/** The worker's end of a job stream. */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { JobRunner, LeasedSlots } from '../../build/slots/leased-slots.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import { HolderMessage, JOB_CALLS_MAX, WorkerAnswer } from '../../wire/job-messages.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import { claimOf } from '../../wire/result.ts'
+import { Cargo, storeCarried } from './carried-blobs.ts'
+import { MessageStream } from './message-stream.ts'
+import { answerOf } from './outcomes.ts'
+
+/** The messages of one stream's unanswered jobs; further jobs bounce. */
+const HELD_BYTES_MAX = 64 * 1024 * 1024
+
+export interface JobServerDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly store: BlobStore
+  readonly slots: Pick<LeasedSlots, 'poolFor' | 'release'>
+  readonly isRevoked: (peerId: string) => boolean
+  /** Called for each job under a lease, whose handling must not count against the peer's share of this thread. */
+  readonly onJob: (blobCount: number) => void
+}
+
+type JobMessage = Extract<HolderMessage, { type: 'job' }>
+
+interface Call {
+  readonly dropped: AbortController
+  readonly cancelled: AbortController
+}
+
+/** Resolves when the stream has ended. Queued jobs are dropped then; running ones finish and are reported to the root. */
+export const serveJobs = (deps: JobServerDeps, channel: FrameChannel): Promise<void> =>
+  new JobServer(deps, channel).serve()
+
+class JobServer {
+  readonly #deps: JobServerDeps
+  readonly #channel: FrameChannel
+  readonly #stream: MessageStream
+  readonly #calls = new Map<number, Call>()
+  #peers: readonly PeerRecord[] = []
+  #heldBytes = 0
+  /** A job leaves out the blobs that an earlier one carries, so it waits for those too. */
+  #storing: Promise<unknown> = Promise.resolve()
+
+  constructor(deps: JobServerDeps, channel: FrameChannel) {
+    this.#deps = deps
+    this.#channel = channel
+    this.#stream = new MessageStream({ ...deps, channel, isBusy: () => this.#calls.size > 0 })
+  }
+
+  async serve(): Promise<void> {
+    await this.#stream.read((bytes) => this.#take(bytes))
+    for (const { dropped } of this.#calls.values()) dropped.abort()
+  }
+
+  #take(bytes: Uint8Array): void {
+    const message = decodeObject(HolderMessage, bytes, 'message of a job stream')
+    const { id } = message
+    if (message.type === 'cancel') {
+      this.#calls.get(id)?.dropped.abort()
+      this.#calls.get(id)?.cancelled.abort()
+      return
+    }
+    if (this.#calls.has(id)) throw new MeshError('MESH0210', `call ${id} is open already`)
+    // The holder may have an answer before its call is removed here.
+    if (this.#calls.size >= 2 * JOB_CALLS_MAX)
+      throw new MeshError('MESH0211', `${this.#calls.size} calls are open`)
+    void this.#answer(message, bytes.byteLength)
+  }
+
+  async #answer(
+    message: Exclude<HolderMessage, { type: 'cancel' }>,
+    sizeBytes: number,
+  ): Promise<void> {
+    const { id, session, user } = message
+    const holder = this.#channel.remotePeer
+    const call = { dropped: new AbortController(), cancelled: new AbortController() }
+    this.#calls.set(id, call)
+    this.#heldBytes += sizeBytes
+    try {
+      let answer: WorkerAnswer = { type: 'reported', id }
+      if (message.type === 'job') answer = await this.#run(message, call)
+      else await this.#deps.slots.release({ holder, session, user })
+      // A holder that reads no answers must not make them pile up.
+      if (this.#heldBytes > 2 * HELD_BYTES_MAX)
+        throw new MeshError('MESH0211', `open calls hold ${this.#heldBytes} bytes`)
+      await this.#stream.send(encodeObject(WorkerAnswer, answer))
+    } catch (error) {
+      this.#deps.log.warn({ err: error, peer: holder }, 'direct job was not answered')
+      this.#channel.close()
+    }
+    this.#heldBytes -= sizeBytes
+    this.#calls.delete(id)
+  }
+
+  async #run(message: JobMessage, { dropped, cancelled }: Call): Promise<WorkerAnswer> {
+    const { id, derivation, record } = message
+    if (record?.peerId === this.#channel.remotePeer) this.#peers = [record]
+    const pool = await this.#admit(message)
+    const job = {
+      derivation,
+      peers: this.#peers,
+      dropped: dropped.signal,
+      cancelled: cancelled.signal,
+    }
+    const answer = answerOf(id, await pool?.run(job))
+    if (answer.type !== 'built' || dropped.signal.aborted) return answer
+    const cargo = new Cargo(this.#deps.store)
+    if (this.#stream.unsentBytes < HELD_BYTES_MAX)
+      await cargo.addOutputs(Object.values(claimOf(answer.result).outputs))
+    return { ...answer, blobs: cargo.blobs, omitted: cargo.omitted }
+  }
+
+  /** Nothing is stored for a sender without a lease. */
+  async #admit({ session, user, derivation, blobs }: JobMessage): Promise<JobRunner | undefined> {
+    const { slots, store, log, isRevoked, onJob } = this.#deps
+    const holder = this.#channel.remotePeer
+    if (this.#heldBytes > HELD_BYTES_MAX || isRevoked(holder)) return undefined
+    const pool = await slots.poolFor({ holder, session, user }, derivation)
+    if (pool === undefined) return undefined
+    onJob(blobs.length)
+    this.#storing = this.#storing
+      .then(() => storeCarried(store, blobs))
+      .catch((error: unknown) => log.debug({ err: error }, 'carried inputs were not stored'))
+    await this.#storing
+    return pool
+  }
+}

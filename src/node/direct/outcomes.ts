@@ -1,0 +1,50 @@
+/** From a slot's finished job to the worker's answer, and from that to the outcome that the client gets. Pure. */
+import { MeshError } from '../../base/errors.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { DirectOutcome } from '../../wire/direct-jobs.ts'
+import type { WorkerAnswer } from '../../wire/job-messages.ts'
+import { openResult } from '../../wire/result.ts'
+import type { SlotJob } from '../../wire/slot-leases.ts'
+
+/** `job` is undefined if it did not start. */
+export function answerOf(id: number, job: SlotJob | undefined): WorkerAnswer {
+  if (job?.finished === undefined) return { type: 'bounced', id }
+  const {
+    startedAtWall,
+    finished: { outcome, phases },
+  } = job
+  if (outcome.kind !== 'built') return { type: 'reported', id }
+  return {
+    type: 'built',
+    id,
+    result: outcome.result,
+    startedAtWall,
+    phases,
+    blobs: [],
+    omitted: [],
+  }
+}
+
+/** `worker` is the authenticated sender of the answer. Throws MESH0210 for the result of another job or node. */
+export function outcomeOf(
+  answer: WorkerAnswer,
+  { name, key, worker }: { readonly name: string; readonly key: Digest; readonly worker: string },
+): DirectOutcome {
+  if (answer.type !== 'built') return { kind: answer.type }
+  const { jobKey, builder, outputs, usage, exitCode, endedAtWallMs } = openResult(answer.result, {
+    countersigned: false,
+    from: worker,
+  })
+  if (jobKey !== key || builder.peerId !== worker)
+    throw new MeshError(
+      'MESH0210',
+      `${worker} answered job ${key} with a result of ${builder.peerId} for job ${jobKey}`,
+    )
+  const startedAt = new Date(answer.startedAtWall).toISOString()
+  const endedAt = new Date(endedAtWallMs).toISOString()
+  const attempt = { startedAt, endedAt, phases: answer.phases, exitCode }
+  return {
+    kind: 'built',
+    result: { name, cached: false, node: builder.name, buildMs: usage.wallMs, outputs, attempt },
+  }
+}

@@ -1,0 +1,186 @@
+/** The holder's end of a job stream. */
+import type { Logger } from 'pino'
+import type { Clock, Timer } from '../../base/clock.ts'
+import { remember } from '../../base/oldest.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/derivation.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { DirectOutcome } from '../../wire/direct-jobs.ts'
+import {
+  HolderMessage,
+  JOB_CALLS_MAX,
+  JOB_MESSAGE_BYTES_MAX,
+  WorkerAnswer,
+} from '../../wire/job-messages.ts'
+import type { PeerRecord } from '../../wire/peer-record.ts'
+import { blobOf } from '../../wire/tree.ts'
+import { Cargo, SeenBlobs, storeCarried } from './carried-blobs.ts'
+import { MessageStream } from './message-stream.ts'
+import { outcomeOf } from './outcomes.ts'
+
+/** The stream is kept this long for the next build. */
+const LINK_IDLE_MS = 3_600_000
+/** A forgotten session's slots end when they are idle. */
+const SESSIONS_MAX = 1_024
+
+export interface WorkerLinkDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly store: BlobStore
+  readonly self: () => PeerRecord
+  /** Called with the blobs of each result, which the worker has. */
+  readonly onBuilt: (digests: readonly Digest[]) => void
+}
+
+export interface OutgoingJob {
+  readonly session: string
+  readonly user: string
+  readonly derivation: Derivation
+  readonly resolved: ResolvedDerivation
+}
+
+interface Call {
+  readonly id: number
+  /** Undefined if the stream ends first. */
+  readonly answer: Promise<WorkerAnswer | undefined>
+}
+
+export class WorkerLink {
+  readonly closed: Promise<void>
+  readonly #deps: WorkerLinkDeps
+  readonly #channel: FrameChannel
+  readonly #stream: MessageStream
+  readonly #seen = new SeenBlobs()
+  readonly #calls = new Map<number, (answer: WorkerAnswer | undefined) => void>()
+  readonly #sessions = new Map<string, true>()
+  /** A job is packed when the one before has left, so that it follows the blobs that it leaves out. */
+  #turn: Promise<unknown> = Promise.resolve()
+  #sentRecord: PeerRecord | undefined
+  #idleTimer: Timer | undefined
+  #nextId = 0
+  #isClosed = false
+
+  constructor(deps: WorkerLinkDeps, channel: FrameChannel) {
+    this.#deps = deps
+    this.#channel = channel
+    this.#stream = new MessageStream({ ...deps, channel, isBusy: () => this.#calls.size > 0 })
+    this.#closeWhenIdle()
+    this.closed = this.#read()
+  }
+
+  /** Throws only the reason of `signal`. */
+  async run(job: OutgoingJob, signal: AbortSignal): Promise<DirectOutcome> {
+    const cargo = new Cargo(this.#deps.store, this.#seen)
+    const sending = this.#turn.then(() => this.#send(job, cargo, signal))
+    this.#turn = sending.then(() => this.#stream.sent).catch(() => undefined)
+    try {
+      const call = await orAborted(sending, signal)
+      const answer = call && (await orAborted(call.answer, signal))
+      if (answer === undefined) return { kind: 'lost', mayHaveStarted: call !== undefined }
+      if (answer.type === 'bounced') this.#seen.forget(cargo.digests)
+      return await this.#accept(job, answer)
+    } catch (error) {
+      void sending.then(
+        (call) => this.#cancel(call),
+        () => undefined,
+      )
+      signal.throwIfAborted()
+      this.#deps.log.warn(
+        { err: error, peer: this.#channel.remotePeer },
+        'direct job has no usable answer',
+      )
+      return { kind: 'lost', mayHaveStarted: true }
+    }
+  }
+
+  async release(session: string, user: string): Promise<void> {
+    if (this.#sessions.delete(`${session} ${user}`))
+      await this.#call({ type: 'release', id: this.#nextId++, session, user })?.answer
+  }
+
+  close(): void {
+    this.#channel.close()
+  }
+
+  async #send(
+    { resolved, ...job }: OutgoingJob,
+    cargo: Cargo,
+    signal: AbortSignal,
+  ): Promise<Call | undefined> {
+    if (signal.aborted) return undefined
+    await cargo.addInputs(resolved)
+    const record = this.#deps.self()
+    const news = record === this.#sentRecord ? {} : { record }
+    const call = this.#call({
+      type: 'job',
+      id: this.#nextId++,
+      ...job,
+      blobs: cargo.blobs.splice(0),
+      ...news,
+    })
+    if (call === undefined) return undefined
+    this.#sentRecord = record
+    remember(this.#sessions, `${job.session} ${job.user}`, true, SESSIONS_MAX)
+    return call
+  }
+
+  /** Undefined if the message cannot be sent. */
+  #call(message: HolderMessage): Call | undefined {
+    const bytes = encodeObject(HolderMessage, message)
+    if (
+      this.#isClosed ||
+      this.#calls.size >= JOB_CALLS_MAX ||
+      bytes.byteLength > JOB_MESSAGE_BYTES_MAX
+    )
+      return undefined
+    const { promise, resolve } = Promise.withResolvers<WorkerAnswer | undefined>()
+    this.#calls.set(message.id, resolve)
+    this.#idleTimer?.cancel()
+    void this.#stream.send(bytes)
+    return { id: message.id, answer: promise }
+  }
+
+  #cancel(call: Call | undefined): void {
+    if (call !== undefined && this.#calls.has(call.id))
+      void this.#stream.send(encodeObject(HolderMessage, { type: 'cancel', id: call.id }))
+  }
+
+  async #accept(
+    { derivation: { name }, resolved }: OutgoingJob,
+    answer: WorkerAnswer,
+  ): Promise<DirectOutcome> {
+    const outcome = outcomeOf(answer, {
+      name,
+      key: jobKey(resolved),
+      worker: this.#channel.remotePeer,
+    })
+    if (answer.type !== 'built' || outcome.kind !== 'built') return outcome
+    // With a full disk the job is built all the same, and the download of its outputs reports the error.
+    const stored = await storeCarried(this.#deps.store, answer.blobs).catch(() => [])
+    const roots = Object.values(outcome.result.outputs ?? {}).flatMap(
+      (entry) => blobOf(entry) ?? [],
+    )
+    for (const { digest } of stored) this.#seen.add(digest)
+    this.#deps.onBuilt([...answer.omitted, ...roots].map(({ digest }) => digest))
+    return outcome
+  }
+
+  async #read(): Promise<void> {
+    await this.#stream.read((bytes) => {
+      const answer = decodeObject(WorkerAnswer, bytes, 'answer of a worker')
+      this.#calls.get(answer.id)?.(answer)
+      if (this.#calls.delete(answer.id) && this.#calls.size === 0) this.#closeWhenIdle()
+    })
+    this.#isClosed = true
+    this.#idleTimer?.cancel()
+    for (const resolve of this.#calls.values()) resolve(undefined)
+    this.#calls.clear()
+  }
+
+  #closeWhenIdle(): void {
+    this.#idleTimer = this.#deps.clock.setTimer(LINK_IDLE_MS, () => this.close())
+  }
+}
