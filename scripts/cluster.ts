@@ -85,12 +85,15 @@ export interface RunOptions {
   readonly cwd?: string
 }
 
-/** Our environment without settings that a person made for another daemon. No command leaves a warm process behind. */
+/**
+ * Our environment without settings that a person made for another daemon. No command leaves a warm process behind, and
+ * every compile is sent to the mesh.
+ */
 export function cleanEnv(more: Readonly<Record<string, string>> = {}): NodeJS.ProcessEnv {
   const own = Object.entries(process.env).filter(
     ([name]) => !name.startsWith('MESH_') || name === 'MESH_IGNORE_CHANGES',
   )
-  return { ...Object.fromEntries(own), MESH_WARM: '0', ...more }
+  return { ...Object.fromEntries(own), MESH_WARM: '0', MESH_CC_LOCAL_CPUS: '0', ...more }
 }
 
 export async function openCluster(

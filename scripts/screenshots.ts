@@ -46,7 +46,7 @@ await writeFile(join(project, 'Makefile'), MAKEFILE)
 async function make(): Promise<void> {
   const { code, stderr } = await cluster.mesh(root, ['make', '--always-make'], {
     cwd: project,
-    env: { MESH_CC_CACHE: join(cluster.directory, 'cc'), MESH_CC_LOCAL_CPUS: '0' },
+    env: { MESH_CC_CACHE: join(cluster.directory, 'cc') },
   })
   if (code !== 0) throw new Error(`mesh make failed:\n${stderr}`)
 }

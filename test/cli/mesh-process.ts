@@ -43,6 +43,8 @@ export class Workplace implements Disposable {
       LANG: 'C.UTF-8',
       // Nothing outlives the test.
       MESH_WARM: '0',
+      // Otherwise the load of this machine would decide where a compile runs.
+      MESH_CC_LOCAL_CPUS: '0',
       // Without it each client compiles all that it loads, since nothing is kept below this home.
       ...(COMPILED === undefined ? {} : { NODE_COMPILE_CACHE: COMPILED }),
       ...env,

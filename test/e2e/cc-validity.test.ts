@@ -82,7 +82,6 @@ test(
       await desk.untilReady(name)
     }
     await addWorker('w1')
-    desk.env['MESH_CC_LOCAL_CPUS'] = '0'
     const untilJob = (state: string, name: RegExp) =>
       until(`a job that is ${state}`, async () =>
         (await desk.jobs()).find((job) => job.state === state && name.test(job.name)),

@@ -44,7 +44,6 @@ async function openFarm(t: TestContext) {
   const mesh = stack.use(await openMesh(t))
   const root = await mesh.start({ name: 'root', role: 'root' })
   const { desk } = await startPair(mesh, root, { isSealed: true })
-  desk.env['MESH_CC_LOCAL_CPUS'] = '0'
   const warm = stack.use(withWarmProcess(desk))
   const kept = stack.move()
   return { root, desk, warm, [Symbol.asyncDispose]: () => kept.disposeAsync() }
@@ -183,6 +182,26 @@ test(
       (await succeeds(desk, 'mesh cc gcc -DN=2 -c a.c', { MESH_CC_FALLBACK: '0' })).stderr,
       '',
     )
+  },
+)
+
+test(
+  'cc: with idle CPUs allowed, the outputs are the same wherever a compile ends',
+  { skip, timeout: 180_000 },
+  async (t) => {
+    await using farm = await openFarm(t)
+    const { desk } = farm
+    writeProject(desk, 'p')
+    const build = (make: string, env = {}) =>
+      succeeds(desk, `cd p; ${make} -s -j2; ${MADE}; ls -A . out; make -s clean`, env)
+    const here = await build('make')
+    // The second build fills the shared cache, so the third one races against hits.
+    for (const [user, cpus] of ['', '0', ''].entries()) {
+      const env = { MESH_CC_LOCAL_CPUS: cpus, MESH_CC_CACHE: join(desk.directory, `cache${user}`) }
+      assert.deepEqual(await build(`make CC='mesh cc cc'`, env), here)
+      const { local, remote, remoteHit } = (await lastBuild(desk, env)).counts
+      assert.equal((cpus === '0' ? 0 : local) + remote + remoteHit, 2)
+    }
   },
 )
 

@@ -41,7 +41,6 @@ test(
       logs: desk.follow('logs', '-f', (await desk.job('first')).id),
       run: desk.follow('run', '--', 'echo', 'ran'),
     }
-    desk.env['MESH_CC_LOCAL_CPUS'] = '0'
     const cc = desk.follow('cc', 'gcc', '-c', 'a.c')
     let page = ''
     const path = `/api/live?watch=/api/requests/${request}/events`

@@ -1,13 +1,13 @@
 /**
  * One compile: from the local cache, else on the mesh or an idle local CPU, else with the local compiler as it was called.
- * The state that compiles share lives as long as the process, which for an installed mesh is the resident one.
+ * The state that compiles share lives as long as the process, which is usually the resident one.
  */
 import { statSync } from 'node:fs'
 import { relative, resolve } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Arguments } from '../invocation/command.ts'
 import type { Context } from '../invocation/context.ts'
-import { Build, concernsAll, type Ended } from './build/build.ts'
+import { Build, concernsAll, type Compiled, type Ended } from './build/build.ts'
 import type { Compile } from './build/build-log.ts'
 import { identityOf, type Identity } from './build/identity.ts'
 import { LocalCpus } from './build/local-cpus.ts'
@@ -31,6 +31,8 @@ const TRIAL_BYTES_MAX = 1024
 const ATTEMPTS_MAX = 4
 /** A local cache hit that has waited longer checks its inputs again. The compiler itself would miss an edit for as long. */
 const UNCHECKED_MS_MAX = 20
+const IDLE_CPU = 'a CPU was idle'
+const WON_RACE = 'it ended here before the mesh answered'
 const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 /** Variables and options that choose a daemon. */
 const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
@@ -159,26 +161,25 @@ class Run {
         return this.record({ outcome: 'localHit' })
     }
     this.#miss ??= missReason(this.#cache, plan)
-    const here = async (reason: string, cpu?: Disposable): Promise<number> => {
-      using _ = cpu ?? (await cpus.acquire(signal))
-      return await this.#runHere(plan, reason)
-    }
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
-    if (reason !== undefined) return await here(reason)
-    // The stamp must not be newer than the result.
-    const stamp = build.stamp.first()
+    if (reason !== undefined) return await this.#runHere(plan, reason)
     let placement
     try {
-      placement = await build.place(plan, signal)
+      placement = await build.place(plan, (stop) => this.#compile(plan, IDLE_CPU, stop), signal)
     } catch (error) {
       signal.throwIfAborted()
+      if (error instanceof LocalOnly) throw error
       // The daemon refuses the upload of a file that has changed.
       if (!hasCode(error, 'MESH0304')) await this.#checkUnchanged(plan)
       await this.#allowFallback(error)
-      return await here(reasonOf(error))
+      return await this.#runHere(plan, reasonOf(error))
     }
-    if (placement.where === 'here') return await here('a CPU was idle', placement.cpu)
-    return await this.#take(plan, placement.result, await stamp)
+    if (placement.where === 'mesh')
+      return await this.#take(plan, placement.result, await build.stamp.first())
+    const storing = this.#store(plan, placement.result).catch(() => undefined)
+    // The resident process fills the cache while the build tool goes on.
+    if (context.gone === undefined) await storing
+    return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
   }
 
   /** Throws InputsChanged. An object that is newer than an edit which it lacks would never be built again. */
@@ -218,20 +219,23 @@ class Run {
     }
     if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
     // A header that was not sent is an error too, so only the local compiler can tell that the source is at fault.
-    if (settings.hasFallback) return await this.#runAgain(plan, failure.message)
+    if (settings.hasFallback)
+      return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
     await print(context, plan, { stdout: Buffer.alloc(0), stderr: Buffer.from(failure.logTail) })
     await context.stderr.write(`mesh cc: ${failure.message}; the whole log: mesh logs ${job}\n`)
     return this.record({ outcome: 'failed' }, Number(/^exit (\d+)/.exec(failure.message)?.[1] ?? 1))
   }
 
-  async #runAgain(plan: Plan, message: string): Promise<number> {
-    using _ = await cpus.acquire(this.#deps.signal)
-    return await this.#runHere(plan, `it failed on the mesh: ${message}`)
+  async #runHere(plan: Plan, reason: string): Promise<number> {
+    const { signal } = this.#deps
+    using _ = await cpus.acquire(signal)
+    const compiled = await this.#compile(plan, reason, signal)
+    return await this.#finish(plan, compiled, (await this.#store(plan, compiled)) ?? reason)
   }
 
-  /** The result is cached if its trace matches the key, and the inputs have not changed meanwhile. */
-  async #runHere(plan: Plan, reason: string): Promise<number> {
-    const { context, signal } = this.#deps
+  /** Runs the local compiler and prints nothing. Throws LocalOnly. */
+  async #compile(plan: Plan, reason: string, signal: AbortSignal): Promise<Compiled> {
+    const { context } = this.#deps
     if (plan.command.colour === 'recorded' && context.stderr.isTty) throw new LocalOnly(reason)
     const startMs = context.clock.nowMs()
     const startWallMs = context.clock.wallMs()
@@ -247,17 +251,28 @@ class Run {
     // This compiler had neither the caller's standard input nor its other descriptors.
     const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
     if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
-    const result = printed.code === 0 ? resultOfLocal(plan, printed) : undefined
-    const after = result && (await this.#plan().catch(() => undefined))
-    let mismatch: string | undefined
-    if (result !== undefined && after?.key === plan.key && after.changedAtMs <= startWallMs) {
-      mismatch = mismatchOf(after, { trace, outputs: result.files, isHermetic: false }, context.env)
-      if (mismatch === undefined)
-        storeResult(this.#cache, plan.key, encodeResult(result), OWN_STAMP)
-    }
-    await print(context, plan, printed)
-    if (printed.code !== 0) return this.record({ outcome: 'failed' }, printed.code)
-    return this.record({ outcome: 'local', ms, local: mismatch ?? reason })
+    return { ...printed, code: printed.code, ms, startWallMs }
+  }
+
+  /**
+   * Caches a result if its trace matches the key and the inputs have not changed meanwhile; resolves to the mismatch, if
+   * any. The outputs are read before the call returns, so the build tool may then change them.
+   */
+  async #store(plan: Plan, compiled: Compiled): Promise<string | undefined> {
+    const result = compiled.code === 0 ? resultOfLocal(plan, compiled) : undefined
+    if (result === undefined) return undefined
+    const after = await this.#plan().catch(() => undefined)
+    if (after?.key !== plan.key || after.changedAtMs > compiled.startWallMs) return undefined
+    const observed = { trace: parseTrace(compiled.trace), outputs: result.files, isHermetic: false }
+    const mismatch = mismatchOf(after, observed, this.#deps.context.env)
+    if (mismatch === undefined) storeResult(this.#cache, plan.key, encodeResult(result), OWN_STAMP)
+    return mismatch
+  }
+
+  async #finish(plan: Plan, compiled: Compiled, reason: string): Promise<number> {
+    await print(this.#deps.context, plan, compiled)
+    if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
+    return this.record({ outcome: 'local', ms: compiled.ms, local: reason })
   }
 
   /** The compiler takes the place of the command, with its streams and descriptors. */

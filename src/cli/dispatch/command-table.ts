@@ -253,6 +253,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       ['make -j16 CC="mesh cc gcc" CXX="mesh cc g++"', 'or simply: mesh make'],
       ['cmake -DCMAKE_C_COMPILER_LAUNCHER="mesh;cc" .', 'the same for C++: CMAKE_CXX_…'],
       ['MESH_CC_LOCAL=1 make', 'use only this machine and its cache'],
+      ['MESH_CC_LOCAL_CPUS=0 make', 'send every miss, which fills the shared cache'],
       ['MESH_CC_FALLBACK=0 make', 'fail where the mesh fails, instead of compiling here'],
     ],
     options: [

@@ -1,4 +1,4 @@
-/** The parts of `mesh cc` that need no mesh: dependency files, the local cache, the dispatcher and the job count. */
+/** The parts of `mesh cc` that need no mesh: dependency files, the local cache, the local CPUs and the job count. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import {
@@ -13,7 +13,6 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { Dispatcher } from '../../../src/cli/compile/build/dispatcher.ts'
 import { LocalCpus } from '../../../src/cli/compile/build/local-cpus.ts'
 import { jobCountFor, withJobCount } from '../../../src/cli/compile/job-count.ts'
 import { moveDependencies } from '../../../src/cli/compile/job/dependency-file.ts'
@@ -89,64 +88,6 @@ test('cc: an entry that a crash left partial is a miss, and the next result repl
     cache.set('result', key, body)
     assert.deepEqual(cache.get('result', key), body)
   }
-})
-
-function dispatching(state: { cpus: number; idleCpusMax: number; isCrowded: boolean }) {
-  const sent: PromiseWithResolvers<string>[] = []
-  const here: Disposable[] = []
-  const abandoned: true[] = []
-  const cpus = new LocalCpus({ total: 4, runnable: () => 0 })
-  const dispatcher = new Dispatcher<string>(
-    cpus,
-    () => state,
-    () => abandoned.push(true),
-  )
-  const place = (signal = new AbortController().signal) =>
-    dispatcher
-      .place(() => {
-        const job = Promise.withResolvers<string>()
-        sent.push(job)
-        return job.promise
-      }, signal)
-      .then(
-        (placement) => placement.where === 'here' && here.push(placement.cpu),
-        () => undefined,
-      )
-  return { dispatcher, place, sent, here, abandoned }
-}
-
-test('cc: idle CPUs help only a full mesh, and the rest of a large -j waits in the client', async () => {
-  const { place, sent, here } = dispatching({ cpus: 2, idleCpusMax: 3, isCrowded: false })
-  for (const _ of [1, 2]) void place()
-  await nextTurn()
-  assert.deepEqual([sent.length, here.length], [2, 0])
-  for (let at = 2; at < 500; at += 1) void place()
-  await nextTurn()
-  assert.deepEqual([sent.length, here.length], [64, 3])
-  here[0]?.[Symbol.dispose]()
-  sent[0]?.resolve('done')
-  await nextTurn()
-  assert.deepEqual([sent.length, here.length], [65, 4])
-})
-
-test('cc: idle CPUs take back jobs that wait behind other builds', async () => {
-  const state = { cpus: 8, idleCpusMax: 1, isCrowded: false }
-  const { dispatcher, place, sent, here } = dispatching(state)
-  for (const _ of [1, 2]) void place()
-  state.isCrowded = true
-  dispatcher.dispatch()
-  await nextTurn()
-  assert.deepEqual([sent.length, here.length], [2, 1])
-})
-
-test('cc: the request is cancelled when the last compile is interrupted, not before', async () => {
-  const { place, abandoned } = dispatching({ cpus: 8, idleCpusMax: 0, isCrowded: false })
-  const callers = [new AbortController(), new AbortController()]
-  for (const { signal } of callers) void place(signal)
-  callers[0]?.abort()
-  assert.equal(abandoned.length, 0)
-  callers[1]?.abort()
-  assert.equal(abandoned.length, 1)
 })
 
 test('cc: local compiles wait for a CPU, and an interrupted one gives up its place', async () => {

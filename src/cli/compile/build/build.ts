@@ -22,8 +22,10 @@ import { LocalCache } from '../job/local-cache.ts'
 import type { Plan } from '../job/plan.ts'
 import { decodeResult } from '../job/result.ts'
 import type { Settings } from '../command/settings.ts'
+import type { Traced } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
-import { Dispatcher, type Placement } from './dispatcher.ts'
+import { CompileTimes } from './compile-times.ts'
+import { Dispatcher, type MeshState, type Placement } from './dispatcher.ts'
 import { isOver, type Identity } from './identity.ts'
 import { InvalidationStamp } from './invalidation-stamp.ts'
 import type { LocalCpus } from './local-cpus.ts'
@@ -37,6 +39,8 @@ const LOOSE_IDLE_MS = 10_000
 const TOOL_IDLE_MS = 4 * 60_000
 /** After an error of the mesh as a whole, compiles do not try it for this long. */
 const DOWN_MS = 5_000
+/** A check of a compiler that takes longer is waiting for the compiler's upload, and so are the compiles. */
+const CHECK_MS = 1_000
 /** Errors of the daemon, the root, the membership and the pool of workers. */
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
 const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
@@ -47,6 +51,13 @@ export const concernsAll = (error: unknown): boolean =>
 /** A job that the mesh has ended; `bytes` is its result unless it failed. */
 export interface Ended extends Ending {
   readonly bytes: Buffer | undefined
+}
+
+/** A run of the local compiler. */
+export interface Compiled extends Traced {
+  readonly code: number
+  readonly ms: number
+  readonly startWallMs: number
 }
 
 interface Deps {
@@ -70,15 +81,16 @@ export class Build {
   readonly stamp: InvalidationStamp
   readonly #deps: Deps
   readonly #identity: Identity
-  readonly #dispatcher: Dispatcher<Ended>
+  readonly #dispatcher: Dispatcher<Ended, Compiled>
+  readonly #times: CompileTimes
   /** By command line and compiler: the jobs that compare the compiler of a worker with the local one. */
   readonly #checks = new Map<string, Promise<void>>()
+  /** When each unfinished check began. */
+  readonly #checking = new Map<string, number>()
   readonly #images = new Map<string, Promise<Entry>>()
   readonly #connected = onDemand(() => this.#connect())
   #connection: Connection | undefined
   #status: Status | undefined
-  /** The mesh had no cached result for the last job. While it has them, no local CPU is spent. */
-  #isCompiling = false
   #down: { readonly error: unknown; readonly untilMs: number } | undefined
   #timer: Timer
   #activeCount = 0
@@ -91,30 +103,23 @@ export class Build {
     this.#identity = identity
     this.log = new BuildLog(settings.directory, identity.id)
     this.log.begin(identity.name)
+    const cache = new LocalCache(context, settings)
+    this.#times = new CompileTimes(cache)
     this.stamp = new InvalidationStamp({
       clock: context.clock,
-      cache: new LocalCache(context, settings),
+      cache,
       connect: settings.isLocal
         ? undefined
         : () => openClient(context, deps.args, { patienceMs: 0 }),
     })
-    this.#dispatcher = new Dispatcher(
+    this.#dispatcher = new Dispatcher({
+      clock: context.clock,
       cpus,
-      () => {
-        const isCrowded = this.#connection?.request.isCrowded === true
-        // A local daemon that is a worker already gives the mesh this machine's CPUs.
-        const isWorker =
-          this.#connection?.client.isHere === true &&
-          this.#status?.roles.includes('worker') !== false
-        const mayHelp = (this.#isCompiling || isCrowded) && !isWorker
-        return {
-          cpus: this.#status?.cpus.total,
-          idleCpusMax: mayHelp ? settings.idleCpusMax : 0,
-          isCrowded,
-        }
-      },
-      () => void this.#connection?.request.queue.cancel(new Error('the compile was interrupted')),
-    )
+      times: this.#times,
+      state: () => this.#meshState(),
+      onAbandoned: () =>
+        void this.#connection?.request.queue.cancel(new Error('the compile was interrupted')),
+    })
     this.#activeAtMs = context.clock.nowMs()
     this.#timer = context.clock.setTimer(TICK_MS, () => this.#tick())
   }
@@ -143,18 +148,48 @@ export class Build {
   }
 
   /** Throws MESH0304 once the build is cancelled, and whatever keeps the mesh from running the job. */
-  place(plan: Plan, signal: AbortSignal): Promise<Placement<Ended>> {
-    return this.#dispatcher.place(async () => {
-      const [, ended] = await Promise.all([this.#check(plan), this.#run(plan.job, plan.object)])
-      this.#isCompiling = !ended.cached
+  place(
+    plan: Plan,
+    runHere: (stop: AbortSignal) => Promise<Compiled>,
+    signal: AbortSignal,
+  ): Promise<Placement<Ended, Compiled>> {
+    const { job, object } = plan
+    const send = async (stop: AbortSignal): Promise<Ended> => {
+      // The stamp must not be newer than the result.
+      void this.stamp.first()
+      const [, ended] = await Promise.all([this.#check(plan), this.#run(job, object, stop)])
       return ended
-    }, signal)
+    }
+    const isCached = (): Promise<boolean> => this.#isCached(plan).catch(() => false)
+    return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
+  }
+
+  async #isCached({ job, object }: Plan): Promise<boolean> {
+    const { lookUp } = await this.#connected.get()
+    return Boolean(await lookUp(this.#deps.derivations.of(job, object).derivation))
+  }
+
+  #meshState(): MeshState {
+    const { context, settings } = this.#deps
+    const [checkedAtMs = Infinity] = this.#checking.values()
+    // A local daemon that is a worker already gives the mesh this machine's CPUs.
+    const isWorker =
+      this.#connection?.client.isHere === true && this.#status?.roles.includes('worker') === true
+    const isCancelled = hasCode(this.#down?.error, 'MESH0304')
+    return {
+      cpus: this.#status?.cpus.total,
+      idleCpusMax: isCancelled ? 0 : Math.min(settings.idleCpusMax, isWorker ? 1 : Infinity),
+      isStalled:
+        this.#connection?.request.isCrowded === true ||
+        context.clock.nowMs() - checkedAtMs > CHECK_MS,
+    }
   }
 
   /** Ends this process's part in the build. The request is closed unless other processes may still add to it. */
   async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
     this.#timer.cancel()
     this.stamp[Symbol.dispose]()
+    this.#times.save()
     this.#deps.onEnd()
     const connection = await this.#connected.ifOpen()
     if (connection === undefined) return
@@ -163,12 +198,12 @@ export class Build {
   }
 
   /** While the mesh runs no jobs, its keepers may still have the result. */
-  async #run(job: Plan['job'], name: string): Promise<Ended> {
+  async #run(job: Plan['job'], name: string, signal?: AbortSignal): Promise<Ended> {
     const { clock } = this.#deps.context
     const submittable = this.#deps.derivations.of(job, name)
     if (this.#down === undefined || clock.nowMs() >= this.#down.untilMs)
       try {
-        return await this.#submit(submittable)
+        return await this.#submit(submittable, signal)
       } catch (error) {
         if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
           this.#down = { error, untilMs: Infinity }
@@ -188,6 +223,7 @@ export class Build {
 
   async #submit(submittable: Submittable, signal = new AbortController().signal): Promise<Ended> {
     const { client, request } = await this.#connected.get()
+    signal.throwIfAborted()
     const result = await request.run(submittable, signal)
     try {
       return await this.#download(client, result)
@@ -231,6 +267,8 @@ export class Build {
           throw error
         },
       )
+      this.#checking.set(key, this.#deps.context.clock.nowMs())
+      check = check.finally(() => this.#checking.delete(key))
       this.#checks.set(key, check)
     }
     return check

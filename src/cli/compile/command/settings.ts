@@ -13,7 +13,7 @@ export interface Settings {
   readonly isLocal: boolean
   /** A compile that fails on the mesh, or that the mesh cannot take, runs here. */
   readonly hasFallback: boolean
-  /** The most idle CPUs of this machine that compile beside the mesh. */
+  /** The most idle CPUs of this machine that compile beside the mesh. With 0, every miss is sent. */
   readonly idleCpusMax: number
   readonly directory: string
   readonly bytesMax: number
@@ -41,8 +41,7 @@ export function settingsOf(env: Context['env']): Settings {
   return {
     isLocal,
     hasFallback: hasFallback || isLocal,
-    // One CPU is left for make, the links and this process.
-    idleCpusMax: hasFallback ? Math.min(CPUS, cpus ?? CPUS - 1) : 0,
+    idleCpusMax: hasFallback ? Math.min(CPUS, cpus ?? CPUS) : 0,
     directory: cacheDirectoryOf(env, { variable: 'MESH_CC_CACHE', name: 'cc' }),
     bytesMax:
       read(

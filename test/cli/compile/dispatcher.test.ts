@@ -1,0 +1,146 @@
+/** Where the cache misses of a build run, and how their races end. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { CompileTimes } from '../../../src/cli/compile/build/compile-times.ts'
+import {
+  Dispatcher,
+  type MeshState,
+  type Remote,
+} from '../../../src/cli/compile/build/dispatcher.ts'
+import { LocalCpus } from '../../../src/cli/compile/build/local-cpus.ts'
+import { nextTurn } from '../../../src/io/async/map-limited.ts'
+import { SimClock } from '../../sim/sim-clock.ts'
+
+type Started<T> = PromiseWithResolvers<T> & { readonly signal: AbortSignal }
+const BUILT: Remote = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
+
+/** Builds that share `stored` run on one machine. */
+function openBuild(given: Partial<MeshState> = {}, stored = new Map<string, Buffer>()) {
+  const state = { cpus: 8, idleCpusMax: 1, isStalled: false, ...given }
+  const facts = { isCached: false, runnable: 0, abandonedCount: 0 }
+  const clock = new SimClock()
+  const sent: Started<Remote>[] = []
+  const here: Started<{ code: number }>[] = []
+  const ended: string[] = []
+  const dispatcher = new Dispatcher<Remote, { code: number }>({
+    clock,
+    cpus: new LocalCpus({ total: 4, runnable: () => facts.runnable }),
+    times: new CompileTimes({
+      get: (_, key) => stored.get(key),
+      set: (_, key, body) => void stored.set(key, body),
+    }),
+    state: () => state,
+    onAbandoned: () => (facts.abandonedCount += 1),
+  })
+  const starter =
+    <T>(all: Started<T>[]) =>
+    (signal: AbortSignal) => {
+      const run = { ...Promise.withResolvers<T>(), signal }
+      all.push(run)
+      return run.promise
+    }
+  const ways = { send: starter(sent), runHere: starter(here), isCached: async () => facts.isCached }
+  const place = (signal = new AbortController().signal) =>
+    void dispatcher.place({ object: 'a.o', ...ways }, signal).then(
+      ({ where }) => ended.push(where),
+      () => ended.push('error'),
+    )
+  /** The numbers of compiles that have been sent, and started here. */
+  const after = async (ms = 0) => {
+    await nextTurn()
+    const untilMs = clock.nowMs() + ms
+    while (clock.step(untilMs));
+    await nextTurn()
+    return [sent.length, here.length]
+  }
+  return { state, facts, place, after, sent, here, ended }
+}
+
+test('cc: idle CPUs take the first compiles, and the rest of a large -j waits in the client', async () => {
+  const { place, after, sent, here } = openBuild({ cpus: 2, idleCpusMax: 3 })
+  place()
+  assert.deepEqual(await after(), [0, 1])
+  for (let at = 1; at < 500; at += 1) place()
+  assert.deepEqual(await after(100), [64, 3])
+  here[0]?.resolve({ code: 0 })
+  sent[0]?.resolve(BUILT)
+  assert.deepEqual(await after(), [65, 4])
+})
+
+test('cc: without local CPUs, every compile waits for the mesh', async () => {
+  const { place, after } = openBuild({ idleCpusMax: 0, isStalled: true })
+  place()
+  assert.deepEqual(await after(60_000), [1, 0])
+})
+
+test('cc: a worker wins a race only once the local compiler has exited, and is preferred from then on', async () => {
+  const stored = new Map<string, Buffer>()
+  const { place, after, sent, here, ended } = openBuild({}, stored)
+  place()
+  assert.deepEqual(await after(900), [0, 1])
+  assert.deepEqual(await after(700), [1, 1])
+  sent[0]?.resolve(BUILT)
+  await after()
+  assert.deepEqual([here[0]?.signal.aborted, ended], [true, []])
+  here[0]?.reject(new Error('stopped'))
+  await after()
+  assert.deepEqual(ended, ['mesh'])
+
+  const next = openBuild({}, stored)
+  next.place()
+  assert.deepEqual(await next.after(600), [1, 0])
+  next.state.isStalled = true
+  assert.deepEqual(await next.after(50), [1, 1])
+})
+
+test('cc: an idle CPU races an overdue job, and its result stops that job', async () => {
+  const { facts, place, after, sent, here, ended } = openBuild()
+  facts.runnable = 4
+  place()
+  assert.deepEqual(await after(300), [1, 0])
+  facts.runnable = 0
+  assert.deepEqual(await after(300), [1, 0])
+  assert.deepEqual(await after(400), [1, 1])
+  here[0]?.resolve({ code: 0 })
+  await after()
+  assert.deepEqual([sent[0]?.signal.aborted, ended, facts.abandonedCount], [true, ['here'], 0])
+})
+
+test('cc: neither a failed job nor an error of the mesh stops a local compile', async () => {
+  const { place, after, sent, here, ended } = openBuild({ idleCpusMax: 2 })
+  for (const _ of [1, 2]) place()
+  await after(1_000)
+  sent[0]?.resolve({ ...BUILT, bytes: undefined })
+  sent[1]?.reject(new Error('no root'))
+  assert.deepEqual(await after(5_000), [2, 2])
+  assert(here.every(({ signal }) => !signal.aborted))
+  for (const run of here) run.resolve({ code: 0 })
+  await after()
+  assert.deepEqual(ended, ['here', 'here'])
+})
+
+test('cc: a serial build finds a run of cache hits, and uses no local CPU until it ends', async () => {
+  const { facts, place, after, sent, here } = openBuild()
+  facts.isCached = true
+  for (let at = 0; at < 20; at += 1) {
+    place()
+    assert.deepEqual(await after(200), [at + 1, 1])
+    sent[at]?.resolve({ ...BUILT, cached: at < 19 })
+    await after()
+    here[0]?.reject(new Error('stopped'))
+    await after()
+  }
+  facts.isCached = false
+  place()
+  assert.deepEqual(await after(), [20, 2])
+})
+
+test('cc: the request is cancelled when the last compile is interrupted, not before', () => {
+  const { place, facts, sent, here } = openBuild()
+  const callers = [new AbortController(), new AbortController()]
+  for (const { signal } of callers) place(signal)
+  callers[0]?.abort()
+  assert.deepEqual([facts.abandonedCount, here[0]?.signal.aborted], [0, true])
+  callers[1]?.abort()
+  assert.deepEqual([facts.abandonedCount, sent[0]?.signal.aborted], [1, true])
+})
