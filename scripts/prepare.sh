@@ -3,6 +3,8 @@
 set -eu
 if [ -z "${npm_package_resolved:-}" ]; then
   rm -rf dist
+  # The checkout also works without the native client.
+  node scripts/checkout-client.ts || true
   exit
 fi
 if [ ! -e node_modules ]; then

@@ -8,6 +8,7 @@ import {
   readFileSync,
   realpathSync,
   renameSync,
+  statSync,
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
@@ -22,9 +23,14 @@ import type { Context } from '../invocation/context.ts'
 import { isCompiler } from './command/compile-command.ts'
 
 const MESH = join(import.meta.dirname, '../../../bin/mesh')
-/** The native client of an installed mesh, which saves the start of a second shell. */
-const CLIENT = join(import.meta.dirname, `../warm/mesh-client-${process.arch}`)
-const MAIN = join(import.meta.dirname, '../main.js')
+const SOURCE_MAIN = join(import.meta.dirname, '../main.ts')
+/** The native client saves the start of a second shell. In a checkout, `npm ci` compiles it. */
+const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
+  ? [join(import.meta.dirname, '../../../node_modules/.cache/mesh-client'), SOURCE_MAIN]
+  : [
+      join(import.meta.dirname, `../warm/mesh-client-${process.arch}`),
+      join(import.meta.dirname, '../main.js'),
+    ]
 const LAUNCHERS = 'launchers'
 /** Programs that stand in for compilers under their names. */
 const STAND_IN = /^(?:s?ccache|distcc|icecc)/
@@ -101,8 +107,14 @@ function linkInstallation(bin: string, place: string): void {
       }
 }
 
+function hasClient(): boolean {
+  if (!existsSync(CLIENT)) return false
+  const source = join(import.meta.dirname, '../warm/mesh-client.c')
+  return MAIN !== SOURCE_MAIN || statSync(source).mtimeMs <= statSync(CLIENT).mtimeMs
+}
+
 function scriptOf(compiler: string): string {
-  const mesh = existsSync(CLIENT) ? [CLIENT, process.execPath, MAIN] : [MESH]
+  const mesh = hasClient() ? [CLIENT, process.execPath, MAIN] : [MESH]
   // A build directory that has recorded the launcher keeps working after mesh has been removed.
   return `#!/bin/sh
 [ -x ${quote(mesh[0] ?? '')} ] || exec ${quote(compiler)} "$@"

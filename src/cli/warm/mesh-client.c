@@ -241,8 +241,9 @@ static int has_room(void)
 static int start_server(void)
 {
 	char program[4096];
-	const char *end = strrchr(node[1], '/');
-	if (end == NULL || snprintf(program, sizeof program, "%.*s/warm/warm-main.js", (int)(end - node[1]), node[1]) >= (int)sizeof program || access(program, R_OK) < 0) return 0;
+	/* The extension is .ts in a checkout. */
+	const char *end = strrchr(node[1], '/'), *extension = strrchr(node[1], '.');
+	if (end == NULL || extension == NULL || snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >= (int)sizeof program || access(program, R_OK) < 0) return 0;
 	int is_soon = was_touched(at_place(".used"), SOON_S), is_free = has_room();
 	if (!is_soon || !is_free) return 0;
 	if (was_touched(at_place(".start"), START_S)) return 1;

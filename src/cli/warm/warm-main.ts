@@ -10,6 +10,7 @@ import { dirname, join } from 'node:path'
 import { systemClock } from '../../base/clock.ts'
 import { EXIT, messageOf } from '../../base/errors.ts'
 import { Left, running, WarmCommand } from './warm-command.ts'
+import { watchSources } from './watch-sources.ts'
 
 const IDLE_MS = 5 * 60_000
 /** A process under fakeroot serves only that one session. */
@@ -17,7 +18,7 @@ const FAKEROOT_IDLE_MS = 15_000
 /** More at once have processes of their own. */
 const COMMANDS_MAX = 4_096
 
-const [, , path = ''] = process.argv
+const [, program = '', path = ''] = process.argv
 const clock = systemClock()
 const commands = new Set<WarmCommand>()
 const idleMs = process.env['FAKEROOTKEY'] === undefined ? IDLE_MS : FAKEROOT_IDLE_MS
@@ -25,7 +26,17 @@ let end = clock.setTimer(idleMs, leave)
 
 const inodeOf = (file: string): number | undefined => statSync(file, { throwIfNoEntry: false })?.ino
 let inode: number | undefined
-let isFaulty = false
+let isRetired = false
+const isCheckout = program.endsWith('.ts')
+const mayBeOutdated = isCheckout && !watchSources(join(dirname(program), '../..'), retire)
+
+/** Running commands finish here, and new ones find another process. */
+function retire(): void {
+  if (!isRetired && holdsPlace()) rmSync(path, { force: true })
+  isRetired = true
+  if (inode === undefined) rmSync(`${path}.start`, { force: true })
+  if (commands.size === 0) leave()
+}
 
 function leave(): void {
   if (holdsPlace()) {
@@ -40,12 +51,14 @@ const holdsPlace = (): boolean => inodeOf(path) === inode
 
 function serve(socket: Socket): void {
   end.cancel()
-  const command = new WarmCommand(socket, { isFull: commands.size >= COMMANDS_MAX })
+  const command = new WarmCommand(socket, {
+    isFull: mayBeOutdated || commands.size >= COMMANDS_MAX,
+  })
   commands.add(command)
   socket.once('close', () => {
     command.abandon()
     commands.delete(command)
-    if (commands.size === 0) end = clock.setTimer(isFaulty ? 0 : idleMs, leave)
+    if (commands.size === 0) end = clock.setTimer(isRetired ? 0 : idleMs, leave)
   })
 }
 
@@ -84,8 +97,7 @@ function onUncaught(error: unknown): void {
     console.error(error)
     process.exit(EXIT.internal)
   }
-  if (!isFaulty && holdsPlace()) rmSync(path, { force: true })
-  isFaulty = true
+  retire()
   void command.fail(error)
 }
 
