@@ -61,6 +61,7 @@ export class DesiredStates {
       if (!isLive(attempt) || attempt.factSeq > syncedSeq) continue
       const jobLimits = limitsOf(attempt.job)
       if (attempt.confirmed) {
+        if (attempt.job.slot?.isRecalled === true) attempt.job.slot.recallSeq ??= seq
         limits.push({ attempt: attempt.id, limits: jobLimits })
         continue
       }
@@ -183,6 +184,8 @@ const hasTools = ({ isolation }: Environment): boolean => isolation !== 'image'
 /** Limits are the largest of the waiters'. */
 export function limitsOf(job: Job): Limits {
   const { timeoutMs, maxSilentMs, maxLogBytes } = DEFAULT_LIMITS
+  if (job.slot?.isRecalled === true)
+    return { timeoutMs, maxSilentMs, maxLogBytes, isRecalled: true }
   if (job.waiters.size === 0) return { timeoutMs, maxSilentMs, maxLogBytes }
   const limits: Limits = { timeoutMs: 0, maxSilentMs: 0, maxLogBytes: 0 }
   let mostOutput = 0

@@ -74,6 +74,11 @@ import { Report } from './tree/report.ts'
 import { RoomAbove } from './plan/room-above.ts'
 import { Freshness } from './work/freshness.ts'
 import { OpenRequests } from './work/open-requests.ts'
+import { Sessions } from './work/sessions.ts'
+import { SlotSupply } from './work/slot-supply.ts'
+import { Clearing } from './work/clearing.ts'
+import { SlotReports } from './work/slot-reports.ts'
+import { Recalls } from './plan/recalls.ts'
 
 export interface SchedulerOptions {
   /** Peer id of the owner's own node. */
@@ -151,6 +156,9 @@ export function makeParts(options: SchedulerOptions) {
   const poison = new Poison(ledger, requests)
   const learning = new Learning(ledger, criticalPaths)
   const attempts = new Attempts(ledger, { learning, poison, quarantine, occupancy, requests })
+  const sessions = new Sessions()
+  const slotSupply = new SlotSupply(ledger, { sessions, queues, builders, refusals, attempts })
+  const clearing = new Clearing(ledger, { sessions, slotSupply, queues, poison })
   const moreMemory = new MoreMemory(ledger, attempts)
   const auditCandidates = new AuditCandidates(ledger, options.auditShare ?? 0)
   const endedAudits = new EndedAudits(ledger, { divergences, attempts })
@@ -164,6 +172,7 @@ export function makeParts(options: SchedulerOptions) {
   })
   const missingInputs = new MissingInputs(ledger, { reach, attempts, steps, requests, quarantine })
   const outcomes = new Outcomes(ledger, {
+    slotSupply,
     programSearch,
     attempts,
     missingInputs,
@@ -175,9 +184,18 @@ export function makeParts(options: SchedulerOptions) {
     moreMemory,
     requests,
   })
+  const slotReports = new SlotReports(ledger, { sessions, slotSupply, outcomes, queues })
   const leases = new Leases(ledger, { occupancy, attempts })
   const freshness = new Freshness(ledger)
-  const results = new Results(ledger, { freshness, lookups, steps, pins, verify, attempts })
+  const results = new Results(ledger, {
+    slotReports,
+    freshness,
+    lookups,
+    steps,
+    pins,
+    verify,
+    attempts,
+  })
   const startOver = new StartOver(ledger, { criticalPaths, steps, attempts })
   const goneNodes = new GoneNodes(ledger)
   const attendance = new Attendance(ledger, {
@@ -193,9 +211,10 @@ export function makeParts(options: SchedulerOptions) {
     attempts,
   })
   const distrust = new Distrust(ledger, { attempts, startOver, attendance, relays, stores })
-  const levers = new Levers(ledger, { drains, slots, quarantine, startOver, distrust })
+  const levers = new Levers(ledger, { slotSupply, drains, slots, quarantine, startOver, distrust })
   const grants = new Grants(ledger, occupancy)
   const submissions = new Submissions(ledger, {
+    sessions,
     programSearch,
     steps,
     criticalPaths,
@@ -215,6 +234,9 @@ export function makeParts(options: SchedulerOptions) {
     builders,
   })
   const waiting = new Waiting(ledger, {
+    slotSupply,
+    slotReports,
+    clearing,
     attempts,
     requests,
     queues,
@@ -227,6 +249,7 @@ export function makeParts(options: SchedulerOptions) {
     profiles,
   })
   const settling = new Settling(ledger, {
+    slotSupply,
     attempts,
     relays,
     standing,
@@ -258,6 +281,15 @@ export function makeParts(options: SchedulerOptions) {
     lookups,
     reach,
     refusals,
+  })
+  const recalls = new Recalls(ledger, {
+    sessions,
+    slotSupply,
+    queues,
+    shares,
+    scores,
+    profiles,
+    reservations,
   })
   const stragglers = new Stragglers(ledger, { ends, queues, reach, profiles, grants, matcher })
   const furtherBuilds = new FurtherBuilds(ledger, {
@@ -299,6 +331,7 @@ export function makeParts(options: SchedulerOptions) {
   const views = new ClassViews(ledger, profiles)
   const order = new Order(ledger, { queues, reservations, allotments, scores, views, shares })
   const reasons = new Reasons(ledger, {
+    sessions,
     views,
     builders,
     order,
@@ -307,7 +340,16 @@ export function makeParts(options: SchedulerOptions) {
     unbinding,
     profiles,
   })
-  const explainer = new Explainer(ledger, { reasons, views, queues, order, ends, waiting, copies })
+  const explainer = new Explainer(ledger, {
+    sessions,
+    reasons,
+    views,
+    queues,
+    order,
+    ends,
+    waiting,
+    copies,
+  })
   const desired = new DesiredStates(ledger, {
     parent,
     queues,
@@ -354,6 +396,11 @@ export function makeParts(options: SchedulerOptions) {
     poison,
     learning,
     attempts,
+    sessions,
+    slotSupply,
+    clearing,
+    slotReports,
+    recalls,
     moreMemory,
     auditCandidates,
     endedAudits,

@@ -127,6 +127,19 @@ export class Scheduler {
   get shares(): Shares {
     return this.#parts.shares
   }
+  /** Clients that send their jobs to slots. */
+  get sessions(): Parts['sessions'] {
+    return this.#parts.sessions
+  }
+
+  get clearing(): Pick<Parts['clearing'], 'verdictOf'> {
+    return this.#parts.clearing
+  }
+
+  get slotReports(): Pick<Parts['slotReports'], 'isUnwanted'> {
+    return this.#parts.slotReports
+  }
+
   /** Jobs that nodes refused. */
   get refusals(): Refusals {
     return this.#parts.refusals
@@ -216,6 +229,7 @@ export class Scheduler {
     settling.settle()
     parts.allotments.catchUp()
     parts.matcher.plan()
+    if (parts.recalls.plan()) parts.matcher.plan()
     parts.stragglers.plan()
     // Nodes that no waiting job could use get further builds of compared jobs, then audits.
     parts.furtherBuilds.plan()
@@ -241,6 +255,17 @@ export class Scheduler {
       case 'report':
         this.#parts.openRequests.report(event.request, event)
         return
+      case 'slot-report':
+        this.#parts.slotReports.take(event.peerId, event.jobs)
+        return
+      case 'returned':
+        this.#parts.clearing.returned(event)
+        return
+      case 'recall': {
+        const request = this.state.requests.get(event.request)
+        if (request !== undefined) this.#parts.slotSupply.recallAll(request)
+        return
+      }
       case 'detachable':
         submissions.detachable(event.request)
         return

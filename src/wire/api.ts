@@ -51,6 +51,8 @@ export const Submission = z.object({
   partOf: RequestId.optional(),
   /** With `partOf`: the client sends its jobs to slots on workers, where the root allows that. */
   session: SessionId.optional(),
+  /** With `session`: how many jobs the client waits for, those of this part included. It gets no more slots. */
+  sessionJobs: z.int().min(0).optional(),
 })
 export type Submission = z.infer<typeof Submission>
 

@@ -69,6 +69,9 @@ export const STORE_FEATURE = 'store-builds'
  */
 export const VM_GUARD = { feature: 'newer-mesh-for-vm', variable: 'mesh_needs_vm' } as const
 
+/** Under `trust.builders` the root adds this tag to every job, and to the nodes that count. No certificate can have a `+`. */
+export const BUILDER_TAG = 'trusted-builder+'
+
 /** An input as written: a source that is in the store, or the output of another derivation. */
 export type InputRef =
   | { kind: 'entry'; entry: Entry }

@@ -82,6 +82,7 @@ export const RequestWire = z.object({
   /** As in a `Submission`, and unsigned for the same reason. */
   partOf: RequestId.optional(),
   session: SessionId.optional(),
+  sessionJobs: count.optional(),
   /** The owner's own request to build a finished job again elsewhere; whose result this is compared with. */
   audits: z.object({ job: JobId, vote: VoteWire }).optional(),
   submittedAtWall: wallMs,
@@ -180,6 +181,8 @@ export const Fact = z.discriminatedUnion('type', [
     type: z.literal('added'),
     request: RequestId,
     part: RequestId,
+    /** The session of the part, and the node that it came from. */
+    session: z.object({ id: SessionId, holder: PeerId }).optional(),
     graph: z
       .object({
         derivations: GraphWire.shape.derivations,
@@ -207,11 +210,17 @@ export const Fact = z.discriminatedUnion('type', [
     derivation: DerivationName,
     job: JobId,
     key: DigestBytes,
+    /** Repeats an earlier record: the job is no longer left to the step's session. */
+    isDurable: z.boolean().optional(),
   }),
   z.object({
     type: z.literal('granted'),
     job: JobId,
     attempt: AttemptId,
+    /** The job is a slot for jobs like this step's, and begins with this record. Older versions skip it. */
+    slotFor: JobId.optional(),
+    /** The attempt ran in this slot, and has no lease of its own. */
+    inSlot: AttemptId.optional(),
     node: NodeRef,
     /** Which start of the node it was granted to. */
     boot: text(64),
@@ -255,6 +264,9 @@ export const Fact = z.discriminatedUnion('type', [
     measured: Measured.optional(),
     /** Of the machine that ran it, as this owner has come to know it. */
     speed: z.number().min(SPEED_MIN).max(SPEED_MAX).optional(),
+    /** An attempt in a slot ended this long before its report came. */
+    lagMs: count.optional(),
+    isSlot: z.boolean().optional(),
     atWall: wallMs,
   }),
   /** The job ran out of memory: it is only granted where it gets this much. */

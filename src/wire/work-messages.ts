@@ -402,6 +402,8 @@ const Sync = z.object({
   finished: z.array(FinishedAttempt).max(RUNNING_MAX),
   /** With FEATURE_TREE: the sender speaks for a subtree; its capacity is for display. */
   bundle: Bundle.optional(),
+  /** With FEATURE_SLOTS: some worker below the sender serves no slots. */
+  lacksSlots: z.boolean().optional(),
   /** With FEATURE_TREE: what nodes below have that are away and may come back, and the most that one of them has. */
   away: z
     .object({ environments: z.array(EnvironmentWire).max(64), capacity: Resources })

@@ -238,6 +238,8 @@ export interface NodeOptions {
   readonly loopback?: string
   /** Of its certificate; undefined for a node without one. */
   readonly tags?: readonly string[]
+  /** Of its hello. */
+  readonly features?: readonly string[]
 }
 
 export class WorldNode {
@@ -268,6 +270,7 @@ export class WorldNode {
   readonly #results = new Map<string, ActionResult>()
   readonly acked: string[] = []
   readonly #certificate: Uint8Array<ArrayBuffer> | undefined
+  readonly #features: readonly string[]
   #boot = 1
   #syncSeq = 0
   #desiredSeq = 0
@@ -275,6 +278,7 @@ export class WorldNode {
   constructor(world: World, name: string, options: NodeOptions) {
     this.world = world
     this.name = name
+    this.#features = options.features ?? []
     this.peerId = peerOf(name)
     this.roles = options.roles ?? ['worker']
     this.isOpen = options.isOpen ?? true
@@ -320,7 +324,7 @@ export class WorldNode {
     this.world.apply({
       type: 'node-up',
       record,
-      version: { mesh: '0', protocols: [] },
+      version: { mesh: '0', protocols: [], features: this.#features },
       boot: `${this.#boot}`,
     })
     this.sync()

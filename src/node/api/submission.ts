@@ -28,6 +28,7 @@ export function requestFrom(
     ...(submission.replacesCached === true ? { replacesCached: true } : {}),
     ...(submission.partOf === undefined ? {} : { partOf: submission.partOf }),
     ...(submission.session === undefined ? {} : { session: submission.session }),
+    ...(submission.sessionJobs === undefined ? {} : { sessionJobs: submission.sessionJobs }),
     submittedAtWall: by.wallMs,
   }
 }

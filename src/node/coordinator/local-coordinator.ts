@@ -510,7 +510,7 @@ class LocalCoordinator implements Coordinator {
         verb === 'POST' ? 'order' : 'question',
       )
       if (by.proof !== undefined) this.#askers.begin(principal)
-      return await this.#api.answer({ verb, path, body, principal, hops })
+      return await this.#api.answer({ verb, path, body, principal, hops, via: by.via })
     } catch (error) {
       return problemAnswer(error)
     }

@@ -1,23 +1,20 @@
 /** What the mesh's policy says of results, put into what is asked for: the scheduler knows tags and votes already. */
-import { BUILTIN_FETCH } from '../../wire/derivation.ts'
+import { BUILTIN_FETCH, BUILDER_TAG } from '../../wire/derivation.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
 
 type Rules = Pick<Policy, 'builders' | 'agree'> | undefined
-
-/** A tag that nobody can give: `+` is in none. Nodes whose results count have it where not all do. */
-const COUNTS = 'trusted-builder+'
 
 /** Whether what a node with these tags builds is taken, where not all nodes may. */
 export const countsUnder = (policy: Rules, tags: readonly string[]): boolean =>
   policy?.builders.some((tag) => tags.includes(tag)) === true
 
 export const tagsUnder = (policy: Rules, tags: readonly string[]): readonly string[] =>
-  countsUnder(policy, tags) ? [...tags, COUNTS] : tags
+  countsUnder(policy, tags) ? [...tags, BUILDER_TAG] : tags
 
 /** The root vouches for itself. */
 export const rootTagsUnder = (policy: Rules): readonly string[] =>
-  (policy?.builders.length ?? 0) === 0 ? [] : [COUNTS]
+  (policy?.builders.length ?? 0) === 0 ? [] : [BUILDER_TAG]
 
 /** The request with what the policy asks of its builders. What a source is, its digest proves. */
 export function underPolicy(request: RequestWire, policy: Rules): RequestWire {

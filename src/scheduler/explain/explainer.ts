@@ -41,8 +41,10 @@ import { pressuresOf, type Pressure } from './pressures.ts'
 import { startOf, type Start } from './start.ts'
 import { about } from './words.ts'
 import type { Requirement } from '../state/requirement.ts'
+import type { Sessions } from '../work/sessions.ts'
 
 interface Parts {
+  readonly sessions: Sessions
   readonly reasons: Reasons
   readonly views: ClassViews
   readonly queues: Queues
@@ -127,9 +129,12 @@ export class Explainer {
     const { nowMs, wallMs } = moment
     const reason = this.reasonOf(step, nowMs)
     const requirement = this.requirementOf(step)
-    const { job } = step
+    // A direct job has the place of its build's next slot.
+    const [slot] = (step.job && this.#parts.sessions.demandOf.get(step.job)?.waiting) ?? []
+    const isWaiting = step.job?.phase === 'waiting' && step.job.waiters.has(step)
+    const job = isWaiting ? (slot ?? step.job) : step.job
     const rows = this.rowsOf(requirement, job, nowMs)
-    const isQueued = job?.phase === 'waiting' && job.waiters.has(step)
+    const isQueued = isWaiting && job !== undefined && job.shape === undefined
     const place = isQueued ? this.#parts.order.placeOf(job) : undefined
     const waitedMs = waitedOf(step, moment)
     const start =

@@ -2,7 +2,7 @@
  * The one reason why a step waits, as a code and a sentence. Cheap: what hangs on the nodes is computed once
  * per class of jobs, so that lists may show it for each of ten thousand jobs.
  */
-import { formatDuration, listSome } from '../../base/units.ts'
+import { formatDuration, listSome, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/derivation-inputs.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { ClassViews, ClassView } from './class-view.ts'
@@ -28,6 +28,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import { progressText } from './words.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requirementOf, withoutBindings } from '../match/requirements.ts'
+import type { Sessions, Demand } from '../work/sessions.ts'
 
 /** Nodes of which obstacles are looked for one by one; with more of them some will do. */
 const OBSTACLES_LOOKED_FOR_MAX = 64
@@ -38,6 +39,7 @@ const UNBOUND: WaitReason = {
 }
 
 interface Parts {
+  readonly sessions: Sessions
   readonly views: ClassViews
   readonly builders: Builders
   readonly order: Order
@@ -77,6 +79,8 @@ export class Reasons {
     if (job.waiters.size === 0) return undefined
     const hold = holdOf(job)
     if (hold !== undefined) return heldReason(hold)
+    const demand = job.slot === undefined ? this.#parts.sessions.demandOf.get(job) : undefined
+    if (demand !== undefined) return this.#direct(job, demand, nowMs)
     if (job.notBeforeMs > nowMs) return retryReason(job, nowMs)
     const { queues, unbinding, profiles } = this.#parts
     const home = queues.of(job)
@@ -87,6 +91,22 @@ export class Reasons {
     if (isUnbound && profiles.isOffered({ requirement, excluded: [...home.cut, ...home.avoid] }))
       return { ...UNBOUND, brief: view.brief }
     return { ...this.#ofClass(job, requirement, view, nowMs), brief: view.brief }
+  }
+
+  /** A job whose build has no slot waits for the same reason as the first slot. */
+  #direct(job: Job, { fenced, serving, waiting }: Demand, nowMs: number): WaitReason | undefined {
+    if (fenced.has(job))
+      return {
+        class: 'retry',
+        text: 'a worker may have started it; it is queued once the slots of its build have reported',
+      }
+    const [slot] = waiting
+    if (serving.size === 0 && slot !== undefined) return this.#waiting(slot, nowMs)
+    const more = slot === undefined ? '' : ` and waits for ${waiting.size} more`
+    return {
+      class: 'busy',
+      text: `no worker has reported its start yet; its build has ${plural(serving.size, 'slot')}${more}`,
+    }
   }
 
   #ofClass(job: Job, requirement: Requirement, view: ClassView, nowMs: number): WaitReason {

@@ -81,13 +81,17 @@ export function nodesSelected({ nodes }: Readable, selector: string): NodeEntry[
 
 /** The oldest first. */
 function runningOn(node: NodeEntry): Attempt[] {
-  return [...node.attempts].filter(isLive).toSorted((a, b) => a.startedAtWall - b.startedAtWall)
+  return [...node.attempts]
+    .flatMap((attempt) => [...(attempt.job.slot?.running ?? [attempt])])
+    .filter(isLive)
+    .toSorted((a, b) => a.startedAtWall - b.startedAtWall)
 }
 
 /** Attempts that run there, those for this node's own parent too. */
 export function runningCountOf(node: NodeEntry): number {
   let count = 0
-  for (const attempt of node.attempts) if (isLive(attempt)) count += 1
+  for (const attempt of node.attempts)
+    if (isLive(attempt)) count += attempt.job.slot?.running.size ?? 1
   for (const { finished } of node.relayed.values()) if (finished === undefined) count += 1
   return count
 }

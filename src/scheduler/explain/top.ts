@@ -37,6 +37,7 @@ export function topView(
   const waiting = new Waitings(scheduler, moment)
   for (const open of scheduler.state.openJobs.values())
     for (const job of open) {
+      if (job.slot !== undefined) continue
       const live = job.attempts.filter(isLive)
       running.push(...live)
       if (live.length === 0) waiting.add(job)
@@ -134,7 +135,8 @@ class Waitings {
       if (request.state === 'active') unsettledCount += request.unsettledCount
     let startedCount = 0
     for (const open of this.#scheduler.state.openJobs.values())
-      for (const job of open) if (job.attempts.some(isLive)) startedCount += job.waiters.size
+      for (const job of open)
+        if (job.slot === undefined && job.attempts.some(isLive)) startedCount += job.waiters.size
     const blockedCount = unsettledCount - this.#openCount - startedCount
     if (blockedCount > 0)
       this.#count({ class: 'inputs', text: 'waiting for other jobs' }, blockedCount, 0)

@@ -395,7 +395,8 @@ export function totals(scheduler: Readable): {
   }
   const jobs = { waiting: 0, running: 0 }
   for (const open of scheduler.state.openJobs.values())
-    for (const job of open) jobs[job.attempts.some(isLive) ? 'running' : 'waiting'] += 1
+    for (const job of open)
+      if (job.slot === undefined) jobs[job.attempts.some(isLive) ? 'running' : 'waiting'] += 1
   return { nodes, cpus, jobs, activeRequests: scheduler.state.active.size }
 }
 

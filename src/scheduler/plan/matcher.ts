@@ -166,7 +166,7 @@ export class Matcher {
     const { moment } = this.#ledger
     const { lookups, queues } = this.#parts
     const lookedUpMs = lookups.waitedForBy(item)
-    if (lookedUpMs === undefined) return false
+    if (lookedUpMs === undefined || item.job.slot !== undefined) return false
     item.postponedUntilMs ??= moment.nowMs + LOOKUP_GRACE_MS
     const untilMs = Math.max(item.postponedUntilMs, this.#news.get(node) ?? 0)
     if (moment.nowMs >= untilMs) return false

@@ -183,6 +183,7 @@ export class Placement {
   ): { candidate: Candidate; environment: Environment } | undefined {
     const { home, estimate } = item
     const { profiles, queues } = this.#parts
+    if (item.job.slot !== undefined) return undefined
     const isLong = queues.jobCount > profiles.later.size
     if (profiles.later.size === 0 || estimate.durationMs > AHEAD_JOB_MS_MAX) return undefined
     const need = roomOf(home.requirement)
@@ -192,6 +193,8 @@ export class Placement {
       if (later === undefined || !fits(later, need) || !fits(capacity, need)) continue
       if (barred.has(node.peerId) || !profiles.fitOf(home.requirement, seat).isNow) continue
       if (!isLong && (node.ahead?.waitMs ?? 0) > AHEAD_WAIT_MS) continue
+      // Slots are recalled only for jobs that wait here.
+      if (node.attempts.values().some(({ job }) => job.slot !== undefined)) continue
       const { forMs, ...rest } = this.#candidateOf(item, seat, {
         share: shareOf(later, capacity),
         cpus: later.cpus,

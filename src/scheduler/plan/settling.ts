@@ -17,8 +17,10 @@ import type { Requests } from '../work/requests.ts'
 import { isLive, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { OpenRequests } from '../work/open-requests.ts'
+import type { SlotSupply } from '../work/slot-supply.ts'
 
 interface Parts {
+  readonly slotSupply: SlotSupply
   readonly attempts: Attempts
   readonly relays: Relays
   readonly standing: Standing
@@ -59,6 +61,7 @@ export class Settling {
         request = marks.requests.take()
       )
         this.#end(request)
+      this.#parts.slotSupply.settle()
       if (marks.standing.size + marks.jobs.size + marks.requests.size === 0) return
     }
   }
@@ -85,13 +88,17 @@ export class Settling {
     for (const attempt of [...node.attempts])
       if (isLive(attempt) && (isOver || attempt.state === 'leased'))
         this.#parts.attempts.end(attempt, 'lost', message, undefined, 'drained')
+    for (const attempt of node.attempts) this.#parts.slotSupply.recall(attempt)
     this.#parts.relays.takeBack(node, isOver, message)
   }
 
   /** Closes the request if all its steps have ended, or if a failure ends it. */
   #end(request: Request): void {
     const { copies, requests, openRequests } = this.#parts
-    if (request.inParts !== undefined) openRequests.look(request)
+    if (request.inParts !== undefined) {
+      openRequests.look(request)
+      this.#parts.slotSupply.lookAtRequest(request)
+    }
     if (request.inParts?.isOpen === true) return
     if (request.state !== 'active') {
       copies.repair(request)

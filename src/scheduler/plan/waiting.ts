@@ -19,6 +19,9 @@ import type { Requirement } from '../state/requirement.ts'
 import { isAuditJob } from '../state/votes.ts'
 import { mayShareRun } from '../match/userlands.ts'
 import { requirementOf } from '../match/requirements.ts'
+import type { SlotSupply } from '../work/slot-supply.ts'
+import type { SlotReports } from '../work/slot-reports.ts'
+import type { Clearing } from '../work/clearing.ts'
 
 /** A running job that no step needs any more is ended after this. */
 const ABANDON_MS = 2_000
@@ -31,6 +34,9 @@ export const WAIT_MS_MAX = WAIT_MS_DEFAULT
 export const HOPELESS_MS = 5 * 60_000
 
 interface Parts {
+  readonly clearing: Clearing
+  readonly slotReports: SlotReports
+  readonly slotSupply: SlotSupply
   readonly attempts: Attempts
   readonly requests: Requests
   readonly queues: Queues
@@ -81,7 +87,8 @@ export class Waiting {
 
   /** Fails the waiters of the job whose time limit is over. */
   #giveUp(job: Job): void {
-    if (job.phase === 'waiting')
+    if (job.slot !== undefined) this.#parts.slotSupply.overdue(job)
+    else if (job.phase === 'waiting')
       for (const step of [...job.waiters]) {
         const limitMs = waitLimitOf(step)
         if (this.#ledger.moment.nowMs - waitingSinceOf(step, job) < limitMs) continue
@@ -128,6 +135,9 @@ export class Waiting {
 
   /** Something about the job has changed: it is given up, gets the result that it waits for, or goes to its place. */
   look(job: Job): void {
+    if (job.slot !== undefined) return this.#parts.slotSupply.look(job)
+    if (job.phase !== 'lookup') this.#parts.slotReports.resume(job)
+    if (this.#parts.clearing.look(job)) return this.#hopeless.delete(job)
     if (job.waiters.size === 0) {
       this.#parts.queues.remove(job)
       this.#delayed.delete(job)

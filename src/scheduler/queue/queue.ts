@@ -154,7 +154,13 @@ export class Queues {
   }
 
   estimateOf(job: Job): Item['estimate'] {
-    for (const { derivation } of job.waiters) return this.#ledger.state.estimates.of(derivation)
+    const { estimates } = this.#ledger.state
+    for (const { derivation } of job.waiters) {
+      const estimate = estimates.of(derivation)
+      if (job.slot === undefined) return estimate
+      // A slot reserves the memory of one of its jobs. Its duration is unknown.
+      return { ...estimate, memoryBytes: estimates.of(job.slot.like.derivation).memoryBytes }
+    }
     throw new Error('a job that is queued has a waiter')
   }
 

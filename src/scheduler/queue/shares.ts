@@ -94,6 +94,11 @@ export class Shares {
     return cpus + (WITHIN_GROUP * own) / (1 + own)
   }
 
+  /** Counts more or fewer CPUs for the user, to compare scores. The caller undoes it with the opposite number. */
+  suppose(user: string, cpus: number): void {
+    this.#add(user, Math.trunc(cpus * MILLIONTHS))
+  }
+
   /** Processors that run for the user now. */
   runningCpus(user: string): number {
     this.catchUp()
@@ -131,7 +136,8 @@ export class Shares {
     if (before !== undefined) for (const user of before.users) this.#add(user, -before.part)
     job.charge = undefined
     let cpus = 0
-    for (const attempt of job.attempts) if (isLive(attempt)) cpus += attempt.allotted
+    for (const attempt of job.attempts)
+      if (isLive(attempt) && attempt.inSlot === undefined) cpus += attempt.allotted
     if (cpus === 0) return
     const users = usersOf(job)
     const part = Math.round((cpus * MILLIONTHS) / Math.max(1, users.length))

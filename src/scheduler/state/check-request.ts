@@ -5,6 +5,7 @@ import { MeshError } from '../../base/errors.ts'
 import { checkActionLimits } from '../../wire/action-limits.ts'
 import { BUILTIN_FETCH, dependenciesOf, type Graph } from '../../wire/derivation.ts'
 import { inputsOf } from '../../wire/derivation-inputs.ts'
+import { SLOT_VARIABLE } from '../../wire/slot-leases.ts'
 
 /** Throws MESH0202-0211 for a graph with duplicate or unknown names, a circle, a malformed fetch, or an action that is too large. */
 export function checkGraph(graph: Graph): void {
@@ -19,6 +20,16 @@ export function checkGraph(graph: Graph): void {
       )
   for (const derivation of graph.derivations) {
     checkActionLimits(derivation)
+    if (
+      derivation.outputs.includes(SLOT_VARIABLE) ||
+      [derivation, ...derivation.variants].some(
+        ({ env, inputs }) => SLOT_VARIABLE in env || SLOT_VARIABLE in inputs,
+      )
+    )
+      throw new MeshError(
+        'MESH0203',
+        `derivation "${derivation.name}": the variable ${SLOT_VARIABLE} is reserved; choose another name`,
+      )
     if ((derivation.builder === BUILTIN_FETCH) !== (derivation.fetch !== undefined))
       throw new MeshError(
         'MESH0203',

@@ -31,6 +31,7 @@ export function takesStored(job: Job): boolean {
 
 /** Whether the result of the job goes into the action cache. */
 export function isCacheable(job: Job): boolean {
+  if (job.keepsCached) return false
   if (!job.isPrivate) return true
   if (job.credentials.length > 0) return false
   return [...job.waiters].some(({ request }) => request.wire.replacesCached === true)

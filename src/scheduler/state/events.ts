@@ -23,6 +23,8 @@ import type { Below } from './members.ts'
 import type { Attempt, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import type { ToolSearch } from '../../wire/tool-search.ts'
+import type { SlotJob } from '../../wire/slot-leases.ts'
+import type { ReturnedJobs } from '../../wire/direct.ts'
 
 /** When something happens: the machine's two clocks, and the owner's count of blob bytes moved. */
 export interface Moment {
@@ -39,11 +41,19 @@ export interface Answers {
   readonly answered: ReadonlySet<string>
 }
 
+/** `result` is the opened result of a built job, if its signature holds. */
+export type ReportedJob = SlotJob & { readonly result?: ActionResult | undefined }
+
 export type Event =
   | { type: 'submit'; request: RequestWire }
   | { type: 'cancel'; request: string }
   /** The client of an open request is still there, or with `isLast` has ended. */
   | ({ type: 'report'; request: string } & ReportOrder)
+  | { type: 'slot-report'; peerId: string; jobs: readonly ReportedJob[] }
+  /** A client leaves these direct jobs to the root. */
+  | ({ type: 'returned'; request: string } & ReturnedJobs)
+  /** A policy forbids further direct jobs of the request. */
+  | { type: 'recall'; request: string }
   | { type: 'detachable'; request: string }
   /** The client does not wait for the outputs any more: it takes no copy of them. */
   | { type: 'left'; request: string }

@@ -38,6 +38,12 @@ export function learnFrom({ estimates, usage }: LearntState, attempt: Attempt, f
 
 /** Processor ms: what it used, but no less than what it kept from others; nothing for what a node lost. */
 function chargeOf(attempt: Attempt, { usage, state, phases, atWall }: Ended): number {
+  // A slot is charged for all its time, and the jobs in it for none.
+  if (attempt.inSlot !== undefined) return 0
+  if (attempt.job.slot !== undefined)
+    return state === 'lost'
+      ? 0
+      : attempt.cpus * Math.min(UNTOLD_MS_MAX, atWall - attempt.startedAtWall)
   if (usage !== null) {
     const { min, max } = cpuRangeOf(attempt.job)
     const used = Math.min(usage.cpuMs, Math.max(max, attempt.cpus) * usage.wallMs)

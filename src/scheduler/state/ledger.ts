@@ -170,8 +170,12 @@ export class Ledger {
 
   /** The step looks different, and so does its request. */
   show(step: Step): void {
-    this.#steps.add(step)
+    if (step.job?.slot === undefined) this.#steps.add(step)
     this.#requests.add(step.request)
+  }
+
+  showRequest(request: Request): void {
+    this.#requests.add(request)
   }
 
   /** Has the desired state of the node sent. */

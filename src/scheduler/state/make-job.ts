@@ -11,7 +11,7 @@ export const NO_BYTES: BytesMoved = Object.freeze({ peer: 0, mirror: 0, local: 0
 /** The job that the step is the first to wait at. */
 export function makeJob(
   step: Step,
-  fact: Extract<Fact, { type: 'joined' }>,
+  fact: Pick<Extract<Fact, { type: 'joined' }>, 'job' | 'key'>,
   resolved: ResolvedDerivation,
 ): Job {
   return {
@@ -21,6 +21,9 @@ export function makeJob(
     rebuild: step.rebuild,
     credentials: credentialsOf(step.derivation),
     isPrivate: isPrivate(step.derivation),
+    slot: undefined,
+    shape: undefined,
+    keepsCached: false,
     waiters: new Set(),
     shownBy: new Set(),
     attempts: [],
@@ -49,6 +52,7 @@ export function makeAttempt(
     id: fact.attempt,
     job,
     n: job.attempts.length + 1,
+    inSlot: fact.inSlot,
     node: fact.node,
     runner: undefined,
     boot: fact.boot,

@@ -4,7 +4,7 @@ import { derivedId } from '../../base/random.ts'
 import { dependenciesOf, type Graph } from '../../wire/derivation.ts'
 import type { RequestWire } from '../../wire/facts.ts'
 import { weightOf } from './crowding.ts'
-import type { Request, Step } from './model.ts'
+import type { Request, Step, SessionRef } from './model.ts'
 import { makeInParts, tally } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 
@@ -45,6 +45,9 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
   return request
 }
 
+export const sessionOf = ({ session, entry }: RequestWire): SessionRef | undefined =>
+  session === undefined ? undefined : { id: session, holder: entry.peerId }
+
 /** An open request without a part. It gets a graph of its own, which grows. */
 export function makeOpenRequest(wire: RequestWire, seq: number): Request {
   const graph = { ...wire.graph, derivations: [], wanted: [] }
@@ -78,48 +81,62 @@ function withoutSteps(wire: RequestWire, seq: number, inParts: Request['inParts'
   }
 }
 
+export function makeStep(
+  request: Request,
+  derivation: Step['derivation'],
+  { id, index, isWanted }: Pick<Step, 'id' | 'index' | 'isWanted'>,
+): Step {
+  return {
+    id,
+    request,
+    derivation,
+    index,
+    isWanted,
+    dependents: [],
+    dependencies: [],
+    isIndependent: false,
+    session: undefined,
+    isDurable: false,
+    height: 0,
+    criticalMs: 0,
+    joinedMs: 0,
+    phase: 'blocked',
+    job: undefined,
+    earlier: [],
+    key: undefined,
+    outputs: undefined,
+    stores: new Map(),
+    hasDiverged: false,
+    agreed: 0,
+    builtBy: NOBODY_YET,
+    madeAs: undefined,
+    replaced: NOBODY_YET,
+    distrust: undefined,
+    action: undefined,
+    log: undefined,
+    exitCode: 0,
+    cached: false,
+    rewinds: 0,
+    // An audit is to build, not to find.
+    rebuild: request.wire.audits !== undefined,
+    failure: undefined,
+    boost: undefined,
+    hold: undefined,
+    slots: undefined,
+  }
+}
+
 /** Returns the new steps. The request has no derivation of their names. */
 export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'wanted'>): Step[] {
   const { wire, steps, inParts } = request
   const wanted = new Set(graph.wanted)
   const added: Step[] = []
   for (const derivation of graph.derivations) {
-    const step: Step = {
+    const step = makeStep(request, derivation, {
       id: stepId(wire.id, derivation.name),
-      request,
-      derivation,
       index: steps.size,
       isWanted: wanted.has(derivation.name),
-      dependents: [],
-      dependencies: [],
-      isIndependent: false,
-      height: 0,
-      criticalMs: 0,
-      joinedMs: 0,
-      phase: 'blocked',
-      job: undefined,
-      earlier: [],
-      key: undefined,
-      outputs: undefined,
-      stores: new Map(),
-      hasDiverged: false,
-      agreed: 0,
-      builtBy: NOBODY_YET,
-      madeAs: undefined,
-      replaced: NOBODY_YET,
-      distrust: undefined,
-      action: undefined,
-      log: undefined,
-      exitCode: 0,
-      cached: false,
-      rewinds: 0,
-      // An audit is to build, not to find.
-      rebuild: wire.audits !== undefined,
-      failure: undefined,
-      boost: undefined,
-      hold: undefined,
-      slots: undefined,
-    }
+    })
     steps.set(derivation.name, step)
     added.push(step)
     if (inParts === undefined) continue

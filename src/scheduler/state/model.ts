@@ -50,6 +50,24 @@ interface Distrust {
   readonly isRebuilt: boolean
 }
 
+/** A client that sends its jobs to slots, through the node `holder`. */
+export interface SessionRef {
+  readonly id: string
+  readonly holder: string
+}
+
+/** The state of a job that holds CPUs of a worker for a session: see make-slot.ts. */
+interface Slot {
+  /** One of the steps that the slot is for. */
+  readonly like: Step
+  /** Attempts in the slot whose end has not been reported. */
+  readonly running: Set<Attempt>
+  /** Volatile. */
+  isRecalled: boolean
+  /** Volatile: `seq` of the first message on this connection that had the recall. */
+  recallSeq: number | undefined
+}
+
 /** One derivation of one request. */
 export interface Step {
   /** The job id in the user interface; derived from request and derivation. */
@@ -67,6 +85,10 @@ export interface Step {
    * own, it may use any userland. Set once.
    */
   isIndependent: boolean
+  /** The session of its part. Set once. */
+  session: SessionRef | undefined
+  /** The root runs the job, although the step has a session. */
+  isDurable: boolean
   /** Steps on the longest way from here to a wanted output: what holds up most goes first. */
   height: number
   /** Volatile: estimated ms from its start to the end of its graph, on machines of speed 1. */
@@ -184,6 +206,12 @@ export interface Job {
   readonly credentials: readonly string[]
   /** The job is for one request alone: it uses no stored result, and its own is not stored. */
   readonly isPrivate: boolean
+  /** Set once, for a slot. */
+  slot: Slot | undefined
+  /** Volatile: its shape, while it waits for its client to send it to a slot. */
+  shape: Digest | undefined
+  /** Volatile: it ran before its lookup found a result, which stays in the cache. */
+  keepsCached: boolean
   /** Steps that it is run for. */
   readonly waiters: Set<Step>
   /** Steps that show it, also after their end. */
@@ -243,6 +271,8 @@ export interface Attempt {
   readonly id: string
   readonly job: Job
   readonly n: number
+  /** The attempt of the slot that it runs in. That one has the lease and the resources. */
+  readonly inSlot: string | undefined
   /** The node that holds the lease; it may have passed it on. */
   node: NodeRef
   /** The machine that runs the attempt, if the holder passed the lease on and has named it. */

@@ -76,6 +76,8 @@ export interface NodeEntry {
    * room of its own.
    */
   bundle: BundleOffer | undefined
+  /** Some worker below it serves no slots. */
+  lacksSlots?: boolean | undefined
   /** Leases that it takes beyond its free processors; undefined for none. */
   ahead: Ahead | undefined
   /** Until when it may not know all that runs below it. */

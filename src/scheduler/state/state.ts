@@ -12,7 +12,7 @@ import { Estimates } from './estimates.ts'
 import { Images } from './images.ts'
 import { learnFrom, restore, type LearntState } from './learnt.ts'
 import { makeAttempt, makeJob } from './make-job.ts'
-import { addSteps, makeOpenRequest, makeRequest } from './make-request.ts'
+import { addSteps, makeOpenRequest, makeRequest, sessionOf } from './make-request.ts'
 import {
   isAhead,
   isLive,
@@ -30,6 +30,7 @@ import { isHopeless, setPhase, Tables, type History } from './tables.ts'
 import { stepsToTryAgain } from './try-again.ts'
 import { UsageTable } from './usage.ts'
 import { Comparisons, hasVoted, votesWantedBy } from './votes.ts'
+import { makeSlot } from './make-slot.ts'
 
 /** Notices kept per request; later ones are dropped. */
 const NOTICES_MAX = 50
@@ -80,6 +81,16 @@ export class State implements LearntState {
   /** The request that has the id, or that took the part with the id. */
   requestOrPart(id: string): Request | undefined {
     return this.requests.get(id) ?? this.#tables.parts.get(id)
+  }
+
+  /** A slot is volatile until it is granted. */
+  openSlot(job: Job): void {
+    this.#tables.open(job)
+  }
+
+  closeSlot(job: Job): void {
+    job.waiters.clear()
+    this.#tables.close(job)
   }
 
   evolve(fact: Fact): void {
@@ -185,16 +196,23 @@ export class State implements LearntState {
     this.#tables.requests.set(wire.id, request)
     this.#tables.active.add(request)
     for (const step of request.steps.values()) this.#tables.steps.set(step.id, step)
-    if (part !== undefined) this.#add({ request: wire.id, part, graph: wire.graph })
+    if (part !== undefined)
+      this.#add({ request: wire.id, part, graph: wire.graph, session: sessionOf(wire) })
   }
 
-  #add({ request: id, part, graph }: Omit<Extract<Fact, { type: 'added' }>, 'type'>): void {
+  #add({
+    request: id,
+    part,
+    graph,
+    session,
+  }: Omit<Extract<Fact, { type: 'added' }>, 'type'>): void {
     const request = this.requests.get(id)
     if (request?.inParts === undefined) return
     request.inParts.partIds.push(part)
     this.#tables.parts.set(part, request)
     if (graph === undefined) return
     for (const step of addSteps(request, graph)) {
+      step.session = session
       this.#tables.steps.set(step.id, step)
       // It may need a derivation that an earlier part had too.
       if (step.phase === 'blocked' && isHopeless(step)) this.#tables.block(step)
@@ -258,10 +276,13 @@ export class State implements LearntState {
     if (step.job !== undefined && step.job !== job) step.earlier.push(step.job)
     step.job = job
     step.key = fact.key
+    if (fact.isDurable === true) step.isDurable = true
     setPhase(step, 'open')
   }
 
   #grant(fact: Extract<Fact, { type: 'granted' }>): void {
+    const like = fact.slotFor === undefined ? undefined : this.steps.get(fact.slotFor)
+    if (like !== undefined && !this.jobs.has(fact.job)) this.openSlot(makeSlot(fact.job, like))
     const job = this.jobs.get(fact.job)
     if (job === undefined) return
     const attempt = makeAttempt(job, fact, this.factSeq)
@@ -302,9 +323,10 @@ export class State implements LearntState {
     attempt.exitCode = fact.exitCode
     attempt.measured = fact.measured
     attempt.runner = fact.runner ?? attempt.runner
-    attempt.endedAtWall = fact.atWall
+    attempt.endedAtWall = fact.atWall - (fact.lagMs ?? 0)
     const job = attempt.job
     learnFrom(this, attempt, fact)
+    if (job.slot !== undefined) return this.closeSlot(job)
     for (const { request } of job.waiters) {
       request.bytes.peer += fact.bytes.peer
       request.bytes.mirror += fact.bytes.mirror

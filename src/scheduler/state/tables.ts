@@ -51,6 +51,10 @@ export class Tables {
 
   /** To be called when the attempt has become live, or has got another holder. */
   lease(attempt: Attempt): void {
+    if (attempt.inSlot !== undefined) {
+      this.attempts.get(attempt.inSlot)?.job.slot?.running.add(attempt)
+      return
+    }
     const { peerId } = attempt.node
     const held = this.leases.get(peerId)
     if (held === undefined) this.leases.set(peerId, new Set([attempt]))
@@ -59,6 +63,8 @@ export class Tables {
 
   /** To be called before the attempt ends, or gets another holder. */
   unlease(attempt: Attempt): void {
+    if (attempt.inSlot !== undefined)
+      this.attempts.get(attempt.inSlot)?.job.slot?.running.delete(attempt)
     const held = this.leases.get(attempt.node.peerId)
     held?.delete(attempt)
     if (held?.size === 0) this.leases.delete(attempt.node.peerId)

@@ -38,8 +38,13 @@ export class RelayOrders {
   }
 
   limitsFor(node: NodeEntry): { attempt: string; limits: Lease['limits'] }[] {
+    // The root does not see that a node below a relay is drained. Only slots obey a recall.
+    const recall =
+      node.state === 'draining' || node.state === 'quarantined' ? { isRecalled: true } : {}
     return [...node.relayed.values()].flatMap(({ id, limits, confirmed, finished }) =>
-      confirmed && finished === undefined && limits !== undefined ? [{ attempt: id, limits }] : [],
+      confirmed && finished === undefined && limits !== undefined
+        ? [{ attempt: id, limits: { ...limits, ...recall } }]
+        : [],
     )
   }
 

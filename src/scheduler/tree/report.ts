@@ -14,6 +14,7 @@ import type { Ledger } from '../state/ledger.ts'
 import type { Relayed } from '../state/node-entry.ts'
 import { NOTHING } from './relayed.ts'
 import type { Drains } from '../nodes/drains.ts'
+import { nodesWithoutSlots } from '../nodes/slot-support.ts'
 
 /** After a start the nodes below are waited for so long before what they run counts as known. */
 const RECOVERY_MS = 20_000
@@ -73,6 +74,7 @@ export class Report {
         heldCount: relayTable.held.length,
         leasesAhead,
       }),
+      ...(nodesWithoutSlots(this.#ledger).length > 0 ? { lacksSlots: true } : {}),
       ...(leftMs > 0 ? { recoveringMs: Math.ceil(leftMs) } : {}),
     }
   }

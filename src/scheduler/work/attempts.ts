@@ -29,6 +29,9 @@ const SOURCE_RETRY_MS = [250, 1_000, 4_000, 15_000] as const
 /** Failures of the infrastructure that have a code of their own. */
 const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 
+/** A worker cannot date the end of a job in a slot further back than this. */
+const LAG_MS_MAX = 5_000
+
 interface Parts {
   readonly learning: Learning
   readonly poison: Poison
@@ -69,11 +72,13 @@ export class Attempts {
     if (attempt.runner !== undefined) fact.runner = attempt.runner
     Object.assign(fact, this.#parts.learning.ending(attempt, state, finished))
     if (cause !== undefined) fact.cause = cause
+    if (attempt.inSlot !== undefined && finished !== undefined) fact.lagMs = lagOf(attempt, fact)
+    if (job.slot !== undefined) fact.isSlot = true
     this.#ledger.fact(fact)
-    this.#parts.poison.ended(attempt, cause)
+    if (job.slot === undefined) this.#parts.poison.ended(attempt, cause)
     this.#parts.quarantine.ended(attempt, cause)
     const node = this.#ledger.nodes.get(attempt.node.peerId)
-    if (node !== undefined) {
+    if (node !== undefined && attempt.inSlot === undefined) {
       this.#parts.occupancy.release(node, attempt)
       this.#ledger.tell(node)
     }
@@ -119,6 +124,14 @@ export class Attempts {
     // No node can take it sooner.
     job.waitingSinceMs = job.notBeforeMs
   }
+}
+
+function lagOf(
+  { startedAtWall }: Attempt,
+  { phases, atWall }: Extract<Fact, { type: 'ended' }>,
+): number {
+  const { fetch = 0, build = 0, upload = 0 } = phases
+  return Math.min(LAG_MS_MAX, Math.max(0, atWall - startedAtWall - fetch - build - upload))
 }
 
 /** The log of an attempt that was begun and gave no result. */

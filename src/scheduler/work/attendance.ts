@@ -154,7 +154,10 @@ export class Attendance {
     this.#parts.stores.cameUp(record)
     this.#parts.reach.cameUp([record])
     this.#parts.relays.nodeUp(node)
-    for (const attempt of node.attempts) attempt.sentSeq = 0
+    for (const attempt of node.attempts) {
+      attempt.sentSeq = 0
+      if (attempt.job.slot !== undefined) attempt.job.slot.recallSeq = undefined
+    }
     this.#reserveLive(node)
     for (const attempt of [...node.attempts]) this.#parts.occupancy.release(node, attempt)
     this.#ledger.marks.node(node)
@@ -225,6 +228,8 @@ export class Attendance {
       this.#ledger.marks.hostFilesVersion += 1
     }
     node.away = message.away
+    if (node.lacksSlots !== message.lacksSlots) this.#ledger.marks.fleetVersion += 1
+    node.lacksSlots = message.lacksSlots
     if (!sameHostFiles(node.hostFiles, message.hostFiles))
       this.#setHostFiles(node, message.hostFiles)
     node.capacity = message.capacity
@@ -294,8 +299,10 @@ export class Attendance {
 
   #stillRuns(node: NodeEntry, running: SyncMessage['running'][number]): void {
     const attempt = this.#ledger.state.attempts.get(running.attempt)
-    if (attempt === undefined) return
+    if (attempt === undefined || attempt.inSlot !== undefined) return
     const { job } = attempt
+    if (job.slot !== undefined && changesPool(attempt, node, running))
+      this.#ledger.marks.jobs.add(job)
     if (attempt.node.peerId !== node.peerId) {
       if (!this.#hasMoved(attempt, node, running)) return
       this.#move(attempt, node)
@@ -379,6 +386,18 @@ export class Attendance {
     attempt.sentSeq = 0
     this.#parts.occupancy.reserve(node, attempt)
   }
+}
+
+/** Whether the report changes where, or whether, a client reaches the slot. */
+function changesPool(
+  slot: Attempt,
+  node: NodeEntry,
+  { runner, awayMs, phase }: SyncMessage['running'][number],
+): boolean {
+  if (isOfEarlierLife(slot) || slot.isAway !== (awayMs !== undefined)) return true
+  return (
+    runner?.peerId !== slot.runner?.peerId || (node.bundle !== undefined && slot.state !== phase)
+  )
 }
 
 function offerOf(

@@ -72,6 +72,7 @@ export class Grants {
       fact.machine = machineOf(environment)
     const kernel = action.action.vm?.ownKernel
     if (kernel !== undefined) fact.kernel = kernel
+    if (job.slot !== undefined) fact.slotFor = job.slot.like.id
     this.#ledger.fact(fact)
     const attempt = job.attempts.at(-1)
     if (attempt === undefined) return

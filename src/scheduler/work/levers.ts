@@ -12,8 +12,10 @@ import type { Distrust } from './distrust.ts'
 import { isLive, type Request, type Step } from '../state/model.ts'
 import { isSelected, parseSelector } from '../match/selector.ts'
 import { stepsToTryAgain } from '../state/try-again.ts'
+import type { SlotSupply } from './slot-supply.ts'
 
 interface Parts {
+  readonly slotSupply: SlotSupply
   readonly drains: Drains
   readonly slots: NodeSlots
   readonly quarantine: Quarantine
@@ -65,6 +67,7 @@ export class Levers {
         if ((step ?? request).boost === priority && (step !== undefined || !hasBoosts(request)))
           return
         this.#ledger.fact({ type: 'boosted', ...fact, priority })
+        this.#parts.slotSupply.reorder(request)
         return
       }
       case 'hold': {

@@ -20,10 +20,12 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import { voteOf, voteOfAttempt } from '../state/votes.ts'
 import { fitsStep } from '../match/userlands.ts'
 import { isCacheable } from '../state/credentials.ts'
+import type { SlotSupply } from './slot-supply.ts'
 
 /** A job that a subtree had no room for is granted again after this: the subtree has reported its room by then. */
 const RETURNED_MS = 100
 interface Parts {
+  readonly slotSupply: SlotSupply
   readonly programSearch: ProgramSearch
   readonly attempts: Attempts
   readonly missingInputs: MissingInputs
@@ -54,6 +56,11 @@ export class Outcomes {
   finish(node: NodeEntry, finished: FinishedAttempt, result: ActionResult | undefined): void {
     const attempt = this.#ledger.state.attempts.get(finished.attempt)
     if (attempt === undefined) return
+    if (attempt.job.slot !== undefined) {
+      if (attempt.node.peerId !== node.peerId) return
+      attempt.confirmed = true
+      return this.#parts.slotSupply.finished(attempt, finished)
+    }
     const { outcome } = finished
     if (attempt.node.peerId !== node.peerId) {
       // The machine reports by way of another node. Only a result counts: the loss of the old connection is known.

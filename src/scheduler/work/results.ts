@@ -12,6 +12,7 @@ import { isLive, type Job } from '../state/model.ts'
 import { votesWantedBy } from '../state/votes.ts'
 import { fitsStep } from '../match/userlands.ts'
 import type { Freshness } from './freshness.ts'
+import type { SlotReports } from './slot-reports.ts'
 
 /** How long a lookup waits for a worker that scans its files, and for workers to reconnect after a restart. */
 const WAIT_MS = { scanning: 30_000, returning: 5_000 }
@@ -25,6 +26,7 @@ interface Held {
 }
 
 interface Parts {
+  readonly slotReports: SlotReports
   readonly freshness: Freshness
   readonly lookups: Lookups
   readonly steps: Steps
@@ -70,6 +72,7 @@ export class Results {
     }
     const fresh = results.filter((result) => freshness.isFresh(result))
     if (fresh.length === 0 && results.length > 0) this.#explainMiss(job)
+    if (fresh.length > 0) this.#parts.slotReports.resume(job, { isHit: true })
     this.#use(job, fresh)
   }
 

@@ -22,6 +22,7 @@ import {
   mayShareRun,
   mergeUserlands,
 } from '../match/userlands.ts'
+import { shapeOfStep } from '../state/make-slot.ts'
 
 interface Parts {
   readonly lookups: Lookups
@@ -105,6 +106,8 @@ export class Steps {
   /** Whether the step may wait at the job: the same secrets, the same look-up rule, userlands that may be mixed, and no asking for too much. */
   #canJoin(step: Step, job: Job): boolean {
     if (job.phase === 'closed' || !mayUseRun(step, job)) return false
+    // The job may be running in a slot already, whatever else the step needs.
+    if (job.shape !== undefined && job.shape !== shapeOfStep(step)) return false
     // A stored result, or a vote from before, may have just the outputs that were lost.
     const isOld = job.phase === 'lookup' || job.votes.length > 0
     if (step.rebuild && !job.rebuild && isOld) return false

@@ -7,13 +7,15 @@ import type { CriticalPaths } from '../queue/critical-path.ts'
 import type { Requests } from './requests.ts'
 import type { Reach } from '../queue/reach.ts'
 import { whyFull } from '../state/crowding.ts'
-import { makeRequest } from '../state/make-request.ts'
+import { makeRequest, sessionOf } from '../state/make-request.ts'
 import { soughtBy } from '../match/programs.ts'
 import { destinationOf, PARTS_MAX } from '../state/destination.ts'
 import type { Request } from '../state/model.ts'
 import type { OpenRequests } from './open-requests.ts'
+import type { Sessions } from './sessions.ts'
 
 interface Parts {
+  readonly sessions: Sessions
   readonly programSearch: ProgramSearch
   readonly steps: Steps
   readonly criticalPaths: CriticalPaths
@@ -51,17 +53,23 @@ export class Submissions {
     const { state } = this.#ledger
     if (state.requestOrPart(wire.id) !== undefined) return
     // Only the owner itself audits.
-    const { audits: _audits, partOf, ...asked } = wire
+    const { audits: _audits, partOf, session, sessionJobs, ...asked } = wire
     if (partOf === undefined) {
       this.#accept(asked)
       return
     }
     const to = destinationOf(state, asked, partOf)
-    if (to.kind === 'new') this.#accept({ ...asked, id: to.id }, wire.id)
-    else if (to.kind === 'open') this.#add(to.request, wire, to.graph)
+    // Workers report their slots to the root, so no other coordinator grants any.
+    const part = session === undefined || this.#ledger.hasParents ? asked : { ...asked, session }
+    if (to.kind === 'new') this.#accept({ ...part, id: to.id }, wire.id)
+    else if (to.kind === 'open') this.#add(to.request, part, to.graph)
     // A client that has not heard the answer asks for the part by its id.
     else if ((to.request.inParts?.partIds.length ?? 0) < PARTS_MAX)
       this.#ledger.fact({ type: 'added', request: to.request.wire.id, part: wire.id })
+    const request = state.requestOrPart(wire.id)
+    const ref = sessionOf(part)
+    if (ref !== undefined && request?.inParts?.isOpen === true)
+      this.#parts.sessions.open(request, ref, wire.id).jobCount = sessionJobs ?? Infinity
   }
 
   #accept(wire: RequestWire, part?: string): void {
@@ -74,13 +82,17 @@ export class Submissions {
     this.#parts.programSearch.prepare([...request.steps.values()])
   }
 
-  #add(
-    request: Request,
-    { id: part, entry }: RequestWire,
-    { derivations, wanted }: RequestWire['graph'],
-  ): void {
+  #add(request: Request, wire: RequestWire, { derivations, wanted }: RequestWire['graph']): void {
+    const { id: part, entry } = wire
+    const session = sessionOf(wire)
     const graph = derivations.length === 0 ? {} : { graph: { derivations, wanted } }
-    this.#ledger.fact({ type: 'added', request: request.wire.id, part, ...graph })
+    this.#ledger.fact({
+      type: 'added',
+      request: request.wire.id,
+      part,
+      ...graph,
+      ...(session && { session }),
+    })
     this.#parts.openRequests.heard(request, entry.peerId)
     const steps = derivations.flatMap(({ name }) => request.steps.get(name) ?? [])
     if (steps.length === 0) return

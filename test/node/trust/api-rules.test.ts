@@ -58,6 +58,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
   steer: [
     'POST requests/ID/report',
+    'POST requests/ID/return',
     'POST requests/ID/leave',
     'POST requests/ID/lost',
     'POST requests/ID/boost',
@@ -105,7 +106,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   manageRoots: ['POST roots/ID/lead', 'POST roots/ID/remove', 'POST confirm-restore'],
   holdCaches: ['POST bucket-turn', 'POST bucket-bring'],
   power: ['POST power-work'],
-  build: ['POST releases', 'POST doubts'],
+  build: ['POST slot-reports', 'POST releases', 'POST doubts'],
   audit: ['GET deeds'],
 }
 

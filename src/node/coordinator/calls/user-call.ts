@@ -10,6 +10,8 @@ export interface UserCall {
   readonly principal: Principal
   /** Nodes that it went through. */
   readonly hops: number
+  /** The child that passed it on. */
+  readonly via?: string | undefined
 }
 
 /** Who gives the order, as it is journaled. */

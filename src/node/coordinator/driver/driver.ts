@@ -33,6 +33,7 @@ import { DeadlineTimer } from './deadline-timer.ts'
 import type { Journal } from '../../state/durable-state.ts'
 import { neededNow } from '../journal/needed.ts'
 import { Timeline } from './timeline.ts'
+import type { SlotJob } from '../../../wire/slot-leases.ts'
 
 /** How long a journal that cannot be written is waited for before the next try. */
 const JOURNAL_RETRY_MS = 1_000
@@ -279,18 +280,42 @@ export class Driver {
       if (outcome.kind !== 'built' || known?.has(attempt) === true) continue
       // What is passed on is for its owner to judge.
       if (!this.scheduler.state.attempts.has(attempt)) continue
-      try {
-        const result = openResult(outcome.result, { countersigned: false, from: peerId })
-        const isOfRunner = result.builder.peerId === (runner?.peerId ?? peerId)
-        const { isTrusted, mayBuild } = this.#deps
-        if (isOfRunner && isTrusted(result) && mayBuild(result.builder.peerId))
-          results.set(attempt, result)
-      } catch (error) {
-        // The scheduler treats a result that is not in the map as a failure of the node.
-        this.#deps.log.warn({ err: error, peer: peerId, attempt }, 'result was refused')
-      }
+      const result = this.#open(outcome.result, {
+        attempt,
+        peerId,
+        runner: runner?.peerId ?? peerId,
+      })
+      if (result !== undefined) results.set(attempt, result)
     }
     this.apply({ type: 'sync', peerId, message, results })
+  }
+
+  /** The caller has checked that `sender` is the worker or its relay. */
+  slotReport(peerId: string, told: readonly SlotJob[], sender: string): void {
+    const jobs = told.map((job) => {
+      if (job.finished?.outcome.kind !== 'built') return job
+      const { attempt, outcome } = job.finished
+      return {
+        ...job,
+        result: this.#open(outcome.result, { attempt, peerId: sender, runner: peerId }),
+      }
+    })
+    this.apply({ type: 'slot-report', peerId, jobs })
+  }
+
+  /** Undefined for a result that does not count, which the scheduler treats as a failure of the node. */
+  #open(
+    signed: SignedResult,
+    { attempt, peerId, runner }: Record<'attempt' | 'peerId' | 'runner', string>,
+  ): ActionResult | undefined {
+    const { isTrusted, mayBuild, log } = this.#deps
+    try {
+      const result = openResult(signed, { countersigned: false, from: peerId })
+      if (result.builder.peerId === runner && isTrusted(result) && mayBuild(runner)) return result
+    } catch (error) {
+      log.warn({ err: error, peer: peerId, attempt }, 'result was refused')
+    }
+    return undefined
   }
 
   /** Jobs that the node was given, and is about to say that it has finished. */
@@ -324,6 +349,21 @@ export class Driver {
         if (watchers.size === 0) this.#watchers.delete(request)
       },
     }
+  }
+
+  /** Resolves when the condition holds, which is checked at each change of the request, or after `limitMs`. */
+  async until(request: Request, limitMs: number, holds: () => boolean): Promise<void> {
+    if (holds()) return
+    const { promise, resolve } = Promise.withResolvers<void>()
+    const timer = this.#deps.clock.setTimer(limitMs, resolve)
+    using _ = this.watch(request.wire.id, {
+      onStep: () => undefined,
+      onRequest() {
+        if (holds()) resolve()
+      },
+    })
+    await promise
+    timer.cancel()
   }
 
   async stop(): Promise<void> {
@@ -387,6 +427,11 @@ export class Driver {
 
   #count(fact: Fact, nowMs: number): void {
     const { type } = fact
+    if (
+      (type === 'granted' && fact.slotFor !== undefined) ||
+      (type === 'ended' && fact.isSlot === true)
+    )
+      return
     if (type === 'granted') this.#started.add(nowMs)
     if (type === 'ended') this.#ended.add(nowMs)
     this.tally.take(fact, this.#attemptOf, nowMs)

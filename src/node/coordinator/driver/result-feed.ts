@@ -12,6 +12,7 @@ import type { Event, JobResult } from '../../../wire/api.ts'
 import { decisiveAttempt } from '../../../wire/decisive-attempt.ts'
 import { iso } from '../../../scheduler/explain/slots-mark.ts'
 import type { FeedDeps } from './event-feed.ts'
+import { DirectFeed } from './direct-feed.ts'
 
 /** Results within this time after a message travel together. A build tool waits for each of them. */
 const GATHER_MS = 4
@@ -63,6 +64,7 @@ export async function* resultsOf(
   const untold = new Map(endings)
   const told = new WeakSet<Ending>()
   const named = new WeakSet<Step>()
+  const feed = new DirectFeed(driver.scheduler, request)
   let wake: (() => void) | undefined
   const onNews = (): void => wake?.()
   const pause = async (ms: number, isWoken: boolean): Promise<void> => {
@@ -73,7 +75,7 @@ export async function* resultsOf(
     timer.cancel()
   }
   using _ = driver.watch(request.wire.id, {
-    onStep: () => undefined,
+    onStep: (step) => feed.mark(step),
     onEnded(step, ending) {
       untold.set(step, ending)
       if (ending.kind === 'failed')
@@ -84,7 +86,7 @@ export async function* resultsOf(
       onNews()
     },
     onRequest() {
-      if (request.state !== 'active') onNews()
+      if (request.state !== 'active' || feed.dueMs < Infinity) onNews()
     },
   })
   signal.addEventListener('abort', onNews, { once: true })
@@ -123,6 +125,8 @@ export async function* resultsOf(
         results.push(resultOf(step, ending))
       }
       untold.clear()
+      const direct = feed.take(moment.nowMs)
+      if (direct.length > 0) events.push({ type: 'results', at, results: [], direct })
       if (events.length > 0) yield events
       for (let from = 0; from < results.length; from += RESULTS_PER_EVENT_MAX)
         yield [{ type: 'results', at, results: results.slice(from, from + RESULTS_PER_EVENT_MAX) }]
@@ -130,8 +134,9 @@ export async function* resultsOf(
         yield [{ type: 'end', at, request: view }]
         return
       }
-      if (untold.size === 0 && request.state === 'active' && !signal.aborted)
-        await pause(requestAtMs + REQUEST_MS - clock.nowMs(), true)
+      const hasNews = untold.size > 0 || feed.dueMs <= clock.nowMs()
+      if (!hasNews && request.state === 'active' && !signal.aborted)
+        await pause(Math.min(feed.dueMs, requestAtMs + REQUEST_MS) - clock.nowMs(), true)
       const gatherMs = moment.nowMs + GATHER_MS - clock.nowMs()
       if (results.length > 0 && gatherMs > 0) await pause(gatherMs, false)
     }

@@ -66,6 +66,7 @@ export class Timeline {
   }
 
   #note(attempt: Attempt): void {
+    if (attempt.job.slot !== undefined) return
     if (this.#bars.get(attempt.id)?.bar.state === attempt.state) return
     for (const id of oldestOf(this.#bars, BARS_MAX)) this.#bars.delete(id)
     this.#bars.delete(attempt.id)

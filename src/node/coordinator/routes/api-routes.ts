@@ -50,6 +50,8 @@ import type { SlotsApi } from './slots-api.ts'
 import type { Survey } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { earlyReportsTaken, takeSlotReport } from './direct-api.ts'
+import { ReturnedJobs } from '../../../wire/direct.ts'
 
 export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
@@ -286,10 +288,26 @@ const ROUTES: readonly Route[] = [
       const order = parseWith(ReportOrder, bodyOf(call), 'report')
       if (request.inParts === undefined)
         throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
+      if (order.isLast) await earlyReportsTaken(parts.driver, request)
       parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
       if (order.isLast) await parts.driver.synced()
       return parts.rules.seen(viewOf(parts, request), call.principal)
     },
+  },
+  {
+    name: 'POST requests/ID/return',
+    needs: 'steer',
+    async answer({ names, driver }, { id, call }) {
+      const request = names.request(id).wire.id
+      const jobs = parseWith(ReturnedJobs, bodyOf(call), 'returned jobs')
+      await driver.applyDurably({ type: 'returned', request, ...jobs })
+      return {}
+    },
+  },
+  {
+    name: 'POST slot-reports',
+    needs: 'build',
+    answer: ({ driver, self }, { call }) => takeSlotReport(driver, call, self().peerId),
   },
   {
     name: 'POST requests/ID/leave',

@@ -26,6 +26,7 @@ import { withRefusals } from '../calls/audited.ts'
 import type { Passed } from '../calls/coordinator.ts'
 import type { Driver } from '../driver/driver.ts'
 import { coordinatorAnswer } from '../calls/coordinator-answer.ts'
+import { directAnswer } from './direct-api.ts'
 
 interface SubmissionsDeps {
   readonly driver: Driver
@@ -54,7 +55,9 @@ export class Submissions {
   /** The caller knows that its user may. Returns the answer to a part, as JSON. */
   async submit(wire: RequestWire): Promise<string | undefined> {
     const request = await this.#accept(wire)
-    return request?.inParts === undefined ? undefined : JSON.stringify(this.#viewOf(request))
+    return request?.inParts === undefined
+      ? undefined
+      : JSON.stringify(await this.#viewOf(request, wire))
   }
 
   /** Throws MESH0603 for who may not submit. */
@@ -62,7 +65,7 @@ export class Submissions {
     const request = await this.#accept(via === undefined ? wire : await this.#judged(wire, via))
     const { name, peerId } = this.#deps.self()
     if (request === undefined) return { name, peerId }
-    return coordinatorAnswer({ name, peerId }, this.#viewOf(request))
+    return coordinatorAnswer({ name, peerId }, await this.#viewOf(request, wire))
   }
 
   async #accept({ proof, ...wanted }: RequestWire): Promise<Request | undefined> {
@@ -80,6 +83,9 @@ export class Submissions {
     )
     if (request === undefined) return undefined
     const { wire, inParts } = request
+    // The session may have slots from before the policy was set.
+    if (asked.session !== undefined && (isConfined || (policy()?.agree ?? 1) > 1))
+      driver.apply({ type: 'recall', request: wire.id })
     // The audit log has one line for a request, however many parts it has.
     if (isNew && (inParts === undefined || inParts.partIds[0] === asked.id))
       await audit.add({ ...deed, to: wire.id })
@@ -98,10 +104,13 @@ export class Submissions {
   }
 
   /** The answer to a part has no failures: they come with the results, and have long logs. */
-  #viewOf(request: Request): RequestView {
+  async #viewOf(request: Request, part: RequestWire): Promise<RequestView> {
     const { driver, self } = this.#deps
+    const direct = await directAnswer(driver, request, part)
     const view = requestView(driver.scheduler, request, self().name, driver.moment())
-    return request.inParts === undefined ? view : { ...view, failures: [] }
+    return request.inParts === undefined
+      ? view
+      : { ...view, failures: [], ...(direct && { direct }) }
   }
 
   /** With the user who has signed it. */

@@ -1,0 +1,105 @@
+/** Tells the sessions of a request which jobs to send, and where their slots are. */
+import type { Scheduler } from '../../../scheduler/scheduler.ts'
+import { runnerOf, unfinishedOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import type { Session } from '../../../scheduler/work/sessions.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
+import type { DirectUpdate, Pool } from '../../../wire/direct.ts'
+import { PeerRecord } from '../../../wire/peer-record.ts'
+
+/** Pools are sent whole, so a long list is sent less often: this long after the last one for each pool in it. */
+const MS_PER_POOL = 5
+
+const encodedRecords = new WeakMap<PeerRecord, string>()
+
+function encoded(record: PeerRecord): string {
+  const text =
+    encodedRecords.get(record) ?? Buffer.from(encodeObject(PeerRecord, record)).toString('base64')
+  encodedRecords.set(record, text)
+  return text
+}
+
+export function poolsOf(scheduler: Scheduler, { demands }: Session): Pool[] {
+  const pools = new Map<string, Pool>()
+  for (const { shape, serving } of demands.values())
+    for (const slot of serving.keys()) {
+      const holder = scheduler.nodes.get(slot.node.peerId)
+      // The relay has not named the worker yet.
+      if (holder?.bundle !== undefined && slot.runner === undefined && slot.state === 'leased')
+        continue
+      const { peerId, name } = runnerOf(slot)
+      const record = scheduler.recordOf(peerId) ?? scheduler.nodes.get(peerId)?.record
+      if (record === undefined) continue
+      const pool = pools.get(shape + peerId)
+      if (pool !== undefined) pool.slots.push(slot.id)
+      else
+        pools.set(shape + peerId, {
+          shape,
+          peerId,
+          name,
+          record: encoded(record),
+          slots: [slot.id],
+        })
+    }
+  return [...pools.values()]
+}
+
+/** The updates for one event stream. The first has the whole state. */
+export class DirectFeed {
+  readonly #scheduler: Scheduler
+  readonly #request: Request
+  readonly #changed = new Set<Step>()
+  readonly #verdicts = new Map<Step, 'cleared' | 'withheld'>()
+  readonly #pools = new WeakMap<Session, { readonly version: number; readonly nextMs: number }>()
+
+  constructor(scheduler: Scheduler, request: Request) {
+    this.#scheduler = scheduler
+    this.#request = request
+    for (const step of unfinishedOf(request)) this.mark(step)
+  }
+
+  mark(step: Step): void {
+    if (step.session === undefined) return
+    const verdict = this.#scheduler.clearing.verdictOf(step)
+    if (verdict === undefined) this.#verdicts.delete(step)
+    else if (verdict !== this.#verdicts.get(step)) this.#changed.add(step)
+  }
+
+  /** When there is an update; infinity if nothing has changed. */
+  get dueMs(): number {
+    let dueMs = this.#changed.size > 0 ? 0 : Number.POSITIVE_INFINITY
+    for (const session of this.#scheduler.sessions.of(this.#request))
+      dueMs = Math.min(dueMs, this.#poolsDueMs(session))
+    return dueMs
+  }
+
+  #poolsDueMs(session: Session): number {
+    const told = this.#pools.get(session)
+    return told?.version === session.poolsVersion ? Number.POSITIVE_INFINITY : (told?.nextMs ?? 0)
+  }
+
+  take(nowMs: number): DirectUpdate[] {
+    const updates = new Map<string, DirectUpdate>()
+    const updateOf = (session: string): DirectUpdate => {
+      const update = updates.get(session) ?? { session, cleared: [], withheld: [] }
+      updates.set(session, update)
+      return update
+    }
+    for (const session of this.#scheduler.sessions.of(this.#request)) {
+      if (nowMs < this.#poolsDueMs(session)) continue
+      const pools = poolsOf(this.#scheduler, session)
+      const nextMs = nowMs + pools.length * MS_PER_POOL
+      this.#pools.set(session, { version: session.poolsVersion, nextMs })
+      updateOf(session.id).pools = pools
+      // A client must not learn of a new slot before it learns that a job was taken from it.
+      for (const step of this.#verdicts.keys()) this.mark(step)
+    }
+    for (const step of this.#changed) {
+      const verdict = this.#scheduler.clearing.verdictOf(step)
+      if (verdict === undefined || step.session === undefined) continue
+      this.#verdicts.set(step, verdict)
+      updateOf(step.session.id)[verdict].push(step.derivation.name)
+    }
+    this.#changed.clear()
+    return [...updates.values()]
+  }
+}

@@ -1,0 +1,76 @@
+/** The root's calls for direct jobs: reports of workers, and the answer to a part with a session. */
+import { MeshError } from '../../../base/errors.ts'
+import { isAhead, runnerOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import { decodeObject, parseWith } from '../../../wire/codec/cbor.ts'
+import type { DirectUpdate } from '../../../wire/direct.ts'
+import type { RequestWire } from '../../../wire/facts.ts'
+import { SlotJobs, SlotReport } from '../../../wire/slot-leases.ts'
+import { bodyOf, type UserCall } from '../calls/user-call.ts'
+import { DirectFeed } from '../driver/direct-feed.ts'
+import type { Driver } from '../driver/driver.ts'
+
+/** Workers report each second; in a large mesh less often, so that the root gets at most 500 reports a second. */
+const REPORT_MS = 1_000
+const REPORT_MS_PER_NODE = 2
+/** How long the answer to a session's first part waits for the lookups of its jobs. */
+const FIRST_PART_MS = 250
+/** How long the end of a request waits for the lookups of jobs that were reported early. */
+const CLOSE_MS = 2_000
+
+const isLookedUp = (step: Step | undefined): boolean =>
+  step === undefined || !isAhead(step) || (step.job !== undefined && step.job.phase !== 'lookup')
+
+/** Resolves when the report is on disk. Throws MESH0603 if the caller does not run one of the slots. */
+export async function takeSlotReport(
+  driver: Driver,
+  call: UserCall,
+  selfId: string,
+): Promise<{ againMs: number; cancel: string[] }> {
+  // An answer renews the slots, so only their granter may give it.
+  if (driver.hasParents) throw new MeshError('MESH0120', 'only the root takes reports of slots')
+  const { state, nodes, slotReports } = driver.scheduler
+  const { node, jobs: bytes } = parseWith(SlotReport, bodyOf(call), 'slot report')
+  const jobs = decodeObject(SlotJobs, Buffer.from(bytes, 'base64'), 'jobs of a slot report')
+  const sender = call.principal.holder ?? call.via ?? selfId
+  const known = jobs.filter(({ slot: id }) => {
+    const slot = state.attempts.get(id)
+    if (slot?.job.slot === undefined) return false
+    // A relay speaks for its workers that have no certificate.
+    const isAllowed = sender === node || sender === slot.node.peerId
+    if (isAllowed && runnerOf(slot).peerId === node && nodes.has(slot.node.peerId)) return true
+    throw new MeshError('MESH0603', `${call.principal.user} is not known to run the slot ${id}`)
+  })
+  driver.slotReport(node, known, sender)
+  await driver.synced()
+  return {
+    againMs: Math.max(REPORT_MS, nodes.size * REPORT_MS_PER_NODE),
+    cancel: known.flatMap((job) =>
+      job.running && slotReports.isUnwanted(job) ? [job.running.attempt] : [],
+    ),
+  }
+}
+
+/** Only the first answer has the session's state: a later one could be overtaken by the event stream. */
+export async function directAnswer(
+  driver: Driver,
+  request: Request,
+  { id, session, graph }: RequestWire,
+): Promise<DirectUpdate | undefined> {
+  const found = [...driver.scheduler.sessions.of(request)].find((one) => one.id === session)
+  if (found === undefined) return undefined
+  if (found.firstPart !== id) return { session: found.id, cleared: [], withheld: [] }
+  await driver.until(request, FIRST_PART_MS, () =>
+    graph.derivations.every(({ name }) => isLookedUp(request.steps.get(name))),
+  )
+  const updates = new DirectFeed(driver.scheduler, request).take(driver.moment().nowMs)
+  return updates.find((update) => update.session === session)
+}
+
+/** Closing the request sooner would cancel jobs that are built. */
+export function earlyReportsTaken(driver: Driver, request: Request): Promise<void> {
+  return driver.until(request, CLOSE_MS, () =>
+    [...driver.scheduler.sessions.of(request)].every(({ early }) =>
+      early.keys().every((name) => isLookedUp(request.steps.get(name))),
+    ),
+  )
+}

@@ -1,0 +1,221 @@
+/**
+ * Recalls slots for waiting jobs that would be granted first if the slot's CPUs were free. An ordinary job gives its CPUs
+ * back when it ends; a busy slot would keep them for a whole build.
+ */
+import { isOpen, roomOf } from '../nodes/kinds.ts'
+import type { Profiles } from '../nodes/profiles.ts'
+import { fits } from '../queue/forecast.ts'
+import { compareItems, type Item } from '../queue/classes.ts'
+import type { Queues } from '../queue/queue.ts'
+import type { Scores } from '../queue/scores.ts'
+import type { Shares } from '../queue/shares.ts'
+import type { Ledger } from '../state/ledger.ts'
+import { isLive, unfinishedOf, type Attempt, type Request } from '../state/model.ts'
+import type { Demand, Sessions } from '../work/sessions.ts'
+import type { SlotSupply } from '../work/slot-supply.ts'
+import type { Reservations } from './reservations.ts'
+import { freeOf } from '../match/match.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+
+/** Every slot is recalled at this age, so that its user is charged and new policies apply. */
+export const SLOT_MS_MAX = 60_000
+const ROUND_MS = 250
+/** A round that has compared many slots and jobs delays the next by one ms for each so many comparisons. */
+const COMPARISONS_PER_MS = 25
+/** A new slot is left alone for this long, so that its client can start a job. */
+const FRESH_MS = 500
+/** If there are too few CPUs to share, equals take turns of this length. */
+const TURN_MS = 2_000
+/** One slot makes no room for a larger job. Slots of this age are recalled for it, so that it gets a reservation. */
+const LARGER_MS = 10_000
+/** A recalled slot is expected to end within this time. After that another one is recalled. */
+const PROMISE_MS = 3_000
+
+/** The jobs of a demand or of a request that wait in one class. */
+interface Contender {
+  readonly party: Demand | Request
+  first: Item
+  count: number
+}
+
+interface Promised {
+  readonly slot: Attempt
+  readonly from: string
+  readonly to: Contender
+  readonly untilMs: number
+}
+
+interface Parts {
+  readonly sessions: Sessions
+  readonly slotSupply: SlotSupply
+  readonly queues: Queues
+  readonly shares: Shares
+  readonly scores: Scores
+  readonly profiles: Profiles
+  readonly reservations: Reservations
+}
+
+export class Recalls {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+  #promised: Promised[] = []
+  #nextMs = 0
+  #comparisonCount = 0
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  get nextDeadlineMs(): number {
+    return this.#parts.sessions.demandOf.size === 0 ? Number.POSITIVE_INFINITY : this.#nextMs
+  }
+
+  /** To be called when everything that can start has been granted. True if it was time for a round. */
+  plan(): boolean {
+    const { nowMs } = this.#ledger.moment
+    if (nowMs < this.nextDeadlineMs) return false
+    const { sessions, slotSupply, reservations } = this.#parts
+    const holders = [...sessions.demands().filter(({ serving }) => serving.size > 0)]
+    for (const { serving } of holders)
+      for (const [slot, grantedMs] of serving) {
+        if (nowMs - grantedMs < SLOT_MS_MAX) break
+        slotSupply.recall(slot)
+      }
+    for (const node of this.#ledger.nodes.values())
+      if (reservations.has(node) || node.state === 'quarantined' || node.state === 'full')
+        for (const slot of node.attempts) slotSupply.recall(slot)
+    this.#promised = this.#promised.filter(({ slot, untilMs }) => isLive(slot) && nowMs < untilMs)
+    this.#comparisonCount = 0
+    if (holders.length > 0) this.#share(holders)
+    this.#nextMs = nowMs + Math.max(ROUND_MS, this.#comparisonCount / COMPARISONS_PER_MS)
+    return true
+  }
+
+  /** Users are compared as if the recalled slots had changed hands already. */
+  #share(holders: readonly Demand[]): void {
+    const { scores } = this.#parts
+    for (const promised of this.#promised) this.#suppose(promised, 1)
+    scores.forget()
+    const scoreOf = ({ request }: Demand): number => scores.score(request.wire.user)
+    const richestFirst = holders.toSorted((a, b) => scoreOf(b) - scoreOf(a))
+    const pending = Map.groupBy(this.#promised, ({ to }) => to.party)
+    for (const contender of this.#contenders()) {
+      const { party, first } = contender
+      const others = richestFirst.filter(
+        (holder) => holder !== party && scoreOf(holder) >= scores.score(first.user),
+      )
+      if (others.length > 0)
+        this.#serve(contender, new Set(others), pending.get(party)?.length ?? 0)
+    }
+    for (const promised of this.#promised) this.#suppose(promised, -1)
+    scores.forget()
+  }
+
+  #suppose({ slot, from, to }: Promised, sign: 1 | -1): void {
+    this.#parts.shares.suppose(from, -sign * slot.cpus)
+    this.#parts.shares.suppose(to.first.user, sign * slot.cpus)
+  }
+
+  /** In the order in which they are granted. O(waiting jobs). */
+  #contenders(): Contender[] {
+    const { queues, sessions, scores } = this.#parts
+    const all: Contender[] = []
+    this.#comparisonCount += queues.jobCount
+    for (const home of queues.all) {
+      const byParty = new Map<Contender['party'], Contender>()
+      for (const item of home.all()) {
+        if (item.job.phase !== 'waiting' || home.aside.has(item)) continue
+        const party = sessions.demandOf.get(item.job) ?? item.standing.turn.request
+        const contender = byParty.get(party) ?? { party, first: item, count: 0 }
+        if (item.standing.level > contender.first.standing.level) contender.first = item
+        contender.count += 1
+        byParty.set(party, contender)
+      }
+      all.push(...byParty.values())
+    }
+    return all.toSorted((a, b) => compareItems(a.first, b.first, scores.score))
+  }
+
+  /** Recalls one slot of each holder in turn, while the contender goes before that holder. */
+  #serve(to: Contender, holders: Set<Demand>, pendingCount: number): void {
+    const { first, party } = to
+    const ownCpus = cpusOf(party)
+    for (let count = pendingCount; holders.size > 0;)
+      for (const holder of holders) {
+        if (count >= to.count) return
+        const slot = this.#slotFor(first, holder)
+        if (
+          slot === undefined ||
+          !this.#goesFirst(first, ownCpus + count * slot.cpus, holder, slot)
+        ) {
+          holders.delete(holder)
+          continue
+        }
+        const untilMs = this.#ledger.moment.nowMs + PROMISE_MS
+        const promised = { slot, from: holder.request.wire.user, to, untilMs }
+        this.#parts.slotSupply.recall(slot)
+        this.#promised.push(promised)
+        this.#suppose(promised, 1)
+        count += 1
+      }
+  }
+
+  /** The holder's oldest slot on a node that could run the job. */
+  #slotFor({ home }: Item, { serving }: Demand): Attempt | undefined {
+    const { profiles } = this.#parts
+    for (const [slot, grantedMs] of serving) {
+      this.#comparisonCount += 1
+      const heldMs = this.#ledger.moment.nowMs - grantedMs
+      if (heldMs < FRESH_MS) return undefined
+      const seat = profiles.seatOfPeer(slot.node.peerId)
+      if (seat === undefined || !isOpen(seat.node) || home.cut.has(slot.node.peerId)) continue
+      if (!fits(seat.capacity, roomOf(home.requirement))) continue
+      if (heldMs < LARGER_MS && !makesRoom(slot, seat.node, home)) continue
+      if (profiles.fitOf(home.requirement, seat).isNow) return slot
+    }
+    return undefined
+  }
+
+  /** A difference of one slot is no reason for a recall, unless the waiting side has no CPU at all. */
+  #goesFirst(
+    { user, standing, job }: Item,
+    ownCpus: number,
+    holder: Demand,
+    slot: Attempt,
+  ): boolean {
+    const { shares } = this.#parts
+    const { request, serving } = holder
+    const heldMs = this.#ledger.moment.nowMs - (serving.get(slot) ?? 0)
+    const cpus = slot.cpus + (ownCpus === 0 && heldMs >= TURN_MS ? 0 : 0.5)
+    if (user === request.wire.user) {
+      const lead = standing.level - (request.boost ?? request.wire.priority)
+      if (lead !== 0) return lead > 0
+      if (standing.turn.request === request && job.slot === undefined) return true
+      return ownCpus <= cpusOf(holder) - cpus
+    }
+    // The holder is charged for the slot's time only at its end.
+    const change = (slot.cpus * heldMs) / this.#ledger.state.usage.halfLifeMs - cpus
+    shares.suppose(request.wire.user, change)
+    const isFirst = shares.score(user) < shares.score(request.wire.user)
+    shares.suppose(request.wire.user, -change)
+    return isFirst
+  }
+}
+
+function makesRoom(slot: Attempt, node: NodeEntry, { requirement }: Item['home']): boolean {
+  if (node.bundle !== undefined) return slot.cpus >= requirement.cpusMin
+  const { cpus, memoryBytes } = freeOf(node)
+  return (
+    cpus + slot.cpus >= requirement.cpusMin &&
+    memoryBytes + slot.memoryBytes >= requirement.memoryBytes
+  )
+}
+
+function cpusOf(party: Contender['party']): number {
+  if ('serving' in party) return party.serving.size * party.derivation.needs.cpus.min
+  let cpus = 0
+  for (const { job, derivation } of unfinishedOf(party))
+    if (job?.phase === 'leased') cpus += derivation.needs.cpus.min
+  return cpus
+}

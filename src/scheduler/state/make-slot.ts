@@ -1,0 +1,65 @@
+/**
+ * A slot as a job. Its only waiter is a step that its request does not list, so shares and priorities apply to the slot
+ * and no count includes it. A slot has one attempt: it is journaled with its grant, and forgotten at its end.
+ */
+import assert from 'node:assert/strict'
+import {
+  DEFAULT_LIMITS,
+  resolveDerivation,
+  type Derivation,
+  BUILDER_TAG,
+} from '../../wire/derivation.ts'
+import { sha256, type Digest } from '../../wire/digest.ts'
+import { shapeOf } from '../../wire/direct.ts'
+import { SLOT_VARIABLE, type SlotTerms } from '../../wire/slot-leases.ts'
+import { makeJob } from './make-job.ts'
+import { makeStep } from './make-request.ts'
+import type { Job, Step } from './model.ts'
+
+/** The shape that client and worker compute: they do not see the feature that `trust.builders` adds. */
+export function shapeOfStep({ derivation, isIndependent }: Step): Digest | undefined {
+  if (!isIndependent) return undefined
+  const { needs } = derivation
+  if (needs.features.length === 0) return shapeOf(derivation)
+  const features = needs.features.filter((feature) => feature !== `tag:${BUILDER_TAG}`)
+  return shapeOf({ ...derivation, needs: { ...needs, features } })
+}
+
+/** The derivation of slots for jobs like this one. It has the same requirement and fingerprint. */
+export function slotDerivation(like: Step): Derivation {
+  const { derivation, session, request } = like
+  const shape = shapeOfStep(like)
+  assert(session !== undefined && shape !== undefined, 'only direct jobs get slots')
+  const { user, id } = request.wire
+  const terms: SlotTerms = { session: session.id, shape, holder: session.holder, user, request: id }
+  const { PATH } = derivation.env
+  return {
+    ...derivation,
+    name: 'mesh-slot',
+    args: [],
+    env: { ...(PATH === undefined ? {} : { PATH }), [SLOT_VARIABLE]: JSON.stringify(terms) },
+    inputs: {},
+    outputs: ['out'],
+    run: { ...DEFAULT_LIMITS, cache: false },
+  }
+}
+
+/** Within a request, slots with a lower `index` are granted first. */
+export function makeSlot(
+  id: string,
+  like: Step,
+  index = 0,
+  derivation = slotDerivation(like),
+): Job {
+  const resolved = resolveDerivation(derivation, () => undefined)
+  assert(resolved !== undefined, 'a direct job takes no outputs of others')
+  const step = makeStep(like.request, derivation, { id, index, isWanted: false })
+  const job = makeJob(step, { job: id, key: sha256(id) }, resolved)
+  job.slot = { like, running: new Set(), isRecalled: false, recallSeq: undefined }
+  job.phase = 'waiting'
+  job.waiters.add(step)
+  step.isIndependent = true
+  step.phase = 'open'
+  step.job = job
+  return job
+}

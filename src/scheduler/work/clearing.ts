@@ -1,0 +1,191 @@
+/**
+ * Decides which jobs their client sends to a slot, and moves jobs from there to the durable path.
+ *
+ * A job is cleared only to the session whose step began it, so a restarted root chooses the same one.
+ *
+ * **Invariant:** an action that was cleared is not queued while a slot may run it unreported.
+ */
+import { Deadlines } from '../../base/indexed-heap.ts'
+import { isRemoteAction } from '../../wire/remote-action.ts'
+import type { Queues } from '../queue/queue.ts'
+import type { Event } from '../state/events.ts'
+import type { Ledger } from '../state/ledger.ts'
+import { shapeOfStep } from '../state/make-slot.ts'
+import { holdOf, holdOfStep, isLive, unfinishedOf, type Job, type Step } from '../state/model.ts'
+import { slotsOf, type Demand, type Sessions } from './sessions.ts'
+import type { SlotSupply } from './slot-supply.ts'
+import type { Poison } from './poison.ts'
+
+/** Other requests wait this long for the client to start a job that they share. */
+const SHARED_MS = 10_000
+/** A job that is known to need more memory, and declares none, gets a lease of its own that reserves it. */
+const LEARNT_BYTES_MAX = 2 ** 30
+
+interface Parts {
+  readonly poison: Poison
+  readonly sessions: Sessions
+  readonly slotSupply: SlotSupply
+  readonly queues: Queues
+}
+
+/** A second run of a compile only costs time. Actions and uncached jobs may have side effects. */
+export const mustRunOnce = (job: Job): boolean => job.isPrivate || isRemoteAction(job.resolved)
+
+export class Clearing {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+  readonly #shared = new Deadlines<Job>()
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  get nextDeadlineMs(): number {
+    return this.#shared.nextMs
+  }
+
+  tick(): void {
+    for (const job of this.#shared.takeDue(this.#ledger.moment.nowMs))
+      this.#ledger.marks.jobs.add(job)
+  }
+
+  /** Clearing is not journaled, so every job that could have been cleared counts as cleared. */
+  recover(): void {
+    const { state, marks } = this.#ledger
+    const { sessions } = this.#parts
+    for (const request of state.active)
+      for (const { session, job } of unfinishedOf(request)) {
+        if (session !== undefined) sessions.open(request, session)
+        const demand = job && this.#demandFor(job)
+        if (job === undefined || demand === undefined) continue
+        marks.requests.add(demand.request)
+        if (job.attempts.length === 0 || runsInSlot(job)) sessions.demandOf.set(job, demand)
+      }
+  }
+
+  /** The client gives these jobs back. */
+  returned({ request, session, names }: Extract<Event, { type: 'returned' }>): void {
+    const steps = this.#ledger.state.requests.get(request)?.steps
+    for (const name of names) {
+      const step = steps?.get(name)
+      if (step?.session?.id === session) this.#makeDurable(step)
+    }
+  }
+
+  #makeDurable(step: Step): void {
+    const { request, derivation, job, isDurable, phase } = step
+    step.isDurable = true
+    if (isDurable || phase !== 'open' || job === undefined) return
+    const names = { request: request.wire.id, derivation: derivation.name }
+    this.#ledger.fact({ type: 'joined', ...names, job: job.id, key: job.key, isDurable: true })
+  }
+
+  #demandFor(job: Job): Demand | undefined {
+    const step = this.#ledger.state.steps.get(job.id)
+    const shape = step?.session && shapeOfStep(step)
+    return step && shape && this.#parts.sessions.demandFor(step, shape)
+  }
+
+  /** To be called when a job has changed. True if the job waits for its client or for slots, and not in the queue. */
+  look(job: Job): boolean {
+    const { sessions } = this.#parts
+    const demand = sessions.demandOf.get(job)
+    if (demand === undefined) return this.#clear(job)
+    sessions.marked.add(demand)
+    if (job.phase === 'lookup') return false
+    if (job.phase === 'waiting' && job.attempts.length === 0) {
+      if (this.#staysDirect(job, demand) || this.#isFenced(job, demand)) return true
+    }
+    this.#withhold(job, demand)
+    demand.fenced.delete(job)
+    job.shape = undefined
+    if (runsInSlot(job)) demand.running.add(job)
+    else {
+      demand.running.delete(job)
+      sessions.demandOf.delete(job)
+    }
+    return false
+  }
+
+  #clear(job: Job): boolean {
+    if (job.phase !== 'waiting' || job.attempts.length > 0) return false
+    const [step] = job.waiters
+    if (step?.session === undefined || step.id !== job.id || step.isDurable) return false
+    if (step.request.inParts?.isOpen !== true || holdOfStep(step) !== undefined) return false
+    const { sessions, slotSupply, queues } = this.#parts
+    if (this.#parts.poison.deathsOf(job.key).length > 0) return false
+    const isLarge =
+      step.derivation.needs.memoryBytes === 0 &&
+      queues.estimateOf(job).memoryBytes > LEARNT_BYTES_MAX
+    const demand = isLarge || hasOrders(job) ? undefined : this.#demandFor(job)
+    if (demand === undefined || !slotSupply.isServed(demand)) return false
+    queues.remove(job)
+    sessions.demandOf.set(job, demand)
+    return this.look(job)
+  }
+
+  #staysDirect(job: Job, demand: Demand): boolean {
+    const { nowMs } = this.#ledger.moment
+    const [step, ...others] = job.waiters
+    if (step?.id !== job.id || step.isDurable) return false
+    const sinceMs = demand.cleared.get(job) ?? nowMs
+    const isHeld = holdOf(job) !== undefined
+    const isShared = others.some(({ request }) => request !== step.request)
+    const isBetterQueued = hasOrders(job) || (isShared && nowMs >= sinceMs + SHARED_MS)
+    if (
+      !this.#parts.slotSupply.isServed(demand) ||
+      others.some((other) => shapeOfStep(other) !== demand.shape) ||
+      (!isHeld && holdOfStep(step) !== undefined) ||
+      (isBetterQueued && (!mustRunOnce(job) || demand.serving.size === 0))
+    ) {
+      this.#makeDurable(step)
+      return false
+    }
+    job.shape = demand.shape
+    if (isHeld) this.#withhold(job, demand)
+    else {
+      if (isShared && nowMs < sinceMs + SHARED_MS) this.#shared.set(job, sinceMs + SHARED_MS)
+      if (!isBetterQueued) demand.like = step
+      demand.cleared.set(job, sinceMs)
+    }
+    for (const waiter of job.waiters) this.#ledger.show(waiter)
+    return true
+  }
+
+  #withhold(job: Job, { cleared }: Demand): void {
+    this.#shared.delete(job)
+    if (cleared.delete(job)) for (const step of job.waiters) this.#ledger.show(step)
+  }
+
+  /** Recalls the slots that may have the job. True until each has ended or is known to run another job. */
+  #isFenced(job: Job, demand: Demand): boolean {
+    if (!mustRunOnce(job)) return false
+    this.#withhold(job, demand)
+    let slots = demand.fenced.get(job)
+    if (slots === undefined) {
+      const alike = demand.session.demands.values().filter(({ shape }) => shape === demand.shape)
+      slots = new Set([demand, ...alike].flatMap(slotsOf).filter(isLive))
+      demand.fenced.set(job, slots)
+      for (const slot of slots) this.#parts.slotSupply.recall(slot)
+    }
+    return slots.size > 0
+  }
+
+  /** The instruction for the step's client; undefined during the lookup, in the session's slot, and after the end. */
+  verdictOf({ job, phase, id }: Step): 'cleared' | 'withheld' | undefined {
+    if (phase !== 'open' || job === undefined || job.phase === 'lookup') return undefined
+    if (job.id !== id) return 'withheld'
+    if (runsInSlot(job)) return undefined
+    return this.#parts.sessions.demandOf.get(job)?.cleared.has(job) === true
+      ? 'cleared'
+      : 'withheld'
+  }
+}
+
+const runsInSlot = ({ attempts }: Job): boolean =>
+  attempts.some((attempt) => attempt.inSlot !== undefined && isLive(attempt))
+
+/** A person has given this job a priority or a number of CPUs, which a shared slot does not have. */
+const hasOrders = ({ waiters }: Job): boolean =>
+  waiters.values().some(({ boost, slots }) => boost !== undefined || slots !== undefined)

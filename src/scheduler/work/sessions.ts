@@ -1,0 +1,132 @@
+/** The sessions of open requests, with their direct jobs and slots. Volatile: made anew from steps and grants. */
+import assert from 'node:assert/strict'
+import type { Derivation } from '../../wire/derivation.ts'
+import type { Digest } from '../../wire/digest.ts'
+import type { ReportedJob } from '../state/events.ts'
+import { slotDerivation } from '../state/make-slot.ts'
+import { Marked } from '../state/marked.ts'
+import type { Attempt, Job, Request, SessionRef, Step } from '../state/model.ts'
+
+export interface Session extends SessionRef {
+  /** Undefined after a restart. */
+  readonly firstPart: string | undefined
+  /** Several if a request was full and the client went on in another. */
+  readonly requests: Set<Request>
+  readonly demands: Map<string, Demand>
+  /** By name: reports that came before their job's part, or during its lookup. */
+  readonly early: Map<string, { readonly slot: Attempt; readonly reported: ReportedJob }>
+  /** The jobs that the client waited for at its last part. The root's own count includes unreported results. */
+  jobCount: number
+  /** Grows when the pools may have changed. */
+  poolsVersion: number
+}
+
+/** The jobs of one session, request and shape, and their slots. */
+export interface Demand {
+  readonly session: Session
+  readonly request: Request
+  readonly shape: Digest
+  readonly derivation: Derivation
+  /** The step that was cleared last. */
+  like: Step
+  /** Jobs that no worker has reported yet, each with the time when it was cleared; the oldest first. */
+  readonly cleared: Map<Job, number>
+  readonly running: Set<Job>
+  /** Jobs on their way to the durable path, each with the slots that may still run it. */
+  readonly fenced: Map<Job, Set<Attempt>>
+  /** Slots in the queue. */
+  readonly waiting: Set<Job>
+  /** Slots that take jobs, each with the time of its grant; the oldest first. */
+  readonly serving: Map<Attempt, number>
+  /** Slots that are recalled, or whose worker is offline. */
+  readonly leaving: Set<Attempt>
+  reportedAtMs: number
+  /** New jobs take the durable path until then. */
+  durableUntilMs: number
+  /** No slot is queued before then. */
+  notBeforeMs: number
+}
+
+const keyOf = ({ wire }: Request, { id, holder }: SessionRef): string =>
+  `${id} ${holder} ${wire.user}`
+
+export const slotsOf = ({ serving, leaving }: Demand): Attempt[] => [...serving.keys(), ...leaving]
+
+export class Sessions {
+  /** Demands whose jobs or slots have changed. */
+  readonly marked = new Marked<Demand>()
+  /** The demand of each slot, and of each job that its client may start. */
+  readonly demandOf = new Map<Job, Demand>()
+  readonly #all = new Map<string, Session>()
+  readonly #byRequest = new Map<Request, Set<Session>>()
+
+  demands(): IteratorObject<Demand> {
+    return this.#all.values().flatMap(({ demands }) => demands.values())
+  }
+
+  of(request: Request): Iterable<Session> {
+    return this.#byRequest.get(request) ?? []
+  }
+
+  find(request: Request, ref: SessionRef | undefined): Session | undefined {
+    return ref && this.#all.get(keyOf(request, ref))
+  }
+
+  open(request: Request, ref: SessionRef, firstPart?: string): Session {
+    const session: Session = this.find(request, ref) ?? {
+      ...ref,
+      firstPart,
+      requests: new Set(),
+      demands: new Map(),
+      early: new Map(),
+      jobCount: Number.POSITIVE_INFINITY,
+      poolsVersion: 0,
+    }
+    if (session.requests.has(request)) return session
+    session.requests.add(request)
+    this.#all.set(keyOf(request, ref), session)
+    this.#byRequest.set(request, (this.#byRequest.get(request) ?? new Set<Session>()).add(session))
+    return session
+  }
+
+  demandFor(step: Step, shape: Digest): Demand {
+    const { request, derivation } = step
+    assert(step.session !== undefined, 'a direct job has a session')
+    const session = this.open(request, step.session)
+    const key = `${request.seq} ${shape} ${derivation.needs.features.length}`
+    const demand: Demand = session.demands.get(key) ?? {
+      session,
+      request,
+      shape,
+      derivation: slotDerivation(step),
+      like: step,
+      cleared: new Map(),
+      running: new Set(),
+      fenced: new Map(),
+      waiting: new Set(),
+      serving: new Map(),
+      leaving: new Set(),
+      reportedAtMs: 0,
+      durableUntilMs: 0,
+      notBeforeMs: 0,
+    }
+    session.demands.set(key, demand)
+    return demand
+  }
+
+  /** Forgets a request that has closed, and returns its demands. */
+  close(request: Request): Demand[] {
+    const closed: Demand[] = []
+    for (const session of this.of(request)) {
+      session.requests.delete(request)
+      if (session.requests.size === 0) this.#all.delete(keyOf(request, session))
+      for (const [key, demand] of session.demands)
+        if (demand.request === request) {
+          session.demands.delete(key)
+          closed.push(demand)
+        }
+    }
+    this.#byRequest.delete(request)
+    return closed
+  }
+}

@@ -1,0 +1,168 @@
+/** Turns the jobs that workers report from their slots into attempts, whose outcomes are judged like any other. */
+import { remember } from '../../base/oldest.ts'
+import { actionDigest, makeAction } from '../../wire/action.ts'
+import type { SlotJob } from '../../wire/slot-leases.ts'
+import { fingerprintOfUserland, fitsStep } from '../match/userlands.ts'
+import type { Queues } from '../queue/queue.ts'
+import type { ReportedJob } from '../state/events.ts'
+import type { Ledger } from '../state/ledger.ts'
+import { shapeOfStep } from '../state/make-slot.ts'
+import { isLive, runnerOf, type Attempt, type Job, type Step } from '../state/model.ts'
+import { bind } from './bind.ts'
+import { mustRunOnce } from './clearing.ts'
+import type { Outcomes } from './outcomes.ts'
+import type { Demand, Sessions } from './sessions.ts'
+import type { SlotSupply } from './slot-supply.ts'
+
+/** Early reports of one session. Beyond that the oldest is dropped, and its job counts as not started. */
+const EARLY_MAX = 4_096
+/** Attempts of one job. Reports of further ones are ignored. */
+const ATTEMPTS_MAX = 32
+
+interface Parts {
+  readonly sessions: Sessions
+  readonly slotSupply: SlotSupply
+  readonly outcomes: Outcomes
+  readonly queues: Queues
+}
+
+export class SlotReports {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  /** Jobs of slots that the node does not run are ignored. */
+  take(peerId: string, jobs: readonly ReportedJob[]): void {
+    const { state, moment } = this.#ledger
+    const { sessions, slotSupply } = this.#parts
+    for (const reported of jobs) {
+      const slot = state.attempts.get(reported.slot)
+      const demand = slot?.job.slot && sessions.demandOf.get(slot.job)
+      if (slot === undefined || demand === undefined || runnerOf(slot).peerId !== peerId) continue
+      demand.reportedAtMs = moment.nowMs
+      const step = stepOf(demand, reported.name)
+      const { early } = demand.session
+      if (step !== undefined && !this.#isEarly(step)) this.#record(step, slot, reported)
+      else if (early.get(reported.name)?.reported.result === undefined)
+        remember(early, reported.name, { slot, reported }, EARLY_MAX)
+      if (reported.running !== undefined && this.#knowsRecall(slot))
+        slotSupply.startsNothing(demand, slot)
+    }
+  }
+
+  /** After a restart a cleared action is looked up again. Its report is journaled at once. */
+  #isEarly({ phase, job }: Step): boolean {
+    if (job?.phase !== 'lookup') return phase === 'blocked'
+    return !mustRunOnce(job) || !this.#parts.sessions.demandOf.has(job)
+  }
+
+  /** A relay's acknowledgement says nothing about the worker below it. */
+  #knowsRecall({ job, node, runner }: Attempt): boolean {
+    const heardSeq = this.#ledger.nodes.get(node.peerId)?.heardSeq ?? 0
+    return runner === undefined && heardSeq >= (job.slot?.recallSeq ?? Number.POSITIVE_INFINITY)
+  }
+
+  /** Records the early reports of a job whose lookup has ended. With a cache hit only a result counts, and is not cached. */
+  resume(job: Job, { isHit } = { isHit: false }): void {
+    for (const step of job.waiters) {
+      const { name } = step.derivation
+      const early = this.#parts.sessions.find(step.request, step.session)?.early
+      const found = early?.get(name)
+      if (found === undefined) continue
+      early?.delete(name)
+      const { slot, reported } = found
+      if (isHit ? reported.result === undefined : !reported.finished && !isLive(slot)) continue
+      job.keepsCached = isHit
+      this.#record(step, slot, reported)
+    }
+  }
+
+  /** Whether the worker is to stop a job that it has reported as running. */
+  isUnwanted({ slot: id, name, running }: SlotJob): boolean {
+    const { attempts } = this.#ledger.state
+    const attempt = running && attempts.get(running.attempt)
+    if (attempt !== undefined) return attempt.state === 'cancelled'
+    const slot = attempts.get(id)
+    const demand = slot && this.#parts.sessions.demandOf.get(slot.job)
+    if (demand === undefined) return false
+    return demand.session.requests.size === 0 || stepOf(demand, name)?.phase === 'cancelled'
+  }
+
+  #record(step: Step, slot: Attempt, reported: ReportedJob): void {
+    const { state, nodes } = this.#ledger
+    const { running, finished, result } = reported
+    const id = (finished ?? running)?.attempt
+    const node = nodes.get(slot.node.peerId)
+    if (id === undefined || node === undefined) return
+    if (!state.attempts.has(id)) this.#grant(id, step, slot, reported)
+    const attempt = state.attempts.get(id)
+    if (attempt?.inSlot !== slot.id || attempt.job.key !== reported.jobKey || !isLive(attempt))
+      return
+    attempt.runner = slot.runner
+    attempt.confirmed = true
+    if (finished !== undefined) {
+      // Judging a failure may take a moment, and may outlast the slot.
+      slot.job.slot?.running.delete(attempt)
+      this.#parts.outcomes.finish(node, { ...finished, runner: slot.runner }, result)
+    } else if (running !== undefined) {
+      if (attempt.state !== running.phase || running.fetched !== undefined)
+        for (const waiter of attempt.job.waiters) this.#ledger.show(waiter)
+      attempt.state = running.phase
+      attempt.phases = running.phases
+      attempt.waitsFor = running.waitsFor
+      attempt.fetched = running.fetched
+    }
+  }
+
+  /** Journals the attempt, if the root could have granted this action of the job to the slot's worker. */
+  #grant(id: string, step: Step, slot: Attempt, reported: ReportedJob): void {
+    const { job } = step
+    const { node, boot, system, machine, isolation, label, userland } = slot
+    const like = slot.job.slot?.like
+    if (like === undefined || job?.key !== reported.jobKey || job.waiters.size === 0) return
+    if (job.votesWanted > 1 || job.attempts.length >= ATTEMPTS_MAX) return
+    const { sessions, queues } = this.#parts
+    const demand = sessions.demandOf.get(slot.job)
+    if ((job.shape ?? shapeOfStep(step)) !== (demand?.shape ?? shapeOfStep(like))) return
+    if (!job.waiters.values().every((waiter) => fitsStep(userland, system, waiter))) return
+    const fingerprint = fingerprintOfUserland(system, userland)
+    const action = actionDigest(makeAction(job.resolved, { system, machine }, fingerprint))
+    if (action !== reported.action) return
+    const { wallMs } = this.#ledger.moment
+    queues.remove(job)
+    if (demand !== undefined && !sessions.demandOf.has(job)) sessions.demandOf.set(job, demand)
+    this.#ledger.fact({
+      type: 'granted',
+      job: job.id,
+      attempt: id,
+      inSlot: slot.id,
+      node,
+      boot,
+      system,
+      ...(machine === undefined ? {} : { machine }),
+      isolation,
+      label,
+      action,
+      userland,
+      cpus: slot.cpus,
+      memoryBytes: slot.memoryBytes,
+      diskBytes: slot.diskBytes,
+      atWall: Math.min(wallMs, Math.max(slot.startedAtWall, reported.startedAtWall)),
+    })
+    bind(this.#ledger, job.waiters, system, userland)
+    for (const other of this.#ledger.state.openJobs.get(job.key) ?? [])
+      this.#ledger.marks.jobs.add(other)
+  }
+}
+
+/** A slot serves its session in all its requests. An unfinished step is preferred. */
+function stepOf({ request, session }: Demand, name: string): Step | undefined {
+  let step = request.steps.get(name)
+  for (const { steps } of session.requests)
+    if (step?.phase !== 'open') step = steps.get(name) ?? step
+  return step
+}

@@ -1,0 +1,250 @@
+/** Keeps as many slots queued or granted as each demand has jobs, and follows them to their end. */
+import { Deadlines } from '../../base/indexed-heap.ts'
+import { derivedId } from '../../base/random.ts'
+import type { FinishedAttempt } from '../../wire/work-messages.ts'
+import { fitOf } from '../match/match.ts'
+import { requirementOf } from '../match/requirements.ts'
+import type { Refusals } from '../nodes/refusals.ts'
+import { nodesWithoutSlots } from '../nodes/slot-support.ts'
+import type { Builders } from '../queue/builders.ts'
+import type { Queues } from '../queue/queue.ts'
+import type { Ledger } from '../state/ledger.ts'
+import { makeSlot, shapeOfStep } from '../state/make-slot.ts'
+import { isLive, type Attempt, type Job, type Request } from '../state/model.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import type { Attempts } from './attempts.ts'
+import { slotsOf, type Demand, type Sessions } from './sessions.ts'
+
+/** A client that has had a slot and a cleared job for this long, and has started nothing, is gone or has no route. */
+const UNUSED_MS = 3_000
+/** After that, or after a worker has refused a slot, new jobs of the demand take the durable path for this long. */
+const DURABLE_MS = 30_000
+/** A relay that had no room for a slot has reported its room after this time. */
+const RETURNED_MS = 100
+
+interface Parts {
+  readonly sessions: Sessions
+  readonly queues: Queues
+  readonly builders: Builders
+  readonly refusals: Refusals
+  readonly attempts: Attempts
+}
+
+export class SlotSupply {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+  readonly #delayed = new Deadlines<Demand>()
+  #madeCount = 0
+  #settledVersion = 0
+  #unable: { readonly version: number; readonly nodes: readonly NodeEntry[] } | undefined
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  get nextDeadlineMs(): number {
+    return this.#delayed.nextMs
+  }
+
+  tick(): void {
+    for (const demand of this.#delayed.takeDue(this.#ledger.moment.nowMs))
+      this.#parts.sessions.marked.add(demand)
+  }
+
+  recover(): void {
+    const { state, marks, moment } = this.#ledger
+    const { sessions, attempts } = this.#parts
+    for (const attempt of state.attempts.values().filter(isLive)) {
+      if (attempt.inSlot !== undefined && !state.attempts.has(attempt.inSlot))
+        attempts.end(attempt, 'lost', 'its slot has ended', undefined, 'unheard')
+      const like = attempt.job.slot?.like
+      const shape = like && shapeOfStep(like)
+      if (like === undefined || shape === undefined) continue
+      const demand = sessions.demandFor(like, shape)
+      sessions.demandOf.set(attempt.job, demand)
+      demand.serving.set(attempt, moment.nowMs)
+      marks.requests.add(like.request)
+    }
+  }
+
+  /** Changes when a node connects, disconnects or reports other environments. */
+  get #fleetVersion(): number {
+    const { fleetVersion, hostFilesVersion } = this.#ledger.marks
+    return fleetVersion + hostFilesVersion
+  }
+
+  /** Whether the demand can expect slots. */
+  isServed({ like, durableUntilMs, serving, request }: Demand): boolean {
+    if (request.inParts?.isOpen !== true || this.#ledger.moment.nowMs < durableUntilMs) return false
+    const version = this.#fleetVersion
+    if (this.#unable?.version !== version)
+      this.#unable = { version, nodes: nodesWithoutSlots(this.#ledger) }
+    if (this.#unable.nodes.some((node) => fitOf(requirementOf([like]), node).isPossible))
+      return false
+    return serving.size > 0 || this.#parts.builders.mayEverRun(requirementOf([like]))
+  }
+
+  /** The slot is to end after its current job. */
+  recall({ job, node }: Attempt): void {
+    if (job.slot === undefined || job.slot.isRecalled) return
+    job.slot.isRecalled = true
+    this.#ledger.tell(node)
+    this.look(job)
+  }
+
+  /** The worker or its relay has ended the slot. */
+  finished(slot: Attempt, { outcome }: FinishedAttempt): void {
+    const { nowMs } = this.#ledger.moment
+    const demand = this.#parts.sessions.demandOf.get(slot.job)
+    const grantedMs = demand?.serving.get(slot)
+    const hasDied = outcome.kind === 'infrastructure' && outcome.died === true
+    if (demand !== undefined && grantedMs !== undefined) {
+      const [clearedMs = nowMs] = demand.cleared.values()
+      const unusedMs = nowMs - Math.max(grantedMs, clearedMs, demand.reportedAtMs)
+      const isUseless =
+        outcome.kind === 'returned'
+          ? unusedMs >= UNUSED_MS && demand.running.size === 0
+          : outcome.kind !== 'cancelled' && !hasDied
+      if (isUseless) demand.durableUntilMs = nowMs + DURABLE_MS
+      if (slot.state === 'leased') demand.notBeforeMs = nowMs + RETURNED_MS
+    }
+    const { attempts } = this.#parts
+    if (hasDied) attempts.end(slot, 'lost', outcome.message, undefined, 'died')
+    else attempts.giveBack(slot, `${slot.node.name} ended its slot`)
+  }
+
+  /** A slot has waited as long as its request allows. The time limits of the jobs apply on the durable path. */
+  overdue(job: Job): void {
+    const { nowMs } = this.#ledger.moment
+    const demand = this.#parts.sessions.demandOf.get(job)
+    job.waitingSinceMs = nowMs
+    if (demand === undefined || demand.serving.size > 0) return
+    demand.durableUntilMs = nowMs + DURABLE_MS
+    this.#parts.sessions.marked.add(demand)
+  }
+
+  /** To be called when the job of a slot has changed. */
+  look(job: Job): void {
+    const { sessions, refusals, queues } = this.#parts
+    const demand = sessions.demandOf.get(job)
+    if (demand === undefined) return
+    sessions.marked.add(demand)
+    const [slot] = job.attempts
+    if (slot === undefined) {
+      refusals.mark(job)
+      queues.put(job)
+      return
+    }
+    demand.waiting.delete(job)
+    demand.session.poolsVersion += 1
+    this.#ledger.showRequest(demand.request)
+    if (this.#takesJobs(slot)) {
+      demand.leaving.delete(slot)
+      if (!demand.serving.has(slot)) demand.serving.set(slot, this.#ledger.moment.nowMs)
+      return
+    }
+    demand.serving.delete(slot)
+    if (isLive(slot)) demand.leaving.add(slot)
+    else this.#ended(demand, slot)
+  }
+
+  #takesJobs(slot: Attempt): boolean {
+    if (!isLive(slot) || slot.job.slot?.isRecalled === true || slot.isAway) return false
+    const node = this.#ledger.nodes.get(slot.node.peerId)
+    // A worker goes on serving while it reconnects to a restarted root.
+    return node === undefined || node.connected || node.boot === ''
+  }
+
+  #ended(demand: Demand, slot: Attempt): void {
+    demand.leaving.delete(slot)
+    this.#parts.sessions.demandOf.delete(slot.job)
+    for (const attempt of slot.job.slot?.running ?? [])
+      this.#parts.attempts.end(attempt, 'lost', slot.error, undefined, slot.cause ?? 'drained')
+    this.startsNothing(demand, slot)
+  }
+
+  /** The slot has reported all jobs that it will ever start. */
+  startsNothing({ session, fenced }: Demand, slot: Attempt): void {
+    for (const jobs of [fenced, ...session.demands.values().map((other) => other.fenced)])
+      for (const [job, slots] of jobs)
+        if (slots.delete(slot) && slots.size === 0) this.#ledger.marks.jobs.add(job)
+  }
+
+  /** Puts the waiting slots of a request where its new priority belongs. */
+  reorder(request: Request): void {
+    for (const { demands } of this.#parts.sessions.of(request))
+      for (const { waiting } of demands.values())
+        for (const job of waiting) this.#ledger.marks.jobs.add(job)
+  }
+
+  /** Recalls the slots of all sessions of the request. */
+  recallAll(request: Request): void {
+    for (const { demands } of this.#parts.sessions.of(request))
+      for (const { serving } of demands.values())
+        for (const slot of serving.keys()) this.recall(slot)
+  }
+
+  /** To be called when a request in parts has changed. */
+  lookAtRequest(request: Request): void {
+    const { sessions, attempts } = this.#parts
+    if (request.hold !== undefined) this.recallAll(request)
+    if (request.inParts?.isOpen === true) return
+    for (const demand of sessions.close(request)) {
+      sessions.marked.add(demand)
+      const jobs = [...demand.running, ...demand.fenced.keys(), ...demand.cleared.keys()]
+      const isNeeded = demand.session.requests.size > 0 || jobs.some((job) => job.waiters.size > 0)
+      for (const slot of slotsOf(demand))
+        if (isNeeded || request.state !== 'cancelled') this.recall(slot)
+        else
+          for (const attempt of [...(slot.job.slot?.running ?? []), slot].filter(isLive))
+            attempts.end(attempt, 'cancelled', 'nobody needs it any more')
+    }
+  }
+
+  settle(): void {
+    const { sessions } = this.#parts
+    if (this.#settledVersion !== this.#fleetVersion) {
+      this.#settledVersion = this.#fleetVersion
+      for (const demand of sessions.demands()) {
+        sessions.marked.add(demand)
+        for (const slot of slotsOf(demand))
+          if (this.#takesJobs(slot) !== demand.serving.has(slot)) this.look(slot.job)
+      }
+    }
+    for (let demand = sessions.marked.take(); demand !== undefined; demand = sessions.marked.take())
+      this.#supply(demand)
+  }
+
+  #supply(demand: Demand): void {
+    const { state, marks, moment } = this.#ledger
+    const { sessions, queues } = this.#parts
+    const { waiting, serving, cleared } = demand
+    const isServed = this.isServed(demand)
+    if (!isServed) for (const job of cleared.keys()) marks.jobs.add(job)
+    const wanted = isServed ? missingSlotsOf(demand) : 0
+    for (const job of waiting.size > wanted ? [...waiting].slice(wanted) : []) {
+      waiting.delete(job)
+      sessions.demandOf.delete(job)
+      queues.remove(job)
+      state.closeSlot(job)
+    }
+    if (moment.nowMs < demand.notBeforeMs) return this.#delayed.set(demand, demand.notBeforeMs)
+    while (waiting.size < wanted) {
+      const id = derivedId('j', `slot/${state.epoch}/${(this.#madeCount += 1)}`, 16)
+      const job = makeSlot(id, demand.like, serving.size + waiting.size, demand.derivation)
+      job.waitingSinceMs = moment.nowMs
+      state.openSlot(job)
+      waiting.add(job)
+      sessions.demandOf.set(job, demand)
+      marks.jobs.add(job)
+    }
+  }
+}
+
+function missingSlotsOf({ cleared, running, serving, leaving, session }: Demand): number {
+  let count = Math.min(cleared.size + running.size, Math.max(1, session.jobCount)) - serving.size
+  for (const { job } of leaving)
+    if (job.slot?.isRecalled === true && job.slot.running.size > 0) count -= 1
+  return Math.max(0, count)
+}

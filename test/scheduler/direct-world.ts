@@ -1,0 +1,90 @@
+/** Clients with sessions, and the reports of their slots, for a `World`. */
+import assert from 'node:assert/strict'
+import { derivedId } from '../../src/base/random.ts'
+import { fingerprintOfUserland } from '../../src/scheduler/match/userlands.ts'
+import type { ReportedJob } from '../../src/scheduler/state/events.ts'
+import type { Attempt } from '../../src/scheduler/state/model.ts'
+import { actionDigest, makeAction } from '../../src/wire/action.ts'
+import { jobKey, resolveDerivation, type Derivation } from '../../src/wire/derivation.ts'
+import { ACTION_VARIABLE } from '../../src/wire/remote-action.ts'
+import { FEATURE_SLOTS, type AttemptOutcome } from '../../src/wire/work-messages.ts'
+import {
+  derivation,
+  requestId,
+  requestWire,
+  resultOf,
+  unsigned,
+  type RequestOptions,
+} from './samples.ts'
+import type { World, WorldNode } from './world.ts'
+
+export const RETURNED: AttemptOutcome = { kind: 'returned', message: 'idle' }
+
+export const slotWorker = (world: World, name: string, cpus: number): WorldNode =>
+  world.node(name, { cpus, features: [FEATURE_SLOTS] })
+
+export const bazelAction = (name: string): Derivation => ({
+  ...derivation(name),
+  env: { [ACTION_VARIABLE]: '1' },
+})
+
+export const sessionId = (build: string): string => derivedId('s', build, 16)
+
+/** A part of the open request `build`, whose user has the same name by default. */
+export function addPart(
+  world: World,
+  build: string,
+  jobs: readonly Derivation[],
+  { sessionJobs, ...options }: RequestOptions & { readonly sessionJobs?: number } = {},
+): void {
+  const wire = requestWire(`${build} ${jobs[0]?.name}`, jobs, {
+    partOf: build,
+    user: build,
+    submittedAtWall: world.moment.wallMs,
+    ...options,
+  })
+  world.apply({ type: 'submit', request: { ...wire, session: sessionId(build), sessionJobs } })
+  for (const node of world.nodes) if (node.isConnected) node.take()
+}
+
+export function giveBack(world: World, build: string, name: string): void {
+  world.apply({
+    type: 'returned',
+    request: requestId(build),
+    session: sessionId(build),
+    names: [name],
+  })
+}
+
+/** The live slots on the node, as the root has them. */
+export const slotsOn = ({ world, attempts }: WorldNode): Attempt[] =>
+  attempts
+    .flatMap((id) => world.scheduler.state.attempts.get(id) ?? [])
+    .filter(({ job }) => job.slot !== undefined)
+
+/** The report of an honest worker. */
+export function slotJob(
+  slot: Attempt,
+  job: Derivation,
+  state: 'running' | 'built' | AttemptOutcome,
+): ReportedJob {
+  const resolved = resolveDerivation(job, () => undefined)
+  assert(resolved !== undefined)
+  const action = makeAction(resolved, slot, fingerprintOfUserland(slot.system, slot.userland))
+  const attempt = derivedId('a', `${slot.id} ${job.name}`)
+  const keys = { jobKey: jobKey(resolved), action: actionDigest(action) }
+  const base = { slot: slot.id, name: job.name, startedAtWall: slot.startedAtWall, ...keys }
+  if (state === 'running') return { ...base, running: { attempt, phase: 'building', phases: {} } }
+  const result = { ...resultOf({ attempt: slot, action }, job.name), ...keys, attempt }
+  const end = { attempt, usage: result.usage, phases: {}, bytes: { peer: 0, mirror: 0, local: 0 } }
+  if (state !== 'built') return { ...base, finished: { ...end, outcome: state } }
+  return {
+    ...base,
+    result,
+    finished: { ...end, outcome: { kind: 'built', result: unsigned(result) } },
+  }
+}
+
+export function report({ world, peerId }: WorldNode, ...jobs: readonly ReportedJob[]): void {
+  world.apply({ type: 'slot-report', peerId, jobs })
+}

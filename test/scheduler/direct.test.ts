@@ -1,0 +1,289 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { DirectFeed } from '../../src/node/coordinator/driver/direct-feed.ts'
+import { requestView, totals, whyView } from '../../src/scheduler/explain/views.ts'
+import { checkGraph } from '../../src/scheduler/state/check-request.ts'
+import { BUILDER_TAG } from '../../src/wire/derivation.ts'
+import { shapeOf } from '../../src/wire/direct.ts'
+import { SLOT_VARIABLE } from '../../src/wire/slot-leases.ts'
+import { FEATURE_SLOTS } from '../../src/wire/work-messages.ts'
+import {
+  addPart,
+  bazelAction,
+  giveBack,
+  report,
+  RETURNED,
+  slotJob,
+  slotsOn,
+  slotWorker,
+} from './direct-world.ts'
+import { derivation, environment, peerOf, requestId, requestWire, sha } from './samples.ts'
+import { broken, failed, World, type WorldNode } from './world.ts'
+
+const a = bazelAction('a')
+const b = bazelAction('b')
+const many = (prefix: string) => Array.from({ length: 20 }, (_, at) => derivation(`${prefix}${at}`))
+
+function begin(jobs = [a], cpus = 2) {
+  const world = new World()
+  const node = slotWorker(world, 'w', cpus)
+  addPart(world, 'ann', jobs)
+  const [slot] = slotsOn(node)
+  assert(slot !== undefined)
+  return { world, node, slot }
+}
+
+const updateOf = (world: World, build = 'ann') =>
+  new DirectFeed(world.scheduler, world.request(build)).take(world.nowMs)[0]
+const viewOf = (world: World, build = 'ann') =>
+  requestView(world.scheduler, world.request(build), 'root', world.moment)
+const buildsOn = (node: WorldNode) => node.names.filter((name) => name !== 'mesh-slot')
+const countOf = (node: WorldNode, build: string) =>
+  slotsOn(node).filter(({ job }) => job.slot?.like.request.wire.id === requestId(build)).length
+
+/** Lets time pass while the worker obeys recalls. Returns their number. */
+function obey(node: WorldNode, ms: number): number {
+  let count = 0
+  for (let left = ms; left > 0; left -= 250) {
+    node.world.pass(250)
+    for (const { attempt, limits } of node.receive()?.limits ?? [])
+      if (limits.isRecalled === true) {
+        count += 1
+        node.finish(RETURNED, attempt)
+      }
+  }
+  return count
+}
+
+test('a missed job is cleared, gets a slot, and its report is counted and cached', () => {
+  const { world, node, slot } = begin()
+  assert.deepEqual(updateOf(world)?.cleared, ['a'])
+  assert.deepEqual(
+    updateOf(world)?.pools?.map(({ shape, slots }) => [shape, slots]),
+    [[shapeOf(a), [slot.id]]],
+  )
+  assert.deepEqual(totals(world.scheduler).jobs, { waiting: 1, running: 0 })
+  report(node, slotJob(slot, a, 'running'))
+  assert.deepEqual(totals(world.scheduler).jobs, { waiting: 0, running: 1 })
+  assert.equal(world.scheduler.shares.runningCpus('ann'), 1)
+  report(node, slotJob(slot, a, 'built'), slotJob(slot, a, 'built'))
+  assert.partialDeepStrictEqual(viewOf(world).counts, { total: 1, built: 1 })
+  node.finish(RETURNED)
+  assert.deepEqual([node.names, world.scheduler.state.jobs.size], [[], 1])
+  addPart(world, 'bob', [a])
+  assert.equal(viewOf(world, 'bob').counts.cached, 1)
+})
+
+test('a session gets no more slots than its client has jobs, in the shape that the client knows', () => {
+  const world = new World()
+  const features = [`tag:${BUILDER_TAG}`]
+  const node = world.node('w', {
+    features: [FEATURE_SLOTS],
+    environments: [environment({ features })],
+  })
+  addPart(
+    world,
+    'ann',
+    ['a', 'b', 'c'].map((name) => derivation(name, { features })),
+    { sessionJobs: 2 },
+  )
+  assert.equal(slotsOn(node).length, 2)
+  assert.equal(updateOf(world)?.pools?.[0]?.shape, shapeOf(a))
+})
+
+test('a report counts only from the worker of the slot, with the right key, action and result', () => {
+  const { world, node, slot } = begin()
+  const good = slotJob(slot, a, 'built')
+  world.apply({ type: 'slot-report', peerId: peerOf('other'), jobs: [good] })
+  report(node, { ...good, jobKey: sha('x') }, { ...good, action: sha('x') })
+  assert.equal(world.step('ann', 'a').job?.attempts.length, 0)
+  report(node, { ...good, result: slotJob(slot, b, 'built').result })
+  assert.deepEqual(
+    [world.step('ann', 'a').job?.attempts[0]?.cause, world.cache.size],
+    ['broken', 0],
+  )
+})
+
+test('a derivation cannot pass as a slot', () => {
+  const { graph } = requestWire('r', [{ ...a, env: { [SLOT_VARIABLE]: '{}' } }])
+  assert.throws(() => checkGraph(graph), /reserved/)
+})
+
+test('a failed job fails its step, and a broken one is retried under a lease of its own', () => {
+  const { world, node, slot } = begin([a, b])
+  report(node, slotJob(slot, a, failed), slotJob(slot, b, broken))
+  obey(node, 1_500)
+  assert.deepEqual([world.step('ann', 'a').failure?.code, buildsOn(node)], ['MESH0401', ['b']])
+})
+
+test('a job that is reported before its part counts as built, and replaces no cached result', () => {
+  for (const isCached of [false, true]) {
+    const { world, node, slot } = begin()
+    if (isCached) {
+      world.submit('graph', [b])
+      node.take()
+      node.build(node.grantOf('b').attempt.id)
+    }
+    report(node, slotJob(slot, b, 'built'))
+    node.finish(RETURNED, slot.id)
+    addPart(world, 'ann', [b])
+    assert.deepEqual([viewOf(world).counts.built, [...world.cache.values()].flat().length], [1, 1])
+  }
+})
+
+test('a returned action waits for the slots that may have it, also through a restart', () => {
+  const { world, node, slot } = begin()
+  giveBack(world, 'ann', 'a')
+  world.restart()
+  node.up()
+  world.pass(5_000)
+  assert.deepEqual([buildsOn(node), updateOf(world)?.withheld], [[], ['a']])
+  node.finish(RETURNED, slot.id)
+  assert.deepEqual(node.names, ['a'])
+})
+
+test('a returned action does not wait for a recalled slot that runs another job', () => {
+  const { world, node, slot } = begin([a], 4)
+  addPart(world, 'ann', [b], { sessionJobs: 1 })
+  giveBack(world, 'ann', 'a')
+  report(node, slotJob(slot, b, 'running'))
+  world.pass(2_000)
+  assert.match(
+    whyView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
+    /may have started/,
+  )
+  report(node, slotJob(slot, b, 'running'))
+  node.take()
+  assert.deepEqual(buildsOn(node), ['a'])
+})
+
+test('slots and their jobs go on through a restart', () => {
+  const { world, node, slot } = begin([a, b], 1)
+  report(node, slotJob(slot, a, 'running'))
+  world.restart()
+  assert.partialDeepStrictEqual(updateOf(world), { cleared: ['b'], pools: [{ slots: [slot.id] }] })
+  node.up()
+  world.pass(40_000)
+  report(node, slotJob(slot, a, 'built'), slotJob(slot, b, 'built'))
+  assert.deepEqual([viewOf(world).counts.built, world.grantCount], [2, 3])
+})
+
+test('the root runs the jobs of a session that leaves its slots unused', () => {
+  const { world, node } = begin()
+  world.pass(5_000)
+  node.finish(RETURNED)
+  assert.deepEqual([node.names, updateOf(world)?.withheld], [['a'], ['a']])
+})
+
+test('jobs stay durable where a released worker could take them', () => {
+  const { world } = begin([derivation('a'), derivation('b')], 1)
+  assert.deepEqual(world.node('old').names, ['a', 'b'])
+})
+
+test('a job of a lost or revoked worker runs elsewhere', () => {
+  for (const isRevoked of [false, true]) {
+    const { world, node, slot } = begin()
+    const other = slotWorker(world, 'other', 2)
+    report(node, slotJob(slot, a, 'running'))
+    if (isRevoked)
+      world.apply({ type: 'revoked', node: slot.node, by: 'op', sinceWall: 0, rebuild: false })
+    node.down()
+    assert.equal(
+      updateOf(world)?.pools?.some(({ name }) => name === 'w'),
+      false,
+    )
+    world.pass(11_000)
+    report(node, slotJob(slot, a, 'built'))
+    assert.deepEqual([buildsOn(other), world.cache.size], [['a'], 0])
+  }
+})
+
+test('an equal job of another user shares the result, also after the first user has cancelled', () => {
+  const { world, node, slot } = begin()
+  addPart(world, 'bob', [a])
+  assert.deepEqual(updateOf(world, 'bob')?.withheld, ['a'])
+  world.cancel('ann')
+  world.pass(3_000)
+  report(node, slotJob(slot, a, 'built'))
+  assert.deepEqual([viewOf(world, 'bob').counts.built, buildsOn(node)], [1, []])
+})
+
+test('hold withholds a job, cancel stops it, and a cancelled request loses its slots', () => {
+  const { world, node, slot } = begin()
+  const target = { request: requestId('ann'), derivation: 'a' }
+  world.apply({ type: 'lever', lever: { kind: 'hold', target, reason: '' }, by: 'op' })
+  assert.deepEqual(updateOf(world)?.withheld, ['a'])
+  world.apply({ type: 'lever', lever: { kind: 'release', target }, by: 'op' })
+  assert.deepEqual(updateOf(world)?.cleared, ['a'])
+  const running = slotJob(slot, a, 'running')
+  report(node, running)
+  assert.equal(world.scheduler.slotReports.isUnwanted(running), false)
+  world.apply({ type: 'lever', lever: { kind: 'cancel', target }, by: 'op' })
+  world.pass(2_000)
+  assert.equal(world.scheduler.slotReports.isUnwanted(running), true)
+  world.cancel('ann')
+  node.take()
+  assert.deepEqual([node.names, world.scheduler.sessions.demandOf.size], [[], 0])
+})
+
+test('a drain recalls slots, and the waiting jobs say why and keep their time limit', () => {
+  const { world, node } = begin()
+  addPart(world, 'bob', [b], { waitLimitMs: 5_000 })
+  world.apply({
+    type: 'lever',
+    lever: { kind: 'drain', order: { selector: 'w', reason: '', deadlineMs: null } },
+    by: 'op',
+  })
+  assert.equal(obey(node, 20_000), 2)
+  assert.match(viewOf(world).why?.text ?? '', /drain/)
+  assert.match(
+    whyView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
+    /^a waits.*drain/,
+  )
+  assert.equal(world.step('bob', 'b').failure?.code, 'MESH0302')
+})
+
+test('with noWait a job that no node can run fails at once', () => {
+  const { world } = begin()
+  addPart(world, 'bob', [derivation('x', { features: ['gpu'] })], { noWait: true })
+  assert.equal(world.step('bob', 'x').failure?.code, 'MESH0301')
+})
+
+for (const user of ['bob', 'ann'])
+  test(`a second build of ${user} gets an equal share, and then no slot is recalled`, () => {
+    const { world, node } = begin(many('a'), 9)
+    assert.equal(obey(node, 5_000), 0)
+    addPart(world, 'second', many('b'), { user })
+    obey(node, 3_000)
+    assert.deepEqual([countOf(node, 'ann'), countOf(node, 'second')], [5, 4])
+    assert.equal(obey(node, 30_000), 0)
+  })
+
+test('two users take turns on one CPU', () => {
+  const { world, node } = begin(many('a'), 1)
+  addPart(world, 'bob', many('b'))
+  const count = obey(node, 30_000)
+  assert(count >= 7 && count <= 15, `${count} recalls`)
+  for (const { usedCpuMs } of world.scheduler.shares.view()) assert(usedCpuMs > 12_000)
+})
+
+test('a higher priority takes the slots of the same user, and a lower one takes none', () => {
+  const { world, node } = begin(many('a'), 4)
+  addPart(world, 'low', many('b'), { user: 'ann', priority: 10 })
+  assert.equal(obey(node, 5_000), 0)
+  addPart(world, 'high', many('c'), { user: 'ann', priority: 90 })
+  assert.deepEqual([obey(node, 5_000), countOf(node, 'high')], [4, 4])
+})
+
+test('busy slots starve no job of a graph, not even one that needs the whole node', () => {
+  for (const [user, cpus, ms] of [
+    ['bob', 1, 1_000],
+    ['ann', 1, 1_000],
+    ['bob', 4, 40_000],
+  ] as const) {
+    const { world, node } = begin(many('a'), 4)
+    world.submit('graph', [derivation('x', { cpus })], { user })
+    assert(obey(node, ms) <= 20)
+    assert.deepEqual(buildsOn(node), ['x'])
+  }
+})
