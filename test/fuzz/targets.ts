@@ -10,6 +10,7 @@ import { BUCKET } from './targets/bucket.ts'
 import { DAEMON } from './targets/daemon.ts'
 import { FILES } from './targets/files.ts'
 import { GRPC } from './targets/grpc.ts'
+import { JOBS } from './targets/jobs.ts'
 import { LINKS } from './targets/links.ts'
 import { NETWORK_BOOT } from './targets/network-boot.ts'
 import { ROOT_STATE } from './targets/root-state.ts'
@@ -27,6 +28,7 @@ export const TARGETS: readonly Target[] = [
   ...NIX,
   ...GRPC,
   ...LINKS,
+  ...JOBS,
   ...BLOBS,
   ...BUCKET,
   ...NETWORK_BOOT,

@@ -39,7 +39,6 @@ export class SlotReporter implements Disposable {
   readonly #unreported: Unreported[] = []
   #timer: Timer | undefined
   #pauseMs = REPORT_MS
-  #last = { running: '', atMs: 0 }
   #isSending = false
   #isUrgent = false
   #hasFailed = false
@@ -95,9 +94,8 @@ export class SlotReporter implements Disposable {
     const { clock, log, send, onAnswer } = this.#deps
     const finished = this.#unreported.slice(0, FINISHED_MAX).map(({ job }) => job)
     const jobs = this.#deps.running().slice(0, RUNNING_MAX)
-    const now = { running: JSON.stringify(jobs.map(({ running }) => running)), atMs: clock.nowMs() }
-    const isKnown = now.running === this.#last.running && now.atMs - this.#last.atMs < HEARTBEAT_MS
-    if (finished.length === 0 && (jobs.length === 0 || isKnown)) return
+    if (finished.length + jobs.length === 0) return
+    const sentAtMs = clock.nowMs()
     this.#isUrgent = this.#unreported.length > finished.length
     const sending = send([...finished, ...jobs]).catch((error: unknown) => {
       if (!this.#hasFailed) log.info({ err: error }, 'jobs of slots were not reported')
@@ -106,10 +104,9 @@ export class SlotReporter implements Disposable {
     const answer = await orLate(clock, sending, { limitMs: ANSWER_MS_MAX, late: undefined })
     this.#hasFailed = answer === undefined
     if (answer === undefined) return
-    this.#last = now
     this.#pauseMs = Math.min(HEARTBEAT_MS, Math.max(REPORT_MS, answer.againMs))
     this.#remove(finished.length)
-    onAnswer(answer.cancel, now.atMs)
+    onAnswer(answer.cancel, sentAtMs)
   }
 
   #remove(count: number): void {

@@ -1,0 +1,124 @@
+/** A real worker on a stepped clock, a root that records reports, and a holder with a store of its own. */
+import { join } from 'node:path'
+import { systemClock } from '../../../src/base/clock.ts'
+import { acceptanceChecks } from '../../../src/build/host/acceptance-checks.ts'
+import { openMaterialized } from '../../../src/build/inputs/materialized.ts'
+import { Worker, type Orders } from '../../../src/build/worker.ts'
+import { inlineFileWorkers } from '../../../src/files/threads/file-workers.ts'
+import { serveJobs } from '../../../src/node/direct/job-server.ts'
+import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
+import type { BlobStore } from '../../../src/store/blob-store.ts'
+import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import type { Digest } from '../../../src/wire/digest.ts'
+import type { SlotJob } from '../../../src/wire/slot-leases.ts'
+import { Builds, until } from '../../build/builds.ts'
+import { log, turnOver } from '../../store/support.ts'
+import { memoryChannels } from '../../support/memory-channel.ts'
+import { BUILDER, OWNER } from '../../wire/samples.ts'
+import { hello } from '../hosts.ts'
+import { ManualClock } from '../manual-clock.ts'
+import { slotLease } from './samples.ts'
+
+export interface Scene extends AsyncDisposable {
+  readonly worker: Worker
+  readonly stores: { readonly worker: BlobStore; readonly holder: BlobStore }
+  readonly reports: SlotJob[][]
+  /** The blobs for which the holder knows the worker as source. */
+  readonly located: Digest[]
+  readonly state: {
+    isRootAway: boolean
+    isRevoked: boolean
+    hasUserland: boolean
+    cancel: string[]
+  }
+  connect(holder?: string): WorkerLink
+  order(orders: Partial<Orders>): void
+  /** Leases a slot to CALLER on OWNER, and gives its attempt. */
+  grant(): string
+  pass(ms: number): Promise<void>
+  /** The kinds of the slots' outcomes, once all have ended. */
+  ended(): Promise<string[]>
+}
+
+export async function openScene(checks: readonly string[] = []): Promise<Scene> {
+  const stack = new AsyncDisposableStack()
+  const { directory, executor, sandbox } = stack.use(await Builds.open([]))
+  const base = { clock: systemClock(), log, workers: inlineFileWorkers() }
+  const store = stack.use(await openFsBlobStore(base, { directory: join(directory, 'store') }))
+  const trees = stack.use(
+    await openMaterialized({ ...base, store }, { directory: join(directory, 'trees') }),
+  )
+  const clock = new ManualClock()
+  const stores = { worker: store, holder: openMemoryBlobStore() }
+  const state: Scene['state'] = {
+    isRootAway: false,
+    isRevoked: false,
+    hasUserland: true,
+    cancel: [],
+  }
+  const reports: SlotJob[][] = []
+  const located: Digest[] = []
+  const worker = new Worker(
+    {
+      ...{ clock, log, store, trees, executor, signer: BUILDER, onChange() {} },
+      // Nothing is fetched, so a job has only the inputs that were carried.
+      obtain: async () => ({ peer: 0, mirror: 0, local: 0 }),
+      hold: () => new DisposableStack(),
+      checks: acceptanceChecks({ executor, onNote() {} }, { paths: checks, node: 'w1' }),
+      hasUserland: () => state.hasUserland,
+      async reportJobs(jobs) {
+        if (state.isRootAway) throw new Error('the root is away')
+        reports.push(jobs)
+        return { againMs: 0, cancel: state.cancel }
+      },
+    },
+    { name: 'w1', directory: join(directory, 'build'), mirrors: [] },
+  )
+  await worker.start()
+  stack.defer(async () => {
+    const stepping = setInterval(() => clock.step(1_000), 1)
+    await worker.stop().finally(() => clearInterval(stepping))
+  })
+  const order: Scene['order'] = (orders) =>
+    worker.take({ grants: [], limits: [], cancel: [], ack: [], ...orders })
+  let slotCount = 0
+  return {
+    ...{ worker, stores, reports, located, state, order },
+    connect(holder = OWNER.peerId) {
+      const [near, far] = memoryChannels({ remotePeers: [BUILDER.peerId, holder] })
+      void serveJobs(
+        { clock, log, store, slots: worker.leased, isRevoked: () => state.isRevoked, onJob() {} },
+        far,
+      )
+      const { record } = hello(holder, 'laptop')
+      return new WorkerLink(
+        {
+          clock,
+          log,
+          store: stores.holder,
+          self: () => record,
+          onBuilt: (digests) => void located.push(...digests),
+        },
+        near,
+      )
+    },
+    grant() {
+      const attempt = `a-slot00${++slotCount}`
+      order({ grants: [slotLease(attempt, sandbox.method === 'none' ? 'host' : 'namespace')] })
+      return attempt
+    },
+    async pass(ms) {
+      await turnOver()
+      for (let left = ms; left > 0; left -= 500) {
+        clock.step(Math.min(left, 500))
+        await turnOver()
+      }
+    },
+    async ended() {
+      await until('the slots have ended', () => worker.running.length === 0)
+      return worker.finished.map(({ outcome }) => outcome.kind)
+    },
+    [Symbol.asyncDispose]: () => stack.disposeAsync(),
+  }
+}

@@ -1,0 +1,126 @@
+/** The job stream: the blobs that it carries, faulty workers, and the route through a store node. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { Cargo, SeenBlobs } from '../../../src/node/direct/carried-blobs.ts'
+import { outcomeOf } from '../../../src/node/direct/outcomes.ts'
+import { acceptTunnel, openTunnel } from '../../../src/node/direct/tunnel.ts'
+import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
+import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
+import { COMPILE_SCRIPT_NAME } from '../../../src/wire/compile-action.ts'
+import { sha256 } from '../../../src/wire/digest.ts'
+import type { WorkerAnswer } from '../../../src/wire/job-messages.ts'
+import { signResult } from '../../../src/wire/result.ts'
+import { encodeTree, type Entry } from '../../../src/wire/tree.ts'
+import { log, never, turnOver } from '../../store/support.ts'
+import { memoryChannels } from '../../support/memory-channel.ts'
+import { BUILDER, OWNER, RESULT, signerOf } from '../../wire/samples.ts'
+import { hello } from '../hosts.ts'
+import { ManualClock } from '../manual-clock.ts'
+import { job } from './samples.ts'
+
+test('a compile carries new listings and sources, but no system header and nothing twice', async () => {
+  const store = openMemoryBlobStore()
+  const file = async (text: string): Promise<Entry> => ({
+    kind: 'file',
+    ...(await store.put(Buffer.from(text))),
+    executable: false,
+  })
+  const dir = async (entries: Record<string, Entry>): Promise<Entry> => {
+    const listing = Object.entries(entries).map(([name, entry]) => ({ name, entry }))
+    return { kind: 'dir', ...(await store.put(encodeTree(listing))) }
+  }
+  const system = await dir({ usr: await dir({ 'stdio.h': await file('#system') }) })
+  const seen = new SeenBlobs()
+  const carried = async (source: string): Promise<string[]> => {
+    const files = {
+      'a.c': await file(source),
+      'a.h': await file('#own'),
+      'large.h': await file('#'.repeat(2 ** 21)),
+    }
+    const image = [await dir({ usr: await dir(files) }), system]
+    const cargo = new Cargo(store, seen)
+    await cargo.addInputs({
+      ...job('a').resolved,
+      builder: '/bin/sh',
+      args: ['-c', '', COMPILE_SCRIPT_NAME],
+      image,
+    })
+    return cargo.blobs.map((bytes) => /^#\w*/.exec(Buffer.from(bytes).toString())?.[0] ?? 'listing')
+  }
+  assert.deepEqual(await carried('#one'), [
+    'listing',
+    'listing',
+    '#one',
+    '#own',
+    'listing',
+    'listing',
+  ])
+  assert.deepEqual(await carried('#two'), ['listing', 'listing', '#two'])
+  assert.deepEqual(await carried('#one'), [])
+})
+
+test('an idle stream stays open, and a worker that is silent during a job is lost after 7 s', async () => {
+  const clock = new ManualClock()
+  const { record } = hello(OWNER.peerId, 'laptop')
+  const store = openMemoryBlobStore()
+  const link = new WorkerLink(
+    { clock, log, store, self: () => record, onBuilt() {} },
+    memoryChannels()[0],
+  )
+  clock.step(600_000)
+  await turnOver()
+  const outcome = link.run(job('a'), never)
+  await turnOver()
+  clock.step(7_000)
+  assert.deepEqual(await outcome, { kind: 'lost', mayHaveStarted: true })
+  assert.deepEqual(clock.pendingMs(), [])
+})
+
+test('the result of another job or another node is refused', () => {
+  const result = signResult(RESULT, BUILDER)
+  const answer: WorkerAnswer = {
+    type: 'built',
+    id: 0,
+    result,
+    startedAtWall: 0,
+    phases: {},
+    blobs: [],
+    omitted: [],
+  }
+  const asked = { name: 'a', key: RESULT.jobKey, worker: BUILDER.peerId }
+  assert.equal(outcomeOf(answer, asked).kind, 'built')
+  assert.throws(() => outcomeOf(answer, { ...asked, key: sha256('other') }), { code: 'MESH0210' })
+  assert.throws(() => outcomeOf(answer, { ...asked, worker: OWNER.peerId }), { code: 'MESH0210' })
+})
+
+test('a tunnel authenticates both ends, hides its frames, and ends at a repeated one', async () => {
+  const [near, far] = memoryChannels()
+  const passed: Uint8Array[] = []
+  const recorded: FrameChannel = {
+    ...{ remotePeer: 'store', closed: near.closed, close: () => near.close() },
+    receive: () => near.receive(),
+    send(frame) {
+      passed.push(frame)
+      return near.send(frame)
+    },
+  }
+  const [holder, worker] = await Promise.all([
+    openTunnel(recorded, OWNER, BUILDER.peerId),
+    acceptTunnel(far, BUILDER),
+  ])
+  assert.deepEqual([holder.remotePeer, worker.remotePeer], [BUILDER.peerId, OWNER.peerId])
+  await holder.send(Buffer.from('int main'))
+  assert.deepEqual(await worker.receive(), Buffer.from('int main'))
+  const [greeting, frame] = passed
+  assert(greeting && frame && !Buffer.from(frame).includes('int main'))
+  await near.send(frame)
+  assert.equal(await worker.receive(), undefined)
+
+  const [again, sameWorker] = memoryChannels()
+  await Promise.all(passed.map((each) => again.send(each)))
+  assert.equal(await (await acceptTunnel(sameWorker, BUILDER)).receive(), undefined)
+  const [diverted, otherWorker] = memoryChannels()
+  await diverted.send(greeting)
+  await assert.rejects(acceptTunnel(otherWorker, signerOf('other')), { code: 'MESH0123' })
+})
