@@ -167,6 +167,11 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
       }),
     }),
     ...actions('request', 'RequestView'),
+    'POST /api/requests/{id}/return': post(
+      'Have the root run jobs of a session',
+      'ReturnedJobs',
+      'Empty',
+    ),
     'GET /api/requests/{id}/report': get('Get the last report of a build', 'BuildReport'),
     'POST /api/requests/{id}/report': post(
       'Keep an open request open, or close it',
@@ -495,6 +500,7 @@ export const ROUTE_DOCS: Readonly<Record<string, Readonly<Record<string, RouteDo
     'POST /api/oidc-grants': post('Exchange an OIDC token for a grant', 'GrantOrder', 'GrantMade'),
     'POST /api/power-work': post('Report and fetch power commands', 'PowerReport', 'PowerWork'),
     'POST /api/releases': post('Fetch the secrets of an attempt', 'ReleaseOrder', 'ReleaseAnswer'),
+    'POST /api/slot-reports': post('Report the jobs of slots', 'SlotReport', 'SlotsReported'),
     'POST /api/doubts': post('Invalidate results that this worker built', 'Doubt', 'Doubted'),
   },
 }

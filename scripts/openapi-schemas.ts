@@ -3,6 +3,8 @@ import * as z from 'zod'
 import { Totals } from '../src/node/api/status.ts'
 import { Invitation } from '../src/node/api/web/access.ts'
 import { DirectJob, DirectOutcome, Release as SlotRelease } from '../src/wire/direct-jobs.ts'
+import { ReturnedJobs } from '../src/wire/direct.ts'
+import { SlotReport, SlotsReported } from '../src/wire/slot-leases.ts'
 import { HitQuery, Hits } from '../src/wire/cache-hits.ts'
 import * as api from '../src/wire/api.ts'
 import { BuildReport, ReportOrder } from '../src/wire/build-report.ts'
@@ -66,6 +68,9 @@ const SCHEMAS = {
   DirectJob,
   DirectOutcome,
   SlotRelease,
+  ReturnedJobs,
+  SlotReport,
+  SlotsReported,
   HitQuery,
   Hits,
   FetchAnswer: api.FetchAnswer,

@@ -140,6 +140,7 @@ export class JobQueue {
       request.isOpen === true ? request.id : [],
     )
     for (const id of this.#streams.keys()) this.#leave(id)
+    this.#reject([...this.#pending.values()], new Error('the build has ended'))
     await Promise.all(open.map((id) => this.#report(id, isLast)))
   }
 
@@ -231,6 +232,8 @@ export class JobQueue {
     const unsentCount = this.#unsent.length
     if (this.#root !== 'current' || this.#wasLastCached || unsentCount >= PART_JOBS_MAX)
       return false
+    // The build may be over, and its process about to end.
+    if (this.#pending.size === 0) return false
     if (this.slotCount > 0) return this.#sessions.at(-1)?.mayGather() === true
     const queuedCount = this.#pending.size - unsentCount - this.#runningCount
     // Jobs of other clients may need other workers than those that are busy.
@@ -297,7 +300,7 @@ export class JobQueue {
       ...{ graph: { v: 1, name, derivations, wanted }, priority, replacesCached, takesCopy: true },
       keepGoing: group !== undefined,
       ...(group && { partOf }),
-      ...(session && { session: session.id }),
+      ...(session && { session: session.id, sessionJobs: this.#pending.size }),
     })
     if (
       areJobsPure &&

@@ -109,13 +109,13 @@ export class Session {
     this.#dispatch()
   }
 
-  /** Stops the job if a worker has it. */
+  /** Stops the job at its worker, unless it must run once: others may wait for it, so the root decides that. */
   remove(name: string): void {
     const ticket = this.#tickets.get(name)
     if (ticket === undefined) return
     this.#tickets.delete(name)
     this.#dequeue(ticket)
-    ticket.sent?.abort()
+    if (this.#mayRunTwice) ticket.sent?.abort()
   }
 
   update({ session, cleared, withheld, pools }: DirectUpdate): void {
@@ -201,7 +201,7 @@ export class Session {
         .direct?.run(job, signal)
         .catch(() => lost)) ?? lost
     lane.inFlight -= 1
-    if (signal.aborted) return this.#dispatch()
+    if (this.#tickets.get(derivation.name) !== ticket) return this.#dispatch()
     if (outcome.kind === 'built') {
       const { result, blobs } = outcome
       this.#buildMs = 0.75 * (this.#buildMs ?? result.buildMs) + 0.25 * result.buildMs

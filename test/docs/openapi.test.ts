@@ -228,6 +228,13 @@ async function callRequests(client: CheckingClient): Promise<void> {
   await submit('r-66666666', { ...submissionOf('true', ['absent']), partOf: open })
   const counts = { localHit: 1, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   const report = { counts, misses: [], local: [], slowest: [], failed: [] }
+  const session = 's-0123456789abcdef'
+  await client.call('POST /api/requests/{id}/return', { id: open, body: { session, names: [] } })
+  await client.call('POST /api/direct-jobs', {
+    body: { session, worker: '', derivation: derivation('a') },
+    error: 400,
+  })
+  await client.call('POST /api/direct-jobs/release', { body: { session } })
   await client.call('POST /api/requests/{id}/report', { id: open, body: { report, isLast: true } })
   await client.call('GET /api/requests/{id}/report', { id: open })
 }
@@ -288,6 +295,7 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
   // Only a node itself may ask in its name.
   const body = { node, version: 0, mayWait: false }
   await client.call('POST /api/cache-sync', { body, error: 403 })
+  await client.call('POST /api/slot-reports', { body: { node, jobs: 'gA==' } })
   await client.call('POST /api/cache-report', { body: { node, counts: [] } })
   const amounts = { objects: 0, usedBytes: 0, quotaBytes: 1, heldBytes: 0, pins: 0, images: 0 }
   const state = {

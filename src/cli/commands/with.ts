@@ -43,8 +43,11 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   })
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
   const { id } = identityOfLeader(liveStatOf(pid) ?? { pid, startTicks: 0 })
-  const stats = new BuildLog(settings.directory, id).stats()
-  await close(context, args, { stats, isInterrupted: INTERRUPTED.has(code) })
+  const log = new BuildLog(settings.directory, id)
+  const stats = log.stats()
+  const isInterrupted = INTERRUPTED.has(code)
+  if (isInterrupted || !log.ofResident.has(stats.requests.at(-1) ?? ''))
+    await close(context, args, { stats, isInterrupted })
   if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats })
   else if (totalOf(stats) > 0) {
     const options = { style: stderr.style, width: stderr.columns() }

@@ -32,7 +32,11 @@ const Compile = z.object({
   local: z.string().optional(),
 })
 export type Compile = z.infer<typeof Compile>
-const Line = z.union([Compile, z.object({ name: z.string() }), z.object({ request: z.string() })])
+const Line = z.union([
+  Compile,
+  z.object({ name: z.string() }),
+  z.object({ request: z.string(), isResident: z.boolean().optional() }),
+])
 
 export interface BuildStats extends BuildReport {
   readonly name: string
@@ -51,6 +55,8 @@ export const latestBuild = (cacheDirectory: string): string | undefined =>
   logsIn(join(cacheDirectory, 'builds'))[0]
 
 export class BuildLog {
+  /** As of the last `stats`: the requests that a resident process closes, once it has sent all of its jobs. */
+  readonly ofResident = new Set<string>()
   readonly #path: string
   readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   readonly #misses = new ReasonTally()
@@ -107,8 +113,10 @@ export class BuildLog {
 
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
-    else if ('request' in line) this.#requests.add(line.request)
-    else {
+    else if ('request' in line) {
+      this.#requests.add(line.request)
+      if (line.isResident === true) this.ofResident.add(line.request)
+    } else {
       const { outcome, ms, node, miss, local } = line
       const file = bounded(line.file)
       this.#counts[outcome] += 1

@@ -280,7 +280,7 @@ export class Build {
       ...this.#identity,
       isResident: this.#deps.isResident,
       report: () => this.log.stats(),
-      onRequest: (id) => this.log.add({ request: id }),
+      onRequest: (id) => this.log.add({ request: id, isResident: this.#deps.isResident }),
     })
     const lookUp = batched(
       HIT_JOBS_MAX,
