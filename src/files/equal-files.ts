@@ -17,18 +17,31 @@ export const areAllCopied = (files: readonly Pick<FileEntry, 'size'>[]): boolean
     ({ size }) => size > 0 && size <= TWIN_BYTES_MAX && size * files.length < TWINS_BYTES_MAX,
   )
 
+// The store has another file for a program.
+const keyOf = ({ digest, executable }: FileEntry): string => (executable ? `x${digest}` : digest)
+
 export class EqualFiles {
   readonly #seen = new Set<string>()
   #copiedBytes = 0
 
   /** To be asked for each file of the tree. */
-  needsCopy({ digest, size, executable }: FileEntry): boolean {
+  needsCopy(file: FileEntry): boolean {
+    const { size } = file
     if (size === 0 || size > TWIN_BYTES_MAX || this.#copiedBytes >= TWINS_BYTES_MAX) return false
-    // The store has another file for a program.
-    const key = executable ? `x${digest}` : digest
+    const key = keyOf(file)
     const isTwin = this.#seen.has(key)
     if (isTwin) this.#copiedBytes += Math.max(size, BLOCK_BYTES)
     else this.#seen.add(key)
     return isTwin
+  }
+
+  get hasCopies(): boolean {
+    return this.#copiedBytes > 0
+  }
+
+  /** Follows a change of a tree without copies. False if the changed tree needs one. */
+  replace(removed: readonly FileEntry[], added: readonly FileEntry[]): boolean {
+    for (const file of removed) this.#seen.delete(keyOf(file))
+    return !added.some((file) => this.needsCopy(file))
   }
 }

@@ -23,6 +23,7 @@ import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/digest.ts'
 import { encodeTree, type Entry } from '../../src/wire/tree.ts'
+import { Dice } from '../sim/dice.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
 const log = pino({ level: 'silent' })
@@ -322,4 +323,54 @@ test('materialized: a writable tree takes a large directory from one that is not
   second.release()
   assert.notEqual((await acquire('b', 'another cc')).inode, second.inode)
   assert.equal((await acquire('c')).inode, second.inode)
+})
+
+/** All that a build can see of a tree, with the first name of each inode. */
+function describeTree(top: string, name = '', inodes = new Map<number, string>()): unknown {
+  const stat = lstatSync(top + name)
+  if (!inodes.has(stat.ino)) inodes.set(stat.ino, name)
+  const facts = [name, stat.mode, stat.mtimeMs, inodes.get(stat.ino)]
+  if (stat.isSymbolicLink()) return [facts, readlinkSync(top + name)]
+  if (stat.isFile()) return [facts, readFileSync(top + name, 'utf8')]
+  return [
+    facts,
+    readdirSync(top + name).map((child) => describeTree(top, `${name}/${child}`, inodes)),
+  ]
+}
+
+test('a patched layer equals a new tree, and a layer in use stays as it is', async () => {
+  await using world = await setUp()
+  const { store, trees } = world
+  await using fresh = await openMaterialized(
+    { clock: systemClock(), store, log },
+    { directory: join(world.path, 'fresh') },
+  )
+  const dice = new Dice(1)
+  const file = async (text: string): Promise<Entry> => ({
+    kind: 'file',
+    ...(await store.put(Buffer.from(text))),
+    executable: dice.chance(0.2),
+  })
+  const dir = async (entries: readonly Entry[]): Promise<Extract<Entry, { kind: 'dir' }>> => ({
+    kind: 'dir',
+    ...(await store.put(encodeTree(entries.map((entry, at) => ({ name: `n${at}`, entry }))))),
+  })
+  const any = async (depth: number): Promise<Entry> => {
+    if (dice.chance(0.15)) return { kind: 'symlink', target: `n${dice.between(0, 2)}` }
+    if (depth === 2 || dice.chance(0.4))
+      return file(dice.chance(0.2) ? '' : `${dice.between(20, 50)}`)
+    return dir(await Array.fromAsync({ length: dice.between(0, 3) }, () => any(depth + 1)))
+  }
+  const common = await dir(await Array.fromAsync({ length: 25 }, (_, at) => file(`${at}`)))
+  let previous: { path: string; release: () => void; expected: unknown } | undefined
+  for (let round = 0; round < 40; round++) {
+    const entry = await dir([common, await any(0), await any(0)])
+    const layer = await trees.acquire(entry, 'layer')
+    const expected = describeTree((await fresh.acquire(entry)).path)
+    assert.deepEqual(describeTree(layer.path), expected)
+    if (previous) assert.deepEqual(describeTree(previous.path), previous.expected)
+    previous?.release()
+    previous = { ...layer, expected }
+  }
+  assert(readdirSync(join(world.path, 'trees/tree')).length < 20, 'most layers were patched')
 })

@@ -609,7 +609,7 @@ test('fetcher: a directory that the store loses again and again is given up', as
   assert.equal(source.asked.length, 4)
 })
 
-test('fetcher: a large directory is not looked through again until blobs leave the store', async (t) => {
+test('fetcher: a directory of 50 files is not looked through again until blobs leave the store', async (t) => {
   const store = openMemoryBlobStore()
   const clock = systemClock()
   const complete = new CompleteTrees(clock)
@@ -619,7 +619,7 @@ test('fetcher: a large directory is not looked through again until blobs leave t
     ...(await store.put(encodeTree(tree))),
   })
   const refs = await Promise.all(
-    Array.from({ length: 1_000 }, (_, at) => store.put(text(`file ${at}`))),
+    Array.from({ length: 50 }, (_, at) => store.put(text(`file ${at}`))),
   )
   const tools = await dirOf(
     refs.map((ref, at) => ({ name: `f${at}`, entry: { kind: 'file', ...ref, executable: false } })),

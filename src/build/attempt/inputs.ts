@@ -5,6 +5,7 @@ import { mapLimited } from '../../io/async/map-limited.ts'
 import { togetherOrAlone } from '../../store/fetch/together.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
 import { entriesByName, type Action } from '../../wire/action.ts'
+import { isCompile } from '../../wire/compile-action.ts'
 import type { Digest } from '../../wire/digest.ts'
 import type { BytesMoved } from '../../wire/facts.ts'
 import type { PeerRecord } from '../../wire/peer-record.ts'
@@ -114,10 +115,11 @@ export async function layInputs(
   { mayOverlay = true }: { readonly mayOverlay?: boolean } = {},
 ): Promise<LaidInputs> {
   using held = new DisposableStack()
+  const linked = isCompile(action) ? 'layer' : 'link'
   const pathOf = async (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> => {
     const materialised = await trees.acquire(
       entry,
-      action.argv[0] === BUILTIN_STORE ? 'object' : 'link',
+      action.argv[0] === BUILTIN_STORE ? 'object' : linked,
     )
     held.defer(() => materialised.release())
     return materialised.path

@@ -12,6 +12,7 @@ import { basename, dirname, join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { remember } from '../../base/oldest.ts'
 import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import type {
@@ -29,6 +30,7 @@ import { decodeTree, entryIn, TREE_DEPTH_MAX, type Entry } from '../../wire/tree
 import { EqualFiles } from '../../files/equal-files.ts'
 import { CopyPool } from './copy-pool.ts'
 import { coresOf, isCoreOf, type Subtree } from './tree-cores.ts'
+import { applyPatch, filesOf, sizeOfPatch, TreeDiffs, type Patch } from './tree-patch.ts'
 
 /** Names in all kept trees together, and bytes that their links hold on the disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -48,6 +50,11 @@ const BYTES_PER_LISTING_BYTE = 128
 const JOBS_AT_ONCE = 4
 /** Unused trees whose cores are compared with a new tree, the newest ones. */
 const DONORS_MAX = 8
+/** Layers that may be patched, and the names in each. */
+const PATCHABLE_MAX = 256
+const PATCHABLE_ENTRIES_MAX = 5_000
+/** A patch blocks the main thread: some 10 ms at this size. */
+const CHANGES_MAX = 512
 /** Like the store's files: a build must not see when its inputs came. */
 const FILE_TIME_SECONDS = 1
 /** The time in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
@@ -60,8 +67,13 @@ const CLONE = constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE
 type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
 
 type DirEntry = Extract<Entry, { kind: 'dir' }>
-/** `writable` trees have links too, to copies. `object` is `link` with the directory modes of a Nix store. */
-type How = 'link' | 'object' | 'writable' | 'copy'
+/**
+ * `object` is `link` with the directory modes of a Nix store. `layer` is `link` for a tree that is seldom needed twice, and
+ * may be patched into a similar one.
+ */
+type Linked = 'link' | 'object' | 'layer'
+/** `writable` trees have links too, to copies. */
+type How = Linked | 'writable' | 'copy'
 
 interface TreesOptions {
   readonly directory: string
@@ -80,7 +92,7 @@ interface Materialised {
 
 export interface MaterializedTrees extends AsyncDisposable {
   /** Everything must be in the store. Throws MESH0501 for what is not, MESH0503 for a full disk. */
-  acquire(entry: MountableEntry, how?: 'link' | 'object'): Promise<Materialised>
+  acquire(entry: MountableEntry, how?: Linked): Promise<Materialised>
   /** Whether `acquireWritable` may be called. */
   readonly hasWritable: boolean
   /** Like `acquire`, with files that belong to the build and have writable modes: only to be the lower layer of an overlay. */
@@ -129,6 +141,12 @@ interface Donor {
   readonly core: Subtree
 }
 
+interface Patchable {
+  readonly entry: DirEntry
+  readonly tree: KeptTree
+  readonly equal: EqualFiles
+}
+
 class Trees implements MaterializedTrees {
   readonly #clock: Clock
   readonly #store: BlobStore
@@ -143,6 +161,9 @@ class Trees implements MaterializedTrees {
   readonly #kept = new Map<string, KeptTree>()
   /** The trees that have a core, oldest first. */
   readonly #withCores = new Map<string, KeptTree>()
+  /** Layers that only one build has used, in the order of their release. */
+  readonly #patchable = new Map<string, Patchable>()
+  readonly #diffs: TreeDiffs
   readonly #making = new Map<string, Promise<KeptTree>>()
   #entryCount = 0
   #bytes = 0
@@ -159,6 +180,7 @@ class Trees implements MaterializedTrees {
     })
     this.#clock = deps.clock
     this.#store = deps.store
+    this.#diffs = new TreeDiffs(deps.store)
     this.#log = deps.log
     this.#workers = deps.workers ?? inlineFileWorkers()
     this.#directory = options.directory
@@ -180,7 +202,7 @@ class Trees implements MaterializedTrees {
     if (left.length > 0) this.#remove(stale)
   }
 
-  async acquire(entry: MountableEntry, how: 'link' | 'object' = 'link'): Promise<Materialised> {
+  async acquire(entry: MountableEntry, how: Linked = 'link'): Promise<Materialised> {
     if (entry.kind === 'file') {
       const path = await this.#store.pathOf(entry.digest, entry.executable)
       if (path === undefined) throw missing(entry)
@@ -204,6 +226,8 @@ class Trees implements MaterializedTrees {
       this.#forget(key, tree)
       tree = undefined
     }
+    // A layer that is needed twice, such as a toolchain, will be needed again.
+    this.#patchable.delete(key)
     // Again when it was evicted between its making and our turn.
     while (tree === undefined || this.#kept.get(key) !== tree) tree = await this.#make(entry, how)
     tree.useCount++
@@ -216,6 +240,8 @@ class Trees implements MaterializedTrees {
         if (isReleased) return
         isReleased = true
         tree.useCount--
+        const layer = this.#patchable.get(key)
+        if (layer !== undefined) remember(this.#patchable, key, layer, PATCHABLE_MAX)
         if (this.#kept.get(key) !== tree) this.#removeUnused(tree)
         this.#evict()
       },
@@ -241,9 +267,18 @@ class Trees implements MaterializedTrees {
     let donor: Donor | undefined
     try {
       if (how === 'writable') donor = await this.#takeDonor(entry)
-      const laid = await this.#lay(entry, temporary, how, donor)
-      moveTree(temporary, path)
-      const tree = { ...laid, path, madeAtMs: donor?.tree.madeAtMs ?? nowMs, useCount: 0 }
+      const patched = how === 'layer' ? await this.#patch(entry) : undefined
+      const { equal, ...laid } =
+        patched ?? (await this.#lay(entry, temporary, how === 'layer' ? 'link' : how, donor))
+      moveTree(patched?.path ?? temporary, path)
+      const tree = {
+        ...laid,
+        path,
+        madeAtMs: (patched ?? donor?.tree)?.madeAtMs ?? nowMs,
+        useCount: 0,
+      }
+      if (how === 'layer' && !equal.hasCopies && tree.entryCount <= PATCHABLE_ENTRIES_MAX)
+        remember(this.#patchable, key, { entry, tree, equal }, PATCHABLE_MAX)
       this.#entryCount += tree.entryCount
       this.#bytes += tree.bytes
       this.#kept.set(key, tree)
@@ -257,6 +292,50 @@ class Trees implements MaterializedTrees {
     } finally {
       if (donor !== undefined) this.#discard(donor.tree.path)
     }
+  }
+
+  /** Patches an unused layer into `entry`; undefined if a new tree is cheaper or necessary. */
+  async #patch(entry: DirEntry): Promise<(KeptTree & LaidTree) | undefined> {
+    for (const { key, layer, patch } of await this.#patchesTo(entry)) {
+      const { tree, equal } = layer
+      // Another build may have taken the layer during the comparison.
+      if (this.#patchable.get(key) !== layer || tree.useCount > 0) continue
+      this.#patchable.delete(key)
+      const [removed, added] = [filesOf(patch.removed), filesOf(patch.added)]
+      if (!equal.replace(removed, added)) return undefined
+      this.#unlist(key, tree)
+      try {
+        await applyPatch(tree.path, patch, {
+          pathOf: (file) => this.#pathOf(file),
+          timeSeconds: FILE_TIME_SECONDS,
+        })
+      } catch (error) {
+        this.#log.debug({ err: error, path: tree.path }, 'layer was not patched')
+        this.#remove(tree.path)
+        return undefined
+      }
+      const entryCount = tree.entryCount + patch.added.length - patch.removed.length
+      return { ...tree, equal, entryCount, bytes: tree.bytes + bytesOf(added) - bytesOf(removed) }
+    }
+    return undefined
+  }
+
+  /** The smallest patch first. */
+  async #patchesTo(entry: DirEntry): Promise<{ key: string; layer: Patchable; patch: Patch }[]> {
+    const sinceMs = this.#clock.nowMs() - TREE_BELIEVED_MS
+    const unused = [...this.#patchable].filter(
+      ([, { tree }]) => tree.useCount === 0 && tree.madeAtMs > sinceMs,
+    )
+    const found = []
+    for (const [key, layer] of unused.slice(-DONORS_MAX)) {
+      const patch = await this.#diffs.between(
+        layer.entry,
+        entry,
+        Math.min(CHANGES_MAX, layer.tree.entryCount),
+      )
+      if (patch !== undefined) found.push({ key, layer, patch })
+    }
+    return found.toSorted((a, b) => sizeOfPatch(a.patch) - sizeOfPatch(b.patch))
   }
 
   /** An unused tree with a core that `entry` has at the same path. The caller discards it. */
@@ -308,11 +387,12 @@ class Trees implements MaterializedTrees {
       }
       level = made.flatMap(({ below }) => below).filter((below) => below.path !== corePath)
     }
-    if (donor === undefined || corePath === undefined) return { ...sum, cores: coresOf(subtrees) }
+    if (donor === undefined || corePath === undefined)
+      return { ...sum, equal, cores: coresOf(subtrees) }
     renameSync(join(donor.tree.path, donor.core.path), corePath)
     utimesSync(dirname(corePath), WRITABLE_TIME_SECONDS, WRITABLE_TIME_SECONDS)
     const moved = donor.tree.cores.slice(donor.tree.cores.indexOf(donor.core))
-    return { ...sum, cores: moved.filter((core) => isCoreOf(sum, core)) }
+    return { ...sum, equal, cores: moved.filter((core) => isCoreOf(sum, core)) }
   }
 
   async #layBatch(
@@ -421,6 +501,7 @@ class Trees implements MaterializedTrees {
   #unlist(key: string, tree: KeptTree): void {
     this.#kept.delete(key)
     this.#withCores.delete(key)
+    this.#patchable.delete(key)
     this.#entryCount -= tree.entryCount
     this.#bytes -= tree.bytes
   }
@@ -449,7 +530,7 @@ class Trees implements MaterializedTrees {
 }
 
 const keyOf = ({ digest }: DirEntry, how: How): string =>
-  how === 'link' ? digest : `${digest}.${how}`
+  how === 'link' || how === 'layer' ? digest : `${digest}.${how}`
 
 /** Only root can move a read-only directory to another parent, since that changes its `..`. */
 function moveTree(from: string, to: string): void {
@@ -463,7 +544,10 @@ function moveTree(from: string, to: string): void {
   }
 }
 
-type LaidTree = Pick<KeptTree, 'entryCount' | 'bytes' | 'cores'>
+type LaidTree = Pick<KeptTree, 'entryCount' | 'bytes' | 'cores'> & { readonly equal: EqualFiles }
+
+const bytesOf = (files: readonly FileEntry[]): number =>
+  files.reduce((sum, { size }) => sum + size, 0)
 
 /** Removes an empty directory; false where there is one that is not empty. */
 async function isGone(path: string): Promise<boolean> {

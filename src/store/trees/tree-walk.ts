@@ -2,11 +2,14 @@
 import { MeshError } from '../../base/errors.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import { TREE_DEPTH_MAX, type Entry, type Tree } from '../../wire/tree.ts'
-import type { CompleteTrees, WalkedDirectory } from '../fetch/complete-trees.ts'
+import {
+  LARGE_BLOBS_MIN,
+  type CompleteTrees,
+  type WalkedDirectory,
+} from '../fetch/complete-trees.ts'
 
 /** Blobs of the trees that are fetched together. */
 const TREE_BLOBS_MAX = 500_000
-const LARGE_BLOBS_MIN = 1_000
 
 /** A blob, and the first place where the walk met it. */
 interface Place {
@@ -38,7 +41,7 @@ export class TreeWalk {
   readonly #files = new Map<Digest, Place>()
   readonly #entered: Directory[] = []
   readonly #found: Directory[] = []
-  #hasCompletePart = false
+  #hasLargePart = false
 
   constructor(entries: readonly Entry[], complete: CompleteTrees | undefined) {
     this.#complete = complete
@@ -52,7 +55,7 @@ export class TreeWalk {
 
   /** Whether the trees are large, or share a directory with a large one. */
   get isLarge(): boolean {
-    return this.#hasCompletePart || this.#blobCount >= LARGE_BLOBS_MIN
+    return this.#hasLargePart || this.#blobCount >= LARGE_BLOBS_MIN
   }
 
   get #blobCount(): number {
@@ -93,7 +96,8 @@ export class TreeWalk {
     const place = { ref: { digest, size }, name, parent }
     const knownBytes = kind === 'dir' ? this.#complete?.bytesOf(digest) : undefined
     this.bytes += knownBytes ?? size
-    this.#hasCompletePart ||= knownBytes !== undefined
+    this.#hasLargePart ||=
+      knownBytes !== undefined && this.#complete?.isOfLargeTree(digest) === true
     if (kind === 'dir') this.#directories.add(digest)
     else this.#files.set(digest, place)
     if (kind === 'dir' && knownBytes === undefined)

@@ -1,0 +1,136 @@
+/**
+ * Turns a tree of hard links into a similar one in place. Two compiles of a project share most of their headers, so this
+ * takes a few system calls where a new tree takes several for each header.
+ */
+import {
+  chmodSync,
+  linkSync,
+  lutimesSync,
+  mkdirSync,
+  rmdirSync,
+  symlinkSync,
+  unlinkSync,
+  writeFileSync,
+} from 'node:fs'
+import { dirname } from 'node:path'
+import { remember } from '../../base/oldest.ts'
+import type { FileEntry } from '../../files/threads/lay-job.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
+import type { BlobRef, Digest } from '../../wire/digest.ts'
+import { decodeTree, sameEntry, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
+
+const LISTINGS_MAX = 256
+/** About 1,000 names. A tree in which a larger directory differs is not patched. */
+const LISTING_BYTES_MAX = 80 * 1024
+
+type Listing = ReadonlyMap<string, Entry>
+
+interface Change {
+  /** From the top of the tree, with a leading slash. */
+  readonly path: string
+  readonly entry: Entry
+}
+
+/** Both lists have parents before their children. */
+export interface Patch {
+  readonly removed: Change[]
+  readonly added: Change[]
+}
+
+export const sizeOfPatch = ({ removed, added }: Patch): number => removed.length + added.length
+
+export const filesOf = (changes: readonly Change[]): FileEntry[] =>
+  changes.map(({ entry }) => entry).filter((entry) => entry.kind === 'file')
+
+interface Pair {
+  readonly path: string
+  readonly depth: number
+  readonly from?: BlobRef
+  readonly to?: BlobRef
+}
+
+export class TreeDiffs {
+  readonly #store: Pick<BlobStore, 'read'>
+  readonly #listings = new Map<Digest, Listing>()
+
+  constructor(store: Pick<BlobStore, 'read'>) {
+    this.#store = store
+  }
+
+  /** Undefined if there are more than `changesMax` changes, or a listing is not available. */
+  async between(old: BlobRef, wanted: BlobRef, changesMax: number): Promise<Patch | undefined> {
+    const patch: Patch = { removed: [], added: [] }
+    const pairs: Pair[] = [{ path: '', depth: 0, from: old, to: wanted }]
+    for (const pair of pairs) {
+      const [from, to] = [await this.#listingOf(pair.from), await this.#listingOf(pair.to)]
+      if (from === undefined || to === undefined || pair.depth >= TREE_DEPTH_MAX) return undefined
+      const compare = (name: string, before?: Entry, after?: Entry): void => {
+        if (before && after && sameEntry(before, after)) return
+        const path = `${pair.path}/${name}`
+        const below = {
+          ...(before?.kind === 'dir' && { from: before }),
+          ...(after?.kind === 'dir' && { to: after }),
+        }
+        if (below.from ?? below.to) pairs.push({ path, depth: pair.depth + 1, ...below })
+        if (below.from && below.to) return
+        if (before) patch.removed.push({ path, entry: before })
+        if (after) patch.added.push({ path, entry: after })
+      }
+      for (const [name, entry] of from) compare(name, entry, to.get(name))
+      for (const [name, entry] of to) if (!from.has(name)) compare(name, undefined, entry)
+      if (sizeOfPatch(patch) > changesMax) return undefined
+    }
+    return patch
+  }
+
+  async #listingOf(ref: BlobRef | undefined): Promise<Listing | undefined> {
+    if (ref === undefined) return new Map()
+    let listing = this.#listings.get(ref.digest)
+    if (listing === undefined) {
+      const bytes = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
+      if (bytes === undefined || bytes.byteLength > LISTING_BYTES_MAX) return undefined
+      listing = new Map(decodeTree(bytes).map(({ name, entry }) => [name, entry]))
+    }
+    remember(this.#listings, ref.digest, listing, LISTINGS_MAX)
+    return listing
+  }
+}
+
+/** Leaves the same modes and times as a new tree has. After a failure the tree is useless. */
+export async function applyPatch(
+  top: string,
+  { removed, added }: Patch,
+  {
+    pathOf,
+    timeSeconds,
+  }: { readonly pathOf: (file: FileEntry) => Promise<string>; readonly timeSeconds: number },
+): Promise<void> {
+  const touched = new Set<string>()
+  for (const { path, entry } of removed.toReversed()) {
+    if (entry.kind === 'dir') rmdirSync(top + path)
+    else unlinkSync(top + path)
+    touched.add(dirname(path)).delete(path)
+  }
+  for (const { path, entry } of added) {
+    touched.add(dirname(path))
+    if (entry.kind === 'file' && entry.size > 0) linkSync(await pathOf(entry), top + path)
+    else {
+      create(top + path, entry)
+      touched.add(path)
+    }
+  }
+  for (const path of touched) lutimesSync(top + path, timeSeconds, timeSeconds)
+}
+
+/** A directory, a symbolic link or an empty file. */
+function create(path: string, entry: Entry): void {
+  if (entry.kind === 'symlink') symlinkSync(entry.target, path)
+  else if (entry.kind === 'dir') {
+    mkdirSync(path)
+    chmodSync(path, 0o755)
+  } else {
+    writeFileSync(path, '', { flag: 'wx' })
+    chmodSync(path, entry.executable ? 0o555 : 0o444)
+  }
+}
