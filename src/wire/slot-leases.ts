@@ -28,6 +28,8 @@ const SlotJob = z.object({
   /** One of the two is present. The worker chooses the id of the job's own attempt. */
   running: RunningAttempt.optional(),
   finished: FinishedAttempt.optional(),
+  /** With `running`: the slot is recalled, and starts no job after this one. */
+  isLast: z.boolean().optional(),
 })
 export type SlotJob = z.infer<typeof SlotJob>
 export const SlotJobs = z.array(SlotJob).max(1_024)

@@ -358,7 +358,7 @@ test('a patched layer equals a new tree, and a layer in use stays as it is', asy
   const any = async (depth: number): Promise<Entry> => {
     if (dice.chance(0.15)) return { kind: 'symlink', target: `n${dice.between(0, 2)}` }
     if (depth === 2 || dice.chance(0.4))
-      return file(dice.chance(0.2) ? '' : `${dice.between(20, 50)}`)
+      return file(dice.chance(0.2) ? '' : `${dice.between(20, 90)}`)
     return dir(await Array.fromAsync({ length: dice.between(0, 3) }, () => any(depth + 1)))
   }
   const common = await dir(await Array.fromAsync({ length: 25 }, (_, at) => file(`${at}`)))

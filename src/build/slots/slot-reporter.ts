@@ -93,10 +93,12 @@ export class SlotReporter implements Disposable {
   async #sendBatch(): Promise<void> {
     const { clock, log, send, onAnswer } = this.#deps
     const finished = this.#unreported.slice(0, FINISHED_MAX).map(({ job }) => job)
-    const jobs = this.#deps.running().slice(0, RUNNING_MAX)
+    const hasMore = this.#unreported.length > finished.length
+    // The root takes a running job as proof that it knows all earlier jobs of that slot.
+    const jobs = hasMore ? [] : this.#deps.running().slice(0, RUNNING_MAX)
     if (finished.length + jobs.length === 0) return
     const sentAtMs = clock.nowMs()
-    this.#isUrgent = this.#unreported.length > finished.length
+    this.#isUrgent = hasMore
     const sending = send([...finished, ...jobs]).catch((error: unknown) => {
       if (!this.#hasFailed) log.info({ err: error }, 'jobs of slots were not reported')
       return undefined

@@ -72,7 +72,13 @@ export class Slot {
     return this.#job === undefined
   }
   get running(): SlotJob | undefined {
-    return this.#job && { ...this.#job.report, running: this.#job.attempt.told }
+    return (
+      this.#job && {
+        ...this.#job.report,
+        running: this.#job.attempt.told,
+        isLast: this.#isRecalled,
+      }
+    )
   }
 
   /** The root has answered a report that was sent at this time. */
