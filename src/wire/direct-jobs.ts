@@ -16,7 +16,7 @@ export const DirectJob = z.object({
 export type DirectJob = z.infer<typeof DirectJob>
 
 export const DirectOutcome = z.discriminatedUnion('kind', [
-  /** The node has verified the worker's signature, and has the outputs or knows where they are. */
+  /** The authenticated worker built this job. The node has the outputs or knows where they are. */
   z.object({
     kind: z.literal('built'),
     result: JobResult.omit({ job: true }),
