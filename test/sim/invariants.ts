@@ -69,7 +69,7 @@ function checkLeases(sim: Simulation, { openJobs, leases }: Scheduler['state']):
   for (const jobs of openJobs.values())
     for (const job of jobs)
       for (const attempt of job.attempts) {
-        if (!isLive(attempt)) continue
+        if (!isLive(attempt) || attempt.inSlot !== undefined) continue
         extra -= 1
         sim.check(
           leases.get(attempt.node.peerId)?.has(attempt) === true,
@@ -196,7 +196,8 @@ function checkJob(sim: Simulation, scheduler: Scheduler, job: Job): void {
   for (const attempt of live) {
     const node = scheduler.nodes.get(attempt.node.peerId)
     sim.check(
-      node === undefined || node.attempts.has(attempt),
+      node === undefined ||
+        node.attempts.has(scheduler.state.attempts.get(attempt.inSlot ?? '') ?? attempt),
       `${attempt.id} has no reservation on ${attempt.node.name}`,
     )
   }
@@ -340,7 +341,11 @@ function durableState(scheduler: Scheduler): Record<string, string> {
     ]),
     factSeq: String(state.factSeq),
     learnt: stable([...state.estimates.snapshot()]),
-    open: stable([...state.openJobs].map(([key, jobs]) => [key, [...jobs].map(({ id }) => id)])),
+    open: stable(
+      [...state.openJobs]
+        .filter(([, [job]]) => job?.slot === undefined)
+        .map(([key, jobs]) => [key, [...jobs].map(({ id }) => id)]),
+    ),
   }
   for (const [id, request] of state.requests) {
     const { bindings, bytes, notices, unsettledCount, failedCount } = request
@@ -373,6 +378,8 @@ function durableState(scheduler: Scheduler): Record<string, string> {
       ])
   }
   for (const [id, job] of state.jobs) {
+    // A slot is durable from its grant on.
+    if (job.slot !== undefined && job.attempts.length === 0) continue
     // Whether it was looked up already is not durable.
     const phase = job.phase === 'lookup' ? 'waiting' : job.phase
     const attempts = job.attempts.map((attempt) => [

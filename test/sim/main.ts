@@ -1,5 +1,5 @@
 /**
- * `npm run sim -- --seeds N [--seed S] [--nodes N] [--shape SHAPE] [--mood MOOD] [--hasty] [--parts] [--restores] [--failovers] [--trace]`: N
+ * `npm run sim -- --seeds N [--seed S] [--nodes N] [--shape SHAPE] [--mood MOOD] [--hasty] [--parts] [--direct] [--restores] [--failovers] [--trace]`: N
  * runs, from seed S on; ends at the first broken invariant, with its seed and the end of its trace. From 500 nodes on it
  * is one farm without trouble, `--height` levels high.
  */
@@ -14,7 +14,7 @@ const CHOICES = ['any', 'owner', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
-const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
+const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
 
 const { values } = parseArgs({
   options: {
@@ -27,6 +27,7 @@ const { values } = parseArgs({
     jobs: { type: 'string', default: '20000' },
     hasty: { type: 'boolean', default: false },
     parts: { type: 'boolean', default: false },
+    direct: { type: 'boolean', default: false },
     restores: { type: 'boolean', default: false },
     failovers: { type: 'boolean', default: false },
     trace: { type: 'boolean', default: false },
@@ -73,6 +74,7 @@ function run(number: number, onTrace: (line: string) => void): void {
         nodeCount: nodes,
         isHasty: values.hasty,
         isInParts: values.parts,
+        isDirect: values.direct,
         onTrace,
       }).run(),
     )
@@ -106,7 +108,7 @@ for (let number = seed; number < seed + runs; number += 1) {
         ? error.message
         : `seed ${number}: ${error instanceof Error ? error.stack : String(error)}`
     const chosen = mood === undefined ? '' : ` --mood ${mood}`
-    const flags = `${values.hasty ? ' --hasty' : ''}${values.parts ? ' --parts' : ''}${values.restores ? ' --restores' : ''}${values.failovers ? ' --failovers' : ''}`
+    const flags = `${values.hasty ? ' --hasty' : ''}${values.parts ? ' --parts' : ''}${values.direct ? ' --direct' : ''}${values.restores ? ' --restores' : ''}${values.failovers ? ' --failovers' : ''}`
     process.stderr.write(
       `${tail.slice(-TRACE_SHOWN).join('\n')}\n${message}\nagain: npm run sim -- --seeds 1 --seed ${number} --nodes ${nodes} --shape ${shape}${chosen}${flags} --trace\n`,
     )

@@ -7,7 +7,7 @@ import type { Digest } from '../../src/wire/digest.ts'
 import { Fact, type RequestWire } from '../../src/wire/facts.ts'
 import type { ActionResult } from '../../src/wire/result.ts'
 import type { PeerRecord } from '../../src/wire/peer-record.ts'
-import type { SyncMessage } from '../../src/wire/work-messages.ts'
+import { type SyncMessage, FEATURE_SLOTS } from '../../src/wire/work-messages.ts'
 import type { Copy, Effect, Event, Moment, Seen } from '../../src/scheduler/state/events.ts'
 import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
@@ -18,6 +18,7 @@ import { checkDesired, checkState, DurableIndex, StoringWatch } from './invarian
 import { PatienceWatch } from './patience-watch.ts'
 import type { Simulation } from './simulation.ts'
 import type { Orders, SimWorker } from './sim-worker.ts'
+import { checkRunsOnce } from './sim-slots.ts'
 
 /** What survives a crash. */
 export class Disk {
@@ -139,10 +140,16 @@ export class SimOwner {
     if (!this.isAlive) return
     this.#take(this.scheduler.apply(event, this.#moment()))
     checkState(this.#sim, this.scheduler)
+    checkRunsOnce(this.#sim, this)
     this.#events += 1
     if (this.#events % COMPACT_EVERY === 0) this.#compaction = this.#beginCompaction()
     this.#storing.look(this.scheduler)
     this.#patience.look(this.scheduler)
+  }
+
+  applyDurably(event: Event, done: () => void): void {
+    this.apply(event)
+    this.#whenSynced(done)
   }
 
   submit(request: RequestWire, onAccepted: () => void): void {
@@ -158,7 +165,12 @@ export class SimOwner {
 
   attach(worker: SimWorker, record: PeerRecord, boot: string, connection: Connection): void {
     this.#ports.set(worker.peerId, { worker, connection, seq: 0, isAsked: false })
-    this.apply({ type: 'node-up', record, version: { mesh: '0', protocols: [] }, boot })
+    this.apply({
+      type: 'node-up',
+      record,
+      version: { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
+      boot,
+    })
   }
 
   detach(worker: SimWorker, connection: Connection): void {

@@ -23,6 +23,8 @@ import {
 import { fileEntry, peerOf, sha, sourceOf, unsigned } from '../scheduler/samples.ts'
 import { Connection, SILENCE_MS } from './connection.ts'
 import type { Simulation } from './simulation.ts'
+import { SimSlot } from './sim-slots.ts'
+import { SLOT_VARIABLE } from '../../src/wire/slot-leases.ts'
 
 /** ok: outputs hang on the action. constant: always the same outputs. random: other outputs each time. broken: the node fails it now and then. slow: longer than small limits. */
 const BEHAVIOURS = ['ok', 'constant', 'random', 'fail', 'broken', 'slow'] as const
@@ -69,6 +71,7 @@ interface Run {
   limits: Limits
   startedAtMs: number
   timers: Timer[]
+  slot?: SimSlot
 }
 
 export interface Machine {
@@ -331,8 +334,17 @@ export class SimWorker {
       cpus <= this.machine.cpus && memoryBytes <= this.machine.memoryBytes,
       `${this.machine.name} runs ${cpus} cpus and ${memoryBytes} bytes at once, it has ${this.machine.cpus} and ${this.machine.memoryBytes}`,
     )
-    this.#after(run, this.#sim.dice.between(5, 300), () => this.#fetch(run))
+    if (SLOT_VARIABLE in lease.action.env) this.#serve(run)
+    else this.#after(run, this.#sim.dice.between(5, 300), () => this.#fetch(run))
     return true
+  }
+
+  #serve(run: Run): void {
+    run.phase = 'building'
+    run.slot ??= new SimSlot(this.#sim, this, run.lease)
+    if (run.slot.isOver) return this.#end(run.lease.attempt, { kind: 'returned', message: 'idle' })
+    run.slot.report()
+    this.#after(run, 1_000, () => this.#serve(run))
   }
 
   #after(run: Run, ms: number, fire: () => void): void {

@@ -57,6 +57,12 @@ test('simulation: all invariants hold where requests are submitted in parts', ()
   runSeeds(5_100, 3, { nodeCount: 4, isInParts: true, isCompared: true, isEncoded: true })
 })
 
+test('simulation: all invariants hold where builds send their jobs to slots', () => {
+  const reports = runSeeds(6_000, 8, { nodeCount: 4, isDirect: true })
+  assert(reports.reduce((sum, { directJobs }) => sum + directJobs, 0) > 100)
+  runSeeds(6_100, 2, { nodeCount: 2, isDirect: true, isEncoded: true })
+})
+
 test('simulation: seeds that once broke an invariant do so no more', () => {
   for (const seed of REGRESSIONS) new Simulation({ seed, nodeCount: 6 }).run()
   // A stored result was refused for lack of programs that no node for the job has.

@@ -35,6 +35,7 @@ import {
   type Plan,
 } from './workload.ts'
 import type { RequestWire } from '../../src/wire/facts.ts'
+import { directPlans, SimSession } from './sim-slots.ts'
 
 /** Requests come, and things go wrong, until then. */
 const ROUGH_MS = 60_000
@@ -59,6 +60,8 @@ export interface SimOptions {
   readonly isHasty?: boolean
   /** Half of the requests are submitted in parts. */
   readonly isInParts?: boolean
+  /** Further builds send their jobs to slots. */
+  readonly isDirect?: boolean
 }
 
 export interface SimReport {
@@ -67,6 +70,7 @@ export interface SimReport {
   readonly virtualMs: number
   readonly requests: { done: number; failed: number; cancelled: number }
   readonly facts: number
+  readonly directJobs: number
   readonly crashes: number
   /** Copies that were made, and inputs that were somewhere and could not be got to a node. */
   readonly copies: number
@@ -135,9 +139,13 @@ export class Simulation {
       isCompared: this.isCompared,
       isHasty: options.isHasty === true,
     })
+    if (options.isDirect === true) plans.push(...directPlans(dice))
     this.#clients = plans.map((plan, at) => ({
       plan,
-      unsent: options.isInParts === true && at % 2 === 0 ? partsOf(plan.wire) : [plan.wire],
+      unsent:
+        plan.wire.session !== undefined || (options.isInParts === true && at % 2 === 0)
+          ? partsOf(plan.wire)
+          : [plan.wire],
       isAccepted: false,
       hasCancelled: false,
     }))
@@ -151,6 +159,8 @@ export class Simulation {
     for (const worker of this.#workers) worker.start()
     for (const client of this.#clients)
       this.clock.setTimer(client.plan.atMs - this.clock.nowMs(), () => this.#submit(client))
+    for (const { plan } of this.#clients)
+      if (plan.wire.session !== undefined) new SimSession(this, plan.wire).run()
     if (this.isEventful) this.#troubleSoon(this.dice.pick([400, 1_200, 4_000]))
     this.#runUntil(ROUGH_MS, () => false)
     this.#makePeace()
@@ -590,6 +600,7 @@ export class Simulation {
       virtualMs: this.clock.nowMs(),
       requests,
       facts: this.#disk.facts.length,
+      directJobs: this.#disk.facts.filter((fact) => 'inSlot' in fact).length,
       crashes: this.#crashes,
       copies: this.copies,
       unreached: this.unreached,
