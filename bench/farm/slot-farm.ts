@@ -230,6 +230,6 @@ export class SlotWorker {
     })
     const principal = { user: 'worker', holder: node, roles: [], tags: [] }
     const call = { verb: 'POST', path: '', body, principal, hops: 0 } as const
-    this.#reportIn((await takeSlotReport(this.#farm.driver, call, '')).againMs)
+    this.#reportIn((await takeSlotReport(this.#farm.driver, call, { selfId: '' })).againMs)
   }
 }

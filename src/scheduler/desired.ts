@@ -61,7 +61,6 @@ export class DesiredStates {
       if (!isLive(attempt) || attempt.factSeq > syncedSeq) continue
       const jobLimits = limitsOf(attempt.job)
       if (attempt.confirmed) {
-        if (attempt.job.slot?.isRecalled === true) attempt.job.slot.recallSeq ??= seq
         limits.push({ attempt: attempt.id, limits: jobLimits })
         continue
       }

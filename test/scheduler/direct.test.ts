@@ -152,7 +152,7 @@ test('a returned action does not wait for a recalled slot that runs another job'
     whyView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
     /may have started/,
   )
-  report(node, slotJob(slot, b, 'running'))
+  report(node, { ...slotJob(slot, b, 'running'), isLast: true })
   node.take()
   assert.deepEqual(buildsOn(node), ['a'])
 })
@@ -206,6 +206,18 @@ test('an equal job of another user shares the result, also after the first user 
   world.pass(3_000)
   report(node, slotJob(slot, a, 'built'))
   assert.deepEqual([viewOf(world, 'bob').counts.built, buildsOn(node)], [1, []])
+})
+
+test('no new slot begins while an action that the root took back may be on its way to a worker', () => {
+  const { world, node } = begin([a, b], 1)
+  addPart(world, 'bob', [b])
+  const target = { request: requestId('ann'), derivation: 'b' }
+  world.apply({ type: 'lever', lever: { kind: 'cancel', target }, by: 'ann' })
+  const other = slotWorker(world, 'other', 4)
+  assert.deepEqual(other.names, [])
+  node.finish(RETURNED)
+  other.take()
+  assert.deepEqual([...node.names, ...other.names].toSorted(), ['a', 'b'])
 })
 
 test('hold withholds a job, cancel stops it, and a cancelled request loses its slots', () => {

@@ -3,9 +3,10 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
-import { FEATURE_TREE } from '../../src/wire/work-messages.ts'
+import { FEATURE_TREE, FEATURE_SLOTS } from '../../src/wire/work-messages.ts'
 import { derivation, peerOf } from './samples.ts'
 import { broken, World, type WorldNode } from './world.ts'
+import { addPart, RETURNED, slotJob, slotWorker } from './direct-world.ts'
 
 const TOP = peerOf('top')
 /** A world takes itself for this node. */
@@ -24,7 +25,7 @@ class Tree {
     this.top.apply({
       type: 'node-up',
       record: { peerId: MIDDLE, name: 'middle', roles: ['worker'], addresses: [], http: null },
-      version: { mesh: '0', protocols: [], features: [FEATURE_TREE] },
+      version: { mesh: '0', protocols: [], features: [FEATURE_TREE, FEATURE_SLOTS] },
       boot: '1',
     })
     this.middle.apply({ type: 'uplink-up', peerId: TOP, boot: '1' })
@@ -158,4 +159,42 @@ test('poison: a death two levels below is a death, and all that died with the no
     ['leaf', 'leaf', 'leaf', 'leaf'],
   )
   assert.equal(leaf.entry.state, 'ready')
+})
+
+test('a slot below a relay takes reports of its worker, and is recalled when that is drained', () => {
+  const tree = new Tree()
+  const node = slotWorker(tree.middle, 'w', 1)
+  tree.talk()
+  addPart(tree.top, 'ann', [derivation('a')])
+  tree.talk()
+  const [grant] = tree.grants.values()
+  assert(grant?.attempt.job.slot !== undefined)
+  tree.top.apply({
+    type: 'slot-report',
+    peerId: node.peerId,
+    jobs: [slotJob(grant.attempt, derivation('a'), 'built')],
+  })
+  assert.partialDeepStrictEqual(tree.top.step('ann', 'a').job?.attempts[0], {
+    state: 'done',
+    runner: { name: 'w' },
+  })
+  tree.top.apply({
+    type: 'lever',
+    lever: { kind: 'drain', order: { selector: 'w', reason: '', deadlineMs: null } },
+    by: 'op',
+  })
+  tree.talk()
+  assert.equal(node.receive()?.limits[0]?.limits.isRecalled, true)
+  node.finish(RETURNED)
+  tree.talk()
+  assert.equal(tree.top.scheduler.state.leases.size, 0)
+})
+
+test('a relay with a released worker gets no slot', () => {
+  const tree = new Tree()
+  const node = tree.middle.node('old')
+  tree.talk()
+  addPart(tree.top, 'ann', [derivation('a')])
+  tree.talk()
+  assert.deepEqual(node.names, ['a'])
 })

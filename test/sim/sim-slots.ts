@@ -73,7 +73,8 @@ export class SimSlot {
   report(): void {
     const { connection, peerId } = this.#worker
     const { owner } = this.#sim
-    const jobs = [...this.jobs.values()]
+    const isLast = this.#worker.running.get(this.#lease.attempt)?.limits.isRecalled
+    const jobs = Array.from(this.jobs.values(), (job) => (job.running ? { ...job, isLast } : job))
     if (jobs.length === 0) return
     const forget = (): void => {
       for (const { name, finished } of jobs) if (finished !== undefined) this.jobs.delete(name)

@@ -387,6 +387,7 @@ class LocalCoordinator implements Coordinator {
     )
     this.#api = new CoordinatorApi({
       driver: this.driver,
+      onWork: deps.onWork,
       actions,
       self,
       survey: this.#survey,

@@ -9,7 +9,7 @@ export function nodesWithoutSlots({ nodes, selfId }: Ledger): NodeEntry[] {
     ({ peerId, connected, environments, version, lacksSlots }) =>
       connected &&
       environments.length > 0 &&
-      peerId !== selfId &&
-      (lacksSlots === true || version.features?.includes(FEATURE_SLOTS) !== true),
+      (lacksSlots === true ||
+        (peerId !== selfId && version.features?.includes(FEATURE_SLOTS) !== true)),
   )
 }

@@ -55,7 +55,7 @@ export function makeSlot(
   assert(resolved !== undefined, 'a direct job takes no outputs of others')
   const step = makeStep(like.request, derivation, { id, index, isWanted: false })
   const job = makeJob(step, { job: id, key: sha256(id) }, resolved)
-  job.slot = { like, running: new Set(), isRecalled: false, recallSeq: undefined }
+  job.slot = { like, running: new Set(), isRecalled: false }
   job.phase = 'waiting'
   job.waiters.add(step)
   step.isIndependent = true

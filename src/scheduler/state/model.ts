@@ -64,8 +64,6 @@ interface Slot {
   readonly running: Set<Attempt>
   /** Volatile. */
   isRecalled: boolean
-  /** Volatile: `seq` of the first message on this connection that had the recall. */
-  recallSeq: number | undefined
 }
 
 /** One derivation of one request. */

@@ -154,10 +154,7 @@ export class Attendance {
     this.#parts.stores.cameUp(record)
     this.#parts.reach.cameUp([record])
     this.#parts.relays.nodeUp(node)
-    for (const attempt of node.attempts) {
-      attempt.sentSeq = 0
-      if (attempt.job.slot !== undefined) attempt.job.slot.recallSeq = undefined
-    }
+    for (const attempt of node.attempts) attempt.sentSeq = 0
     this.#reserveLive(node)
     for (const attempt of [...node.attempts]) this.#parts.occupancy.release(node, attempt)
     this.#ledger.marks.node(node)

@@ -21,6 +21,9 @@ const SHARED_MS = 10_000
 /** A job that is known to need more memory, and declares none, gets a lease of its own that reserves it. */
 const LEARNT_BYTES_MAX = 2 ** 30
 
+/** An action that the root takes back may be on its way to a worker, or queued there. No new slot begins for this long. */
+const IN_FLIGHT_MS = 5_000
+
 interface Parts {
   readonly poison: Poison
   readonly sessions: Sessions
@@ -95,7 +98,14 @@ export class Clearing {
     sessions.marked.add(demand)
     if (job.phase === 'lookup') return false
     if (job.phase === 'waiting' && job.attempts.length === 0) {
-      if (this.#staysDirect(job, demand) || this.#isFenced(job, demand)) return true
+      const isReturned = this.#ledger.state.steps.get(job.id)?.isDurable === true
+      if (this.#staysDirect(job, demand)) return true
+      if (!isReturned && demand.cleared.has(job) && mustRunOnce(job))
+        demand.durableUntilMs = Math.max(
+          demand.durableUntilMs,
+          this.#ledger.moment.nowMs + IN_FLIGHT_MS,
+        )
+      if (this.#isFenced(job, demand)) return true
     }
     this.#withhold(job, demand)
     demand.fenced.delete(job)

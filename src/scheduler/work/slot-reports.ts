@@ -49,8 +49,7 @@ export class SlotReports {
       if (step !== undefined && !this.#isEarly(step)) this.#record(step, slot, reported)
       else if (early.get(reported.name)?.reported.result === undefined)
         remember(early, reported.name, { slot, reported }, EARLY_MAX)
-      if (reported.running !== undefined && this.#knowsRecall(slot))
-        slotSupply.startsNothing(demand, slot)
+      if (reported.isLast === true) slotSupply.startsNothing(demand, slot)
     }
   }
 
@@ -58,12 +57,6 @@ export class SlotReports {
   #isEarly({ phase, job }: Step): boolean {
     if (job?.phase !== 'lookup') return phase === 'blocked'
     return !mustRunOnce(job) || !this.#parts.sessions.demandOf.has(job)
-  }
-
-  /** A relay's acknowledgement says nothing about the worker below it. */
-  #knowsRecall({ job, node, runner }: Attempt): boolean {
-    const heardSeq = this.#ledger.nodes.get(node.peerId)?.heardSeq ?? 0
-    return runner === undefined && heardSeq >= (job.slot?.recallSeq ?? Number.POSITIVE_INFINITY)
   }
 
   /** Records the early reports of a job whose lookup has ended. With a cache hit only a result counts, and is not cached. */

@@ -50,7 +50,7 @@ import type { SlotsApi } from './slots-api.ts'
 import type { Survey } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
-import { earlyReportsTaken, takeSlotReport } from './direct-api.ts'
+import { earlyReportsTaken, takeSlotReport, type OnWork } from './direct-api.ts'
 import { ReturnedJobs } from '../../../wire/direct.ts'
 
 export interface CoordinatorApiDeps extends Pick<
@@ -81,6 +81,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly clock: Clock
   /** The client of a request will not take its outputs, and may be gone soon. */
   readonly onLeft: (request: Request) => void
+  readonly onWork?: OnWork
   readonly audit: AuditLog
   readonly tickets: LogTickets
   /** Clients may read logs and outputs of each other. */
@@ -307,7 +308,8 @@ const ROUTES: readonly Route[] = [
   {
     name: 'POST slot-reports',
     needs: 'build',
-    answer: ({ driver, self }, { call }) => takeSlotReport(driver, call, self().peerId),
+    answer: ({ driver, self, onWork }, { call }) =>
+      takeSlotReport(driver, call, { selfId: self().peerId, onWork }),
   },
   {
     name: 'POST requests/ID/leave',

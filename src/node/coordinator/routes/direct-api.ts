@@ -17,6 +17,9 @@ const FIRST_PART_MS = 250
 /** How long the end of a request waits for the lookups of jobs that were reported early. */
 const CLOSE_MS = 2_000
 
+/** Credits a child's rate limit with jobs that ran at or below it. */
+export type OnWork = (peerId: string, jobCount: number) => void
+
 const isLookedUp = (step: Step | undefined): boolean =>
   step === undefined || !isAhead(step) || (step.job !== undefined && step.job.phase !== 'lookup')
 
@@ -24,7 +27,7 @@ const isLookedUp = (step: Step | undefined): boolean =>
 export async function takeSlotReport(
   driver: Driver,
   call: UserCall,
-  selfId: string,
+  { selfId, onWork }: { readonly selfId: string; readonly onWork?: OnWork | undefined },
 ): Promise<{ againMs: number; cancel: string[] }> {
   // An answer renews the slots, so only their granter may give it.
   if (driver.hasParents) throw new MeshError('MESH0120', 'only the root takes reports of slots')
@@ -40,7 +43,10 @@ export async function takeSlotReport(
     if (isAllowed && runnerOf(slot).peerId === node && nodes.has(slot.node.peerId)) return true
     throw new MeshError('MESH0603', `${call.principal.user} is not known to run the slot ${id}`)
   })
+  const before = state.attempts.size
   driver.slotReport(node, known, sender)
+  if (call.via !== undefined && state.attempts.size > before)
+    onWork?.(call.via, state.attempts.size - before)
   await driver.synced()
   return {
     againMs: Math.max(REPORT_MS, nodes.size * REPORT_MS_PER_NODE),

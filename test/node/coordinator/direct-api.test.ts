@@ -1,0 +1,65 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { directAnswer, takeSlotReport } from '../../../src/node/coordinator/routes/direct-api.ts'
+import { encodeObject } from '../../../src/wire/codec/cbor.ts'
+import { SlotJobs } from '../../../src/wire/slot-leases.ts'
+import { FEATURE_SLOTS } from '../../../src/wire/work-messages.ts'
+import { sessionId, slotJob } from '../../scheduler/direct-world.ts'
+import { derivation, environment, GIB, peerOf, requestWire } from '../../scheduler/samples.ts'
+import { Bench } from '../owner-bench.ts'
+
+test('the first part is answered with its slot, and only the worker of that slot may report it', async () => {
+  await using bench = await Bench.open()
+  const driver = bench.owner
+  const [peerId, other] = [peerOf('w'), peerOf('other')]
+  driver.attach(
+    { peerId, name: 'w', roles: ['worker'], addresses: [], http: null },
+    { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
+    '1',
+    { requestDesired() {} },
+  )
+  driver.sync(peerId, {
+    type: 'sync',
+    seq: 1,
+    ackSeq: 0,
+    state: 'ready',
+    note: '',
+    environments: [environment()],
+    capacity: { cpus: 1, memoryBytes: GIB, diskBytes: GIB },
+    running: [],
+    finished: [],
+  })
+  const job = derivation('a')
+  const part = { ...requestWire('part', [job], { partOf: 'build' }), session: sessionId('build') }
+  const request = await driver.submit(part)
+  assert(request !== undefined)
+  const update = await directAnswer(driver, request, part)
+  assert.deepEqual(update?.cleared, ['a'])
+  const slot = driver.scheduler.state.attempts.get(update.pools?.[0]?.slots[0] ?? '')
+  assert(slot !== undefined)
+
+  const jobs = Buffer.from(encodeObject(SlotJobs, [slotJob(slot, job, 'running')])).toString(
+    'base64',
+  )
+  const credits: number[] = []
+  const send = (holder: string, node: string) => {
+    const principal = { user: 'node', holder, roles: [], tags: [] }
+    return takeSlotReport(
+      driver,
+      {
+        verb: 'POST',
+        path: '',
+        body: JSON.stringify({ node, jobs }),
+        principal,
+        hops: 0,
+        via: holder,
+      },
+      { selfId: '', onWork: (_, count) => credits.push(count) },
+    )
+  }
+  await assert.rejects(send(other, peerId), { code: 'MESH0603' })
+  await assert.rejects(send(other, other), { code: 'MESH0603' })
+  await send(peerId, peerId)
+  assert.deepEqual(await send(peerId, peerId), { againMs: 1_000, cancel: [] })
+  assert.deepEqual([request.steps.get('a')?.job?.phase, credits], ['leased', [1]])
+})
