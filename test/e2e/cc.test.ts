@@ -123,6 +123,10 @@ test(
         // Compiles of one process group are one build, and its request runs a job once.
         assert.deepEqual(await resultOf('setsid -w mesh cc'), await resultOf(''), options)
         outcomes.push((await lastBuild(desk, env)).counts.remoteHit > 0)
+        await desk.untilRequest(
+          'reported',
+          ({ counts }) => counts.built + counts.cached === counts.total,
+        )
       }
       assert.deepEqual(outcomes, [false, isShared], options)
     }
@@ -169,9 +173,12 @@ test(
     assert.deepEqual([local.stderr, (await desk.jobs()).length], ['', jobCount])
 
     await root.stop()
-    const cutOff = await succeeds(desk, 'rm a.o; mesh cc gcc -DN=2 -c a.c')
+    // The earlier build may still have a slot.
+    const cutOff = await succeeds(desk, 'rm a.o; setsid -w mesh cc gcc -DN=2 -c a.c')
     assert.equal(cutOff.stderr, 'mesh cc: compiled here: the root cannot be reached\n')
-    const refused = await shell(desk, 'rm a.o; mesh cc gcc -DN=3 -c a.c', { MESH_CC_FALLBACK: '0' })
+    const refused = await shell(desk, 'rm a.o; setsid -w mesh cc gcc -DN=3 -c a.c', {
+      MESH_CC_FALLBACK: '0',
+    })
     assert.match(refused.stderr, /MESH0120.*the root cannot be reached/s)
     assert.notEqual(refused.code, 0)
     assert(!existsSync(join(desk.directory, 'a.o')))

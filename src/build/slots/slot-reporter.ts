@@ -3,10 +3,13 @@ import type { Logger } from 'pino'
 import type * as z from 'zod'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { orLate } from '../../base/or-late.ts'
+import { TokenBuckets } from '../../base/token-bucket.ts'
 import type { SlotJob, SlotsReported } from '../../wire/slot-leases.ts'
 import { HEARTBEAT_MS } from '../../wire/work-messages.ts'
 
 const REPORT_MS = 1_000
+/** A worker that falls idle reports at once, this often, so that a result is in the cache before the next build asks. */
+const PROMPT_REPORTS = { perSecond: 0.25, burst: 32 }
 const ANSWER_MS_MAX = 5_000
 /** A finished job is dropped after this time without an answer: its client has the result, and only the cache loses it. */
 const UNREPORTED_MS_MAX = 60_000
@@ -37,6 +40,7 @@ interface Unreported {
 export class SlotReporter implements Disposable {
   readonly #deps: SlotReporterDeps
   readonly #unreported: Unreported[] = []
+  readonly #prompt = new TokenBuckets(PROMPT_REPORTS)
   #timer: Timer | undefined
   #pauseMs = REPORT_MS
   #isSending = false
@@ -61,6 +65,8 @@ export class SlotReporter implements Disposable {
     const { promise, resolve } = Promise.withResolvers<void>()
     this.#unreported.push({ job, resolve, atMs: this.#deps.clock.nowMs() })
     this.schedule()
+    if (this.#deps.running().length === 0 && this.#prompt.take('', this.#deps.clock.nowMs()) === 0)
+      this.flush()
     return promise
   }
 

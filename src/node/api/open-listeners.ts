@@ -75,7 +75,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   const { clock, random, log, plane, members, endpointLinks } = deps
   await using stack = new AsyncDisposableStack()
   const uploads = stack.use(new Uploads(deps))
-  const outputs = new OutputTrees(endpointLinks)
+  const outputs = new OutputTrees(deps.clock, endpointLinks)
   let opened: ListenerParts | undefined
   /** Loaded for the first client that speaks it. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined

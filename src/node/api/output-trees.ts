@@ -2,23 +2,31 @@
  * Finds the output files that results have named to clients. Bazel 7 downloads few of them, and so cannot upload one that
  * this store lacks. The blob index lists only the tree of an output, so all endpoints remember the tree of each file.
  */
+import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { oldestOf } from '../../base/oldest.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import { OUTPUTS_PER_CALL_MAX, type EndpointCall } from '../../wire/endpoint-messages.ts'
+import { HEARTBEAT_MS } from '../../wire/work-messages.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 
 const FILES_MAX = 200_000
 const TREES_AT_ONCE = 16
+/** The blob index learns of a direct job's output with the worker's next report, which may come after the client's next call. */
+const UNREPORTED_MS = HEARTBEAT_MS + 1_000
+const RETRY_MS = 250
 
 type Placed = [file: Digest, tree: BlobRef]
 
 export class OutputTrees {
   readonly #links: EndpointLinks
   readonly #trees = new Map<Digest, BlobRef>()
+  readonly #learntAtMs = new WeakMap<BlobRef, number>()
+  readonly #clock: Clock
 
-  constructor(links: EndpointLinks) {
+  constructor(clock: Clock, links: EndpointLinks) {
+    this.#clock = clock
     this.#links = links
     links.handle('outputs', ({ files }) => this.#remember(files))
     links.sendOnLink(() => callsOf([...this.#trees]))
@@ -36,6 +44,7 @@ export class OutputTrees {
       this.#trees.delete(file)
       for (const oldest of oldestOf(this.#trees, FILES_MAX)) this.#trees.delete(oldest)
       this.#trees.set(file, tree)
+      this.#learntAtMs.set(tree, this.#clock.nowMs())
     }
   }
 
@@ -47,12 +56,15 @@ export class OutputTrees {
     const trees = refs.flatMap(({ digest }) => this.#trees.get(digest) ?? [])
     const distinct = new Map(trees.map((tree) => [tree.digest, tree]))
     const areFetched = await mapLimited([...distinct.values()], TREES_AT_ONCE, async (tree) => {
-      try {
-        await obtain(tree)
-        return true
-      } catch (error) {
-        if (hasCode(error, 'MESH0501', 'MESH0120')) return false
-        throw error
+      for (;;) {
+        try {
+          if ((await obtain(tree)) !== undefined) return true
+        } catch (error) {
+          if (!hasCode(error, 'MESH0501', 'MESH0120')) throw error
+        }
+        if (this.#clock.nowMs() - (this.#learntAtMs.get(tree) ?? -Infinity) > UNREPORTED_MS)
+          return false
+        await sleep(this.#clock, RETRY_MS)
       }
     })
     return areFetched.includes(true)

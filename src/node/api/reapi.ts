@@ -107,7 +107,9 @@ export function openReapi(
     }
   }
   const fetchOutputs = async (refs: readonly BlobRef[]): Promise<boolean> =>
-    outputs.fetch(refs, (tree) => backend.obtainAll([{ kind: 'dir', ...tree }], lifetime))
+    outputs.fetch(refs, ({ digest, size }) =>
+      backend.obtain(digest, { size, isTree: true, isDue: true }, lifetime),
+    )
   return openGrpc(
     { log: backend.log },
     reapiMethods({

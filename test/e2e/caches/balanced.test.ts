@@ -253,9 +253,9 @@ test(
     await moving.giveUp()
     await atA[Symbol.asyncDispose]()
     assert.equal((await waiting).stdout, 'moved\n')
-    assert.deepEqual(
-      (await requests()).map(({ counts }) => counts.built),
-      [3],
+    await until(
+      'one request of three jobs',
+      async () => (await requests()).map(({ counts }) => counts.built).join() === '3' || undefined,
     )
 
     await clientAt(a).run('echo output > o', {
