@@ -61,6 +61,8 @@ test('simulation: all invariants hold where builds send their jobs to slots', ()
   const reports = runSeeds(6_000, 8, { nodeCount: 4, isDirect: true })
   assert(reports.reduce((sum, { directJobs }) => sum + directJobs, 0) > 100)
   runSeeds(6_100, 2, { nodeCount: 2, isDirect: true, isEncoded: true })
+  // A worker came back with a slot that the root had given up, and its CPU was granted again.
+  runSeeds(6_119, 1, { nodeCount: 4, isDirect: true })
 })
 
 test('simulation: seeds that once broke an invariant do so no more', () => {

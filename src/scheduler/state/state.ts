@@ -31,11 +31,14 @@ import { stepsToTryAgain } from './try-again.ts'
 import { UsageTable } from './usage.ts'
 import { Comparisons, hasVoted, votesWantedBy } from './votes.ts'
 import { makeSlot } from './make-slot.ts'
+import { remember } from '../../base/oldest.ts'
 
 /** Notices kept per request; later ones are dropped. */
 const NOTICES_MAX = 50
 /** Store nodes that are remembered per step; later ones are not. */
 const STORES_MAX = 8
+/** Of more the oldest is forgotten. */
+const STOPPED_SLOTS_MAX = 4_096
 
 export class State implements LearntState {
   epoch = 0
@@ -50,6 +53,8 @@ export class State implements LearntState {
   readonly leases: ReadonlyMap<string, ReadonlySet<Attempt>> = this.#tables.leases
   readonly openJobs: ReadonlyMap<string, ReadonlySet<Job>> = this.#tables.openJobs
   readonly finished: ReadonlySet<Request> = this.#tables.finished
+  /** Slots that the root has ended. A worker that reconnects may still run them, and they take its CPUs until it stops. */
+  readonly stoppedSlots = new Map<string, Attempt>()
   /** Builds that were compared. */
   readonly comparisons = new Comparisons()
   /** Drains, quarantine, and what nodes died of. */
@@ -135,6 +140,8 @@ export class State implements LearntState {
         restore(this, fact)
         return
       case 'evicted':
+        for (const [id, { job }] of this.stoppedSlots)
+          if (job.slot?.like.request.wire.id === fact.request) this.stoppedSlots.delete(id)
         this.#tables.evict(fact.request)
         return
       case 'voted': {
@@ -326,7 +333,11 @@ export class State implements LearntState {
     attempt.endedAtWall = fact.atWall - (fact.lagMs ?? 0)
     const job = attempt.job
     learnFrom(this, attempt, fact)
-    if (job.slot !== undefined) return this.closeSlot(job)
+    if (job.slot !== undefined) {
+      if (fact.state === 'lost' || job.slot.like.request.state === 'cancelled')
+        remember(this.stoppedSlots, attempt.id, attempt, STOPPED_SLOTS_MAX)
+      return this.closeSlot(job)
+    }
     for (const { request } of job.waiters) {
       request.bytes.peer += fact.bytes.peer
       request.bytes.mirror += fact.bytes.mirror

@@ -295,6 +295,8 @@ export class Attendance {
   }
 
   #stillRuns(node: NodeEntry, running: SyncMessage['running'][number]): void {
+    const stopped = this.#ledger.state.stoppedSlots.get(running.attempt)
+    if (stopped?.node.peerId === node.peerId) this.#parts.occupancy.reserve(node, stopped)
     const attempt = this.#ledger.state.attempts.get(running.attempt)
     if (attempt === undefined || attempt.inSlot !== undefined) return
     const { job } = attempt
