@@ -66,6 +66,7 @@ async function startOn(given: Omit<Ground, 'stack'>): Promise<Daemon> {
     const handing = openHandOver(ground, parts, { caches, saver })
     handOver.resolve(handing)
     await openApi(ground, { ...parts, caches, saver }, opened)
+    stack.defer(() => parts.doors.finishWrites())
     keepInStep(ground, parts, opened)
     await takePart(ground, parts, opened)
     saver?.start()

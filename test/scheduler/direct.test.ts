@@ -1,3 +1,4 @@
+/** Sessions, slots and the reports of direct jobs in the scheduler. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { DirectFeed } from '../../src/node/coordinator/driver/direct-feed.ts'

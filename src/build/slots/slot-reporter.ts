@@ -65,9 +65,12 @@ export class SlotReporter implements Disposable {
     const { promise, resolve } = Promise.withResolvers<void>()
     this.#unreported.push({ job, resolve, atMs: this.#deps.clock.nowMs() })
     this.schedule()
-    if (this.#deps.running().length === 0 && this.#prompt.take('', this.#deps.clock.nowMs()) === 0)
-      this.flush()
     return promise
+  }
+
+  flushIfIdle(): void {
+    const { running, clock } = this.#deps
+    if (running().length === 0 && this.#prompt.take('', clock.nowMs()) === 0) this.flush()
   }
 
   schedule(): void {

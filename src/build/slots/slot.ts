@@ -132,6 +132,7 @@ export class Slot {
     if (concernsNode(finished.outcome)) this.recall(`the node could not run ${name}`)
     this.#returnAfter(SLOT_IDLE_MS)
     onIdle()
+    reporter.flushIfIdle()
     return { ...report, finished }
   }
 

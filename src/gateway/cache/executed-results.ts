@@ -5,7 +5,7 @@
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
-import { messageOf } from '../../base/errors.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {
   inVirtualMachine,
@@ -79,13 +79,14 @@ export const executedKey = (action: Digest): string => `executed ${action}`
 
 export class ExecutedResults {
   readonly #deps: ExecutedDeps
-  #writeCount = 0
+  readonly #writes = new Set<Promise<void>>()
+  #isClosed = false
 
   constructor(deps: ExecutedDeps) {
     this.#deps = deps
   }
 
-  /** Does nothing for a client that may only read the cache. Never rejects. */
+  /** Does nothing for a client that may only read the cache. Throws MESH0108 after `close`. */
   async add(
     cache: OpenCache | undefined,
     action: Digest,
@@ -98,6 +99,7 @@ export class ExecutedResults {
     const { store, log, hosts } = this.#deps
     const { origin } = result
     if (cache?.mayWrite !== true || origin === undefined) return
+    if (this.#isClosed) throw new MeshError('MESH0108', 'this endpoint is stopping')
     const write = async (): Promise<void> => {
       const stored: Stored = { ...origin, hosts: hashOf((await hosts()) ?? []) }
       const headers = Object.entries(stored).map(([name, value]): [string, string] => [
@@ -106,7 +108,6 @@ export class ExecutedResults {
       ])
       await putResult({ store, cache }, executedKey(action), { ...result, headers })
     }
-    this.#writeCount += 1
     const written = write()
       .catch((error: unknown) =>
         log.debug(
@@ -114,8 +115,15 @@ export class ExecutedResults {
           'an executed result was not cached',
         ),
       )
-      .finally(() => (this.#writeCount -= 1))
-    if (this.#writeCount > WRITES_MAX) await written
+      .finally(() => this.#writes.delete(written))
+    this.#writes.add(written)
+    if (this.#writes.size > WRITES_MAX) await written
+  }
+
+  /** Waits for the writes under way. Clients of later results ask another endpoint, which then stores them. */
+  async close(): Promise<void> {
+    this.#isClosed = true
+    await Promise.all(this.#writes)
   }
 
   /** The blob with the `ActionResult`, which is in the store afterwards. Any failure is a miss. */

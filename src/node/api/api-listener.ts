@@ -219,7 +219,8 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       await accept(id, body, from)
     },
     direct: (by) => ({
-      run: (job, signal) => parts.direct.run(job, principalOf(by).user, ending(signal)),
+      // A node that stops cancels no job: its client may wait for it at another endpoint.
+      run: (job, signal) => parts.direct.run(job, principalOf(by).user, signal),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
     hits: (derivations, by, signal) =>

@@ -58,6 +58,8 @@ interface ListenerParts extends Omit<
 }
 
 export interface Listeners extends AsyncDisposable {
+  /** To be awaited before the caches close. */
+  finishWrites(): Promise<void>
   /** The URL by which other machines reach the HTTP server now; empty without a TCP port. */
   readonly url: string
   /** All hosts by which other machines reach the HTTP server. */
@@ -81,7 +83,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
   const ready = Promise.withResolvers<ListenerParts>()
   /** Loaded for the first client of a cache or of the Remote Execution API, which waits until the node has started. */
-  const endpoint = onDemand(async () => {
+  const { get: endpoint, ifOpen: openedEndpoint } = onDemand(async () => {
     const [{ Endpoint }, { caches, coordinator }] = await Promise.all([
       import('./endpoint.ts'),
       ready.promise,
@@ -89,7 +91,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     const askStamp = (): Promise<unknown> =>
       queryCoordinator({ coordinator, by: { principal: principals.node } }, '/api/cache-stamp')
     return new Endpoint({ ...deps, caches, askStamp, web: access }, config.endpoint)
-  }).get
+  })
   const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)
   const { principals, doorkeeper } = members
   const { book } = members.trust
@@ -187,6 +189,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     get pin() {
       return certificate?.current.pin ?? plane.tls.pin
     },
+    finishWrites: async () => (await openedEndpoint())?.executed.close(),
     async open(parts, socket) {
       opened = parts
       ready.resolve(parts)
