@@ -1,19 +1,22 @@
 /**
  * Small actions of Bazel on a mesh of two workers with one processor each, beside the same Bazel without a mesh; and an action
- * with very many inputs.
+ * with very many inputs. `BENCH_CASES` chooses among `small actions`, `distant actions` (over a slow link) and `many inputs`.
  */
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, run, type Cluster } from '../scripts/cluster.ts'
-import { startSmallMesh, type SmallMesh } from '../scripts/small-mesh.ts'
+import { startSmallMesh, type Hosts, type Layout, type SmallMesh } from '../scripts/small-mesh.ts'
 import { Bazel } from '../test/e2e/bazel/bazel.ts'
 import { invocationHeaders, RemoteClient } from '../test/gateway/reapi/remote-client.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { INPUTS, ManyInputs } from './many-inputs.ts'
 import { cpuSecondsBelow, ownCpuSeconds, residentBytes } from './processes.ts'
+import { openSlowLink } from './slow-link.ts'
 import {
   compared,
   figure,
+  isChosen,
   median,
   timed,
   type Context,
@@ -48,8 +51,16 @@ function cpuOf({ dev, root, workers }: SmallMesh): Record<string, number> {
   }
 }
 
-async function smallActions(cluster: Cluster, mesh: SmallMesh, { log }: Context): Promise<Figures> {
-  await using bazel = new Bazel(join(cluster.directory, 'bazel/code'), mesh.dev)
+async function smallActions(
+  cluster: Cluster,
+  mesh: SmallMesh,
+  { log }: Context,
+  hosts?: Hosts,
+): Promise<Figures> {
+  const program = join(cluster.directory, 'bazel.sh')
+  const words = [...(hosts?.developer.within ?? []), 'bazel']
+  writeFileSync(program, `#!/bin/sh\nexec ${words.join(' ')} "$@"\n`, { mode: 0o755 })
+  await using bazel = new Bazel(join(cluster.directory, 'bazel/code'), mesh.dev, program)
   bazel.write('many.bzl', RULE)
   const here = ['--remote_executor=', '--spawn_strategy=local']
   const each = async (...args: readonly string[]): Promise<number> => {
@@ -61,6 +72,7 @@ async function smallActions(cluster: Cluster, mesh: SmallMesh, { log }: Context)
   }
   const [onMesh, alone, cached]: [number[], number[], number[]] = [[], [], []]
   const cpuMs = new Map<string, number[]>()
+  let firstMs = 0
   // The first round compiles the code of all of them.
   for (let round = 0; round <= ROUNDS; round += 1) {
     const salted = (where: string): void =>
@@ -76,6 +88,7 @@ async function smallActions(cluster: Cluster, mesh: SmallMesh, { log }: Context)
     const after = cpuOf(mesh)
     await bazel.clean()
     const cachedMs = await each()
+    firstMs ||= onMeshMs
     if (round === 0) continue
     alone.push(aloneMs)
     onMesh.push(onMeshMs)
@@ -86,6 +99,11 @@ async function smallActions(cluster: Cluster, mesh: SmallMesh, { log }: Context)
   }
   return {
     'an action, each (peer: without a mesh)': compared(median(onMesh), 'ms', median(alone)),
+    'an action of fresh daemons, each (peer: without a mesh)': compared(
+      firstMs,
+      'ms',
+      median(alone),
+    ),
     'an action with a known result, each': figure(median(cached), 'ms'),
     ...Object.fromEntries(
       [...cpuMs].map(([who, all]) => [`CPU time of an action: ${who}`, figure(median(all), 'ms')]),
@@ -134,16 +152,29 @@ export const subject: Subject = {
       throw new Error('needs Bazel (bazel-bootstrap)')
     const onNewMesh = async (
       measure: (cluster: Cluster, mesh: SmallMesh) => Promise<Figures>,
+      layout: Layout = {},
     ): Promise<Figures> => {
       await using cluster = await openCluster('mesh-bench', {
         signal: context.signal,
         programs: PROGRAMS,
       })
-      return await measure(cluster, await startSmallMesh(cluster))
+      return await measure(cluster, await startSmallMesh(cluster, layout))
+    }
+    const distant = async (): Promise<Figures> => {
+      await using hosts = await openSlowLink()
+      const figures = await onNewMesh(
+        (cluster, mesh) => smallActions(cluster, mesh, context, hosts),
+        { hosts },
+      )
+      return Object.fromEntries(
+        Object.entries(figures).map(([name, one]) => [`30 ms: ${name}`, one]),
+      )
     }
     return {
-      ...(await onNewMesh((cluster, mesh) => smallActions(cluster, mesh, context))),
-      ...(await onNewMesh((_, mesh) => largeAction(mesh, context))),
+      ...(isChosen('small actions') &&
+        (await onNewMesh((cluster, mesh) => smallActions(cluster, mesh, context)))),
+      ...(isChosen('distant actions') && (await distant())),
+      ...(isChosen('many inputs') && (await onNewMesh((_, mesh) => largeAction(mesh, context)))),
     }
   },
 }

@@ -4,197 +4,261 @@
  *
  * The ceiling is the CPU time of a local build ÷ the CPU time that stays on the developer's side: the speed-up of an
  * endless farm. That side is make, the links, the launchers, the resident client and the developer's daemon.
+ *
+ * Each case has fresh daemons. `BENCH_CASES` chooses among `30 ms`, `one line`, `slots`, `LevelDB` and `redis`; `pump` and
+ * `ccache` add those peers to the last two.
  */
-import { cp, mkdir, readFile, rm, writeFile } from 'node:fs/promises'
+import { execFileSync } from 'node:child_process'
+import { appendFile, chmod, mkdtempDisposable, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { writeMakefile } from '../examples/leveldb/makefile.ts'
+import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, run } from '../scripts/cluster.ts'
-import { startSmallMesh } from '../scripts/small-mesh.ts'
+import { startSmallMesh, type Layout } from '../scripts/small-mesh.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { make, meshFarm, NO_FARM, startDistcc, withPump, type Farm } from './compile-farms.ts'
+import { leveldb, luaFrom, oneLiners, redisFrom, type Project } from './compile-projects.ts'
 import { CpuAccounts } from './cpu-accounts.ts'
-import { compared, figure, mean, median, timed } from './subject.ts'
-import type { Context, Figure, Subject } from './subject.ts'
+import { openSlowLink } from './slow-link.ts'
+import { compared, figure, isChosen, mean, median, timedFromNow } from './subject.ts'
+import type { Context, Figure, Figures, Subject } from './subject.ts'
 
 const ROUNDS = { quick: 1, long: 3 }
 const CACHED_ROUNDS = 3
 const TINY_SOURCES = 500
+const EDITS = 7
+/** After this pause, the request of the previous build is closed. */
+const EDIT_PAUSE_MS = 700
+const SLEEPERS = { slots: 200, jobs: 600, seconds: 2 }
 const SIDES = ['developer', 'root', 'farm'] as const
 type Side = (typeof SIDES)[number]
 type Cost = Readonly<Record<Side | 'wall', number>>
 
-interface Project {
-  /** Lays the sources out, and returns the arguments of make. Another seed gives other objects. */
-  prepare(directory: string, launcher: string, seed: number): Promise<string[]>
+interface Site extends Context {
+  readonly directory: string
+  readonly mesh: Farm
+  readonly distcc: Farm
+  /** Seconds of one run of make on the developer's machine. */
+  readonly costOfMake: (farm: Farm, cwd: string, args: readonly string[]) => Promise<Cost>
 }
 
-const leveldb: Project = {
-  async prepare(directory, launcher, seed) {
-    await mkdir(directory)
-    await writeMakefile(directory)
-    const makefile = join(directory, 'Makefile')
-    const text = await readFile(makefile, 'utf8')
-    await writeFile(
-      makefile,
-      text.replaceAll('/usr/bin/c++', `${launcher}/usr/bin/c++ -frandom-seed=${seed}`),
-    )
-    return []
-  },
-}
-
-const redisFrom = (sources: string): Project => ({
-  async prepare(directory, launcher, seed) {
-    await cp(sources, directory, { recursive: true, preserveTimestamps: true })
-    return [
-      'MALLOC=libc',
-      'OPT=-O2',
-      `CC=${launcher}cc -frandom-seed=${seed}`,
-      'SOURCE_DATE_EPOCH=1',
-    ]
-  },
-})
-
-const tiny: Project = {
-  async prepare(directory, launcher, seed) {
-    await mkdir(directory)
-    const names = Array.from({ length: TINY_SOURCES }, (_, at) => `s${at}`)
-    for (const name of names)
-      await writeFile(join(directory, `${name}.c`), `int ${name} = ${seed};\n`)
-    await writeFile(join(directory, 'Makefile'), `all: ${names.join('.o ')}.o\n`)
-    return [`CC=${launcher}cc`]
-  },
-}
-
-class Builds {
-  readonly #accounts: CpuAccounts<Side>
-  readonly #directory: string
-  readonly #context: Context
-
-  constructor(accounts: CpuAccounts<Side>, directory: string, context: Context) {
-    this.#accounts = accounts
-    this.#directory = directory
-    this.#context = context
-  }
-
-  /** Seconds of one build from nothing. */
-  async cost(title: string, project: Project, farm: Farm, seed: number): Promise<Cost> {
-    const accounts = this.#accounts
-    const args = await project.prepare(this.#directory, farm.launcher, seed)
-    const within = [...accounts.within('developer'), ...farm.within]
+async function atNewSite(
+  context: Context,
+  layout: Layout,
+  measure: (site: Site) => Promise<Figures>,
+): Promise<Figures> {
+  const { signal } = context
+  using accounts = new CpuAccounts(SIDES)
+  accounts.move(process.pid, 'farm')
+  await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
+  await using distcc = await startDistcc(layout)
+  if (distcc === undefined)
+    throw new Error('the peers are missing: install distcc, distcc-pump and ccache')
+  const { root, dev } = await startSmallMesh(cluster, layout)
+  accounts.move(root.pid, 'root')
+  accounts.move(dev.pid, 'developer')
+  using mesh = meshFarm(cluster, dev)
+  const atDesk = [...accounts.within('developer'), ...(layout.hosts?.developer.within ?? [])]
+  const costOfMake: Site['costOfMake'] = async (farm, cwd, args) => {
     const before = SIDES.map((side) => accounts.seconds(side))
-    const ms = await timed(() =>
-      make({ ...farm, within }, this.#directory, args, this.#context.signal),
+    const ms = await timedFromNow(
+      make({ ...farm, within: [...atDesk, ...farm.within] }, cwd, args, signal),
     )
-    const [developer = 0, root = 0, others = 0] = SIDES.map(
-      (side, at) => accounts.seconds(side) - (before[at] ?? 0),
+    const since = (side: Side): number =>
+      accounts.seconds(side) - (before[SIDES.indexOf(side)] ?? 0)
+    return {
+      wall: ms / 1000,
+      developer: since('developer'),
+      root: since('root'),
+      farm: since('farm'),
+    }
+  }
+  return await measure({ ...context, directory: cluster.directory, mesh, distcc, costOfMake })
+}
+
+/** Returns a function that measures one clean build of the project. */
+const builderOf =
+  (site: Site, name: string, project: Project) =>
+  async (title: string, farm: Farm, seed: number): Promise<Cost> => {
+    const directory = join(site.directory, 'build')
+    const cost = await site.costOfMake(
+      farm,
+      directory,
+      await project.prepare(directory, farm.launcher, seed),
     )
-    await rm(this.#directory, { recursive: true })
-    const cost = { wall: ms / 1000, developer, root, farm: others }
-    const parts = Object.entries(cost).map(([name, seconds]) => `${name} ${seconds.toFixed(2)} s`)
-    this.#context.log(`${title}: ${parts.join(', ')}`)
+    await rm(directory, { recursive: true })
+    const parts = Object.entries(cost).map(([part, seconds]) => `${part} ${seconds.toFixed(2)} s`)
+    site.log(`${name}, ${title}: ${parts.join(', ')}`)
     return cost
   }
+
+async function fetchRedis({ directory, signal }: Site): Promise<string> {
+  const fetched = await run(join(import.meta.dirname, 'redis/fetch.sh'), [directory], {}, signal)
+  if (fetched.code !== 0) throw new Error(`no sources of redis: ${fetched.stderr}`)
+  return join(directory, 'redis')
 }
 
-type Farms = Readonly<Record<'mesh' | 'distcc' | 'pump' | 'ccache', Farm>>
-
-async function figuresOf(
-  builds: Builds,
-  {
-    name,
-    project,
-    farms,
-    rounds,
-  }: { name: string; project: Project; farms: Farms; rounds: number },
-): Promise<Record<string, Figure>> {
+async function wholeProject(site: Site, name: string, project: Project): Promise<Figures> {
+  const { mesh, distcc } = site
+  const build = builderOf(site, name, project)
   const costs = new Map<string, Cost[]>()
   const measure = async (kind: string, farm: Farm, seed: number): Promise<void> => {
-    costs.set(kind, [
-      ...(costs.get(kind) ?? []),
-      await builds.cost(`${name}, ${kind}`, project, farm, seed),
-    ])
-  }
-  const { mesh, distcc, pump, ccache } = farms
-  for (let seed = 1; seed <= rounds; seed += 1)
-    for (const [kind, farm] of Object.entries({ local: NO_FARM, mesh, distcc, pump }))
-      await measure(kind, farm, seed)
-  await measure('ccache, filling', ccache, rounds)
-  for (let round = 0; round < CACHED_ROUNDS; round += 1) {
-    await measure('mesh, cached', { ...mesh, jobs: ccache.jobs }, rounds)
-    await measure('ccache, cached', ccache, rounds)
+    costs.set(kind, [...(costs.get(kind) ?? []), await build(kind, farm, seed)])
   }
   const all = (kind: string, part: keyof Cost): number[] =>
     (costs.get(kind) ?? []).map((cost) => cost[part])
   const ceiling = (kind: string): number =>
     mean(all('local', 'developer')) / mean(all(kind, 'developer'))
-  return {
-    [`${name}: ceiling (peer: distcc)`]: compared(ceiling('mesh'), '×', ceiling('distcc')),
-    [`${name}: ceiling (peer: distcc with pump)`]: compared(ceiling('mesh'), '×', ceiling('pump')),
-    [`${name}: cold, wall (peer: distcc)`]: compared(
-      mean(all('mesh', 'wall')),
-      's',
-      mean(all('distcc', 'wall')),
-    ),
-    [`${name}: cold, CPU time of the farm (peer: distcc)`]: compared(
-      mean(all('mesh', 'farm')),
-      's',
-      mean(all('distcc', 'farm')),
-    ),
-    [`${name}: cached, wall (peer: ccache)`]: compared(
-      median(all('mesh, cached', 'wall')),
-      's',
-      median(all('ccache, cached', 'wall')),
-    ),
+  const besideDistcc = (kind: string, part: keyof Cost): Figure =>
+    compared(mean(all(kind, part)), 's', mean(all('distcc', part)))
+
+  const rounds = ROUNDS[site.scale]
+  const farms = {
+    mesh,
+    local: NO_FARM,
+    distcc,
+    ...(isChosen('pump') && { pump: withPump(distcc) }),
   }
+  await measure('first', mesh, 0)
+  for (let seed = 1; seed <= rounds; seed += 1)
+    for (const [kind, farm] of Object.entries(farms)) await measure(kind, farm, seed)
+  const figures = {
+    [`${name}: ceiling (peer: distcc)`]: compared(ceiling('mesh'), '×', ceiling('distcc')),
+    [`${name}: cold, wall (peer: distcc)`]: besideDistcc('mesh', 'wall'),
+    [`${name}: cold, CPU time of the farm (peer: distcc)`]: besideDistcc('mesh', 'farm'),
+    [`${name}: fresh daemons, ceiling (peer: distcc)`]: compared(
+      ceiling('first'),
+      '×',
+      ceiling('distcc'),
+    ),
+    [`${name}: fresh daemons, wall (peer: distcc)`]: besideDistcc('first', 'wall'),
+  }
+  if (isChosen('pump'))
+    figures[`${name}: ceiling (peer: distcc with pump)`] = compared(
+      ceiling('mesh'),
+      '×',
+      ceiling('pump'),
+    )
+  if (!isChosen('ccache')) return figures
+  const ccache = {
+    ...NO_FARM,
+    launcher: 'ccache ',
+    env: { CCACHE_DIR: join(site.directory, 'ccache') },
+  }
+  await measure('ccache, filling', ccache, rounds)
+  for (let round = 0; round < CACHED_ROUNDS; round += 1) {
+    await measure('mesh, cached', { ...mesh, jobs: ccache.jobs }, rounds)
+    await measure('ccache, cached', ccache, rounds)
+  }
+  const cached = compared(
+    median(all('mesh, cached', 'wall')),
+    's',
+    median(all('ccache, cached', 'wall')),
+  )
+  return { ...figures, [`${name}: cached, wall (peer: ccache)`]: cached }
+}
+
+async function overSlowLink(site: Site): Promise<Figures> {
+  const { mesh, distcc } = site
+  const lua = luaFrom(await fetchRedis(site))
+  const build = builderOf(site, '30 ms', lua)
+  const first = await build('first', { ...mesh, jobs: 8 }, 0)
+  const whole = await build('mesh', { ...mesh, jobs: 8 }, 1)
+  const peer = await build('distcc', { ...distcc, jobs: 8 }, 1)
+
+  const directory = join(site.directory, 'edited')
+  const args = await lua.prepare(directory, '', 2)
+  const byDefault = { ...mesh, env: { ...mesh.env, MESH_CC_FALLBACK: '', MESH_CC_LOCAL_CPUS: '' } }
+  const seconds = new Map(
+    [mesh, distcc, byDefault, NO_FARM].map((farm): [Farm, number[]] => [farm, []]),
+  )
+  let editCount = 0
+  for (let round = 0; round < EDITS; round += 1)
+    for (const [farm, samples] of seconds) {
+      await appendFile(join(directory, 'lfunc.c'), `int edit${(editCount += 1)};\n`)
+      await delay(EDIT_PAUSE_MS, undefined, { signal: site.signal })
+      const words = [...args, `CC=${farm.launcher}cc`, 'lfunc.o']
+      samples.push((await site.costOfMake(farm, directory, words)).wall)
+    }
+  const edit = (farm: Farm): number => median(seconds.get(farm) ?? [])
+  return {
+    '30 ms: one edited file, remote (peer: distcc)': compared(edit(mesh), 's', edit(distcc)),
+    '30 ms: one edited file, by default (peer: the compiler)': compared(
+      edit(byDefault),
+      's',
+      edit(NO_FARM),
+    ),
+    '30 ms: whole project (peer: distcc)': compared(whole.wall, 's', peer.wall),
+    '30 ms: whole project, fresh daemons (peer: distcc)': compared(first.wall, 's', peer.wall),
+  }
+}
+
+async function oneLine(site: Site): Promise<Figures> {
+  const build = builderOf(site, 'one line', oneLiners(TINY_SOURCES))
+  const first = await build('first', { ...site.mesh, jobs: 32 }, 0)
+  const mesh = await build('mesh', { ...site.mesh, jobs: 32 }, 1)
+  const local = await build('local', NO_FARM, 1)
+  const distcc = await build('distcc', site.distcc, 1)
+  const rate = (ours: Cost, peer: Cost): Figure =>
+    compared(TINY_SOURCES / ours.wall, '/s', TINY_SOURCES / peer.wall)
+  const each = (side: Side): Figure => figure((mesh[side] * 1000) / TINY_SOURCES, 'ms')
+  return {
+    'sources of one line (peer: make -j2)': rate(mesh, local),
+    'sources of one line (peer: distcc)': rate(mesh, distcc),
+    'sources of one line, fresh daemons (peer: make -j2)': rate(first, local),
+    'CPU time for each, root': each('root'),
+    'CPU time for each, developer': each('developer'),
+  }
+}
+
+/**
+ * The mean number of sleeping compilers over a whole build, including its start and its end. A plug-in sleeps for mesh,
+ * which sends no wrappers, and a wrapper for distcc, which refuses plug-ins.
+ */
+async function busySlots(site: Site): Promise<Figures> {
+  const { slots, jobs, seconds } = SLEEPERS
+  await using tools = await mkdtempDisposable('/var/tmp/mesh-sleep-')
+  await chmod(tools.path, 0o755)
+  const [plugin, wrapper] = [join(tools.path, 'sleep.so'), join(tools.path, 'sleep-cc')]
+  execFileSync('cc', ['-shared', '-fPIC', '-xc', '-', '-o', plugin], {
+    input: `#include <unistd.h>\nint plugin_is_GPL_compatible;\nint plugin_init(void) { return sleep(${seconds}); }\n`,
+  })
+  const script = `#!/bin/sh\ncase " $* " in *" -E "*) ;; *) sleep ${seconds} ;; esac\nexec gcc "$@"\n`
+  await writeFile(wrapper, script, { mode: 0o755 })
+  const busy = async (title: string, farm: Farm, compiler: string): Promise<number> => {
+    await builderOf(site, 'slots, warm-up', oneLiners(4, compiler))(title, farm, 0)
+    const build = builderOf(site, 'slots', oneLiners(jobs, compiler))
+    return (jobs * seconds) / (await build(title, { ...farm, jobs: slots }, 1)).wall
+  }
+  const mesh = await busy('mesh', site.mesh, `gcc -fplugin=${plugin}`)
+  const distcc = await busy('distcc', site.distcc, wrapper)
+  return { 'busy slots with jobs that sleep 2 s (peer: distcc)': compared(mesh, 'slots', distcc) }
+}
+
+/** A worker offers no more CPUs than it sees, so these workers see more than the machine has. */
+function largeWorkers(cpus: number): Layout {
+  const script = `process.getBuiltinModule('os').availableParallelism=()=>${cpus}`
+  return { cpus, within: ['env', `NODE_OPTIONS=--import=data:text/javascript,${script}`] }
 }
 
 export const subject: Subject = {
   name: 'cc',
   async run(context) {
-    const { signal, scale } = context
-    using accounts = new CpuAccounts(SIDES)
-    accounts.move(process.pid, 'farm')
-    await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
-    const fetched = await run(
-      join(import.meta.dirname, 'redis/fetch.sh'),
-      [cluster.directory],
-      {},
-      signal,
-    )
-    if (fetched.code !== 0) throw new Error(`no sources of redis: ${fetched.stderr}`)
-    const { root, dev } = await startSmallMesh(cluster)
-    accounts.move(root.pid, 'root')
-    accounts.move(dev.pid, 'developer')
-    using mesh = meshFarm(cluster, dev)
-    await using distcc = await startDistcc()
-    if (distcc === undefined)
-      throw new Error('the peers are missing: install distcc, distcc-pump and ccache')
-    const ccache = {
-      ...NO_FARM,
-      launcher: 'ccache ',
-      env: { CCACHE_DIR: join(cluster.directory, 'ccache') },
+    const cases: Record<string, () => Promise<Figures>> = {
+      async '30 ms'() {
+        await using hosts = await openSlowLink()
+        return await atNewSite(context, { hosts }, overSlowLink)
+      },
+      'one line': () => atNewSite(context, {}, oneLine),
+      slots: () => atNewSite(context, largeWorkers(SLEEPERS.slots / 2), busySlots),
+      LevelDB: () => atNewSite(context, {}, (site) => wholeProject(site, 'LevelDB', leveldb)),
+      redis: () =>
+        atNewSite(context, {}, async (site) =>
+          wholeProject(site, 'redis', redisFrom(await fetchRedis(site))),
+        ),
     }
-    const farms = { mesh, distcc, pump: withPump(distcc), ccache }
-    const builds = new Builds(accounts, join(cluster.directory, 'build'), context)
-
-    // These builds send the compilers to the workers, and let V8 compile the code of the daemons.
-    await builds.cost('first build in C', tiny, mesh, 0)
-    await builds.cost('first build in C++', leveldb, mesh, 0)
-    const onMesh = await builds.cost('one line each, mesh', tiny, { ...mesh, jobs: 32 }, 1)
-    const alone = await builds.cost('one line each, local', tiny, NO_FARM, 1)
-    const rounds = ROUNDS[scale]
-    const redis = redisFrom(join(cluster.directory, 'redis'))
-    const each = (side: Side): Figure => figure((onMesh[side] * 1000) / TINY_SOURCES, 'ms')
-    return {
-      ...(await figuresOf(builds, { name: 'LevelDB', project: leveldb, farms, rounds })),
-      ...(await figuresOf(builds, { name: 'redis', project: redis, farms, rounds })),
-      'sources of one line (peer: make -j2)': compared(
-        TINY_SOURCES / onMesh.wall,
-        '/s',
-        TINY_SOURCES / alone.wall,
-      ),
-      'CPU time for each, root': each('root'),
-      'CPU time for each, developer': each('developer'),
-    }
+    const figures = {}
+    for (const [name, measure] of Object.entries(cases))
+      if (isChosen(name)) Object.assign(figures, await measure())
+    return figures
   },
 }

@@ -4,6 +4,7 @@ import { chmod, mkdir, mkdtemp, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { run, until, type Cluster, type Daemon } from '../scripts/cluster.ts'
+import type { Layout } from '../scripts/small-mesh.ts'
 import { openStar } from '../test/support/netns.ts'
 import { MESH } from '../test/support/programs.ts'
 import { WarmClient } from './warm-client.ts'
@@ -79,19 +80,30 @@ class Servers implements AsyncDisposable {
 }
 
 /** Undefined where distcc is not installed. */
-export async function startDistcc(): Promise<(Farm & AsyncDisposable) | undefined> {
+export async function startDistcc({ cpus = 1, hosts: link }: Layout = {}): Promise<
+  (Farm & AsyncDisposable) | undefined
+> {
   if (spawnSync('distcc', ['--version']).status !== 0) return undefined
   await using stack = new AsyncDisposableStack()
   const servers = stack.use(await Servers.open())
+  const { within = [], address = '127.0.0.1' } = link?.farm ?? {}
+  const client = link?.developer.address ?? address
   for (const port of DISTCC_PORTS)
     servers.start([
-      ...['distccd', '--no-detach', '--daemon', '--allow', '127.0.0.1', '--listen', '127.0.0.1'],
-      ...['--port', String(port), '-j', '1', '--enable-tcp-insecure'],
+      ...within,
+      ...['distccd', '--no-detach', '--daemon', '--allow', client, '--listen', address],
+      ...[
+        '--port',
+        String(port),
+        '-j',
+        String(link === undefined ? cpus : cpus * 2),
+        '--enable-tcp-insecure',
+      ],
       ...['--log-file', join(servers.directory, `${port}.log`)],
     ])
-  const hosts = DISTCC_PORTS.map((port) => `127.0.0.1:${port}`)
+  const hosts = DISTCC_PORTS.map((port) => `${address}:${port}`)
   await until('distcc to listen', async () => {
-    const { stdout } = await run('ss', ['-ltnH'])
+    const { stdout } = await run('env', [...within, 'ss', '-ltnH'])
     return hosts.every((host) => stdout.includes(`${host} `)) || undefined
   })
   const started = stack.move()
@@ -99,7 +111,10 @@ export async function startDistcc(): Promise<(Farm & AsyncDisposable) | undefine
     launcher: 'distcc ',
     jobs: JOBS,
     env: {
-      DISTCC_HOSTS: hosts.map((host) => `${host}/1`).join(' '),
+      // Over a slow link, a second job is transferred while the first one runs.
+      DISTCC_HOSTS: hosts
+        .map((host) => `${host}/${link === undefined ? cpus : `${cpus * 2},lzo`}`)
+        .join(' '),
       DISTCC_FALLBACK: '0',
       DISTCC_DIR: servers.directory,
     },

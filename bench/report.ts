@@ -8,6 +8,9 @@ import type { Figures } from './subject.ts'
 
 const RESULTS = join(import.meta.dirname, 'results')
 const Results = z.looseObject({
+  commit: z.string().default('unknown'),
+  cpu: z.string().default('unknown'),
+  earlier: z.record(z.string(), z.string()).default({}),
   figures: z.record(
     z.string(),
     z.object({
@@ -82,8 +85,24 @@ export function writeResults(
 }
 
 /** What `writeResults` wrote, for measurements that are done in parts; none when there is no such file. */
-export function readFigures(file: string): Figures {
+export const readFigures = (file: string): Figures => readResults(file).figures
+
+/** Adds the stored figures that were not measured again. `earlier` has the commit and the CPU of each. */
+export function withEarlier(
+  file: string,
+  figures: Figures,
+): { readonly figures: Figures; readonly earlier: Record<string, string> } {
+  const old = readResults(file)
+  const kept = Object.keys(old.figures).filter((name) => !(name in figures))
+  return {
+    figures: { ...old.figures, ...figures },
+    earlier: Object.fromEntries(
+      kept.map((name) => [name, old.earlier[name] ?? `${old.commit}, ${old.cpu}`]),
+    ),
+  }
+}
+
+function readResults(file: string): z.infer<typeof Results> {
   const path = join(RESULTS, `${file}.json`)
-  if (!existsSync(path)) return {}
-  return Results.parse(JSON.parse(readFileSync(path, 'utf8'))).figures
+  return Results.parse(existsSync(path) ? JSON.parse(readFileSync(path, 'utf8')) : { figures: {} })
 }

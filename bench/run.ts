@@ -2,12 +2,13 @@
  * `npm run bench -- [--long] [subject...]`: runs the subjects by name, or all. Prints a table for each and,
  * last, one JSON object per subject; the same is in bench/results/SUBJECT.json. With `--long` a subject
  * that knows more seeds or larger sizes takes them, and its results go to SUBJECT.long.json.
+ * With `BENCH_CASES`, the figures of the other cases stay in that file.
  */
 import { readdirSync } from 'node:fs'
 import { messageOf } from '../src/base/errors.ts'
 import { interruptSignal } from '../scripts/cluster.ts'
-import { circumstances, printTable, writeResults } from './report.ts'
-import type { Subject } from './subject.ts'
+import { circumstances, printTable, withEarlier, writeResults } from './report.ts'
+import { CASES, type Subject } from './subject.ts'
 
 const SUFFIX = '.bench.ts'
 
@@ -40,7 +41,8 @@ async function main(): Promise<number> {
       const figures = await subject.run({ signal, log, scale })
       printTable(name, figures)
       const file = scale === 'long' ? `${name}.long` : name
-      lines.push(writeResults(file, { subject: name, ...measured, figures }))
+      const all = CASES === '' ? { figures } : withEarlier(file, figures)
+      lines.push(writeResults(file, { subject: name, ...measured, ...all }))
     } catch (error) {
       console.error(`${name}: ${messageOf(error)}`)
       failedCount++

@@ -26,6 +26,10 @@ export interface Subject {
   run(context: Context): Promise<Figures>
 }
 
+/** `BENCH_CASES` is a regular expression that chooses cases by their names. */
+export const CASES = process.env['BENCH_CASES'] ?? ''
+export const isChosen = (name: string): boolean => new RegExp(CASES).test(name)
+
 /** A figure next to the same of a peer; there is no ratio to nothing. */
 export function compared(value: number, unit: string, peer: number): Figure {
   const both = { value: rounded(value), unit, peer: rounded(peer) }

@@ -17,7 +17,7 @@ import { PROGRAMS } from '../test/support/programs.ts'
 import { CpuAccounts } from './cpu-accounts.ts'
 import { fetchInto } from './daemon-api.ts'
 import { findNginx, startNginx } from './nginx.ts'
-import { compared, figure, median, timed, type Context, type Figures } from './subject.ts'
+import { compared, figure, isChosen, median, timed, type Context, type Figures } from './subject.ts'
 
 const MIB = 2 ** 20
 const [ROOT, ORIGIN, STORE, FIRST_READER] = [0, 1, 2, 3] as const
@@ -187,11 +187,9 @@ async function measure(one: Case, { signal, log }: Context): Promise<Figures> {
   }
 }
 
-/** `BENCH_CASES` is a regular expression that chooses cases by their names. */
 export async function measureAll(cases: readonly Case[], context: Context): Promise<Figures> {
-  const chosen = new RegExp(process.env['BENCH_CASES'] ?? '')
   const figures = {}
   for (const one of cases)
-    if (chosen.test(one.name)) Object.assign(figures, await measure(one, context))
+    if (isChosen(one.name)) Object.assign(figures, await measure(one, context))
   return figures
 }

@@ -8,6 +8,8 @@ export interface Lan extends Disposable {
   address(host: number): string
   /** What makes the command after it run on the host. */
   at(host: number): readonly string[]
+  /** The same for the switch, which has the devices `bridge`, `port0`, `port1` and so on. */
+  readonly atSwitch: readonly [string, string]
   /** As behind a NAT: only answers to what the host began get in. */
   hide(host: number): void
   /** From now on nothing gets from one of the two groups to the other, and nobody is told. */
@@ -97,6 +99,7 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
       parted.clear()
     },
     at: (host) => ['nsenter', `--net=/run/netns/${name(host)}`],
+    atSwitch: ['nsenter', `--net=/run/netns/${lan}`],
     sentBytes: (host) => {
       const links: unknown = JSON.parse(
         command('ip', '-n', name(host), '-j', '-s', 'link', 'show', 'eth0'),

@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { z } from 'zod'
 import { EXIT } from '../src/base/errors.ts'
 import { Bytes, NodeView } from '../src/wire/api.ts'
-import { lastJson, until, type Cluster, type Daemon } from './cluster.ts'
+import { lastJson, until, type Cluster, type Daemon, type DaemonOptions } from './cluster.ts'
 
 /** What `mesh submit --json` prints, as far as the demo reads it; the rest is passed on as it is. */
 export const Submitted = z.looseObject({
@@ -24,20 +24,49 @@ export interface SmallMesh {
   readonly canSeal: boolean
 }
 
+/** Two network namespaces: the words that enter each, and its address. */
+export type Hosts = Readonly<
+  Record<'farm' | 'developer', { readonly within: readonly string[]; readonly address: string }>
+>
+
+export interface Layout {
+  readonly workerCount?: number
+  /** CPUs of each worker. */
+  readonly cpus?: number
+  /** The words before each worker on loopback. */
+  readonly within?: readonly string[]
+  /** Default: all nodes are on loopback. */
+  readonly hosts?: Hosts
+}
+
 /**
- * Starts `root`, `dev` and the workers `w1`, `w2` ..., one processor each, and waits until `dev` sees all
+ * Starts `root`, `dev` and the workers `w1`, `w2` ..., by default with one CPU each, and waits until `dev` sees all
  * workers ready.
  */
 export async function startSmallMesh(
   cluster: Cluster,
-  { workerCount = 2 }: { readonly workerCount?: number } = {},
+  { workerCount = 2, cpus = 1, within: wrapper = [], hosts }: Layout = {},
 ): Promise<SmallMesh> {
-  const root = await cluster.start({ name: 'root', role: 'root' })
+  const at = (side: keyof Hosts): Partial<DaemonOptions> => {
+    if (hosts === undefined) return {}
+    const { within, address } = hosts[side]
+    const http = side === 'farm' ? ['--http', `${address}:0`] : []
+    return { within, listen: `/ip4/${address}/tcp/0`, args: [...http, '--allow', 'any'] }
+  }
+  const root = await cluster.start({ name: 'root', role: 'root', ...at('farm') })
   const names = Array.from({ length: workerCount }, (_, index) => `w${index + 1}`)
   const [dev, ...workers] = await Promise.all([
-    cluster.start({ name: 'dev', role: 'client', parents: [root] }),
+    cluster.start({ name: 'dev', role: 'client', parents: [root], ...at('developer') }),
     ...names.map((name) =>
-      cluster.start({ name, role: 'worker,store', listen: 'none', cpus: 1, parents: [root] }),
+      cluster.start({
+        name,
+        role: 'worker,store',
+        listen: 'none',
+        within: wrapper,
+        cpus,
+        parents: [root],
+        ...at('farm'),
+      }),
     ),
   ])
   const views = await until(`${names.join(', ')} to be ready`, async () => {

@@ -1,0 +1,57 @@
+/** The projects that the benchmark of `mesh cc` builds with make. */
+import { appendFile, cp, glob, mkdir, readFile, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { writeMakefile } from '../examples/leveldb/makefile.ts'
+
+export interface Project {
+  /** Lays the sources out, and returns the arguments of make. Another seed gives other objects. */
+  prepare(directory: string, launcher: string, seed: number): Promise<string[]>
+}
+
+export const leveldb: Project = {
+  async prepare(directory, launcher, seed) {
+    await mkdir(directory)
+    await writeMakefile(directory)
+    const makefile = join(directory, 'Makefile')
+    const text = await readFile(makefile, 'utf8')
+    await writeFile(
+      makefile,
+      text.replaceAll('/usr/bin/c++', `${launcher}/usr/bin/c++ -frandom-seed=${seed}`),
+    )
+    return []
+  },
+}
+
+export const redisFrom = (sources: string): Project => ({
+  async prepare(directory, launcher, seed) {
+    await cp(sources, directory, { recursive: true, preserveTimestamps: true })
+    return [
+      'MALLOC=libc',
+      'OPT=-O2',
+      `CC=${launcher}cc -frandom-seed=${seed}`,
+      'SOURCE_DATE_EPOCH=1',
+    ]
+  },
+})
+
+export const oneLiners = (count: number, compiler = 'cc'): Project => ({
+  async prepare(directory, launcher, seed) {
+    await mkdir(directory)
+    const names = Array.from({ length: count }, (_, at) => `s${at}`)
+    for (const name of names)
+      await writeFile(join(directory, `${name}.c`), `int ${name} = ${seed};\n`)
+    await writeFile(join(directory, 'Makefile'), `all: ${names.join('.o ')}.o\n`)
+    return [`CC=${launcher}${compiler}`]
+  },
+})
+
+/** The Lua interpreter in the sources of redis: 38 files of C. Another seed edits all of them. */
+export const luaFrom = (redis: string): Project => ({
+  async prepare(directory, launcher, seed) {
+    await cp(join(redis, 'deps/lua/src'), directory, { recursive: true })
+    for await (const path of glob(`${directory}/*.c`))
+      await appendFile(path, `int seed = ${seed};\n`)
+    await writeFile(join(directory, 'Makefile'), 'all: $(patsubst %.c,%.o,$(wildcard *.c))\n')
+    return [`CC=${launcher}cc`, 'CFLAGS=-O2 -g -w']
+  },
+})
