@@ -106,7 +106,10 @@ export async function mesh(env: Context['env'], ...argv: readonly string[]): Pro
 }
 
 /** At the socket of the node's own user. */
-export async function ownClient(t: TestContext, { ready }: Pick<Daemon, 'ready'>): Promise<Client> {
+export async function ownClient(
+  t: TestContext,
+  { ready }: { readonly ready: Pick<Daemon['ready'], 'socket'> },
+): Promise<Client> {
   return closing(
     t,
     await SocketRoute.open(systemClock(), async () => ({

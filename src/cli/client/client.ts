@@ -264,7 +264,8 @@ export class Client implements Disposable {
       contentType === 'application/json' && body instanceof Uint8Array
         ? Buffer.from(body).toString()
         : ''
-    const aim = await this.#route.aim({ method, path, text, subject: options.subject })
+    const { subject, isLong } = options
+    const aim = await this.#route.aim({ method, path, text, subject, isLong })
     const { promise, resolve, reject } = Promise.withResolvers<IncomingMessage>()
     const request = httpRequest({
       ...aim,

@@ -7,6 +7,8 @@ import type { Reached } from './find-socket.ts'
 
 /** Connections at a time. */
 export const SOCKETS_MAX = 8
+/** A long call, such as a direct job, holds its connection while it waits. A resident client has this many compiles at most. */
+const LONG_SOCKETS_MAX = 4_096
 /** A connection without a request is ended after this time, long before the daemon would answer it with an error. */
 const UNUSED_MS = 1_000
 
@@ -15,6 +17,7 @@ export interface Asked {
   readonly path: string
   /** Of a JSON body. */
   readonly text: string
+  readonly isLong?: boolean | undefined
   /** For who signs what it asks: what is asked, where that is more than path and text. */
   readonly subject?: (() => Digest) | undefined
 }
@@ -45,6 +48,7 @@ export interface Route extends Disposable {
 export class SocketRoute implements Route {
   readonly isHere = true
   readonly #agent = new Agent({ keepAlive: true, maxSockets: SOCKETS_MAX })
+  readonly #longAgent = new Agent({ keepAlive: true, maxSockets: LONG_SOCKETS_MAX })
   readonly #reach: () => Promise<Reached>
   #path: string
   /** The connection by which the daemon was found: it carries the first request. */
@@ -56,7 +60,8 @@ export class SocketRoute implements Route {
     this.#path = path
     this.#unused = connection
     this.#unusedTimer = clock.setTimer(UNUSED_MS, () => this.#unused?.destroy())
-    this.#agent.createConnection = () => this.#connect()
+    for (const agent of [this.#agent, this.#longAgent])
+      agent.createConnection = () => this.#connect()
   }
 
   /** Throws what `reach` does. */
@@ -70,9 +75,9 @@ export class SocketRoute implements Route {
     return unused?.writable === true ? unused : connect(this.#path)
   }
 
-  async aim(): Promise<Aim> {
+  async aim({ isLong }: Asked): Promise<Aim> {
     return {
-      agent: this.#agent,
+      agent: isLong === true ? this.#longAgent : this.#agent,
       socketPath: this.#path,
       servername: '',
       headers: { host: 'localhost' },
@@ -94,5 +99,6 @@ export class SocketRoute implements Route {
     this.#unusedTimer.cancel()
     this.#unused?.destroy()
     this.#agent.destroy()
+    this.#longAgent.destroy()
   }
 }

@@ -69,7 +69,8 @@ export class MeshJobs {
       get: (path) => client.json(z.unknown(), path),
       post,
       events: (id, signal) => this.#events(id, signal),
-      direct: owner.isResident ? directPortOf(client) : undefined,
+      // Each direct job holds a connection, and a client has only a few to the daemon of another machine.
+      direct: owner.isResident && client.isHere ? directPortOf(client) : undefined,
     }
     this.queue = new JobQueue(client.context, this.#port, {
       ...{ id: owner.id, priority: PRIORITY_DEFAULT, replacesCached: false, areJobsPure: true },
