@@ -1,10 +1,12 @@
 /** Jobs that go straight to slots on workers: what users see of them, and how they survive failures. */
 import assert from 'node:assert/strict'
-import { existsSync } from 'node:fs'
+import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import type { Ending } from '../../src/jobs/port.ts'
-import { openJobClient } from './job-client.ts'
+import { DirectOutcome } from '../../src/wire/direct-jobs.ts'
+import { openJobClient, scriptJob } from './job-client.ts'
+import { joinRoot } from './join-root.ts'
 import { freePort, openMesh, tcp, until } from './meshes.ts'
 import { printed } from './roots/several-roots.ts'
 
@@ -111,3 +113,39 @@ test(
     await Promise.all(working)
   },
 )
+
+test('direct: a revoked member gets no further job run in its slots', options, async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  await joinRoot(mesh, root, { name: 'w1', role: 'worker' })
+  await joinRoot(mesh, root, { name: 'dev', role: 'client' })
+  const [dev] = await Promise.all([
+    mesh.start({ name: 'dev' }),
+    mesh.start({ name: 'w1', ...WORKER }),
+  ])
+  const desk = mesh.desk(root)
+  await desk.untilReady('w1', 'dev')
+  await using build = await openJobClient(t, dev)
+  const calls = t.mock.method(build.client, 'json')
+  const pid = join(desk.directory, 'pid')
+  build
+    .run('long', `echo $$ > ${pid}; while [ -e ${pid} ]; do sleep 0.1; done`)
+    .catch(() => undefined)
+  await until('its start', async () => (existsSync(pid) && desk.read('pid') !== '') || undefined)
+  const call = calls.mock.calls.find(({ arguments: [, path] }) => path === '/api/direct-jobs')
+  const body = call?.arguments[2]?.body
+  assert(body instanceof Buffer)
+  const marker = join(desk.directory, 'marker')
+  const job = {
+    ...JSON.parse(body.toString()),
+    derivation: scriptJob('next', `touch ${marker}`).derivation,
+  }
+  const send = async (more = {}) =>
+    (await build.client.send(DirectOutcome, 'POST', '/api/direct-jobs', { ...job, ...more })).kind
+  assert.equal(await send({ session: 's-0123456789abcdef' }), 'bounced')
+  await printed(desk, 'nodes', 'revoke', 'dev')
+  assert.equal(DirectOutcome.parse(await call?.result).kind, 'lost')
+  rmSync(pid)
+  assert.match(await send(), /lost|bounced/)
+  assert(!existsSync(marker))
+})
