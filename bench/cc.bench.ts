@@ -174,8 +174,8 @@ async function overSlowLink(site: Site): Promise<Figures> {
   let editCount = 0
   for (let round = 0; round < EDITS; round += 1)
     for (const [farm, samples] of seconds) {
-      await appendFile(join(directory, 'lfunc.c'), `int edit${(editCount += 1)};\n`)
       await delay(EDIT_PAUSE_MS, undefined, { signal: site.signal })
+      await appendFile(join(directory, 'lfunc.c'), `int edit${(editCount += 1)};\n`)
       const words = [...args, `CC=${farm.launcher}cc`, 'lfunc.o']
       samples.push((await site.costOfMake(farm, directory, words)).wall)
     }

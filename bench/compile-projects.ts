@@ -45,10 +45,13 @@ export const oneLiners = (count: number, compiler = 'cc'): Project => ({
   },
 })
 
-/** The Lua interpreter in the sources of redis: 38 files of C. Another seed edits all of them. */
+/** The JSON module needs a header of redis. */
+const isPlainLua = (path: string): boolean => !path.endsWith('lua_cjson.c')
+
+/** The Lua interpreter in the sources of redis: 37 files of C. Another seed edits all of them. */
 export const luaFrom = (redis: string): Project => ({
   async prepare(directory, launcher, seed) {
-    await cp(join(redis, 'deps/lua/src'), directory, { recursive: true })
+    await cp(join(redis, 'deps/lua/src'), directory, { recursive: true, filter: isPlainLua })
     for await (const path of glob(`${directory}/*.c`))
       await appendFile(path, `int seed = ${seed};\n`)
     await writeFile(join(directory, 'Makefile'), 'all: $(patsubst %.c,%.o,$(wildcard *.c))\n')
