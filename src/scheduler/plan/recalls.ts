@@ -18,7 +18,7 @@ import { freeOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Every slot is recalled at this age, so that its user is charged and new policies apply. */
-export const SLOT_MS_MAX = 60_000
+const SLOT_MS_MAX = 60_000
 const ROUND_MS = 250
 /** A round that has compared many slots and jobs delays the next by one ms for each so many comparisons. */
 const COMPARISONS_PER_MS = 25

@@ -18,7 +18,7 @@ function encoded(record: PeerRecord): string {
   return text
 }
 
-export function poolsOf(scheduler: Scheduler, { demands }: Session): Pool[] {
+function poolsOf(scheduler: Scheduler, { demands }: Session): Pool[] {
   const pools = new Map<string, Pool>()
   for (const { shape, serving } of demands.values())
     for (const slot of serving.keys()) {
