@@ -1,6 +1,6 @@
 /** The header scanner finds the usual spellings of includes, and says where it cannot work a name out. */
 import assert from 'node:assert/strict'
-import { mkdirSync, realpathSync, statSync, utimesSync, writeFileSync } from 'node:fs'
+import { mkdirSync, realpathSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
@@ -108,6 +108,33 @@ test('cc inputs: an index that trusts what it remembers still sees each change',
   place.write('one/b.h', '')
   place.write('three/b.h', '')
   assert.deepEqual((await look()).names, ['a.c', 'one/b.h', 'three/b.h', 'two/b.h'])
+})
+
+test('cc inputs: a used index finds what a new one finds, after each change of the search path', async () => {
+  const headers = [...Array.from({ length: 40 }, (_, at) => `h${at}.h`), 'sub/s.h']
+  const place = project({
+    'a.c': headers.map((name) => `#include <${name}>\n`).join(''),
+    'one/other': '',
+    ...Object.fromEntries(headers.map((name) => [`two/${name}`, ''])),
+  })
+  const used = new FileIndex(systemClock())
+  const pathsIn = (index: FileIndex) =>
+    [...scan(index, place.top, '-Ione -Itwo').nodes].map(({ path }) => path)
+  const check = async (change: string) => {
+    await used.refresh()
+    assert.deepEqual(pathsIn(used), pathsIn(new FileIndex(systemClock())), change)
+  }
+  await check('none')
+  for (const name of ['a.o', 'h1.h', 'h2.h.gch', 'sub/other', 'sub/s.h', 'ä', 'h3.h']) {
+    place.write(`one/${name}`, '')
+    await check(name)
+    if (name === 'a.o')
+      assert.equal(used.walk(used.root, `${place.top}/one`)?.node.absentVersion, 0)
+  }
+  rmSync(join(place.top, 'one'), { recursive: true })
+  await check('a removed directory')
+  place.write('one/h4.h', '')
+  await check('a new directory')
 })
 
 test('cc inputs: a file that has just changed is read again, even with the same identity', async () => {

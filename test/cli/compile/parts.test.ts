@@ -16,6 +16,8 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { LocalCpus } from '../../../src/cli/compile/build/local-cpus.ts'
 import { jobCountFor, withJobCount } from '../../../src/cli/compile/job-count.ts'
 import { moveDependencies } from '../../../src/cli/compile/job/dependency-file.ts'
+import { Listings } from '../../../src/cli/compile/job/listings.ts'
+import { encodeFolder, type Folder } from '../../../src/files/folder.ts'
 import { LocalCache } from '../../../src/cli/compile/job/local-cache.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { sha256 } from '../../../src/wire/digest.ts'
@@ -87,6 +89,30 @@ test('cc: an entry that a crash left partial is a miss, and the next result repl
     assert.equal(cache.get('result', key), undefined)
     cache.set('result', key, body)
     assert.deepEqual(cache.get('result', key), body)
+  }
+})
+
+test('cc: remembered listings are those of a new encoding', () => {
+  const listings = new Listings()
+  const file = { kind: 'file', digest: sha256('a'), size: 1, executable: false } as const
+  const link = { kind: 'symlink', target: 'a' } as const
+  for (const entry of [
+    file,
+    { ...file, executable: true },
+    { ...file, digest: sha256('b') },
+    link,
+    file,
+  ]) {
+    const folder: Folder = new Map([['same', new Map([['a.h', file]])]])
+    folder.set('changing', new Map([['a.h', entry]]))
+    const encodedBy = (encode: typeof encodeFolder) => {
+      const blobs: unknown[] = []
+      return [encode({ addBytes: (...blob) => void blobs.push(blob) }, folder), blobs]
+    }
+    assert.deepEqual(
+      encodedBy((sink) => listings.encode(sink, folder)),
+      encodedBy(encodeFolder),
+    )
   }
 })
 

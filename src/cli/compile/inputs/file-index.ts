@@ -2,7 +2,7 @@
  * What this process remembers of the file system: for each file its identity, digest and directives, and for each directory
  * the names that it lacks. After `refresh`, each entry is compared with the disk again before its first use.
  */
-import { lstatSync, readFileSync, readlinkSync, statSync, type Stats } from 'node:fs'
+import { lstatSync, readdirSync, readFileSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
@@ -24,6 +24,10 @@ const ENTRIES_MAX = 2_000_000
 const FILE_BYTES_MAX = 1024 * 1024 * 1024
 /** A larger file is taken for data, such as a precompiled header, unless it is included. */
 const SOURCE_BYTES_MAX = 256 * 1024 * 1024
+/** Listing a directory takes about as long as this many lookups, and one more for each so many entries. */
+const LISTING = { lookups: 16, entriesPerLookup: 4 }
+/** No file system has another spelling for such a name, except in upper and lower case. */
+const PLAIN_NAME = /^[\w.+-]*[\w+-]$/
 /** Paths that mean something else to each process. */
 const OF_PROCESS = /^\/(?:dev|proc|sys)\/(?!shm(?:\/|$))/
 
@@ -45,6 +49,10 @@ export class FileNode {
   isRacy = true
   children: Map<string, FileNode> | undefined
   absent: Set<string> | undefined
+  /** Changes whenever a name leaves `absent`. */
+  absentVersion = 0
+  /** The number of entries when the directory was last listed. */
+  listedCount = 0
   target: string | undefined
   digest: Digest | undefined
   parsed: { readonly digest: Digest; readonly directives: Directives } | undefined
@@ -183,8 +191,11 @@ export class FileIndex {
     node.changedAtMs = stat.ctimeMs
     node.modifiedAtMs = stat.mtimeMs
     node.isRacy = this.#clock.wallMs() - stat.ctimeMs < TICK_MS
-    this.#entryCount -= node.absent?.size ?? 0
-    node.absent = undefined
+    const absentCount = node.absent?.size ?? 0
+    pruneAbsent(node)
+    const droppedCount = absentCount - (node.absent?.size ?? 0)
+    this.#entryCount -= droppedCount
+    if (droppedCount > 0) node.absentVersion += 1
     node.target = undefined
     node.digest = undefined
   }
@@ -216,6 +227,30 @@ export class FileIndex {
       node.parsed = { digest, directives: new Directives(bytes.toString('latin1')) }
     return node.parsed.directives
   }
+}
+
+/**
+ * Keeps the names that a changed directory still lacks. Each object changes its directory, and if that is on the search
+ * path, each compile would otherwise look up the names of all its headers there again.
+ */
+function pruneAbsent(node: FileNode): void {
+  const { absent } = node
+  node.absent = undefined
+  const lookups = LISTING.lookups + node.listedCount / LISTING.entriesPerLookup
+  if (absent === undefined || absent.size < lookups) return
+  let names: string[]
+  try {
+    // The dot needs the same permission as a lookup.
+    names = readdirSync(`${node.path}/.`)
+  } catch {
+    return // The lookups report what is wrong.
+  }
+  node.listedCount = names.length
+  if (/[^ -~]/.test(names.join(''))) return
+  const present = new Set(names.map((name) => name.toLowerCase()))
+  for (const name of absent)
+    if (!PLAIN_NAME.test(name) || present.has(name.toLowerCase())) absent.delete(name)
+  node.absent = absent
 }
 
 function kindOf(stat: Stats): FileNode['kind'] {

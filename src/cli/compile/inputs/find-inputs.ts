@@ -11,6 +11,7 @@ import { LocalOnly } from '../command/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
 import type { FileIndex, FileNode, Reached } from './file-index.ts'
 import { namesOf, testedNames } from './macro-names.ts'
+import { SearchPath } from './search-path.ts'
 import { pathOfHeader, splitPath, type SplitPath } from './split-path.ts'
 
 /** Files of one compile; one with more stays local. */
@@ -80,6 +81,7 @@ class Finder {
   /** Included files in the order of their discovery. A file that is reached through links may be here once for each directory. */
   readonly #sources: { readonly directory: FileNode; readonly directives: Directives }[] = []
   readonly #seen = new Map<FileNode, FileNode[]>()
+  #searchPath: SearchPath | undefined
   #isUnsure = false
   #hasComputedTest = false
   #hasAbsoluteName = false
@@ -188,8 +190,10 @@ class Finder {
   #includeFromSearchPath(path: SplitPath): void {
     if (this.#searched.has(path)) return
     this.#searched.add(path)
-    for (const directory of path.isAbsolute ? [this.#cwd] : this.#directories)
-      this.#include(directory, path)
+    const look = (directory: FileNode): void => void this.#include(directory, path)
+    this.#searchPath ??= SearchPath.of(this.#index, [...this.#directories])
+    if (path.isAbsolute) look(this.#cwd)
+    else this.#searchPath.search(path, !this.#search.builtIns.isClang, look)
   }
 
   /** Returns whether there is such a file. */

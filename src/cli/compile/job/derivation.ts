@@ -13,8 +13,9 @@ import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../../wire/de
 import { sha256, type Digest } from '../../../wire/digest.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { thisSystem } from '../../submit/submission.ts'
-import { encodeFolder, type Folder } from '../../../files/folder.ts'
+import type { Folder } from '../../../files/folder.ts'
 import { Upload } from '../../upload/upload.ts'
+import { Listings } from './listings.ts'
 import { STDERR, STDOUT, TRACE } from './result.ts'
 
 /** A sandbox mounts its own /tmp over that of the image, so the script copies these files there. */
@@ -100,12 +101,15 @@ interface Tree {
 export class Derivations {
   /** By the digest of a layer's text. */
   readonly #trees = new Map<Digest, Tree>()
+  readonly #listings = new Listings()
 
   /** The name begins with that of `output`, and differs between any two different jobs. */
   of(job: Job, output: string): Submittable {
     const trees = job.layers.flatMap((layer, at) =>
       // The files of the project differ from one compile to the next.
-      layer.entries.length === 0 ? [] : [at === 0 ? treeOf(layer) : this.#knownTreeOf(layer)],
+      layer.entries.length === 0
+        ? []
+        : [at === 0 ? treeOf(layer, this.#listings) : this.#knownTreeOf(layer)],
     )
     const image = [...trees.map(({ entry }) => entry), ...job.images]
     const env = { ...job.env, mesh_cwd: job.cwd, mesh_outputs: job.outputDirectories.join('\n') }
@@ -137,13 +141,13 @@ export class Derivations {
 
   #knownTreeOf(layer: Layer): Tree {
     const key = sha256(layer.text)
-    const tree = this.#trees.get(key) ?? treeOf(layer)
+    const tree = this.#trees.get(key) ?? treeOf(layer, this.#listings)
     remember(this.#trees, key, tree, LAYERS_KNOWN_MAX)
     return tree
   }
 }
 
-function treeOf({ entries }: Layer): Tree {
+function treeOf({ entries }: Layer, listings: Listings): Tree {
   const upload = new Upload()
   const root: Folder = new Map()
   const folders = new Map([['', root]])
@@ -169,7 +173,7 @@ function treeOf({ entries }: Layer): Tree {
       upload.add(fileBlob(from, { digest, size }))
     }
   }
-  return { entry: encodeFolder(upload, root), blobs: upload.blobs }
+  return { entry: listings.encode(upload, root), blobs: upload.blobs }
 }
 
 /** The daemon refuses the bytes of a file that has changed since it was hashed. */
