@@ -5,7 +5,12 @@ import { EntryJson } from './tree.ts'
 
 export const HIT_JOBS_MAX = 256
 
-export const HitQuery = z.object({ derivations: z.array(DerivationJson).max(HIT_JOBS_MAX) })
+export const HitQuery = z.object({
+  derivations: z.array(DerivationJson).max(HIT_JOBS_MAX),
+  /** Fetches no outputs, so a result also counts if only its worker has them, or no node. */
+  indexOnly: z.boolean().optional(),
+})
+export type HitQuery = z.infer<typeof HitQuery>
 
 /** For each derivation its outputs, or null. */
 export const Hits = z.object({ outputs: z.array(z.record(z.string(), EntryJson).nullable()) })

@@ -223,8 +223,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       run: (job, signal) => parts.direct.run(job, principalOf(by).user, signal),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
-    hits: (derivations, by, signal) =>
-      fetchHits(parts, derivations, principalOf(by), ending(signal)),
+    hits: (query, by, signal) => fetchHits(parts, query, principalOf(by), ending(signal)),
     async invite(by, body) {
       const proxied = config.http === undefined ? undefined : config.httpUrl
       return {

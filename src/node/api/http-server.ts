@@ -23,7 +23,6 @@ import {
 import type { DirectPort } from '../../jobs/port.ts'
 import { DirectJob, Release } from '../../wire/direct-jobs.ts'
 import { HitQuery, type Hits } from '../../wire/cache-hits.ts'
-import type { Derivation } from '../../wire/derivation.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { needs, type RouteRule } from './api-access.ts'
 import { isDigest, type BlobRef, type Digest } from '../../wire/digest.ts'
@@ -63,7 +62,7 @@ export interface ApiBackend {
   /** The same for who does not look at the request then. */
   accept(id: string, body: unknown, from: Incoming): Promise<void>
   /** The cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
-  hits(derivations: readonly Derivation[], by: Caller, signal: AbortSignal): Promise<Hits>
+  hits(query: HitQuery, by: Caller, signal: AbortSignal): Promise<Hits>
   /** Sends this user's jobs to the slots that it has on workers. */
   direct(by: Caller): DirectPort
   /** For a browser: a code that logs it in as this asker. */
@@ -246,7 +245,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   app.post('/api/cache-hits', needs('submit'), async (request, reply) =>
     backend.hits(
-      parseWith(HitQuery, request.body, 'cache lookup').derivations,
+      parseWith(HitQuery, request.body, 'cache lookup'),
       askerOf(request),
       whenClientLeaves(reply.raw),
     ),

@@ -5,7 +5,7 @@
 import { isPrivate } from '../../scheduler/state/credentials.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { lackingOf } from '../../store/whole-entries.ts'
-import type { Hits } from '../../wire/cache-hits.ts'
+import type { HitQuery, Hits } from '../../wire/cache-hits.ts'
 import {
   jobKey,
   resolveDerivation,
@@ -30,12 +30,13 @@ export interface HitDeps {
 /** Fetches the outputs of the hits from the keepers. A result whose outputs they lack is a miss. */
 export async function fetchHits(
   deps: HitDeps,
-  derivations: readonly Derivation[],
+  { derivations, indexOnly }: HitQuery,
   by: Principal,
   signal: AbortSignal,
 ): Promise<Hits> {
   const { caches, store, blobs } = deps
   const hits = await hitsOf(deps, derivations, by)
+  if (indexOnly === true) return { outputs: hits.map((hit) => hit?.outputs ?? null) }
   const wanted = await lackingOf(
     store,
     hits.flatMap((hit) => Object.values(hit?.outputs ?? {})),

@@ -135,6 +135,16 @@ test('cc: a serial build finds a run of cache hits, and uses no local CPU until 
   assert.deepEqual(await after(), [20, 2])
 })
 
+test('cc: a long serial build sends a compile even if no lookup finds a hit', async () => {
+  const { place, after, here } = openBuild()
+  for (let at = 0; at < 20; at += 1) {
+    place()
+    assert.deepEqual(await after(200), [at < 16 ? 0 : 1, at + 1])
+    here[at]?.resolve({ code: 0 })
+    await after()
+  }
+})
+
 test('cc: the request is cancelled when the last compile is interrupted, not before', () => {
   const { place, facts, sent, here } = openBuild()
   const callers = [new AbortController(), new AbortController()]

@@ -74,6 +74,8 @@ interface Connection {
   readonly client: Client
   readonly request: MeshJobs
   readonly lookUp: (derivation: Derivation) => Promise<Hits['outputs'][number] | undefined>
+  /** Like `lookUp`, but fetches no outputs. */
+  readonly peek: Connection['lookUp']
 }
 
 export class Build {
@@ -165,8 +167,8 @@ export class Build {
   }
 
   async #isCached({ job, object }: Plan): Promise<boolean> {
-    const { lookUp } = await this.#connected.get()
-    return Boolean(await lookUp(this.#deps.derivations.of(job, object).derivation))
+    const { peek } = await this.#connected.get()
+    return Boolean(await peek(this.#deps.derivations.of(job, object).derivation))
   }
 
   #meshState(): MeshState {
@@ -282,12 +284,13 @@ export class Build {
       report: () => this.log.stats(),
       onRequest: (id) => this.log.add({ request: id, isResident: this.#deps.isResident }),
     })
-    const lookUp = batched(
-      HIT_JOBS_MAX,
-      async (derivations: readonly Derivation[]) =>
-        (await client.send(Hits, 'POST', '/api/cache-hits', { derivations })).outputs,
-    )
-    this.#connection = { client, request, lookUp }
+    const lookUp = (indexOnly: boolean): Connection['lookUp'] =>
+      batched(
+        HIT_JOBS_MAX,
+        async (derivations: readonly Derivation[]) =>
+          (await client.send(Hits, 'POST', '/api/cache-hits', { derivations, indexOnly })).outputs,
+      )
+    this.#connection = { client, request, lookUp: lookUp(false), peek: lookUp(true) }
     return this.#connection
   }
 

@@ -16,6 +16,8 @@ const QUIET_MS = 50
 const OVERDUE = 1.5
 /** A local compile, or a run of cache hits, is raced only after this long without a result. */
 const HEAD_START_MS = 1_000
+/** Under some policies only the root finds hits. So after this many local compiles in a row, one is sent as well. */
+const UNSENT_MAX = 16
 const LOST = new Error('the compile has ended elsewhere')
 
 export interface Remote {
@@ -79,6 +81,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
   #hitAtMs: number | undefined
   /** When a compile last arrived or ended here. */
   #activeAtMs = 0
+  #unsentCount = 0
   #hasTimer = false
 
   constructor(deps: Deps) {
@@ -179,8 +182,11 @@ export class Dispatcher<R extends Remote, L extends Local> {
 
   /** Without this lookup, a build that fits on this machine would never find the results of others. */
   async #lookUp(ticket: Ticket<R, L>): Promise<void> {
-    if (!(await ticket.isCached())) return
-    this.#hitAtMs = this.#deps.clock.nowMs()
+    this.#unsentCount += 1
+    if (this.#unsentCount <= UNSENT_MAX) {
+      if (!(await ticket.isCached())) return
+      this.#hitAtMs = this.#deps.clock.nowMs()
+    }
     if (this.#here.has(ticket) && ticket.sent === undefined) this.#send(ticket, this.#deps.state())
   }
 
@@ -216,6 +222,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
     const isTimed = state.idleCpusMax > 0
     const hasFreeCpu = this.#sent.size < (state.cpus ?? 1)
     ticket.sent = { atMs, expectedMs: isTimed ? this.#remoteMs(ticket, state) : Infinity }
+    this.#unsentCount = 0
     this.#sent.add(ticket)
     const take = (result: R): void => {
       const { cached, bytes, buildMs = 0 } = result
