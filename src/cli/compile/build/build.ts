@@ -195,7 +195,7 @@ export class Build {
     this.#deps.onEnd()
     const connection = await this.#connected.ifOpen()
     if (connection === undefined) return
-    await connection.request.queue.close({ isLast })
+    await connection.request.close({ isLast })
     connection.client[Symbol.dispose]()
   }
 

@@ -57,6 +57,7 @@ export class MeshJobs {
   readonly #uploaded = new Set<Digest>()
   readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly Submittable[]) => this.#send(jobs))
   #request: RequestView | undefined
+  #isClosed = false
 
   constructor(client: Client, owner: Owner) {
     this.#client = client
@@ -94,6 +95,8 @@ export class MeshJobs {
     signal: AbortSignal,
   ): Promise<Ending & { readonly name: string }> {
     await this.#upload(submittable)
+    // Local CPUs may finish a build during the upload of its compiler. Nobody would close a request after that.
+    if (this.#isClosed) throw new Error('the build has ended')
     const { derivation } = submittable
     // A request runs a name once, and an equal compile may be cancelled.
     const name = this.queue.has(derivation.name)
@@ -112,6 +115,11 @@ export class MeshJobs {
       name,
       this.queue.resume(this.#jobOf(submittable, name, signal), this.#port, request),
     )
+  }
+
+  close(options: { readonly isLast: boolean }): Promise<void> {
+    this.#isClosed = true
+    return this.queue.close(options)
   }
 
   #jobOf({ derivation }: Submittable, name: string, signal: AbortSignal): Job {
