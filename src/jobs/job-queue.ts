@@ -7,6 +7,7 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
+import { Alarm } from '../io/async/alarm.ts'
 import type { Event, JobView, RequestView } from '../wire/api.ts'
 import type { BuildReport, ReportOrder } from '../wire/build-report.ts'
 import { decisiveAttempt } from '../wire/decisive-attempt.ts'
@@ -24,6 +25,8 @@ const REPORT_MS = 5_000
 /** New jobs gather this long while the workers have enough to do. A part costs the root far more than a job in it. */
 const PART_MS = 500
 const ROOT_SLOW_MS = 1_000
+/** A finished build keeps its request open this long for workers that have yet to report, as after a restart of the root. */
+const UNREPORTED_MS = 45_000
 const SINGLE_PARTS_MAX = 16
 
 /** The build whose jobs share a request. */
@@ -81,6 +84,9 @@ export class JobQueue {
   #sessions: Session[] = []
   /** For pure jobs: the results that the stream has brought, since a request runs a name once. */
   readonly #ended = new Map<string, Ending>()
+  /** Pure jobs that slots have built, and whose results the root does not have yet. */
+  readonly #unreported = new Set<string>()
+  readonly #reported: Alarm
   readonly #sending = new Set<Promise<void>>()
   #partTimer: Timer | undefined
   #reportTimer: Timer | undefined
@@ -98,10 +104,15 @@ export class JobQueue {
     this.#port = port
     this.#options = options
     this.#id = options.id
+    this.#reported = new Alarm(deps.clock)
   }
 
   get slotCount(): number {
     return this.#sessions.at(-1)?.slotCount ?? 0
+  }
+
+  get hasUnreported(): boolean {
+    return this.#unreported.size > 0
   }
 
   /** Whether a job of this name is unfinished or was cancelled. */
@@ -135,6 +146,11 @@ export class JobQueue {
     for (this.#sendNow(); this.#sending.size > 0; this.#sendNow()) await Promise.all(this.#sending)
     this.#cancelAbandoned()
     if (this.#sessions.length > 0) await this.#closeSessions()
+    if (this.hasUnreported)
+      await this.#reported.until(
+        () => !this.hasUnreported || this.#streams.size === 0,
+        UNREPORTED_MS,
+      )
     this.#reportTimer?.cancel()
     const open = [...this.#streams.values()].flatMap(({ request }) =>
       request.isOpen === true ? request.id : [],
@@ -157,6 +173,7 @@ export class JobQueue {
   #beginAnew(): void {
     this.#id = randomId(this.#deps.random, 'r')
     this.#ended.clear()
+    this.#unreported.clear()
     this.#runningCount = 0
   }
 
@@ -181,7 +198,10 @@ export class JobQueue {
         {
           clock,
           port: () => this.#port,
-          onBuilt: (name, ending) => this.#end(name, ending),
+          onBuilt: (name, ending) => {
+            this.#end(name, ending)
+            if (mayRunTwice) this.#unreported.add(name)
+          },
           onDemand: () => this.#sendMore(),
         },
         { id: randomId(random, 's', 16), mayRunTwice },
@@ -363,6 +383,7 @@ export class JobQueue {
         if (this.#streams.get(id) !== stream) return
         deadline.see(event)
         this.#hear(request, event)
+        this.#reported.ring()
       }
     } catch (error) {
       reason = error
@@ -412,6 +433,7 @@ export class JobQueue {
     this.#pending.delete(name)
     pending?.resolve(ending)
     pending?.session?.remove(name)
+    this.#unreported.delete(name)
     if (this.#options.areJobsPure)
       this.#ended.set(name, { ...ending, attempt: undefined, blobs: undefined })
     // Nobody else ends the stream of an open request in which a single job was resumed.
@@ -420,6 +442,7 @@ export class JobQueue {
   }
 
   #reject(some: readonly Pending[], reason: unknown): void {
+    for (const { job } of some) this.#unreported.delete(job.derivation.name)
     for (const { job, reject, session } of some.filter((one) => this.#isPending(one))) {
       session?.remove(job.derivation.name)
       this.#pending.delete(job.derivation.name)

@@ -149,3 +149,37 @@ test('direct: a revoked member gets no further job run in its slots', options, a
   assert.match(await send(), /lost|bounced/)
   assert(!existsSync(marker))
 })
+
+test(
+  'direct: a build that ends while the root restarts still gets its results recorded',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const ofRoot = { name: 'root', role: 'root', isProcess: true, listen: tcp(await freePort()) }
+    const root = await mesh.start(ofRoot)
+    const [dev, worker] = await Promise.all([
+      mesh.start({ name: 'dev', role: 'client', parents: [root] }),
+      mesh.start({ name: 'w1', ...WORKER, parents: [root], isProcess: true }),
+    ])
+    const desk = mesh.desk(dev)
+    await desk.untilReady('w1')
+    const build = await openJobClient(t, dev)
+    const gate = join(desk.directory, 'gate')
+    const running = build.run('a', `until [ -e ${gate} ]; do sleep 0.1; done; : > $out`)
+    await desk.untilJob('a', 'building')
+    await root.kill()
+    desk.write('gate', '')
+    assert(isDirect(await running))
+    // The client is back at the root before the worker is.
+    process.kill(worker.pid, 'SIGSTOP')
+    await mesh.start(ofRoot)
+    await desk.untilReady('dev')
+    const calls = t.mock.method(build.client, 'send')
+    const closed = build.jobs.queue.close()
+    await calls.mock.calls[0]?.result
+    process.kill(worker.pid, 'SIGCONT')
+    await closed
+    const { counts } = await desk.untilRequest('closed', ({ isOpen }) => isOpen === false)
+    assert.deepEqual([counts.built, counts.cancelled], [1, 0])
+  },
+)

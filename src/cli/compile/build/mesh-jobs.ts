@@ -86,7 +86,7 @@ export class MeshJobs {
   }
 
   get #patienceMs(): number {
-    return this.queue.slotCount > 0 ? FAIL_OVER_MS : 0
+    return this.queue.slotCount > 0 || this.queue.hasUnreported ? FAIL_OVER_MS : 0
   }
 
   /** Throws MESH0304 if the request is cancelled, and whatever keeps the mesh from running the job. */
