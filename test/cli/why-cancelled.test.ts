@@ -32,3 +32,11 @@ for (const [what, reason, expected] of [
   ],
 ] as const)
   test(`why-cancelled: ${what}`, () => assert.match(reason, expected))
+
+test('why: a job of a request that is done does not call the request cancelled', () => {
+  const request = { id: 'r-1', failures: [], endedAt: null }
+  assert.equal(
+    cancelReason('j-1', { ...request, state: 'done' }, []),
+    'r-1 ended without a result of this job',
+  )
+})

@@ -18,7 +18,12 @@ export async function fetchCancelReason(
 /** `deeds` are those of the time since the request was submitted; empty where they may not be read. */
 export function cancelReason(
   job: string,
-  { id, failures, endedAt }: Pick<RequestView, 'id' | 'failures' | 'endedAt'>,
+  {
+    id,
+    failures,
+    endedAt,
+    state,
+  }: Pick<RequestView, 'id' | 'failures' | 'endedAt'> & Partial<Pick<RequestView, 'state'>>,
   deeds: readonly Deed[],
 ): string {
   const deed = deeds.find(
@@ -29,6 +34,8 @@ export function cancelReason(
   const [failure] = failures
   if (deed === undefined && failure !== undefined)
     return `${failure.name} failed, which cancels the other jobs of ${id}: mesh logs ${failure.job}; with mesh submit --keep-going they are built`
+  if (deed === undefined && state === 'done')
+    return `${id} ended${time} without a result of this job`
   const who = deed === undefined ? '' : ` by ${printableLine(deed.by)}`
   return `${deed?.to ?? id} was cancelled${who}${time}; submitted again, it takes what was built from the cache`
 }
