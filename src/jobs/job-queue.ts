@@ -198,9 +198,9 @@ export class JobQueue {
         {
           clock,
           port: () => this.#port,
-          onBuilt: (name, ending) => {
+          onBuilt: (name, ending, isReported) => {
             this.#end(name, ending)
-            if (mayRunTwice) this.#unreported.add(name)
+            if (mayRunTwice && !isReported) this.#unreported.add(name)
           },
           onDemand: () => this.#sendMore(),
         },
@@ -402,7 +402,9 @@ export class JobQueue {
     if (event.type === 'results') {
       const { results, direct = [] } = event
       const sessions = this.#sessions.filter(({ request }) => request === id)
-      for (const result of results) this.#end(result.name, result)
+      for (const result of results)
+        if (this.#pending.get(result.name)?.session?.defers(result.name, result) !== true)
+          this.#end(result.name, result)
       this.#wasLastCached = results.some(({ cached }) => cached)
       for (const session of sessions) {
         if (this.#wasLastCached) session.sawHit()

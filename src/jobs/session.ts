@@ -24,6 +24,10 @@ interface Ticket {
   state: 'new' | 'cleared' | 'withheld'
   /** Set from the job's dispatch on, until it may be dispatched again. */
   sent?: AbortController | undefined
+  /** The name of the worker whose answer is awaited. */
+  at?: string | undefined
+  /** The root's result, if it came before that answer. */
+  reported?: Ending
   tries: number
 }
 
@@ -36,7 +40,7 @@ interface Lane {
 interface SessionDeps {
   readonly clock: Clock
   readonly port: () => JobPort
-  readonly onBuilt: (name: string, ending: Ending) => void
+  readonly onBuilt: (name: string, ending: Ending, isReported: boolean) => void
   /** Called when `mayGather` may have become false. */
   readonly onDemand: () => void
 }
@@ -118,6 +122,14 @@ export class Session {
     if (this.#mayRunTwice) ticket.sent?.abort()
   }
 
+  /** The root's result may overtake the worker's answer, which brings the outputs. True if the job waits for that answer. */
+  defers(name: string, ending: Ending): boolean {
+    const ticket = this.#tickets.get(name)
+    if (ticket?.at !== ending.node || ending.outputs === undefined) return false
+    ticket.reported = ending
+    return true
+  }
+
   update({ session, cleared, withheld, pools }: DirectUpdate): void {
     if (session !== this.id) return
     for (const ticket of cleared.flatMap((name) => this.#tickets.get(name) ?? [])) {
@@ -194,6 +206,7 @@ export class Session {
     const lost: DirectOutcome = { kind: 'lost', mayHaveStarted: true }
     this.#dequeue(ticket)
     lane.inFlight += 1
+    ticket.at = lane.pool.name
     ticket.job.onRunning?.(true)
     const job = { session: this.id, worker: lane.pool.record, derivation }
     const outcome =
@@ -201,13 +214,15 @@ export class Session {
         .direct?.run(job, signal)
         .catch(() => lost)) ?? lost
     lane.inFlight -= 1
+    ticket.at = undefined
     if (this.#tickets.get(derivation.name) !== ticket) return this.#dispatch()
     if (outcome.kind === 'built') {
       const { result, blobs } = outcome
       this.#buildMs = 0.75 * (this.#buildMs ?? result.buildMs) + 0.25 * result.buildMs
       this.#tickets.delete(derivation.name)
-      onBuilt(derivation.name, { ...result, blobs })
-    } else if (outcome.kind === 'reported') this.#missCount = 0
+      onBuilt(derivation.name, { ...result, blobs }, ticket.reported !== undefined)
+    } else if (ticket.reported !== undefined) onBuilt(derivation.name, ticket.reported, true)
+    else if (outcome.kind === 'reported') this.#missCount = 0
     else {
       if (outcome.kind === 'bounced' && isQueued) this.#buildMs = undefined
       else ticket.tries += 1

@@ -1,5 +1,6 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
 import { resolve } from 'node:path'
+import { sleep } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
 import { RequestView, Status } from '../../wire/api.ts'
@@ -18,6 +19,8 @@ import { runCommand } from '../jobserver/command-process.ts'
 const SUMMARY_ROWS_MAX = 3
 /** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
 const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
+const CLOSE_MS_MAX = 3_000
+const POLL_MS = 5
 /** Options of `mesh` that choose a daemon, and the variables that say the same to each compile. */
 const ROUTES = { node: 'MESH_NODE', socket: 'MESH_SOCKET', data: 'MESH_DATA' } as const
 
@@ -46,8 +49,8 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   const log = new BuildLog(settings.directory, id)
   const stats = log.stats()
   const isInterrupted = INTERRUPTED.has(code)
-  if (isInterrupted || !log.ofResident.has(stats.requests.at(-1) ?? ''))
-    await close(context, args, { stats, isInterrupted })
+  if (!isInterrupted && log.residentRequest() === 'open') await closeByResident(context, log)
+  else await close(context, args, { stats, isInterrupted })
   if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats })
   else if (totalOf(stats) > 0) {
     const options = { style: stderr.style, width: stderr.columns() }
@@ -77,6 +80,13 @@ function routeOf({ cwd, env }: Context, args: Arguments): Record<string, string 
       return [variable, value && option !== 'node' ? resolve(cwd, value) : value]
     }),
   )
+}
+
+/** If the wait runs out, the resident process still closes the request later. */
+async function closeByResident({ clock }: Context, log: BuildLog): Promise<void> {
+  const untilMs = clock.nowMs() + CLOSE_MS_MAX
+  log.add({ ended: 'command' })
+  while (log.residentRequest() === 'open' && clock.nowMs() < untilMs) await sleep(clock, POLL_MS)
 }
 
 /** The request ends with the command, and not only when the root finds it idle. */

@@ -2,7 +2,7 @@
  * The record of one build on this machine: a file with a line for each compile. Any number of processes may append to it,
  * and the statistics are computed from it alone.
  */
-import { appendFileSync, mkdirSync, readSync, rmSync, statSync } from 'node:fs'
+import { appendFileSync, mkdirSync, readSync, rmSync, statSync, watch } from 'node:fs'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
 import { openFile, PIECE_BYTES } from '../../../io/fs/file-io.ts'
@@ -35,6 +35,8 @@ export type Compile = z.infer<typeof Compile>
 const Line = z.union([
   Compile,
   z.object({ name: z.string() }),
+  /** `mesh with` writes the first, and the resident process answers with the second. */
+  z.object({ ended: z.enum(['command', 'request']) }),
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
 ])
 
@@ -55,8 +57,6 @@ export const latestBuild = (cacheDirectory: string): string | undefined =>
   logsIn(join(cacheDirectory, 'builds'))[0]
 
 export class BuildLog {
-  /** As of the last `stats`: the requests that a resident process closes, once it has sent all of its jobs. */
-  readonly ofResident = new Set<string>()
   readonly #path: string
   readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   readonly #misses = new ReasonTally()
@@ -65,6 +65,9 @@ export class BuildLog {
   readonly #failed: string[] = []
   #slowest: BuildReport['slowest'] = []
   #name = ''
+  #piece: Buffer | undefined
+  #hasCommandEnded = false
+  #residentRequest: 'open' | 'closed' | undefined
   #readBytes = 0
 
   constructor(cacheDirectory: string, id: string) {
@@ -84,6 +87,24 @@ export class BuildLog {
     quietly(() => appendFileSync(this.#path, `${JSON.stringify(line)}\n`))
   }
 
+  /** The state of the request that a resident process has for this build. Only that process knows when all jobs are sent. */
+  residentRequest(): 'open' | 'closed' | undefined {
+    quietly(() => this.#readNew())
+    return this.#residentRequest
+  }
+
+  /** Calls back when `mesh with` reports the end of its command. Does nothing where the file cannot be watched. */
+  onCommandEnd(listener: () => void, signal: AbortSignal): void {
+    const check = (): void => {
+      quietly(() => this.#readNew())
+      if (this.#hasCommandEnded && !signal.aborted) listener()
+    }
+    quietly(
+      () =>
+        void watch(this.#path, { persistent: false, signal }, check).on('error', () => undefined),
+    )
+  }
+
   /** Reads only what was appended since the last call. */
   stats(): BuildStats {
     quietly(() => this.#readNew())
@@ -100,7 +121,7 @@ export class BuildLog {
 
   #readNew(): void {
     using file = openFile(this.#path, 'r')
-    const piece = Buffer.allocUnsafe(PIECE_BYTES)
+    const piece = (this.#piece ??= Buffer.allocUnsafe(PIECE_BYTES))
     for (;;) {
       const size = readSync(file.fd, piece, 0, piece.byteLength, this.#readBytes)
       const end = piece.subarray(0, size).lastIndexOf('\n')
@@ -115,7 +136,10 @@ export class BuildLog {
     if ('name' in line) this.#name = line.name
     else if ('request' in line) {
       this.#requests.add(line.request)
-      if (line.isResident === true) this.ofResident.add(line.request)
+      if (line.isResident === true) this.#residentRequest = 'open'
+    } else if ('ended' in line) {
+      if (line.ended === 'command') this.#hasCommandEnded = true
+      else this.#residentRequest = 'closed'
     } else {
       const { outcome, ms, node, miss, local } = line
       const file = bounded(line.file)

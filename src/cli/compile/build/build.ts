@@ -94,6 +94,7 @@ export class Build {
   #connection: Connection | undefined
   #status: Status | undefined
   #down: { readonly error: unknown; readonly untilMs: number } | undefined
+  readonly #ended = new AbortController()
   #timer: Timer
   #activeCount = 0
   #activeAtMs: number
@@ -190,12 +191,14 @@ export class Build {
   /** Ends this process's part in the build. The request is closed unless other processes may still add to it. */
   async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
     this.#timer.cancel()
+    this.#ended.abort()
     this.stamp[Symbol.dispose]()
     this.#times.save()
     this.#deps.onEnd()
     const connection = await this.#connected.ifOpen()
     if (connection === undefined) return
     await connection.request.close({ isLast })
+    if (this.#deps.isResident) this.log.add({ ended: 'request' })
     connection.client[Symbol.dispose]()
   }
 
@@ -291,6 +294,10 @@ export class Build {
           (await client.send(Hits, 'POST', '/api/cache-hits', { derivations, indexOnly })).outputs,
       )
     this.#connection = { client, request, lookUp: lookUp(false), peek: lookUp(true) }
+    const endIfIdle = (): void => {
+      if (this.#activeCount === 0) void this.end({ isLast: true })
+    }
+    if (this.#deps.isResident) this.log.onCommandEnd(endIfIdle, this.#ended.signal)
     return this.#connection
   }
 
