@@ -1,3 +1,4 @@
+/** The routes of the coordinator for slots and direct jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { directAnswer, takeSlotReport } from '../../../src/node/coordinator/routes/direct-api.ts'
