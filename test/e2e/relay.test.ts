@@ -10,6 +10,7 @@ import type { DaemonOptions } from '../../scripts/cluster.ts'
 import { sha256 } from '../../src/wire/digest.ts'
 import { starFor } from '../support/netns.ts'
 import { openMesh, submitted, until, type Daemon, type Mesh } from './meshes.ts'
+import { printed } from './roots/several-roots.ts'
 
 const GRAPH = `mesh = 1
 [derivation.loud]
@@ -39,9 +40,9 @@ async function check(
     readonly hub: Partial<DaemonOptions>
     outer(machine: number, root?: Daemon): Partial<DaemonOptions>
   },
-): Promise<Daemon> {
+) {
   const root = await mesh.start({ name: 'root', role: 'root', ...place.hub })
-  const [dev] = await Promise.all([
+  const [dev, worker] = await Promise.all([
     mesh.start({ name: 'dev', role: 'client', listen: 'none', ...place.outer(0, root) }),
     mesh.start({ name: 'w1', role: 'worker', listen: 'none', ...place.outer(1, root) }),
   ])
@@ -71,23 +72,28 @@ async function check(
   assert.deepEqual(blobsOf(root), [])
   // The tree, its directory, its file, the big file; the same of the output, of which the big one is known.
   assert(blobsOf(store).length >= 6, 'both ways led through the store')
-  return root
+  return { root, desk, worker }
 }
 
 test('relay: nodes that listen nowhere meet at a store', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
-  const root = await check(mesh, {
+  const { root, desk, worker } = await check(mesh, {
     hub: {},
     outer: (_machine, parent) => ({
       args: ['--http', 'none'],
       parents: parent === undefined ? [] : [parent],
     }),
   })
-  const metrics = await (await fetch(`${root.file.http}/metrics`)).text()
-  const [, relayed = ''] = /^mesh_relayed_bytes_total (\d+)$/m.exec(metrics) ?? []
-  // The input went there and the output came back, or lay there already.
-  assert(Number(relayed) >= BIG_BYTES, `${relayed} bytes by way of the store`)
-  assert(Number(relayed) < 3 * BIG_BYTES, `${relayed} bytes by way of the store`)
+  const relayed = async (): Promise<number> => {
+    const metrics = await (await fetch(`${root.file.http}/metrics`)).text()
+    return Number(/^mesh_relayed_bytes_total (\d+)$/m.exec(metrics)?.[1])
+  }
+  // The replicator may have copied the blobs of the job before anybody asked, which does not count.
+  const before = await relayed()
+  const cid = await printed(desk, 'put', desk.write('other', BIG.toUpperCase()))
+  await printed(mesh.desk(worker), 'get', cid.trim(), '-o', 'other')
+  await until('the count', async () => (await relayed()) - before >= BIG_BYTES || undefined)
+  assert((await relayed()) < 4 * BIG_BYTES)
 })
 
 test('relay: nodes in networks of their own meet at a store', { timeout: 120_000 }, async (t) => {
