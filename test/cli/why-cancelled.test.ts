@@ -34,9 +34,8 @@ for (const [what, reason, expected] of [
   test(`why-cancelled: ${what}`, () => assert.match(reason, expected))
 
 test('why: a job of a request that is done does not call the request cancelled', () => {
-  const request = { id: 'r-1', failures: [], endedAt: null }
   assert.equal(
-    cancelReason('j-1', { ...request, state: 'done' }, []),
+    cancelReason('j-1', { ...request, endedAt: null, state: 'done' }, []),
     'r-1 ended without a result of this job',
   )
 })
