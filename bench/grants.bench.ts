@@ -12,7 +12,6 @@ import { pino } from 'pino'
 import { systemClock } from '../src/base/clock.ts'
 import { openJournal } from '../src/node/coordinator/journal/journal.ts'
 import type { Journal } from '../src/node/state/durable-state.ts'
-import { Driver } from '../src/node/coordinator/driver/driver.ts'
 import { openCacheIndex } from '../src/node/caches/cache-index.ts'
 import { CACHE, openLevel } from '../src/store/open-level.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
@@ -30,6 +29,7 @@ import {
   type Figures,
   type Subject,
 } from './subject.ts'
+import { loneDriver } from './lone-driver.ts'
 
 /** Processors of each node: what it takes in one message. */
 const CPUS = 32
@@ -129,23 +129,12 @@ async function measure(
     await keep(cached)
     commitMs += performance.now() - startedAt
   }
-  const owner = new Driver({
+  const owner = loneDriver({
     clock: systemClock(),
     log,
     journal,
     actions,
-    isTrusted: () => true,
-    mayBuild: () => true,
     signer,
-    ownBlobBytes: () => 0,
-    onResult: () => {},
-    providersOf: () => [],
-    onCopy: () => {},
-    onCheck: () => {},
-    hasParents: false,
-    onUplink: () => {},
-    resultsAbove: async () => [],
-    onCommitted: () => {},
   })
   await owner.start()
   for (let from = 0; from < jobs; from += BATCH) {

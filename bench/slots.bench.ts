@@ -11,13 +11,13 @@ import { runInNewContext } from 'node:vm'
 import { pino } from 'pino'
 import { systemClock } from '../src/base/clock.ts'
 import { openCacheIndex } from '../src/node/caches/cache-index.ts'
-import { Driver } from '../src/node/coordinator/driver/driver.ts'
 import { openJournal } from '../src/node/coordinator/journal/journal.ts'
 import { totals } from '../src/scheduler/explain/views.ts'
 import { SimClock } from '../test/sim/sim-clock.ts'
 import { newSigner } from './farm/pulling-nodes.ts'
 import { Build, CPUS, JOB_MS, SlotFarm, SlotWorker } from './farm/slot-farm.ts'
 import { breathe, figure, type Figures, type Subject } from './subject.ts'
+import { loneDriver } from './lone-driver.ts'
 
 /** Machines, and the simulated time that is measured. */
 const SIZES = [
@@ -56,23 +56,12 @@ async function measure(data: string, machines: number, ms: number): Promise<Figu
   const clock = new SimClock()
   await using journal = await openJournal({ directory: join(data, 'journal') })
   await using index = await openCacheIndex({ clock: systemClock(), log, signer }, { data })
-  const driver = new Driver({
+  const driver = loneDriver({
     clock,
     log,
     journal,
     signer,
     actions: index.actions,
-    isTrusted: () => true,
-    mayBuild: () => true,
-    ownBlobBytes: () => 0,
-    onResult: () => {},
-    providersOf: () => [],
-    onCopy: () => {},
-    onCheck: () => {},
-    hasParents: false,
-    onUplink: () => {},
-    resultsAbove: async () => [],
-    onCommitted: () => {},
   })
   await driver.start()
   const farm = new SlotFarm(driver, clock)

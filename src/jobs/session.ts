@@ -5,7 +5,13 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import type { Digest } from '../wire/digest.ts'
 import type { DirectOutcome } from '../wire/direct-jobs.ts'
-import { shapeOf, type DirectUpdate, type Pool, type ReturnedJobs } from '../wire/direct.ts'
+import {
+  RETURNED_JOBS_MAX,
+  shapeOf,
+  type DirectUpdate,
+  type Pool,
+  type ReturnedJobs,
+} from '../wire/direct.ts'
 import type { Ending, Job, JobPort } from './port.ts'
 
 /** After this many cache misses in a row, a job that may run twice does not wait for its lookup. */
@@ -16,7 +22,6 @@ const SHORT_MS = 3_000
 const PAUSE_MS = { bounced: 100, lost: 10_000 }
 const TRIES_MAX = 4
 const RETURN_AGAIN_MS = 1_000
-const RETURNED_MAX = 10_000
 
 interface Ticket {
   readonly job: Job
@@ -249,8 +254,11 @@ export class Session {
   giveBack(request: string, names: readonly string[]): void {
     const { clock, port } = this.#deps
     for (const name of names) this.remove(name)
-    for (let at = 0; at < names.length && !this.#isClosed; at += RETURNED_MAX) {
-      const body: ReturnedJobs = { session: this.id, names: names.slice(at, at + RETURNED_MAX) }
+    for (let at = 0; at < names.length && !this.#isClosed; at += RETURNED_JOBS_MAX) {
+      const body: ReturnedJobs = {
+        session: this.id,
+        names: names.slice(at, at + RETURNED_JOBS_MAX),
+      }
       port()
         .post(`/api/requests/${request}/return`, body)
         .catch(() => clock.setTimer(RETURN_AGAIN_MS, () => this.giveBack(request, body.names)))

@@ -51,9 +51,11 @@ export const DirectUpdate = z.object({
 })
 export type DirectUpdate = z.infer<typeof DirectUpdate>
 
+export const RETURNED_JOBS_MAX = 10_000
+
 /** The body of `POST /api/requests/ID/return`: the root is to run these jobs on the durable path. */
 export const ReturnedJobs = z.object({
   session: SessionId,
-  names: z.array(DerivationName).max(10_000),
+  names: z.array(DerivationName).max(RETURNED_JOBS_MAX),
 })
 export type ReturnedJobs = z.infer<typeof ReturnedJobs>

@@ -65,7 +65,7 @@ export class ExpectedInputs {
 
   async #bring(lease: Lease): Promise<void> {
     const action = this.actionOf(lease)
-    // The image of a slot is a placeholder.
+    // A slot's image only selects its environment. Each of its jobs brings its own.
     if (SLOT_VARIABLE in action.env) return
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending

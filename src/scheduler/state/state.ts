@@ -37,7 +37,7 @@ import { remember } from '../../base/oldest.ts'
 const NOTICES_MAX = 50
 /** Store nodes that are remembered per step; later ones are not. */
 const STORES_MAX = 8
-/** Of more the oldest is forgotten. */
+/** Beyond this number of stopped slots, the oldest is forgotten. */
 const STOPPED_SLOTS_MAX = 4_096
 
 export class State implements LearntState {
