@@ -16,6 +16,8 @@ export interface Lan extends Disposable {
   part(some: readonly number[], others: readonly number[]): void
   /** Ends what `part` began. */
   join(): void
+  /** Changes the rate at which the host sends. */
+  limitUpload(host: number, mbitPerS: number): void
   /** What the host has sent over its link so far, headers included. */
   sentBytes(host: number): number
 }
@@ -48,14 +50,8 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
       command('ip', '-n', name(host), 'addr', 'add', `${addressOf(host)}/16`, 'dev', 'eth0')
       command('ip', '-n', name(host), 'link', 'set', 'eth0', 'up')
       if (options.mbitPerS === undefined) continue
-      for (const [namespace, device] of [
-        [lan, outer],
-        [name(host), 'eth0'],
-      ] as const)
-        command(
-          ...['tc', '-n', namespace, 'qdisc', 'add', 'dev', device, 'root', 'tbf'],
-          ...['rate', `${options.mbitPerS}mbit`, 'burst', '256k', 'latency', '100ms'],
-        )
+      limitRate(lan, outer, options.mbitPerS)
+      limitRate(name(host), 'eth0', options.mbitPerS)
     }
   } catch (error) {
     dispose()
@@ -100,6 +96,7 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
     },
     at: (host) => ['nsenter', `--net=/run/netns/${name(host)}`],
     atSwitch: ['nsenter', `--net=/run/netns/${lan}`],
+    limitUpload: (host, mbitPerS) => limitRate(name(host), 'eth0', mbitPerS),
     sentBytes: (host) => {
       const links: unknown = JSON.parse(
         command('ip', '-n', name(host), '-j', '-s', 'link', 'show', 'eth0'),
@@ -108,6 +105,13 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
     },
     [Symbol.dispose]: dispose,
   }
+}
+
+function limitRate(namespace: string, device: string, mbitPerS: number): void {
+  command(
+    ...['tc', '-n', namespace, 'qdisc', 'replace', 'dev', device, 'root', 'tbf'],
+    ...['rate', `${mbitPerS}mbit`, 'burst', '256k', 'latency', '100ms'],
+  )
 }
 
 function rules(namespace: string, text: string): void {

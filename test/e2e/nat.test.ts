@@ -13,6 +13,7 @@ import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
 
 const MIB = 2 ** 20
 const OPTIONS = { skip: lacks('ip', 'nft'), timeout: 180_000 }
+const MBIT_PER_S = 100
 const AT = { root: 0, middle: 1, holder: 2, reader: 3, old: 4 } as const
 const GRAPH = `mesh = 1
 [derivation.count]
@@ -24,7 +25,7 @@ run.retries = 0
 
 function lanFor(t: TestContext): Lan | undefined {
   try {
-    const lan = openLan({ hosts: Object.keys(AT).length, mbitPerS: 100 })
+    const lan = openLan({ hosts: Object.keys(AT).length, mbitPerS: MBIT_PER_S })
     t.after(() => lan[Symbol.dispose]())
     return lan
   } catch (error) {
@@ -106,14 +107,18 @@ test('nat: a store node passes bytes on while it receives them', OPTIONS, async 
   await mesh.desk(root).untilReady('holder', 'reader', 'old', 'middle')
   const overlaps = async (size: number, work: () => Promise<void>): Promise<void> => {
     const [ofHolder, ofStore] = [lan.sentBytes(AT.holder), lan.sentBytes(AT.middle)]
-    const [received] = await Promise.all([
-      until('the store node to send', async () =>
-        lan.sentBytes(AT.middle) - ofStore > 2 * MIB
-          ? lan.sentBytes(AT.holder) - ofHolder
-          : undefined,
-      ),
-      work(),
-    ])
+    const receivedAtFirstSend = async () => {
+      const received = () => lan.sentBytes(AT.holder) - ofHolder
+      await until('the upload to begin', async () => received() > 10 * MIB || undefined)
+      // The upload begins without the reader. It is slowed down, so that a reader which is late still finds it under way.
+      lan.limitUpload(AT.holder, 8)
+      const byteCount = await until('the store node to send', async () =>
+        lan.sentBytes(AT.middle) - ofStore > 3 * MIB ? received() : undefined,
+      )
+      lan.limitUpload(AT.holder, MBIT_PER_S)
+      return byteCount
+    }
+    const [received] = await Promise.all([receivedAtFirstSend(), work()])
     assert(received < size, `the store node had received ${received} of ${size} bytes`)
     assert(lan.sentBytes(AT.holder) - ofHolder < 1.5 * size, 'the holder sends one copy')
   }

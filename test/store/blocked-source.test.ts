@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import type { BlobSource } from '../../src/store/blob-source.ts'
 import { firstAnswer } from '../../src/store/fetch/hedge.ts'
 import { SourceHealth } from '../../src/store/fetch/source-health.ts'
-import { Trail } from '../../src/store/fetch/trail.ts'
+import { LACKS_IT, Trail } from '../../src/store/fetch/trail.ts'
 import { never, random, StepClock } from './support.ts'
 
 const blocked = (name: string): BlobSource => ({
@@ -23,4 +23,28 @@ test('hedge: blocked sources are all asked while the clock stands still, and one
     { signal: never, limitMs: () => 5_000 },
   )
   assert.equal(answer?.[0], 'c')
+})
+
+test('hedge: a relay is found when the last reachable source reports a miss late', async () => {
+  const health = new SourceHealth({ random })
+  const miss = Promise.withResolvers<undefined>()
+  const findRelay = async () => {
+    if (trail.results.get('store') === LACKS_IT) return [blocked('relay')]
+    setImmediate(() => miss.resolve(undefined))
+    return []
+  }
+  const sources = ['holder', 'store'].map(blocked)
+  const trail: Trail = new Trail({ health }, [async () => sources], new Map(), findRelay)
+  const answers: Record<string, Promise<string | undefined>> = {
+    holder: new Promise(() => undefined),
+    store: miss.promise,
+    relay: Promise.resolve('relayed'),
+  }
+  const answer = await firstAnswer(
+    { clock: new StepClock(), health },
+    trail,
+    ({ name }) => answers[name],
+    { signal: never, limitMs: () => 5_000 },
+  )
+  assert.equal(answer?.[0], 'relayed')
 })

@@ -20,7 +20,6 @@ import type { ChunkList } from '../../wire/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
 import {
   LIST_MS,
-  SMALL_BLOB_BYTES_MAX,
   SourceError,
   STALL_MS,
   type BatchQuery,
@@ -29,6 +28,7 @@ import {
 } from '../blob-source.ts'
 import { ByteWindow } from '../byte-window.ts'
 import { orAborted } from '../../base/or-aborted.ts'
+import { batches } from '../fetch/batches.ts'
 import { parseBatch } from '../http-body.ts'
 import { unpacked } from '../packing.ts'
 import { within } from '../stall-limit.ts'
@@ -39,7 +39,6 @@ import { Replies } from './replies.ts'
 /** Bytes asked for and not yet taken by their reader, over all requests. */
 const ASKED_BYTES_MAX = 8 * 1024 * 1024
 const SLICE_BYTES = 1024 * 1024
-const BATCH_BYTES = 2 * 1024 * 1024
 /** Requests of one blob or one list that are under way at a time. */
 const AHEAD_MAX = 4
 /** Open requests of all kinds; below what the answering half accepts. */
@@ -157,6 +156,7 @@ export class CasAsker implements BlobSource {
 
   async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<BatchBlob> {
     const begun: Uint8Array[] = []
+    // A batch of the fetcher stays one request. Split, its rest would queue behind all other batches, and they would end together.
     for await (const { batch, event } of this.#inOrder(batches(refs), wholes, signal)) {
       if (event.kind === 'no') continue
       begun.push(event.bytes)
@@ -403,24 +403,4 @@ function* sliced(
 
 function wholes(batch: readonly BlobRef[]): Range[] {
   return batch.map(({ digest, size }) => ({ digest, size, offset: 0, length: size }))
-}
-
-function* batches(refs: readonly BlobRef[]): Generator<BlobRef[]> {
-  let batch: BlobRef[] = []
-  let byteCount = 0
-  for (const ref of refs) {
-    if (ref.size > SMALL_BLOB_BYTES_MAX)
-      throw new RangeError(`a blob of ${ref.size} bytes is not small`)
-    if (
-      batch.length === GET_ITEMS_MAX ||
-      (batch.length > 0 && byteCount + ref.size > BATCH_BYTES)
-    ) {
-      yield batch
-      batch = []
-      byteCount = 0
-    }
-    batch.push(ref)
-    byteCount += ref.size
-  }
-  if (batch.length > 0) yield batch
 }

@@ -95,6 +95,7 @@ export async function firstToBegin<T>(
           const { source, error } = outcome
           running.delete(source)
           wantsNext = true
+          isAtEnd = false
           signal.throwIfAborted()
           trail.note(source, error?.message ?? LACKS_IT)
           if (error === undefined) break

@@ -20,7 +20,8 @@ type Stage = () => Promise<readonly BlobSource[]>
 export class Trail {
   readonly #health: SourceHealth
   readonly #stages: Stage[]
-  #lastly: Stage | undefined
+  readonly #lastly: Stage | undefined
+  #isLastlyDue = true
   readonly #results: Map<string, string>
   #ready: BlobSource[] = []
   /** Those that failed lately: after all stages. */
@@ -35,8 +36,8 @@ export class Trail {
   #turn: Promise<unknown> = Promise.resolve()
 
   /**
-   * Stages are asked in order, each only when the sources of the one before are used up. `lastly` is one more that is not for
-   * leaving a slow source: whom it finds is no faster.
+   * Each stage is asked when the sources of the previous one are used up. `lastly` finds a relay, which is no faster than a
+   * slow source. It declines while a reachable source may have the blob, so it is asked again after each miss.
    */
   constructor(
     deps: { readonly health: SourceHealth },
@@ -102,8 +103,8 @@ export class Trail {
   }
 
   #takeLastly(): Stage | undefined {
-    const lastly = this.#lastly
-    this.#lastly = undefined
+    const lastly = this.#isLastlyDue ? this.#lastly : undefined
+    this.#isLastlyDue = false
     return lastly
   }
 
@@ -122,6 +123,7 @@ export class Trail {
   /** `madeProgress`: it may be asked for the rest later. */
   note(source: BlobSource, result: string, madeProgress = false): void {
     this.#results.set(source.name, result)
+    if (result === LACKS_IT) this.#isLastlyDue = true
     const resumes = this.#resumes.get(source.name) ?? 0
     if (!madeProgress || resumes >= RESUMES_MAX) return
     this.#resumes.set(source.name, resumes + 1)
