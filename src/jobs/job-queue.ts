@@ -1,33 +1,27 @@
 /**
- * The client of an open request, for `mesh cc` and the Remote Execution API. Jobs that arrive while one part is on its way
- * travel together in the next, and one stream brings all results. Where the root leases slots, a session sends the jobs to
- * the workers, and their results come sooner. An older root makes an ordinary request of each part, so then each part has
- * one job.
+ * The client of an open request, for `mesh cc` and the Remote Execution API: tracks which request has each job, until the job
+ * ends or is cancelled. Where the root leases slots, a session sends the jobs to the workers, and their results come sooner.
+ * An older root makes an ordinary request of each part, so then each part has one job.
  */
-import type { Clock, Timer } from '../base/clock.ts'
+import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
 import { Alarm } from '../io/async/alarm.ts'
 import type { Event, JobView, RequestView } from '../wire/api.ts'
 import type { BuildReport, ReportOrder } from '../wire/build-report.ts'
 import { decisiveAttempt } from '../wire/decisive-attempt.ts'
+import { BuildReporter } from './build-reporter.ts'
+import { PartSender, type PartKind } from './part-sender.ts'
 import { cancelJob, type Ending, type Job, type JobPort, type Taker } from './port.ts'
-import { RootDeadline, type RootPatience } from './root-deadline.ts'
+import { RequestStreams } from './request-streams.ts'
+import type { RootPatience } from './root-deadline.ts'
 import { Session } from './session.ts'
 
-const PART_JOBS_MAX = 256
-/** Characters of the arguments in one part; a single job may have more. */
-const PART_CHARS_MAX = 1024 * 1024
 /** Cancels within this time are sent together, and so are the jobs that clients ask for again after a restart. */
 const GATHER_MS = 100
-/** A report also keeps the request open. */
-const REPORT_MS = 5_000
-/** New jobs gather this long while the workers have enough to do. A part costs the root far more than a job in it. */
-const PART_MS = 500
 const ROOT_SLOW_MS = 1_000
 /** A finished build keeps its request open this long for workers that have yet to report, as after a restart of the root. */
 const UNREPORTED_MS = 45_000
-const SINGLE_PARTS_MAX = 16
 
 /** The build whose jobs share a request. */
 export interface Group {
@@ -68,12 +62,10 @@ export class JobQueue {
   readonly #options: QueueOptions
   /** By the name of the derivation. A cancelled job stays until the mesh has been told. */
   readonly #pending = new Map<string, Pending>()
-  #unsent: Pending[] = []
   readonly #resumed: [Pending, Taker][] = []
-  readonly #streams = new Map<
-    string,
-    { readonly request: Taker; readonly abort: AbortController }
-  >()
+  readonly #parts: PartSender<Pending>
+  readonly #streams: RequestStreams
+  readonly #reporter: BuildReporter
   /** With the credentials of the latest call: those of an earlier one may have expired. */
   #port: JobPort
   #id: string
@@ -87,9 +79,6 @@ export class JobQueue {
   /** Pure jobs that slots have built, and whose results the root does not have yet. */
   readonly #unreported = new Set<string>()
   readonly #reported: Alarm
-  readonly #sending = new Set<Promise<void>>()
-  #partTimer: Timer | undefined
-  #reportTimer: Timer | undefined
   /** The jobs that run, as the root said last. */
   #runningCount = 0
   #wasLastCached = false
@@ -104,7 +93,40 @@ export class JobQueue {
     this.#port = port
     this.#options = options
     this.#id = options.id
-    this.#reported = new Alarm(deps.clock)
+    const { clock } = deps
+    const { group, patience, areJobsPure = false } = options
+    this.#reported = new Alarm(clock)
+    this.#parts = new PartSender({
+      clock,
+      send: (part) => this.#send(part),
+      kind: () => this.#partKind(),
+      mayGather: (unsentCount) => this.#mayGather(unsentCount),
+    })
+    this.#streams = new RequestStreams(
+      {
+        clock,
+        port: () => this.#port,
+        onEvent: (request, event) => {
+          this.#hear(request, event)
+          this.#reported.ring()
+        },
+        onBroken: (id, { reason, isTimeout }) => {
+          if (isTimeout && !areJobsPure) this.#cancelRequest(id)
+          this.#reject(this.#pendingOf(id), reason)
+        },
+      },
+      patience,
+    )
+    this.#reporter = new BuildReporter({
+      clock,
+      port: () => this.#port,
+      contents: () => ({ report: group?.report(), share: group?.share }),
+      // A request that has a successor closes by itself after its last job.
+      needed: () =>
+        openIdsOf(this.#streams.requests).filter(
+          (id) => id === this.#id || this.#pendingOf(id).length > 0,
+        ),
+    })
   }
 
   get slotCount(): number {
@@ -126,9 +148,8 @@ export class JobQueue {
     const ended = this.#ended.get(job.derivation.name)
     if (ended !== undefined) return Promise.resolve(ended)
     const pending = this.#add(job, port)
-    this.#unsent.push(pending)
+    this.#parts.add(pending)
     this.#joinSession(pending)
-    queueMicrotask(() => this.#sendMore())
     return pending.promise
   }
 
@@ -143,31 +164,24 @@ export class JobQueue {
   /** Ends this client's part, and with `isLast` closes the open requests. No job is waited for any more. Never rejects. */
   async close({ isLast } = { isLast: true }): Promise<void> {
     // The root may not have heard yet of jobs that slots have built.
-    for (this.#sendNow(); this.#sending.size > 0; this.#sendNow()) await Promise.all(this.#sending)
+    if (!this.#parts.isIdle) await this.#parts.flush()
     this.#cancelAbandoned()
     if (this.#sessions.length > 0) await this.#closeSessions()
     if (this.hasUnreported)
-      await this.#reported.until(
-        () => !this.hasUnreported || this.#streams.size === 0,
-        UNREPORTED_MS,
-      )
-    this.#reportTimer?.cancel()
-    const open = [...this.#streams.values()].flatMap(({ request }) =>
-      request.isOpen === true ? request.id : [],
-    )
-    for (const id of this.#streams.keys()) this.#leave(id)
+      await this.#reported.until(() => !this.hasUnreported || this.#streams.isEmpty, UNREPORTED_MS)
+    this.#reporter.stop()
+    const open = openIdsOf(this.#streams.leaveAll())
     this.#reject([...this.#pending.values()], new Error('the build has ended'))
-    await Promise.all(open.map((id) => this.#report(id, isLast)))
+    await Promise.all(open.map((id) => this.#reporter.send(id, { isLast })))
   }
 
   /** Fails all unfinished jobs, and cancels their requests. Later jobs go into a new request. Never rejects. */
   async cancel(reason: unknown): Promise<void> {
-    const ids = [...this.#streams.keys()]
-    for (const id of ids) this.#leave(id)
-    this.#unsent = []
+    const requests = this.#streams.leaveAll()
+    this.#parts.clear()
     this.#reject([...this.#pending.values()], reason)
     this.#beginAnew()
-    await Promise.allSettled(ids.map((id) => this.#port.cancel(id)))
+    await Promise.allSettled(requests.map(({ id }) => this.#port.cancel(id)))
   }
 
   #beginAnew(): void {
@@ -202,7 +216,7 @@ export class JobQueue {
             this.#end(name, ending)
             if (mayRunTwice && !isReported) this.#unreported.add(name)
           },
-          onDemand: () => this.#sendMore(),
+          onDemand: () => this.#parts.sendMore(),
         },
         { id: randomId(random, 's', 16), mayRunTwice },
       )
@@ -228,10 +242,8 @@ export class JobQueue {
       if (!this.#isPending(pending)) return
       pending.reject(signal.reason)
       pending.session?.remove(derivation.name)
-      if (this.#unsent.includes(pending)) {
-        this.#unsent = this.#unsent.filter((one) => one !== pending)
-        this.#pending.delete(derivation.name)
-      } else this.#gather()
+      if (this.#parts.remove(pending)) this.#pending.delete(derivation.name)
+      else this.#gather()
     }
     signal.addEventListener('abort', abandon, { once: true })
     const forget = (): void => signal.removeEventListener('abort', abandon)
@@ -241,17 +253,15 @@ export class JobQueue {
 
   // ---- submitting
 
-  #sendMore(): void {
-    if (this.#unsent.length > 0 && this.#mayGather())
-      this.#partTimer ??= this.#deps.clock.setTimer(PART_MS, () => this.#sendNow())
-    else this.#sendNow()
+  #partKind(): PartKind {
+    if (this.#root === 'older') return 'single'
+    const isFirst = this.#root === 'unknown' && this.#streams.isEmpty
+    return isFirst && this.#options.areJobsPure !== true ? 'trial' : 'batch'
   }
 
   /** Whether the unsent jobs would only queue. A cache hit would not, and hits come in runs. */
-  #mayGather(): boolean {
-    const unsentCount = this.#unsent.length
-    if (this.#root !== 'current' || this.#wasLastCached || unsentCount >= PART_JOBS_MAX)
-      return false
+  #mayGather(unsentCount: number): boolean {
+    if (this.#root !== 'current' || this.#wasLastCached) return false
     // The build may be over, and its process about to end.
     if (this.#pending.size === 0) return false
     if (this.slotCount > 0) return this.#sessions.at(-1)?.mayGather() === true
@@ -262,33 +272,6 @@ export class JobQueue {
       this.#runningCount > 0 &&
       queuedCount > Math.max(this.#runningCount, unsentCount)
     )
-  }
-
-  #sendNow(): void {
-    this.#partTimer?.cancel()
-    this.#partTimer = undefined
-    while (
-      this.#unsent.length > 0 &&
-      this.#sending.size < (this.#root === 'older' ? SINGLE_PARTS_MAX : 1)
-    ) {
-      const sent = this.#send(this.#nextPart()).finally(() => {
-        this.#sending.delete(sent)
-        this.#sendMore()
-      })
-      this.#sending.add(sent)
-    }
-  }
-
-  #nextPart(): Pending[] {
-    let chars = 0
-    const isTrial =
-      this.#root === 'unknown' && this.#streams.size === 0 && this.#options.areJobsPure !== true
-    const countMax = isTrial || this.#root === 'older' ? 1 : PART_JOBS_MAX
-    const end = this.#unsent.findIndex(({ job }, at) => {
-      for (const word of job.derivation.args) chars += word.length
-      return at >= countMax || (at > 0 && chars > PART_CHARS_MAX)
-    })
-    return this.#unsent.splice(0, end < 0 ? this.#unsent.length : end)
   }
 
   /** Never throws. */
@@ -329,7 +312,7 @@ export class JobQueue {
       partOf !== this.#joinedId
     ) {
       this.#beginAnew()
-      this.#unsent.unshift(...part.filter((one) => this.#isPending(one)))
+      this.#parts.putBack(part.filter((one) => this.#isPending(one)))
       return
     }
     if (
@@ -362,41 +345,12 @@ export class JobQueue {
         request.id,
         some.map(({ job }) => job.derivation.name),
       )
-    if (!this.#streams.has(request.id)) void this.#follow(request)
+    if (request.isOpen === true) this.#reporter.start()
+    if (!this.#streams.has(request.id)) void this.#streams.follow(request)
     if (some.some(({ job }) => job.signal.aborted)) this.#gather()
   }
 
   // ---- following
-
-  /** Never throws. */
-  async #follow(request: Taker): Promise<void> {
-    const { id } = request
-    const abort = new AbortController()
-    const stream = { request, abort }
-    this.#streams.set(id, stream)
-    if (request.isOpen === true) this.#reportLater()
-    const isBrief = request.isOpen !== undefined || request.accepted === 'local'
-    let reason: unknown
-    try {
-      using deadline = new RootDeadline(this.#deps.clock, abort, this.#options.patience)
-      for await (const event of this.#port.events(id, abort.signal, isBrief)) {
-        if (this.#streams.get(id) !== stream) return
-        deadline.see(event)
-        this.#hear(request, event)
-        this.#reported.ring()
-      }
-    } catch (error) {
-      reason = error
-    }
-    if (this.#streams.get(id) !== stream) return
-    this.#streams.delete(id)
-    if (abort.signal.aborted) {
-      reason = abort.signal.reason
-      if (this.#options.areJobsPure !== true) this.#cancelRequest(id)
-    }
-    reason ??= new MeshError('MESH0505', `the events of ${id} ended early`)
-    this.#reject(this.#pendingOf(id), reason)
-  }
 
   #hear({ id, accepted }: Taker, event: Event): void {
     if (event.type === 'results') {
@@ -410,7 +364,7 @@ export class JobQueue {
         if (this.#wasLastCached) session.sawHit()
         for (const update of direct) session.update(update)
       }
-      this.#sendMore()
+      this.#parts.sendMore()
     } else if (event.type === 'job') {
       const pending = this.#pending.get(event.job.name)
       if (pending !== undefined) pending.view = event.job
@@ -420,10 +374,9 @@ export class JobQueue {
       for (const name of event.started ?? []) this.#pending.get(name)?.job.onRunning?.(true)
       if (accepted === 'owned' || event.request.accepted === 'local') return
       // This node kept the part while the root was away. Only now is it known which request took it.
-      this.#leave(id)
+      this.#streams.leave(id)
       this.#taken(this.#pendingOf(id), event.request)
     } else if (event.type === 'end') {
-      this.#streams.delete(id)
       for (const { job, view } of this.#pendingOf(id))
         this.#end(job.derivation.name, endingIn(event.request, job.derivation.name, view))
       this.#ended.clear()
@@ -440,7 +393,7 @@ export class JobQueue {
       this.#ended.set(name, { ...ending, attempt: undefined, blobs: undefined })
     // Nobody else ends the stream of an open request in which a single job was resumed.
     if (this.#options.group === undefined && pending?.request?.isOpen !== undefined)
-      this.#leave(pending.request.id)
+      this.#streams.leave(pending.request.id)
   }
 
   #reject(some: readonly Pending[], reason: unknown): void {
@@ -456,17 +409,12 @@ export class JobQueue {
     return [...this.#pending.values().filter(({ request }) => request?.id === id)]
   }
 
-  #leave(id: string): void {
-    this.#streams.get(id)?.abort.abort()
-    this.#streams.delete(id)
-  }
-
   #gather(): void {
     const act = (): void => {
       this.#isGathering = false
       // A new stream begins with the results so far.
       const resumed = this.#resumed.splice(0)
-      for (const [, { id }] of resumed) this.#leave(id)
+      for (const [, { id }] of resumed) this.#streams.leave(id)
       for (const [pending, request] of resumed) this.#taken([pending], request)
       this.#cancelAbandoned()
     }
@@ -477,15 +425,14 @@ export class JobQueue {
     }
   }
 
-  // ---- cancelling and reporting
+  // ---- cancelling
 
   /** A client that has left with all of its jobs ends the request as a whole. */
   #cancelAbandoned(): void {
     const { group } = this.#options
     const isWanted = ({ job }: Pending): boolean => !job.signal.aborted
     const isAnyWanted = this.#pending.values().some(isWanted)
-    for (const { request } of [...this.#streams.values()]) {
-      const { id, isOpen, accepted } = request
+    for (const { id, isOpen, accepted } of this.#streams.requests) {
       const all = this.#pendingOf(id)
       const abandoned = all.filter((one) => !isWanted(one))
       // The id of a kept part may stand for the whole request by the time that a cancel arrives.
@@ -500,18 +447,18 @@ export class JobQueue {
           this.#end(job.derivation.name, { cached: false, node: null })
           void this.#cancelJob(id, job.derivation.name)
         }
-        if (group === undefined) this.#leave(id)
+        if (group === undefined) this.#streams.leave(id)
         continue
       }
-      this.#leave(id)
+      this.#streams.leave(id)
       const isShared = isOpen === true && group?.share !== undefined
       if (isShared) for (const { job } of abandoned) void this.#cancelJob(id, job.derivation.name)
       // Bazel gives up all other actions when one fails.
       const hasFailed = isOpen === true && (group?.report().counts.failed ?? 0) > 0
-      if (hasFailed) void this.#report(id, true)
+      if (hasFailed) void this.#reporter.send(id, { isLast: true })
       else if (isShared) {
         this.#beginAnew()
-        void this.#report(id, true, { isInterrupted: true })
+        void this.#reporter.send(id, { isLast: true, isInterrupted: true })
       } else this.#cancelRequest(id)
     }
   }
@@ -526,31 +473,10 @@ export class JobQueue {
   async #cancelJob(request: string, name: string): Promise<void> {
     await cancelJob(this.#port, request, name).catch(() => undefined)
   }
-
-  #reportLater(): void {
-    this.#reportTimer ??= this.#deps.clock.setTimer(REPORT_MS, () => {
-      this.#reportTimer = undefined
-      for (const { request } of this.#streams.values()) {
-        const { id, isOpen } = request
-        // A request that has a successor closes by itself after its last job.
-        if (isOpen !== true || (id !== this.#id && this.#pendingOf(id).length === 0)) continue
-        void this.#report(id, false)
-        this.#reportLater()
-      }
-    })
-  }
-
-  /** A lost report does no harm: the next one has it all, and silence closes a request too. */
-  async #report(
-    id: string,
-    isLast: boolean,
-    how: Pick<ReportOrder, 'isInterrupted'> = {},
-  ): Promise<void> {
-    const { group } = this.#options
-    const order: ReportOrder = { report: group?.report(), isLast, share: group?.share, ...how }
-    await this.#port.post(`/api/requests/${id}/report`, order).catch(() => undefined)
-  }
 }
+
+const openIdsOf = (requests: readonly Taker[]): string[] =>
+  requests.flatMap(({ id, isOpen }) => (isOpen === true ? id : []))
 
 /** An ordinary request tells the results of its jobs when it ends. */
 function endingIn({ outputs, failures, counts }: RequestView, name: string, job?: JobView): Ending {

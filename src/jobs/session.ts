@@ -36,6 +36,11 @@ interface Ticket {
   tries: number
 }
 
+/** The jobs of one shape that wait for a slot, by state and in the order of arrival. */
+type Waiting = Readonly<Record<'new' | 'cleared', Set<Ticket>>>
+
+const countOf = (waiting: Waiting): number => waiting.new.size + waiting.cleared.size
+
 interface Lane {
   pool: Pool
   inFlight: number
@@ -57,8 +62,8 @@ export class Session {
   readonly #deps: SessionDeps
   readonly #mayRunTwice: boolean
   readonly #tickets = new Map<string, Ticket>()
-  /** By shape, in the order of arrival. */
-  readonly #waiting = new Map<Digest, Set<Ticket>>()
+  /** By shape. */
+  readonly #waiting = new Map<Digest, Waiting>()
   #lanes = new Map<string, Lane>()
   #missCount = 0
   #openAtLastPart = 0
@@ -91,8 +96,7 @@ export class Session {
     const { slotCount } = this
     if (slotCount === 0 || this.#waiting.size > 1) return false
     if (this.#skipsLookups) return this.#tickets.size <= 1.5 * this.#openAtLastPart + 1
-    const [waiting = new Set<Ticket>()] = this.#waiting.values()
-    return waiting.values().drop(slotCount).next().value?.state === 'cleared'
+    return this.#waiting.values().some(({ cleared }) => cleared.size > slotCount)
   }
 
   partSent(): void {
@@ -162,15 +166,19 @@ export class Session {
   }
 
   #enqueue(ticket: Ticket): void {
-    this.#waiting.set(
-      ticket.shape,
-      (this.#waiting.get(ticket.shape) ?? new Set<Ticket>()).add(ticket),
-    )
+    if (ticket.state === 'withheld') return
+    const waiting = this.#waiting.get(ticket.shape) ?? { new: new Set(), cleared: new Set() }
+    this.#waiting.set(ticket.shape, waiting)
+    waiting.new.delete(ticket)
+    waiting[ticket.state].add(ticket)
   }
 
   #dequeue(ticket: Ticket): void {
     const waiting = this.#waiting.get(ticket.shape)
-    if (waiting?.delete(ticket) === true && waiting.size === 0) this.#waiting.delete(ticket.shape)
+    if (waiting === undefined) return
+    waiting.new.delete(ticket)
+    waiting.cleared.delete(ticket)
+    if (countOf(waiting) === 0) this.#waiting.delete(ticket.shape)
   }
 
   #dispatch(): void {
@@ -178,14 +186,14 @@ export class Session {
     for (const [shape, waiting] of this.#waiting) {
       const lanes = [...this.#lanes.values().filter(({ pool }) => pool.shape === shape)]
       const isCutOff = lanes.length > 0 && lanes.every(({ pause }) => pause?.why === 'lost')
-      for (const ticket of waiting) {
-        const isHopeless = isCutOff || ticket.tries >= TRIES_MAX
-        if (ticket.state === 'new' && (isHopeless || !this.#skipsLookups)) continue
-        if (isHopeless) {
-          returned.push(ticket.job.derivation.name)
+      const ready =
+        this.#skipsLookups && !isCutOff ? [waiting.cleared, waiting.new] : [waiting.cleared]
+      for (const ticket of ready.values().flatMap((tickets) => tickets)) {
+        if (isCutOff || ticket.tries >= TRIES_MAX) {
+          if (ticket.state === 'cleared') returned.push(ticket.job.derivation.name)
           continue
         }
-        const lane = this.#freeLane(lanes, waiting.size)
+        const lane = this.#freeLane(lanes, countOf(waiting))
         if (lane === undefined) break
         void this.#send(ticket, lane)
       }
@@ -235,7 +243,7 @@ export class Session {
         ticket.tries = TRIES_MAX
       this.#pause(lane, outcome.kind)
       ticket.sent = undefined
-      if (ticket.state !== 'withheld') this.#enqueue(ticket)
+      this.#enqueue(ticket)
     }
     this.#dispatch()
     onDemand()

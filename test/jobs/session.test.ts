@@ -89,3 +89,14 @@ test('session: without a route to any slot, all jobs go back to the root', async
   await end('a', { ...LOST, mayHaveStarted: false })
   assert.deepEqual(returned, ['b', 'a'])
 })
+
+test('session: cleared jobs pass those that await their lookup, and are sent once', async () => {
+  const { sent, session, add, clear, end } = open(false, 'w1')
+  for (const name of 'xyz') add(name)
+  clear('a', 'b', 'c')
+  assert.equal(session.mayGather(), true)
+  session.update({ session: id, cleared: ['a', 'b', 'y'], withheld: ['c'] })
+  for (const name of 'aby') await end(name)
+  assert.deepEqual(sent, ['a@w1', 'b@w1', 'y@w1'])
+  assert.equal(session.mayGather(), false)
+})

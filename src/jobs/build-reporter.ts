@@ -1,0 +1,46 @@
+/** Sends a build's own counts to its open requests. A report also keeps a request open. */
+import type { Clock, Timer } from '../base/clock.ts'
+import type { ReportOrder } from '../wire/build-report.ts'
+import type { JobPort } from './port.ts'
+
+const REPORT_MS = 5_000
+
+interface BuildReporterDeps {
+  readonly clock: Clock
+  readonly port: () => JobPort
+  readonly contents: () => Pick<ReportOrder, 'report' | 'share'>
+  /** The ids of the requests that must stay open. */
+  readonly needed: () => readonly string[]
+}
+
+export class BuildReporter {
+  readonly #deps: BuildReporterDeps
+  #timer: Timer | undefined
+
+  constructor(deps: BuildReporterDeps) {
+    this.#deps = deps
+  }
+
+  /** Reports periodically, until no request is needed. */
+  start(): void {
+    this.#timer ??= this.#deps.clock.setTimer(REPORT_MS, () => {
+      this.#timer = undefined
+      const ids = this.#deps.needed()
+      for (const id of ids) void this.send(id, { isLast: false })
+      if (ids.length > 0) this.start()
+    })
+  }
+
+  stop(): void {
+    this.#timer?.cancel()
+  }
+
+  /** Never rejects: the next report repeats a lost one, and silence closes a request too. */
+  async send(id: string, how: Pick<ReportOrder, 'isLast' | 'isInterrupted'>): Promise<void> {
+    const { port, contents } = this.#deps
+    const order: ReportOrder = { ...contents(), ...how }
+    await port()
+      .post(`/api/requests/${id}/report`, order)
+      .catch(() => undefined)
+  }
+}

@@ -1,0 +1,100 @@
+/** Cuts a queue of jobs into the parts of a request. Jobs that arrive while one part is on its way travel in the next. */
+import type { Clock, Timer } from '../base/clock.ts'
+import type { Job } from './port.ts'
+
+const PART_JOBS_MAX = 256
+/** Characters of the arguments in one part; a single job may have more. */
+const PART_CHARS_MAX = 1024 * 1024
+/** New jobs gather this long while the workers have enough to do. A part costs the root far more than a job in it. */
+const PART_MS = 500
+const SINGLE_PARTS_MAX = 16
+
+/** `single` parts have one job each, and several are in flight. A `trial` is one such part, which finds the root's version. */
+export type PartKind = 'batch' | 'single' | 'trial'
+
+interface PartSenderDeps<T> {
+  readonly clock: Clock
+  /** Never rejects. */
+  readonly send: (part: readonly T[]) => Promise<void>
+  readonly kind: () => PartKind
+  /** Whether this many unsent jobs can wait without leaving a worker idle. */
+  readonly mayGather: (unsentCount: number) => boolean
+}
+
+export class PartSender<T extends { readonly job: Job }> {
+  readonly #deps: PartSenderDeps<T>
+  #unsent = new Set<T>()
+  readonly #sending = new Set<Promise<void>>()
+  #timer: Timer | undefined
+
+  constructor(deps: PartSenderDeps<T>) {
+    this.#deps = deps
+  }
+
+  add(one: T): void {
+    this.#unsent.add(one)
+    queueMicrotask(() => this.sendMore())
+  }
+
+  /** Puts jobs of the part that is being sent back at the front. */
+  putBack(some: readonly T[]): void {
+    this.#unsent = new Set([...some, ...this.#unsent])
+  }
+
+  /** False if the job has been sent. */
+  remove(one: T): boolean {
+    return this.#unsent.delete(one)
+  }
+
+  clear(): void {
+    this.#unsent.clear()
+  }
+
+  /** To be called when `mayGather` may have become false. */
+  sendMore(): void {
+    const { clock, mayGather } = this.#deps
+    const { size } = this.#unsent
+    if (size > 0 && size < PART_JOBS_MAX && mayGather(size))
+      this.#timer ??= clock.setTimer(PART_MS, () => this.#sendNow())
+    else this.#sendNow()
+  }
+
+  get isIdle(): boolean {
+    return this.#unsent.size + this.#sending.size === 0
+  }
+
+  /** Resolves when all jobs are sent and their parts are answered. */
+  async flush(): Promise<void> {
+    for (this.#sendNow(); this.#sending.size > 0; this.#sendNow()) await Promise.all(this.#sending)
+  }
+
+  #sendNow(): void {
+    const { send, kind } = this.#deps
+    this.#timer?.cancel()
+    this.#timer = undefined
+    while (
+      this.#unsent.size > 0 &&
+      this.#sending.size < (kind() === 'single' ? SINGLE_PARTS_MAX : 1)
+    ) {
+      const sent = send(this.#nextPart()).finally(() => {
+        this.#sending.delete(sent)
+        this.sendMore()
+      })
+      this.#sending.add(sent)
+    }
+  }
+
+  #nextPart(): T[] {
+    const part: T[] = []
+    let chars = 0
+    for (const one of this.#unsent
+      .values()
+      .take(this.#deps.kind() === 'batch' ? PART_JOBS_MAX : 1)) {
+      for (const word of one.job.derivation.args) chars += word.length
+      if (part.length > 0 && chars > PART_CHARS_MAX) break
+      part.push(one)
+      this.#unsent.delete(one)
+    }
+    return part
+  }
+}

@@ -1,0 +1,82 @@
+/** Follows the events of the requests that have a client's jobs, with one stream for each request. */
+import type { Clock } from '../base/clock.ts'
+import { MeshError } from '../base/errors.ts'
+import type { Event } from '../wire/api.ts'
+import type { JobPort, Taker } from './port.ts'
+import { RootDeadline, type RootPatience } from './root-deadline.ts'
+
+interface RequestStreamsDeps {
+  readonly clock: Clock
+  readonly port: () => JobPort
+  readonly onEvent: (request: Taker, event: Event) => void
+  /** Called when a stream ends before its request does, unless the client has left it. */
+  readonly onBroken: (
+    id: string,
+    why: { readonly reason: unknown; readonly isTimeout: boolean },
+  ) => void
+}
+
+export class RequestStreams {
+  readonly #deps: RequestStreamsDeps
+  readonly #patience: RootPatience
+  readonly #streams = new Map<
+    string,
+    { readonly request: Taker; readonly abort: AbortController }
+  >()
+
+  constructor(deps: RequestStreamsDeps, patience: RootPatience) {
+    this.#deps = deps
+    this.#patience = patience
+  }
+
+  get isEmpty(): boolean {
+    return this.#streams.size === 0
+  }
+
+  get requests(): Taker[] {
+    return Array.from(this.#streams.values(), ({ request }) => request)
+  }
+
+  has(id: string): boolean {
+    return this.#streams.has(id)
+  }
+
+  /** Never rejects. */
+  async follow(request: Taker): Promise<void> {
+    const { clock, port, onEvent, onBroken } = this.#deps
+    const { id } = request
+    const abort = new AbortController()
+    const stream = { request, abort }
+    this.#streams.set(id, stream)
+    const isBrief = request.isOpen !== undefined || request.accepted === 'local'
+    let reason: unknown
+    try {
+      using deadline = new RootDeadline(clock, abort, this.#patience)
+      for await (const event of port().events(id, abort.signal, isBrief)) {
+        if (this.#streams.get(id) !== stream) return
+        deadline.see(event)
+        if (event.type === 'end') this.#streams.delete(id)
+        onEvent(request, event)
+      }
+    } catch (error) {
+      reason = error
+    }
+    if (this.#streams.get(id) !== stream) return
+    this.#streams.delete(id)
+    if (abort.signal.aborted) reason = abort.signal.reason
+    reason ??= new MeshError('MESH0505', `the events of ${id} ended early`)
+    onBroken(id, { reason, isTimeout: abort.signal.aborted })
+  }
+
+  leave(id: string): void {
+    this.#streams.get(id)?.abort.abort()
+    this.#streams.delete(id)
+  }
+
+  /** Returns the requests that were followed. */
+  leaveAll(): Taker[] {
+    const { requests } = this
+    for (const { id } of requests) this.leave(id)
+    return requests
+  }
+}
