@@ -10,15 +10,17 @@ import { DerivationName, NodeName, PeerId } from './names.ts'
 /** Random; one client process in one request. */
 export const SessionId = z.string().regex(/^s-[a-z0-9]{16}$/)
 
+/** Only the root may run or look up a job with a virtual machine, agreement or secrets. */
+export const needsRoot = ({ vm, run }: Derivation): boolean =>
+  vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
+
 /** Jobs of one shape need the same of a worker, so they share slots. Undefined for a job that needs the durable path. */
 export function shapeOf(derivation: Derivation): Digest | undefined {
-  const { builder, env, system, hosts, sealed, network, tools, needs, run, image = [] } = derivation
+  const { builder, env, system, hosts, sealed, network, tools, needs, image = [] } = derivation
   const isPlain =
-    derivation.vm === undefined &&
+    !needsRoot(derivation) &&
     derivation.variants.length === 0 &&
     !builder.startsWith('builtin:') &&
-    (run.verify ?? 1) === 1 &&
-    (run.credentials ?? []).length === 0 &&
     needs.cpus.min === needs.cpus.max &&
     [...Object.values(derivation.inputs), ...image].every(({ kind }) => kind === 'entry')
   if (!isPlain) return undefined

@@ -1,6 +1,6 @@
 /** Where objects of Nix and Guix stores are, as nodes ask their owner. */
 import * as z from 'zod'
-import { BlobRefJson } from './digest.ts'
+import { BlobRefJson, BlobRefWire } from './digest.ts'
 import { PeerId, text } from './names.ts'
 
 /** Hashes of one question. */
@@ -33,6 +33,15 @@ export const UploadInfo = z.object({
     .optional(),
 })
 export type UploadInfo = z.infer<typeof UploadInfo>
+
+/** The value of an entry in the built-in cache of store paths. */
+export const IndexedPath = z.object({
+  path: z.string(),
+  closure: BlobRefWire,
+  upload: UploadInfo.optional(),
+  holders: z.array(z.string().nullable()).readonly().optional(),
+  users: z.array(z.string()).readonly().optional(),
+})
 
 export const ObjectPlaces = z.object({
   objects: z

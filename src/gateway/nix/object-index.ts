@@ -9,14 +9,8 @@ import { hashIn, isDerivation } from '../../nix/store-path.ts'
 import type { OldFormat } from '../../store/caches/migration.ts'
 import type { InlineValue, SignedEntries } from '../../store/caches/signed-entries.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import {
-  BlobRefWire,
-  digestBytes,
-  digestFromBytes,
-  type BlobRef,
-  type Digest,
-} from '../../wire/digest.ts'
-import { UploadInfo } from '../../wire/store-objects.ts'
+import { digestBytes, digestFromBytes, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { IndexedPath, type UploadInfo } from '../../wire/store-objects.ts'
 
 export interface IndexedObject {
   /** Of an object, or of a derivation. */
@@ -31,19 +25,11 @@ export interface IndexedObject {
   readonly holders?: readonly (string | null)[] | undefined
 }
 
-const Stored = z.object({
-  path: z.string(),
-  closure: BlobRefWire,
-  upload: UploadInfo.optional(),
-  holders: z.array(z.string().nullable()).readonly().optional(),
-  users: z.array(z.string()).readonly().optional(),
-})
-
 /** The hash of a store path has 32 characters, and a key has 32 bytes. */
 const keyOf = (hash: string): Digest => digestFromBytes(Buffer.alloc(32, hash))
 const valueOf = (object: IndexedObject): InlineValue => ({
   key: keyOf(hashIn(object.path)),
-  inline: encodeObject(Stored, object),
+  inline: encodeObject(IndexedPath, object),
 })
 
 export class ObjectIndex implements AsyncDisposable {
@@ -63,7 +49,7 @@ export class ObjectIndex implements AsyncDisposable {
     for (const entry of await this.#entries
       .find({ keys })
       .catch((error: unknown) => this.#failed(error))) {
-      const object = decodeObject(Stored, entry.inline, 'indexed object')
+      const object = decodeObject(IndexedPath, entry.inline, 'indexed object')
       // Only the root decides who may read the log of a derivation.
       if (this.#entries.isOwn(entry) ? !found.has(entry.key) : !isDerivation(object.path))
         found.set(entry.key, object)
@@ -88,7 +74,7 @@ export class ObjectIndex implements AsyncDisposable {
   }
 }
 
-const Numbered = Stored.extend({ sequence: z.int().min(0) })
+const Numbered = IndexedPath.extend({ sequence: z.int().min(0) })
 
 /** The index of version 0.1: row `o` + hash has the object, with its number in the order of arrival. */
 export const OLD_PATHS: OldFormat = {

@@ -12,9 +12,10 @@ import {
   type Derivation,
   type ResolvedDerivation,
 } from '../../wire/derivation.ts'
+import { needsRoot } from '../../wire/direct.ts'
 import type { ActionResult } from '../../wire/result.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
-import { blobOf } from '../../wire/tree.ts'
+import { blobOf, type Entry } from '../../wire/tree.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { Principal } from '../trust/principals.ts'
 import { requiresVm } from '../trust/vm-policy.ts'
@@ -34,24 +35,39 @@ export async function fetchHits(
   by: Principal,
   signal: AbortSignal,
 ): Promise<Hits> {
-  const { caches, store, blobs } = deps
   const hits = await hitsOf(deps, derivations, by)
   if (indexOnly === true) return { outputs: hits.map((hit) => hit?.outputs ?? null) }
   const wanted = await lackingOf(
-    store,
+    deps.store,
     hits.flatMap((hit) => Object.values(hit?.outputs ?? {})),
   )
-  if (wanted.length > 0) {
-    const { peers } = await caches.get()
-    await peers.gather(wanted.flatMap((entry) => blobOf(entry) ?? []))
-    const trees = wanted.filter((entry) => entry.kind === 'dir' && store.isListed(entry.digest))
-    const records = peers.connected.map(({ node }) => node.record)
-    await Promise.allSettled(trees.map((tree) => blobs.obtain([tree], { peers: records, signal })))
-  }
-  const lacking = new Set((await lackingOf(store, wanted)).map((entry) => blobOf(entry)?.digest))
+  const lacking = new Set(
+    (await fetchOutputs(deps, wanted, signal)).map((entry) => blobOf(entry)?.digest),
+  )
   const isWhole = ({ outputs }: ActionResult): boolean =>
     Object.values(outputs).every((entry) => !lacking.has(blobOf(entry)?.digest))
   return { outputs: hits.map((hit) => (hit && isWhole(hit) ? hit.outputs : null)) }
+}
+
+/** Returns the entries that are still incomplete. */
+async function fetchOutputs(
+  { caches, store, blobs }: HitDeps,
+  wanted: readonly Entry[],
+  signal: AbortSignal,
+): Promise<Entry[]> {
+  if (wanted.length === 0) return []
+  const { peers } = await caches.get()
+  await peers.gather(wanted.flatMap((entry) => blobOf(entry) ?? []))
+  const trees = wanted.filter((entry) => entry.kind === 'dir' && store.isListed(entry.digest))
+  const records = peers.connected.map(({ node }) => node.record)
+  const unconfirmed = new Set(wanted)
+  await Promise.allSettled(
+    trees.map(async (tree) => {
+      await blobs.obtain([tree], { peers: records, signal })
+      unconfirmed.delete(tree)
+    }),
+  )
+  return lackingOf(store, [...unconfirmed])
 }
 
 /** One hit or undefined for each derivation. The outputs may be on no node. */
@@ -60,8 +76,11 @@ async function hitsOf(
   derivations: readonly Derivation[],
   { user, tags }: Pick<Principal, 'user' | 'tags'>,
 ): Promise<(ActionResult | undefined)[]> {
-  const needsRoot = (book?.policy?.agree ?? 1) > 1 || requiresVm(book?.vmPolicy, user, () => tags)
-  const jobs = derivations.map((derivation) => (needsRoot ? undefined : cacheableJob(derivation)))
+  const isRestricted =
+    (book?.policy?.agree ?? 1) > 1 || requiresVm(book?.vmPolicy, user, () => tags)
+  const jobs = derivations.map((derivation) =>
+    isRestricted ? undefined : cacheableJob(derivation),
+  )
   const keys = jobs.map((job) => job && jobKey(job))
   const { actions, scope } = caches.index
   const received =
@@ -78,9 +97,7 @@ async function hitsOf(
 }
 
 function cacheableJob(derivation: Derivation): ResolvedDerivation | undefined {
-  const { vm, run } = derivation
-  const needsRoot = vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
-  return needsRoot || isPrivate(derivation)
+  return needsRoot(derivation) || isPrivate(derivation)
     ? undefined
     : resolveDerivation(derivation, () => undefined)
 }

@@ -3,14 +3,14 @@
  * only one node writes each of these caches. Its signature covers the time of the write, so a replica can neither forge an
  * entry nor put a replaced one ahead of its successor.
  */
-import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import type { CatalogCache } from '../../wire/cache-catalog.ts'
 import type { CacheEntry } from '../../wire/cache-messages.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
-import { BlobRefWire, sha256, type BlobRef } from '../../wire/digest.ts'
+import { sha256, type BlobRef } from '../../wire/digest.ts'
 import { claimOf, decodeSignedResult } from '../../wire/result.ts'
 import { signBytes, signBytesAside, verifyBytes, type Signer } from '../../wire/signature.ts'
+import { IndexedPath } from '../../wire/store-objects.ts'
 import { chargeOf } from './entry-rules.ts'
 
 export type BuiltInKind = 'results' | 'paths'
@@ -66,8 +66,6 @@ export function signEntries(entries: readonly CacheEntry[], signer: Signer): Pro
 }
 
 export type WantedBlob = BlobRef & { readonly kind: 'file' | 'dir' }
-
-const IndexedPath = z.object({ path: z.string(), closure: BlobRefWire })
 
 /** The files and trees that a hit on this entry needs, and the peer id of their builder. The entry is not verified. */
 export function wantedBy({ cache, blob, group, inline }: CacheEntry): {
