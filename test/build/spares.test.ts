@@ -151,6 +151,23 @@ test('spares: a shared root looks as one that is made for a single build', async
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
 })
 
+test('spares: a build with an overlay shares a root, and no later build sees its changes', async (context) => {
+  await using builds = await Builds.open()
+  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  const overlay = join(builds.directory, 'lower,with:signs')
+  mkdirSync(overlay)
+  writeFileSync(join(overlay, 'input'), '')
+  await until('a build has a shared root', async () => {
+    const seen = await builds.output(`${IS_SHARED}cd /build/out; ls; rm -f input; : > made; ls`, {
+      overlay,
+    })
+    assert.match(seen, /^(?:shared\n)?input\nmade\n$/)
+    return seen.startsWith('shared')
+  })
+  assert.deepEqual(readdirSync(overlay), ['input'])
+  assert.equal(await builds.output('ls /build/out'), '')
+})
+
 test('spares: a build with more mounts than it can take along makes its whole root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')

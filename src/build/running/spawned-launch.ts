@@ -152,12 +152,8 @@ function sealedWords(
 }
 
 /** All such builds have the same common places, so the spawner may put those together once. */
-const hasUsualRoot = ({ store, image, overlay, network, devices = [] }: BuildSpec): boolean =>
-  store === undefined &&
-  image === undefined &&
-  overlay === undefined &&
-  !network &&
-  devices.length === 0
+const hasUsualRoot = ({ store, image, network, devices = [] }: BuildSpec): boolean =>
+  store === undefined && image === undefined && !network && devices.length === 0
 
 /** The words of those places, joined as the spawner is sent them. */
 const usualRoots = new WeakMap<HostLayout, string>()

@@ -19,8 +19,20 @@ static int clone_tree(const char *host)
 	return (int)syscall(NR_OPEN_TREE, AT_FDCWD, host, TREE_CLONE | TREE_CLOEXEC | TREE_RECURSIVE | TREE_NOFOLLOW);
 }
 
+/* Returns 0 on failure. An option without a value is a flag. */
+static int set_option(int fs, const char *key, const char *value)
+{
+	return syscall(NR_FSCONFIG, fs, value == NULL ? FS_SET_FLAG : FS_SET_STRING, key, value, 0) == 0;
+}
+
+/* A mount of the configured file system that is attached nowhere; -1 on failure. */
+static int create_mount(int fs, unsigned attributes)
+{
+	return syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0) < 0 ? -1 : (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, attributes);
+}
+
 /* What a build with a shared root has of the host, in the order of its specification: it cannot reach the host from that root. */
-static struct { int trees[TAKEN_MAX], count, used, proc; } taken;
+static struct { int trees[TAKEN_MAX], count, used, proc, overlay; } taken;
 
 static void attach(int root, const char *host, const char *path, mode_t type, uint64_t flags, int is_taken)
 {
@@ -50,6 +62,32 @@ static void place_mounts(const struct spec *spec, size_t at, int root)
 }
 
 /*
+ * The overlay for /build/out, attached nowhere; -1 on failure. The outputs are read from the upper directory afterwards, so it
+ * must hold whole files and directories: no redirects and no copies of metadata alone, which are off anyway in a user
+ * namespace. `volatile` saves the sync of the whole file system at the unmount. Descriptors stand for the paths, which may
+ * have commas and colons.
+ */
+static int open_overlay(const struct spec *spec, int as_root)
+{
+	const char *keys[] = {"lowerdir", "upperdir", "workdir"}, *paths[] = {spec->overlay, spec->upper, spec->scratch};
+	int fds[3];
+	for (int i = 0; i < 3; i++) check(fds[i] = open(paths[i], O_PATH | O_DIRECTORY | O_CLOEXEC), "open %s", paths[i]);
+	int fs = (int)syscall(NR_FSOPEN, "overlay", FS_CLOEXEC);
+	check(fs, "open an overlay for the inputs");
+	int is_set = set_option(fs, "source", "inputs") && set_option(fs, "volatile", NULL) && set_option(fs, "index", "off") &&
+		(as_root ? set_option(fs, "redirect_dir", "off") && set_option(fs, "metacopy", "off") : set_option(fs, "userxattr", NULL));
+	for (int i = 0; i < 3 && is_set; i++) {
+		char path[32];
+		snprintf(path, sizeof path, "/proc/self/fd/%d", fds[i]);
+		is_set = set_option(fs, keys[i], path);
+	}
+	int tree = is_set ? create_mount(fs, ATTR_NOSUID | ATTR_NODEV) : -1;
+	for (int i = 0; i < 3; i++) close(fds[i]);
+	close(fs);
+	return tree;
+}
+
+/*
  * Takes the places after `shared`, and a /proc: the kernel allows a new one only where one is in full view already. Returns 0
  * where that fails. The build then makes its whole root, which may work or says what is wrong.
  */
@@ -57,11 +95,12 @@ static int take_places(const struct spec *spec)
 {
 	size_t at = spec->shared_size;
 	int fs = (int)syscall(NR_FSOPEN, "proc", FS_CLOEXEC);
-	int is_made = fs >= 0 && syscall(NR_FSCONFIG, fs, FS_SET_STRING, "source", "proc", 0) == 0 && syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0) == 0;
-	int last = taken.proc = is_made ? (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, (unsigned)(ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC)) : -1;
+	int last = taken.proc = fs >= 0 && set_option(fs, "source", "proc") ? create_mount(fs, ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC) : -1;
 	close(fs);
 	for (struct place it; last >= 0 && next_place(spec, &at, &it);)
 		if (strcmp(it.kind, "link")) last = taken.trees[taken.count++] = clone_tree(it.host);
+	/* The overlay comes last, since a volatile one cannot be mounted a second time. */
+	if (last >= 0 && spec->overlay != NULL) last = taken.overlay = open_overlay(spec, 1);
 	if (last >= 0) return 1;
 	while (taken.count > 0) close(taken.trees[--taken.count]);
 	close(taken.proc);
@@ -189,23 +228,6 @@ static void mount_layers(const struct spec *spec)
 	check(chdir("merged"), "chdir to the image");
 }
 
-/*
- * The outputs are read from the upper directory afterwards, so it must hold whole files and directories: no redirects and
- * no copies of metadata alone, which are off anyway in a user namespace. `volatile` saves the sync of the whole file system
- * at the unmount. Descriptors stand for the paths, which may have commas and colons.
- */
-static void mount_overlay(const struct spec *spec, int as_root)
-{
-	const char *paths[] = {spec->overlay, spec->upper, spec->scratch};
-	int fds[3];
-	for (int i = 0; i < 3; i++) check(fds[i] = open(paths[i], O_PATH | O_DIRECTORY | O_CLOEXEC), "open %s", paths[i]);
-	char options[256];
-	snprintf(options, sizeof options, "lowerdir=/proc/self/fd/%d,upperdir=/proc/self/fd/%d,workdir=/proc/self/fd/%d,volatile,index=off,%s",
-		fds[0], fds[1], fds[2], as_root ? "redirect_dir=off,metacopy=off" : "userxattr");
-	check(mount("inputs", "build/out", "overlay", MS_NOSUID | MS_NODEV, options), "mount the inputs (overlay, %s)", options);
-	for (int i = 0; i < 3; i++) close(fds[i]);
-}
-
 static void make_read_only(const char *path)
 {
 	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV};
@@ -266,7 +288,11 @@ static void make_root(const struct spec *spec, int as_root)
 		place_mounts(spec, spec->shared_size, root);
 		mount_at(root, taken.proc, "/proc", S_IFDIR);
 	} else check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
-	if (spec->overlay != NULL) mount_overlay(spec, as_root);
+	if (spec->overlay != NULL) {
+		int overlay = is_shared ? taken.overlay : open_overlay(spec, as_root);
+		check(overlay, "mount the inputs (overlay of %s and %s)", spec->overlay, spec->upper);
+		mount_at(root, overlay, "/build/out", S_IFDIR);
+	}
 	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
 	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
 	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */
