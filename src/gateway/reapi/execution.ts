@@ -430,7 +430,7 @@ export class Executions {
       return
     if (derivation.run.cache === false) this.known.expireStamp()
     this.known.forgetUploaded(action.digest, { text, user })
-    await this.known.add(action.digest, result, { text })
+    this.known.add(action.digest, result, { text })
   }
 }
 

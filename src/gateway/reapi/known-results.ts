@@ -14,6 +14,8 @@ import type { Origin } from '../cache/executed-results.ts'
 const RESULTS_BYTES_MAX = 64 * 1024 * 1024
 /** What a digest takes there. */
 const REF_BYTES = 200
+/** Measured: the key, the origin and the objects of one result. */
+const RESULT_OVERHEAD_BYTES = 900
 /** The root is asked for its cache stamp again after this. */
 const STAMP_MS = 500
 
@@ -42,7 +44,7 @@ interface Deps {
 export class KnownResults {
   readonly #deps: Deps
   /** Those that were added first come first. */
-  readonly #results = new Map<string, Result & { readonly stamp: string }>()
+  readonly #results = new Map<string, Result & { readonly stamp: Promise<string | undefined> }>()
   #bytes = 0
   #looked: { readonly atMs: number; readonly stamp: Promise<string | undefined> } | undefined
 
@@ -55,9 +57,9 @@ export class KnownResults {
     this.#looked = undefined
   }
 
-  async add(action: Digest, result: Result, { text, user }: Teller): Promise<void> {
-    const stamp = await this.#stamp()
-    if (stamp === undefined) return
+  /** The client of a new result does not wait for the root's stamp; only a later lookup does. */
+  add(action: Digest, result: Result, { text, user }: Teller): void {
+    const stamp = this.#stamp()
     const key = keyOf(action, { text, user })
     this.#forget(key)
     this.#results.set(key, { ...result, stamp })
@@ -86,7 +88,9 @@ export class KnownResults {
 
   async #find(key: string): Promise<Result | undefined> {
     const result = this.#results.get(key)
-    if (result === undefined || result.stamp !== (await this.#stamp())) return undefined
+    if (result === undefined) return undefined
+    const [then, now] = await Promise.all([result.stamp, this.#stamp()])
+    if (now === undefined || then !== now) return undefined
     return (await this.#areHere(result.refs)) ? result : undefined
   }
 
@@ -109,4 +113,5 @@ export class KnownResults {
 const keyOf = (action: Digest, { text, user = '' }: Teller): string =>
   `${action} ${text.name} ${user}`
 
-const bytesOf = ({ bytes, refs }: Result): number => bytes.byteLength + refs.length * REF_BYTES
+const bytesOf = ({ bytes, refs }: Result): number =>
+  RESULT_OVERHEAD_BYTES + bytes.byteLength + refs.length * REF_BYTES

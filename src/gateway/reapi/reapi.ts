@@ -126,11 +126,12 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
             : await blobsNamedBy(result, (ref) => readWhole(deps, ref, call.signal))
         if ((await absentOf(deps, refs)).length > 0)
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
-        const bytes = result.encoded
+        // A view would keep the connection's whole read buffer in memory.
+        const bytes = new Uint8Array(result.encoded)
         if (result.get(ACTION_RESULT.exitCode) !== 0) return bytes
         if (cache !== undefined) await putResult({ store, cache }, `ac/${digest}`, { bytes, refs })
         else
-          await executions.known.add(
+          executions.known.add(
             digest,
             { bytes, refs },
             { text: callerOf(call.headers).text, user: clientOf(call).user },

@@ -23,7 +23,7 @@ test('reapi: a known result counts while the machines are the same and its blobs
   const action = sha256('action')
   const bytes = Buffer.from('result')
   const ref = await here.store.put(Buffer.from('output'))
-  await known.add(action, { bytes, refs: [ref] }, MESH)
+  known.add(action, { bytes, refs: [ref] }, MESH)
   const isKnown = async (text = UNICODE): Promise<boolean> => {
     clock.step(10_000)
     return (await known.find(action, { ...ANN, text })) !== undefined
@@ -48,14 +48,31 @@ test('reapi: what a client has built itself is for its own user, and memory has 
     cacheStamp: () => Promise.resolve('debian-12'),
   })
   const first = sha256('first')
-  await known.add(first, { bytes: Buffer.from('by ann'), refs: [] }, ANN)
+  known.add(first, { bytes: Buffer.from('by ann'), refs: [] }, ANN)
   assert.equal(await known.find(first, { ...ANN, user: 'bob' }), undefined)
   assert.equal(String((await known.find(first, ANN))?.bytes), 'by ann')
   const big = { bytes: Buffer.alloc(40 * 1024 * 1024), refs: [] }
-  await known.add(sha256('second'), big, MESH)
+  known.add(sha256('second'), big, MESH)
   assert.notEqual(await known.find(first, ANN), undefined)
-  await known.add(sha256('third'), big, MESH)
+  known.add(sha256('third'), big, MESH)
   assert.equal(await known.find(first, ANN), undefined)
   assert.equal(await known.find(sha256('second'), ANN), undefined)
   assert.notEqual(await known.find(sha256('third'), ANN), undefined)
+})
+
+test('reapi: a result is added before the root answers, and counts only if it does answer', async () => {
+  await using here = await openStore()
+  for (const isAnswered of [true, false]) {
+    const { promise, resolve, reject } = Promise.withResolvers<string>()
+    const known = new KnownResults({
+      clock: new ManualClock(),
+      store: here.store,
+      cacheStamp: () => promise,
+    })
+    known.add(sha256('action'), { bytes: Buffer.from('result'), refs: [] }, MESH)
+    const found = known.find(sha256('action'), MESH)
+    if (isAnswered) resolve('debian-12')
+    else reject(new Error('no root'))
+    assert.equal((await found) !== undefined, isAnswered)
+  }
 })
