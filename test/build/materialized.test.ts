@@ -16,13 +16,14 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'
 import { openMaterialized, type MaterializedTrees } from '../../src/build/inputs/materialized.ts'
+import { outerIds } from '../../src/build/sandbox/sandbox-layout.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { openFileWorkers } from '../../src/files/threads/file-workers.ts'
 import { ReadMeter } from '../../src/node/blobs/read-meter.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/digest.ts'
-import { encodeTree, type Entry } from '../../src/wire/tree.ts'
+import { encodeTree, type Entry, type Tree } from '../../src/wire/tree.ts'
 import { Dice } from '../sim/dice.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
@@ -313,8 +314,10 @@ test('materialized: a writable tree takes a large directory from one that is not
     assert.notEqual(statSync(at('source')).ino, statSync(at('tools/cc')).ino)
     return { ...tree, inode: statSync(at('tools')).ino }
   }
-  const first = await acquire('a')
+  // A tree that was used twice is not patched.
+  const [first, again] = [await acquire('a'), await acquire('a')]
   first.release()
+  again.release()
   // Its source is equal to a file in the directory that it takes.
   const second = await acquire('cc')
   assert.equal(second.inode, first.inode)
@@ -329,7 +332,7 @@ test('materialized: a writable tree takes a large directory from one that is not
 function describeTree(top: string, name = '', inodes = new Map<number, string>()): unknown {
   const stat = lstatSync(top + name)
   if (!inodes.has(stat.ino)) inodes.set(stat.ino, name)
-  const facts = [name, stat.mode, stat.mtimeMs, inodes.get(stat.ino)]
+  const facts = [name, stat.mode, stat.uid, stat.mtimeMs, inodes.get(stat.ino)]
   if (stat.isSymbolicLink()) return [facts, readlinkSync(top + name)]
   if (stat.isFile()) return [facts, readFileSync(top + name, 'utf8')]
   return [
@@ -338,39 +341,63 @@ function describeTree(top: string, name = '', inodes = new Map<number, string>()
   ]
 }
 
-test('a patched layer equals a new tree, and a layer in use stays as it is', async () => {
-  await using world = await setUp()
-  const { store, trees } = world
-  await using fresh = await openMaterialized(
-    { clock: systemClock(), store, log },
-    { directory: join(world.path, 'fresh') },
-  )
-  const dice = new Dice(1)
-  const file = async (text: string): Promise<Entry> => ({
-    kind: 'file',
-    ...(await store.put(Buffer.from(text))),
-    executable: dice.chance(0.2),
+for (const how of ['layer', 'writable'] as const)
+  test(`a patched tree equals a new one, and a tree in use stays as it is: ${how}`, async () => {
+    const writableBy = outerIds()
+    await using world = await setUp({ writableBy })
+    const { store, trees } = world
+    await using fresh = await openMaterialized(
+      { clock: systemClock(), store, log },
+      { directory: join(world.path, 'fresh'), writableBy },
+    )
+    const dice = new Dice(1)
+    const file = async (text: string): Promise<Entry> => ({
+      kind: 'file',
+      ...(await store.put(Buffer.from(text))),
+      executable: dice.chance(0.2),
+    })
+    const dir = async (entries: readonly Entry[]): Promise<Extract<Entry, { kind: 'dir' }>> => ({
+      kind: 'dir',
+      ...(await store.put(encodeTree(entries.map((entry, at) => ({ name: `n${at}`, entry }))))),
+    })
+    const any = async (depth: number): Promise<Entry> => {
+      if (dice.chance(0.15)) return { kind: 'symlink', target: `n${dice.between(0, 2)}` }
+      if (depth === 2 || dice.chance(0.4))
+        return file(dice.chance(0.2) ? '' : `${dice.between(15, 25)}`)
+      return dir(await Array.fromAsync({ length: dice.between(0, 3) }, () => any(depth + 1)))
+    }
+    const common = await dir(await Array.fromAsync({ length: 25 }, (_, at) => file(`${at % 20}`)))
+    let previous: { path: string; release: () => void; expected: unknown } | undefined
+    for (let round = 0; round < 40; round++) {
+      const entry = await dir([common, await any(0), await any(0)])
+      const acquire = (from: MaterializedTrees) =>
+        how === 'layer' ? from.acquire(entry, how) : from.acquireWritable(entry)
+      const layer = await acquire(trees)
+      const expected = describeTree((await acquire(fresh)).path)
+      assert.deepEqual(describeTree(layer.path), expected)
+      if (previous) assert.deepEqual(describeTree(previous.path), previous.expected)
+      previous?.release()
+      previous = { ...layer, expected }
+    }
+    assert(readdirSync(join(world.path, 'trees/tree')).length < 10, 'most trees were patched')
   })
-  const dir = async (entries: readonly Entry[]): Promise<Extract<Entry, { kind: 'dir' }>> => ({
-    kind: 'dir',
-    ...(await store.put(encodeTree(entries.map((entry, at) => ({ name: `n${at}`, entry }))))),
+
+test('a large directory that was patched is not taken for its old contents', async () => {
+  await using world = await setUp({ writableBy: outerIds() })
+  const dirOf = async (tree: Tree) => ({
+    kind: 'dir' as const,
+    ...(await world.store.put(encodeTree(tree))),
   })
-  const any = async (depth: number): Promise<Entry> => {
-    if (dice.chance(0.15)) return { kind: 'symlink', target: `n${dice.between(0, 2)}` }
-    if (depth === 2 || dice.chance(0.4))
-      return file(dice.chance(0.2) ? '' : `${dice.between(20, 90)}`)
-    return dir(await Array.fromAsync({ length: dice.between(0, 3) }, () => any(depth + 1)))
+  // The second use of `new` rules out a patch back to `old`.
+  for (const target of ['old', 'new', 'new', 'old']) {
+    const links = Array.from({ length: 1_000 }, (_, at) => ({
+      name: `${at}`,
+      entry: { kind: 'symlink', target: at === 0 ? target : 'same' } as const,
+    }))
+    const tree = await world.trees.acquireWritable(
+      await dirOf([{ name: 'tools', entry: await dirOf(links) }]),
+    )
+    assert.equal(readlinkSync(join(tree.path, 'tools/0')), target)
+    tree.release()
   }
-  const common = await dir(await Array.fromAsync({ length: 25 }, (_, at) => file(`${at}`)))
-  let previous: { path: string; release: () => void; expected: unknown } | undefined
-  for (let round = 0; round < 40; round++) {
-    const entry = await dir([common, await any(0), await any(0)])
-    const layer = await trees.acquire(entry, 'layer')
-    const expected = describeTree((await fresh.acquire(entry)).path)
-    assert.deepEqual(describeTree(layer.path), expected)
-    if (previous) assert.deepEqual(describeTree(previous.path), previous.expected)
-    previous?.release()
-    previous = { ...layer, expected }
-  }
-  assert(readdirSync(join(world.path, 'trees/tree')).length < 20, 'most layers were patched')
 })

@@ -27,10 +27,17 @@ import { diskError } from '../../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
 import { decodeTree, entryIn, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
-import { EqualFiles } from '../../files/equal-files.ts'
 import { CopyPool } from './copy-pool.ts'
 import { coresOf, isCoreOf, type Subtree } from './tree-cores.ts'
-import { applyPatch, filesOf, sizeOfPatch, TreeDiffs, type Patch } from './tree-patch.ts'
+import {
+  beginPatch,
+  changesBelow,
+  filesOf,
+  sizeOfPatch,
+  TreeDiffs,
+  type Patch,
+} from './tree-patch.ts'
+import { TreeTwins } from './tree-twins.ts'
 
 /** Names in all kept trees together, and bytes that their links hold on the disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -44,13 +51,15 @@ const DIRECTORIES_PER_JOB = 32
 const LISTING_BYTES_PER_JOB = 128 * 1024
 /** Listings of about a hundred names: linking them on this thread costs less than the messages to another one. */
 const LINKED_HERE_BYTES_MAX = 8 * 1024
+/** The same for a writable tree, whose files may have to be copied. */
+const COPIED_HERE_BYTES_MAX = 256 * 1024
 /** A name has some 70 bytes of a listing, and takes as long to link as 8 KiB to hash. */
 const BYTES_PER_LISTING_BYTE = 128
 /** Of one tree: while one asks for paths, each thread has another. */
 const JOBS_AT_ONCE = 4
 /** Unused trees whose cores are compared with a new tree, the newest ones. */
 const DONORS_MAX = 8
-/** Layers that may be patched, and the names in each. */
+/** Layers and writable trees that may be patched, and the names in each. */
 const PATCHABLE_MAX = 256
 const PATCHABLE_ENTRIES_MAX = 5_000
 /** A patch blocks the main thread: some 10 ms at this size. */
@@ -72,7 +81,7 @@ type DirEntry = Extract<Entry, { kind: 'dir' }>
  * may be patched into a similar one.
  */
 type Linked = 'link' | 'object' | 'layer'
-/** `writable` trees have links too, to copies. */
+/** `writable` trees have links too, to copies, and may be patched as well. */
 type How = Linked | 'writable' | 'copy'
 
 interface TreesOptions {
@@ -142,9 +151,10 @@ interface Donor {
 }
 
 interface Patchable {
+  readonly how: How
   readonly entry: DirEntry
   readonly tree: KeptTree
-  readonly equal: EqualFiles
+  readonly equal: TreeTwins
 }
 
 class Trees implements MaterializedTrees {
@@ -161,7 +171,7 @@ class Trees implements MaterializedTrees {
   readonly #kept = new Map<string, KeptTree>()
   /** The trees that have a core, oldest first. */
   readonly #withCores = new Map<string, KeptTree>()
-  /** Layers that only one build has used, in the order of their release. */
+  /** Trees that only one build has used, in the order of their release. */
   readonly #patchable = new Map<string, Patchable>()
   readonly #diffs: TreeDiffs
   readonly #making = new Map<string, Promise<KeptTree>>()
@@ -266,10 +276,10 @@ class Trees implements MaterializedTrees {
     const distrustCount = this.#distrustCount
     let donor: Donor | undefined
     try {
-      if (how === 'writable') donor = await this.#takeDonor(entry)
-      const patched = how === 'layer' ? await this.#patch(entry) : undefined
-      const { equal, ...laid } =
-        patched ?? (await this.#lay(entry, temporary, how === 'layer' ? 'link' : how, donor))
+      const mayPatch = how === 'layer' || how === 'writable'
+      const patched = mayPatch ? await this.#patch(entry, how) : undefined
+      if (how === 'writable' && patched === undefined) donor = await this.#takeDonor(entry)
+      const { equal, ...laid } = patched ?? (await this.#lay(entry, temporary, how, donor))
       moveTree(patched?.path ?? temporary, path)
       const tree = {
         ...laid,
@@ -277,8 +287,14 @@ class Trees implements MaterializedTrees {
         madeAtMs: (patched ?? donor?.tree)?.madeAtMs ?? nowMs,
         useCount: 0,
       }
-      if (how === 'layer' && !equal.hasCopies && tree.entryCount <= PATCHABLE_ENTRIES_MAX)
-        remember(this.#patchable, key, { entry, tree, equal }, PATCHABLE_MAX)
+      // The files in a donor's core are unknown to `equal`.
+      if (
+        mayPatch &&
+        donor === undefined &&
+        equal.isExact &&
+        tree.entryCount <= PATCHABLE_ENTRIES_MAX
+      )
+        remember(this.#patchable, key, { how, entry, tree, equal }, PATCHABLE_MAX)
       this.#entryCount += tree.entryCount
       this.#bytes += tree.bytes
       this.#kept.set(key, tree)
@@ -294,37 +310,47 @@ class Trees implements MaterializedTrees {
     }
   }
 
-  /** Patches an unused layer into `entry`; undefined if a new tree is cheaper or necessary. */
-  async #patch(entry: DirEntry): Promise<(KeptTree & LaidTree) | undefined> {
-    for (const { key, layer, patch } of await this.#patchesTo(entry)) {
+  /** Patches an unused tree into `entry`; undefined if a new tree is cheaper or necessary. */
+  async #patch(entry: DirEntry, how: How): Promise<(KeptTree & LaidTree) | undefined> {
+    for (const { key, layer, patch } of await this.#patchesTo(entry, how)) {
       const { tree, equal } = layer
       // Another build may have taken the layer during the comparison.
       if (this.#patchable.get(key) !== layer || tree.useCount > 0) continue
-      this.#patchable.delete(key)
-      const [removed, added] = [filesOf(patch.removed), filesOf(patch.added)]
-      if (!equal.replace(removed, added)) return undefined
       this.#unlist(key, tree)
+      const [removed, added] = [filesOf(patch.removed), filesOf(patch.added)]
+      let isPatched = false
       try {
-        await applyPatch(tree.path, patch, {
-          pathOf: (file) => this.#pathOf(file),
-          timeSeconds: FILE_TIME_SECONDS,
-        })
+        equal.remove(removed)
+        await this.#layBatch(beginPatch(tree.path, patch), how, { equal, isBesideCore: false })
+        isPatched = equal.isExact
       } catch (error) {
-        this.#log.debug({ err: error, path: tree.path }, 'layer was not patched')
+        this.#log.debug({ err: error, path: tree.path }, 'tree was not patched')
+      }
+      if (!isPatched) {
         this.#remove(tree.path)
         return undefined
       }
       const entryCount = tree.entryCount + patch.added.length - patch.removed.length
-      return { ...tree, equal, entryCount, bytes: tree.bytes + bytesOf(added) - bytesOf(removed) }
+      const cores = tree.cores.filter(({ path }) => !changesBelow(patch, path))
+      return {
+        ...tree,
+        equal,
+        cores,
+        entryCount,
+        bytes: tree.bytes + bytesOf(added) - bytesOf(removed),
+      }
     }
     return undefined
   }
 
   /** The smallest patch first. */
-  async #patchesTo(entry: DirEntry): Promise<{ key: string; layer: Patchable; patch: Patch }[]> {
+  async #patchesTo(
+    entry: DirEntry,
+    how: How,
+  ): Promise<{ key: string; layer: Patchable; patch: Patch }[]> {
     const sinceMs = this.#clock.nowMs() - TREE_BELIEVED_MS
     const unused = [...this.#patchable].filter(
-      ([, { tree }]) => tree.useCount === 0 && tree.madeAtMs > sinceMs,
+      ([, { how: its, tree }]) => its === how && tree.useCount === 0 && tree.madeAtMs > sinceMs,
     )
     const found = []
     for (const [key, layer] of unused.slice(-DONORS_MAX)) {
@@ -368,14 +394,17 @@ class Trees implements MaterializedTrees {
     mkdirSync(path, { mode: 0o700 })
     const sum = { entryCount: donor?.core.entryCount ?? 0, bytes: donor?.core.bytes ?? 0 }
     const subtrees: Subtree[] = []
-    const equal = new EqualFiles()
+    const equal = new TreeTwins()
     const corePath = donor && join(path, donor.core.path)
     let level: LaidOut['below'] = [{ path, ref }]
     for (let depth = 0; level.length > 0; depth++) {
       if (depth >= TREE_DEPTH_MAX)
         throw new MeshError('MESH0210', `${path} lies deeper than ${TREE_DEPTH_MAX} directories`)
-      const made = await mapLimited(inBatches(level), JOBS_AT_ONCE, (batch) =>
-        this.#layBatch(batch, how, { equal, isBesideCore: donor !== undefined }),
+      const made = await mapLimited(inBatches(level), JOBS_AT_ONCE, async (batch) =>
+        this.#layBatch(await this.#withListings(batch), how, {
+          equal,
+          isBesideCore: donor !== undefined,
+        }),
       )
       for (const [at, counts] of made.flatMap((batch) => batch.counts).entries()) {
         sum.entryCount += counts.entryCount
@@ -395,17 +424,21 @@ class Trees implements MaterializedTrees {
     return { ...sum, equal, cores: moved.filter((core) => isCoreOf(sum, core)) }
   }
 
-  async #layBatch(
-    batch: LaidOut['below'],
-    how: How,
-    { equal, isBesideCore }: { readonly equal: EqualFiles; readonly isBesideCore: boolean },
-  ): Promise<LaidOut> {
+  async #withListings(batch: LaidOut['below']): Promise<LaidDirectory[]> {
     const directories: LaidDirectory[] = []
     for (const { path, ref } of batch) {
       const tree = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
       if (tree === undefined) throw missing(ref)
       directories.push({ path, tree })
     }
+    return directories
+  }
+
+  async #layBatch(
+    directories: readonly LaidDirectory[],
+    how: How,
+    { equal, isBesideCore }: { readonly equal: TreeTwins; readonly isBesideCore: boolean },
+  ): Promise<LaidOut> {
     const owner = how === 'writable' ? this.#writableBy : undefined
     const input: LayInput = {
       directories,
@@ -414,11 +447,13 @@ class Trees implements MaterializedTrees {
       directoryMode: how === 'object' ? 0o555 : undefined,
       writable: owner && { ...owner, pool: this.#pool.open({ isBesideCore }) },
     }
-    const listingBytes = batch.reduce((sum, { ref }) => sum + ref.size, 0)
-    const isFew = (how === 'link' || how === 'object') && listingBytes <= LINKED_HERE_BYTES_MAX
+    const listingBytes = directories.reduce((sum, { tree }) => sum + tree.byteLength, 0)
+    const isLinked = how !== 'writable' && how !== 'copy'
+    const isFew =
+      listingBytes <= LINKED_HERE_BYTES_MAX &&
+      (isLinked || (how === 'writable' && fileBytesOf(directories) <= COPIED_HERE_BYTES_MAX))
     const workers = isFew ? inlineFileWorkers() : this.#workers
-    const workBytes =
-      how === 'link' || how === 'object' ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
+    const workBytes = isLinked ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
     const job = workers.start('lay-directories', input, workBytes)
     try {
       let step = await job.next()
@@ -434,7 +469,7 @@ class Trees implements MaterializedTrees {
     }
   }
 
-  async #sourcesOf(files: readonly FileEntry[], equal: EqualFiles): Promise<LaySource[]> {
+  async #sourcesOf(files: readonly FileEntry[], equal: TreeTwins): Promise<LaySource[]> {
     const sources: LaySource[] = []
     for (const [at, file] of files.entries()) {
       if (at % PATHS_PER_TURN === PATHS_PER_TURN - 1) await nextTurn()
@@ -544,10 +579,13 @@ function moveTree(from: string, to: string): void {
   }
 }
 
-type LaidTree = Pick<KeptTree, 'entryCount' | 'bytes' | 'cores'> & { readonly equal: EqualFiles }
+type LaidTree = Pick<KeptTree, 'entryCount' | 'bytes' | 'cores'> & { readonly equal: TreeTwins }
 
 const bytesOf = (files: readonly FileEntry[]): number =>
   files.reduce((sum, { size }) => sum + size, 0)
+
+const fileBytesOf = (directories: readonly LaidDirectory[]): number =>
+  bytesOf(directories.flatMap(({ tree }) => filesOf(decodeTree(tree))))
 
 /** Removes an empty directory; false where there is one that is not empty. */
 async function isGone(path: string): Promise<boolean> {

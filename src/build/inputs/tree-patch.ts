@@ -2,23 +2,21 @@
  * Turns a tree of hard links into a similar one in place. Two compiles of a project share most of their headers, so this
  * takes a few system calls where a new tree takes several for each header.
  */
-import {
-  chmodSync,
-  linkSync,
-  lutimesSync,
-  mkdirSync,
-  rmdirSync,
-  symlinkSync,
-  unlinkSync,
-  writeFileSync,
-} from 'node:fs'
-import { dirname } from 'node:path'
+import { rmdirSync, unlinkSync } from 'node:fs'
+import { basename, dirname } from 'node:path'
 import { remember } from '../../base/oldest.ts'
-import type { FileEntry } from '../../files/threads/lay-job.ts'
+import type { FileEntry, LaidDirectory } from '../../files/threads/lay-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { BlobRef, Digest } from '../../wire/digest.ts'
-import { decodeTree, sameEntry, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
+import {
+  decodeTree,
+  encodeTree,
+  sameEntry,
+  TREE_DEPTH_MAX,
+  type Entry,
+  type TreeEntry,
+} from '../../wire/tree.ts'
 
 const LISTINGS_MAX = 256
 /** About 1,000 names. A tree in which a larger directory differs is not patched. */
@@ -40,7 +38,7 @@ export interface Patch {
 
 export const sizeOfPatch = ({ removed, added }: Patch): number => removed.length + added.length
 
-export const filesOf = (changes: readonly Change[]): FileEntry[] =>
+export const filesOf = (changes: readonly Pick<Change, 'entry'>[]): FileEntry[] =>
   changes.map(({ entry }) => entry).filter((entry) => entry.kind === 'file')
 
 interface Pair {
@@ -97,40 +95,26 @@ export class TreeDiffs {
   }
 }
 
-/** Leaves the same modes and times as a new tree has. After a failure the tree is useless. */
-export async function applyPatch(
-  top: string,
-  { removed, added }: Patch,
-  {
-    pathOf,
-    timeSeconds,
-  }: { readonly pathOf: (file: FileEntry) => Promise<string>; readonly timeSeconds: number },
-): Promise<void> {
-  const touched = new Set<string>()
+/**
+ * Removes the old names, and returns each changed directory with a listing of its new ones. Laying those out completes the
+ * patch, and restores the times of the directories. A new directory comes after its parent.
+ */
+export function beginPatch(top: string, { removed, added }: Patch): LaidDirectory[] {
+  const changed = new Map<string, TreeEntry[]>()
   for (const { path, entry } of removed.toReversed()) {
     if (entry.kind === 'dir') rmdirSync(top + path)
     else unlinkSync(top + path)
-    touched.add(dirname(path)).delete(path)
+    changed.set(dirname(path), []).delete(path)
   }
   for (const { path, entry } of added) {
-    touched.add(dirname(path))
-    if (entry.kind === 'file' && entry.size > 0) linkSync(await pathOf(entry), top + path)
-    else {
-      create(top + path, entry)
-      touched.add(path)
-    }
+    const entries = changed.get(dirname(path)) ?? []
+    entries.push({ name: basename(path), entry })
+    changed.set(dirname(path), entries)
+    if (entry.kind === 'dir') changed.set(path, [])
   }
-  for (const path of touched) lutimesSync(top + path, timeSeconds, timeSeconds)
+  return Array.from(changed, ([path, entries]) => ({ path: top + path, tree: encodeTree(entries) }))
 }
 
-/** A directory, a symbolic link or an empty file. */
-function create(path: string, entry: Entry): void {
-  if (entry.kind === 'symlink') symlinkSync(entry.target, path)
-  else if (entry.kind === 'dir') {
-    mkdirSync(path)
-    chmodSync(path, 0o755)
-  } else {
-    writeFileSync(path, '', { flag: 'wx' })
-    chmodSync(path, entry.executable ? 0o555 : 0o444)
-  }
-}
+/** Whether the patch changes anything in this directory, which is relative to the top. */
+export const changesBelow = ({ removed, added }: Patch, directory: string): boolean =>
+  [...removed, ...added].some(({ path }) => path.startsWith(`/${directory}/`))

@@ -1,0 +1,34 @@
+/** Tracks the equal files of one tree through its patches, so that no two of them come to share an inode. */
+import { EqualFiles } from '../../files/equal-files.ts'
+import type { FileEntry } from '../../files/threads/lay-job.ts'
+import type { Digest } from '../../wire/digest.ts'
+
+/** Together well below the limit at which `EqualFiles` stops asking for copies. */
+const TWIN_COPIES_MAX = { count: 4_096, bytes: 16 * 1024 * 1024 }
+
+export class TreeTwins {
+  readonly #equal = new EqualFiles()
+  readonly #digests = new Set<Digest>()
+  readonly #copies = { count: 0, bytes: 0 }
+
+  /** To be asked for each file that is added to the tree. */
+  needsCopy(file: FileEntry): boolean {
+    if (!this.#equal.needsCopy(file)) return false
+    this.#digests.add(file.digest)
+    this.#copies.count += 1
+    this.#copies.bytes += file.size
+    return true
+  }
+
+  /** Contents that had two names stay known, since the other name may be the link. */
+  remove(files: readonly FileEntry[]): void {
+    const single = files.filter(({ digest }) => !this.#digests.has(digest))
+    this.#equal.replace(single, [])
+  }
+
+  /** Whether a patched tree is sure to have every copy that a new tree would have. */
+  get isExact(): boolean {
+    const { count, bytes } = this.#copies
+    return count <= TWIN_COPIES_MAX.count && bytes <= TWIN_COPIES_MAX.bytes
+  }
+}
