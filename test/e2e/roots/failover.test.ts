@@ -4,7 +4,7 @@ import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson, run } from '../../../scripts/cluster.ts'
-import { Status } from '../../../src/wire/api.ts'
+import { RequestView, Status } from '../../../src/wire/api.ts'
 import { Workplace } from '../../cli/mesh-process.ts'
 import { olderPrograms } from '../../compat/released.ts'
 import { startEtcd } from '../../support/etcd.ts'
@@ -12,6 +12,7 @@ import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
 import { certify } from '../../support/test-authority.ts'
 import { CacheClient, makeToken, order } from '../caches/cache-client.ts'
+import { openJobClient } from '../job-client.ts'
 import { joinRoot } from '../join-root.ts'
 import { openMesh, problem, submitted, until } from '../meshes.ts'
 import { printed, SeveralRoots, untilRoots } from './several-roots.ts'
@@ -72,6 +73,45 @@ test('roots: a mesh outlives its leader', options, async (t) => {
     }
   }
 
+  /** Starts a build that runs one job after another in a slot, until the returned function checks and ends it. */
+  const keepBuilding = async (name: string) => {
+    const build = await openJobClient(t, dev, { name })
+    let [total, directCount, isOver] = [0, 0, false]
+    const work = async (): Promise<void> => {
+      await using _ = build
+      for (;;) {
+        const job = `${name}${total++}`
+        const ending = await build.run(job, `sleep 0.2; echo ${job} | tee $out`, t.signal)
+        assert.equal(await build.textOf(ending), `${job}\n`)
+        if (ending.blobs !== undefined) directCount += 1
+        if (isOver) return
+      }
+    }
+    const working = work()
+    const untilDirect = () => {
+      directCount = 0
+      return Promise.race([
+        working,
+        until('jobs in a slot', async () => directCount >= 2 || undefined),
+      ])
+    }
+    await untilDirect()
+    return async () => {
+      await untilDirect()
+      isOver = true
+      await working
+      const view = await until('the build', () =>
+        desk.ask(RequestView, `/api/requests/${build.id}`),
+      )
+      const { counts } = view
+      assert.deepEqual(
+        [view.state, counts.total, counts.built + counts.cached],
+        ['done', total, total],
+      )
+      assert.equal(await printed(desk, 'logs', `${name}2`), `${name}2\n`)
+    }
+  }
+
   await step('it moves to etcd by one flag, and gets standbys by tokens', async () => {
     const release = await hold('moving')
     await roots.kill('r1')
@@ -110,10 +150,12 @@ test('roots: a mesh outlives its leader', options, async (t) => {
     const release = await hold('burning')
     await printed(desk, 'nodes', 'revoke', 'stolen')
     const member = await etcd.leader()
+    const endBuild = await keepBuilding('lost')
     await Promise.all([roots.kill('r1'), etcd.kill(member)])
     rmSync(join(mesh.directory, 'r1'), { recursive: true })
     await roots.leader()
     await release()
+    await endBuild()
     etcd.start(member)
     assert.match(await printed(desk, 'secret', 'ls'), /^upload +ci /m)
     assert.match(await printed(desk, 'members'), /^stolen .*revoked/m)
@@ -128,6 +170,7 @@ test('roots: a mesh outlives its leader', options, async (t) => {
   await step('a paused leader is replaced, and comes back as a standby', async () => {
     const paused = await roots.leader()
     const release = await hold('paused', ann)
+    const endBuild = await keepBuilding('moves')
     process.kill(paused.pid, 'SIGSTOP')
     try {
       await roots.leader(paused.name)
@@ -153,12 +196,14 @@ test('roots: a mesh outlives its leader', options, async (t) => {
       assert.match(await printed(desk, 'root', 'move', name), new RegExp(`^${name} +leader`, 'm'))
     }
     await again()
+    await endBuild()
   })
 
   await step(
     'without a quorum builds go on, caches are read, and the status says why',
     async () => {
       const release = await hold('waiting')
+      const endBuild = await keepBuilding('quorum')
       await Promise.all([etcd.kill(0), etcd.kill(1)])
       await until('the problem', async () =>
         (await desk.ask(Status, '/api/status'))?.problems.find((text) =>
@@ -173,6 +218,7 @@ test('roots: a mesh outlives its leader', options, async (t) => {
       assert.notEqual((await ann.mesh('whoami')).code, 0)
       for (const member of [0, 1]) etcd.start(member)
       await release()
+      await endBuild()
     },
   )
 
