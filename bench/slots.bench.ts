@@ -31,7 +31,8 @@ const STEP_MS = 10
 function heapBytes(): number {
   setFlagsFromString('--expose-gc')
   runInNewContext('gc()')
-  return process.memoryUsage().heapUsed
+  const { heapUsed, arrayBuffers } = process.memoryUsage()
+  return heapUsed + arrayBuffers
 }
 
 /** Runs the farm for this simulated time, and returns the root's CPU time. */

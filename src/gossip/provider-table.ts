@@ -142,7 +142,6 @@ export class ProviderTable {
     const records = this.#live(digest, this.#records.get(digest) ?? [], nowMs)
     this.#records.delete(digest)
     if (this.#records.size >= this.#digestsMax) this.#makeRoom(nowMs)
-    this.#records.set(digest, records)
     const at = records.findIndex((record) => record.peer.peerId === peer.peerId)
     const [old] = at === -1 ? [] : records.splice(at, 1)
     // A peer that was forgotten meanwhile is another announcer.
@@ -151,8 +150,9 @@ export class ProviderTable {
       peer.total += 1
       if (old !== undefined) this.#removed([old])
     }
-    records.push(record)
-    if (records.length > PROVIDERS_PER_DIGEST_MAX) this.#removed(records.splice(0, 1))
+    if (records.length >= PROVIDERS_PER_DIGEST_MAX) this.#removed(records.splice(0, 1))
+    // `push` would reserve room for 16 further records.
+    this.#records.set(digest, records.concat(record))
     return record
   }
 

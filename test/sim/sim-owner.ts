@@ -19,6 +19,7 @@ import { PatienceWatch } from './patience-watch.ts'
 import type { Simulation } from './simulation.ts'
 import type { Orders, SimWorker } from './sim-worker.ts'
 import { checkRunsOnce } from './sim-slots.ts'
+import { pack } from '../../src/node/coordinator/driver/pack.ts'
 
 /** What survives a crash. */
 export class Disk {
@@ -49,6 +50,7 @@ export class Disk {
 
 /** A compaction begins after so many events. */
 const COMPACT_EVERY = 300
+const ARCHIVE_EVERY = 7
 
 interface Compaction {
   /** Facts that `isNeeded` judges. */
@@ -145,6 +147,7 @@ export class SimOwner {
     if (this.#events % COMPACT_EVERY === 0) this.#compaction = this.#beginCompaction()
     this.#storing.look(this.scheduler)
     this.#patience.look(this.scheduler)
+    if (this.#events % ARCHIVE_EVERY === 0) this.scheduler.state.archive.shrink(pack, 1, 0)
   }
 
   applyDurably(event: Event, done: () => void): void {

@@ -139,7 +139,9 @@ export class SimSession {
     const [update] = new DirectFeed(owner.scheduler, request).take(this.#sim.clock.nowMs())
     for (const name of update?.cleared ?? []) this.#cleared.add(name)
     for (const name of update?.withheld ?? []) this.#cleared.delete(name)
-    for (const { derivation } of request.inParts?.endings.keys() ?? [])
+    for (const { derivation } of request.steps
+      .values()
+      .filter(({ ending }) => ending !== undefined))
       this.#cleared.delete(derivation.name)
     this.#pools = update?.pools ?? []
     for (const slot of this.#pools.flatMap(({ slots }) =>

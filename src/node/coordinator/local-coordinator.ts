@@ -85,6 +85,8 @@ import type { Caller } from '../trust/principals.ts'
 import type { RootCopies } from '../trust/root-copy.ts'
 import type { Standing } from '../trust/standing.ts'
 import type { OwnNode } from '../worker/own-node.ts'
+import { graphOf } from '../../scheduler/state/make-request.ts'
+import { readSteps } from '../../scheduler/state/archive.ts'
 
 export interface LocalDeps {
   readonly clock: Clock
@@ -639,23 +641,21 @@ class LocalCoordinator implements Coordinator {
     )
     this.#deps.blobs.index.reached(self.peerId)
     for (const request of this.driver.scheduler.state.requests.values())
-      this.#locator.addSources(request.wire)
+      this.#locator.addSources({ ...request.wire, graph: graphOf(request) })
     this.#locator.addOutputs(this.#wantedSteps())
     this.#sources.compare()
     this.#imageWatch = this.#deps.replicator.watch(this.#imageKeeper)
   }
 
   *#wantedSteps(): Generator<Step> {
-    for (const { steps, wire } of this.driver.scheduler.state.requests.values())
-      for (const name of wire.graph.wanted) {
-        const step = steps.get(name)
-        if (step !== undefined) yield step
-      }
+    for (const request of this.driver.scheduler.state.requests.values())
+      yield* readSteps(request).filter(({ isWanted }) => isWanted)
   }
 
   beat(): void {
     const { nowMs, wallMs } = this.driver.moment()
     this.driver.timeline.beat(nowMs)
+    this.driver.archive()
     this.driver.history.take(wallMs, { ...this.totals(), ended: this.driver.tally.jobs })
     this.#children.heartbeat()
     this.#keepNodes()

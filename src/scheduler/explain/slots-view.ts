@@ -39,7 +39,7 @@ function jobsOf({ state }: Readable): SlotsView['jobs'] {
   const jobs: SlotsView['jobs'] = []
   for (const request of [...state.requests.values()].toReversed()) {
     if (request.state !== 'active') continue
-    for (const step of request.steps.values()) {
+    for (const step of request.steps.loaded()) {
       if (step.slots === undefined || !isAhead(step)) continue
       jobs.push({
         job: step.id,

@@ -39,6 +39,7 @@ import { pauseReasonOf } from './pause.ts'
 import type { Readable } from './readable.ts'
 import { iso, slotsMark } from './slots-mark.ts'
 import type { StandingView } from './standing-view.ts'
+import { readSteps } from '../state/archive.ts'
 
 /** Failures that the view of a request in parts lists. */
 const FAILURES_IN_PARTS_MAX = 20
@@ -174,12 +175,16 @@ export function jobView(scheduler: Readable, step: Step, moment: Moment): JobVie
 }
 
 /** The outputs of the derivations that were asked for, as far as they are known. */
-export function outputsOf({ wire, steps }: Request): RequestView['outputs'] {
+export function outputsOf(request: Request): RequestView['outputs'] {
+  const { wire, steps, inParts } = request
   const outputs: Record<string, Record<string, Entry>> = {}
-  for (const name of wire.graph.wanted) {
-    const step = steps.get(name)
-    if (step?.phase === 'done' && step.outputs !== undefined) outputs[name] = step.outputs
-  }
+  const wanted =
+    inParts === undefined
+      ? wire.graph.wanted.map((name) => steps.get(name))
+      : readSteps(request).filter(({ isWanted }) => isWanted)
+  for (const step of wanted)
+    if (step?.phase === 'done' && step.outputs !== undefined)
+      outputs[step.derivation.name] = step.outputs
   return outputs
 }
 

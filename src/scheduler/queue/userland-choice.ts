@@ -160,9 +160,10 @@ export class UserlandChoice {
     }
     this.#needs.set(request, gathered)
     const { bySystem } = gathered
-    for (const derivation of request.wire.graph.derivations.slice(gathered.stepCount)) {
-      const step = request.steps.get(derivation.name)
-      if (step === undefined || step.isIndependent) continue
+    if (gathered.stepCount === request.steps.size) return bySystem
+    for (const step of request.steps.loaded()) {
+      if (step.index < gathered.stepCount || step.isIndependent) continue
+      const { derivation } = step
       const [system, other] = hostsOf(derivation)
       if (system === undefined || other !== undefined || derivation.builder === BUILTIN_FETCH)
         continue

@@ -80,7 +80,7 @@ function changeOf(request: Request | undefined, derivation: string | undefined):
   if (request === undefined) return NOTHING
   const step = derivation === undefined ? undefined : request.steps.get(derivation)
   if (step !== undefined) return { request, steps: [step], jobs: step.job ? [step.job] : [] }
-  const steps = [...request.steps.values()].filter(({ phase }) => phase !== 'done')
+  const steps = [...request.steps.loaded()].filter(({ phase }) => phase !== 'done')
   return { request, steps, jobs: steps.flatMap(({ job }) => job ?? []) }
 }
 

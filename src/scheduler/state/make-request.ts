@@ -7,6 +7,8 @@ import { weightOf } from './crowding.ts'
 import type { Request, Step, SessionRef } from './model.ts'
 import { makeInParts, tally } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
+import { readSteps } from './archive.ts'
+import { PagedMap } from './paged-map.ts'
 
 /** Shared: there may be very many steps. */
 const NOBODY_YET: readonly never[] = []
@@ -48,10 +50,21 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
 export const sessionOf = ({ session, entry }: RequestWire): SessionRef | undefined =>
   session === undefined ? undefined : { id: session, holder: entry.peerId }
 
-/** An open request without a part. It gets a graph of its own, which grows. */
+/** An open request without a part. */
 export function makeOpenRequest(wire: RequestWire, seq: number): Request {
   const graph = { ...wire.graph, derivations: [], wanted: [] }
   return withoutSteps({ ...wire, graph, keepGoing: true }, seq, makeInParts())
+}
+
+/** The graph with the derivations of all parts. */
+export function graphOf(request: Request): Graph {
+  if (request.inParts === undefined) return request.wire.graph
+  const graph: Graph = { ...request.wire.graph, derivations: [], wanted: [] }
+  for (const { derivation, isWanted } of readSteps(request)) {
+    graph.derivations.push(derivation)
+    if (isWanted) graph.wanted.push(derivation.name)
+  }
+  return graph
 }
 
 function withoutSteps(wire: RequestWire, seq: number, inParts: Request['inParts']): Request {
@@ -59,7 +72,7 @@ function withoutSteps(wire: RequestWire, seq: number, inParts: Request['inParts'
     wire,
     inParts,
     seq,
-    steps: new Map(),
+    steps: new PagedMap(),
     weight: 0,
     state: 'active',
     unsettledCount: 0,
@@ -101,6 +114,7 @@ export function makeStep(
     criticalMs: 0,
     joinedMs: 0,
     phase: 'blocked',
+    ending: undefined,
     job: undefined,
     earlier: [],
     key: undefined,
@@ -139,10 +153,7 @@ export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'w
     })
     steps.set(derivation.name, step)
     added.push(step)
-    if (inParts === undefined) continue
-    tally(inParts, step)
-    wire.graph.derivations.push(derivation)
-    if (step.isWanted) wire.graph.wanted.push(derivation.name)
+    if (inParts !== undefined) tally(inParts, step)
   }
   request.weight += weightOf(graph)
   request.unsettledCount += added.length

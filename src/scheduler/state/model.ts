@@ -22,6 +22,7 @@ import { sameEntry, type Entry } from '../../wire/tree.ts'
 import type { Fetched, FinishedAttempt } from '../../wire/work-messages.ts'
 import type { Estimate } from './estimates.ts'
 import type { Requirement } from './requirement.ts'
+import type { PagedMap } from './paged-map.ts'
 
 /** How often a step's lost output may make it run again within one request. */
 export const REWINDS_MAX = 3
@@ -95,6 +96,8 @@ export interface Step {
    * `blocked`: waits for inputs. `open`: waits at `job`. `skipped`: something it needs has failed.
    */
   phase: 'blocked' | 'open' | 'done' | 'failed' | 'skipped' | 'cancelled'
+  /** Only for a step of a request in parts that has ended. */
+  ending: Ending | undefined
   job: Job | undefined
   /** Volatile: when it came to `job`. */
   joinedMs: number
@@ -149,19 +152,18 @@ export interface InParts {
   report: BuildReport | undefined
   /** Steps that are blocked or open. */
   readonly unfinished: Set<Step>
-  readonly endings: Map<Step, Ending>
   readonly failed: Set<Step>
   readonly sums: Record<Ending['kind'] | 'serialMs' | 'ranLocally', number>
 }
 
 export interface Request {
-  /** The graph of a request in parts has the derivations of all parts. */
+  /** The graph of a request in parts is empty here: see `graphOf`. */
   readonly wire: RequestWire
   /** Undefined for a request that was submitted whole. */
   readonly inParts: InParts | undefined
   /** Order of acceptance. */
   readonly seq: number
-  readonly steps: Map<string, Step>
+  readonly steps: PagedMap<Step>
   /** The memory that the steps take, in derivations of the usual size: see crowding.ts. */
   weight: number
   state: 'active' | 'done' | 'failed' | 'cancelled'

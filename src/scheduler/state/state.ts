@@ -32,6 +32,7 @@ import { UsageTable } from './usage.ts'
 import { Comparisons, hasVoted, votesWantedBy } from './votes.ts'
 import { makeSlot } from './make-slot.ts'
 import { remember } from '../../base/oldest.ts'
+import type { ReadonlyPagedMap } from './paged-map.ts'
 
 /** Notices kept per request; later ones are dropped. */
 const NOTICES_MAX = 50
@@ -47,9 +48,10 @@ export class State implements LearntState {
   readonly #tables = new Tables()
   readonly requests: ReadonlyMap<string, Request> = this.#tables.requests
   readonly active: ReadonlySet<Request> = this.#tables.active
-  readonly steps: ReadonlyMap<string, Step> = this.#tables.steps
-  readonly jobs: ReadonlyMap<string, Job> = this.#tables.jobs
-  readonly attempts: ReadonlyMap<string, Attempt> = this.#tables.attempts
+  readonly steps: ReadonlyPagedMap<Step> = this.#tables.steps
+  readonly jobs: ReadonlyPagedMap<Job> = this.#tables.jobs
+  readonly attempts: ReadonlyPagedMap<Attempt> = this.#tables.attempts
+  readonly archive = this.#tables.archive
   readonly leases: ReadonlyMap<string, ReadonlySet<Attempt>> = this.#tables.leases
   readonly openJobs: ReadonlyMap<string, ReadonlySet<Job>> = this.#tables.openJobs
   readonly finished: ReadonlySet<Request> = this.#tables.finished
@@ -202,7 +204,7 @@ export class State implements LearntState {
     const request = make(wire, (this.#requestSeq += 1))
     this.#tables.requests.set(wire.id, request)
     this.#tables.active.add(request)
-    for (const step of request.steps.values()) this.#tables.steps.set(step.id, step)
+    for (const step of request.steps.loaded()) this.#tables.steps.set(step.id, step)
     if (part !== undefined)
       this.#add({ request: wire.id, part, graph: wire.graph, session: sessionOf(wire) })
   }
@@ -260,7 +262,7 @@ export class State implements LearntState {
           request.inParts.report = fact.report
           if (fact.report !== undefined) request.weight += weightOfReport(fact.report)
         }
-        for (const step of request.steps.values())
+        for (const step of request.steps.loaded())
           if (isAhead(step)) this.#tables.settle(step, 'cancelled')
         this.#tables.finish(request)
         return
@@ -377,6 +379,7 @@ export class State implements LearntState {
         step.exitCode = fact.exitCode
         step.rebuild = false
         this.#tables.settle(step, 'done')
+        this.archive.offer(step)
         return
       case 'stored':
         addStore(step, fact.node)
@@ -414,14 +417,14 @@ export class State implements LearntState {
       case 'boosted':
         ;(step ?? request).boost = fact.priority
         // An order for the request replaces those for its steps.
-        if (step === undefined) for (const each of request.steps.values()) each.boost = undefined
+        if (step === undefined) for (const each of request.steps.loaded()) each.boost = undefined
         return
       case 'held':
         ;(step ?? request).hold = { reason: fact.reason, by: fact.by, atWall: fact.atWall }
         return
       case 'released':
         ;(step ?? request).hold = undefined
-        if (step === undefined) for (const each of request.steps.values()) each.hold = undefined
+        if (step === undefined) for (const each of request.steps.loaded()) each.hold = undefined
         return
       case 'cancelled':
         if (step === undefined || !isAhead(step)) return

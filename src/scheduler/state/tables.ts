@@ -13,6 +13,8 @@ import {
 } from './model.ts'
 import { tally } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
+import { PagedMap } from './paged-map.ts'
+import { Archive } from './archive.ts'
 
 /** Finished requests of one kind, the one that ended first comes first; and their weight. */
 export interface History {
@@ -25,9 +27,10 @@ export class Tables {
   readonly active = new Set<Request>()
   /** By the id of a part: the request that took it. */
   readonly parts = new Map<string, Request>()
-  readonly steps = new Map<string, Step>()
-  readonly jobs = new Map<string, Job>()
-  readonly attempts = new Map<string, Attempt>()
+  readonly steps = new PagedMap<Step>()
+  readonly jobs = new PagedMap<Job>()
+  readonly attempts = new PagedMap<Attempt>()
+  readonly archive: Archive = new Archive(this)
   /** Live attempts by the peer id of the node that holds their leases. */
   readonly leases = new Map<string, Set<Attempt>>()
   /** Jobs that are not closed, by key. Several only where requests are bound to different userlands, or use secrets. */
@@ -186,7 +189,8 @@ export class Tables {
     this.active.delete(request)
     this.#leaveHistory(request)
     for (const part of request.inParts?.partIds ?? []) this.parts.delete(part)
-    for (const step of request.steps.values()) {
+    this.archive.evict(request)
+    for (const step of request.steps.loaded()) {
       this.steps.delete(step.id)
       for (const job of runsOf(step)) {
         job.waiters.delete(step)

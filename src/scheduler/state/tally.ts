@@ -7,7 +7,6 @@ export function makeInParts(): InParts {
     partIds: [],
     report: undefined,
     unfinished: new Set(),
-    endings: new Map(),
     failed: new Set(),
     sums: { built: 0, cached: 0, failed: 0, cancelled: 0, serialMs: 0, ranLocally: 0 },
   }
@@ -15,10 +14,10 @@ export function makeInParts(): InParts {
 
 /** To be called for a new step, and after each change of a step's phase. */
 export function tally(inParts: InParts, step: Step): void {
-  const before = inParts.endings.get(step)
+  const before = step.ending
   if (before !== undefined) {
     count(inParts, step, before, -1)
-    inParts.endings.delete(step)
+    step.ending = undefined
     inParts.failed.delete(step)
   }
   if (isAhead(step)) {
@@ -28,11 +27,11 @@ export function tally(inParts: InParts, step: Step): void {
   const ending = endingOf(step)
   count(inParts, step, ending, 1)
   inParts.unfinished.delete(step)
-  inParts.endings.set(step, ending)
+  step.ending = ending
   if (ending.kind === 'failed') inParts.failed.add(step)
 }
 
-function endingOf({ phase, cached, job }: Step): Ending {
+export function endingOf({ phase, cached, job }: Step): Ending {
   if (phase !== 'done')
     return { kind: phase === 'failed' ? 'failed' : 'cancelled', attempt: undefined }
   if (cached) return { kind: 'cached', attempt: undefined }

@@ -106,7 +106,7 @@ export class Distrust {
       this.#ledger.marks.room.add(entry)
     }
     stores.gone(peerId)
-    for (const attempt of [...state.attempts.values()]) this.#parts.attempts.endIfRevoked(attempt)
+    for (const attempt of [...state.attempts.loaded()]) this.#parts.attempts.endIfRevoked(attempt)
     relays.handBack(peerId, takenBackFrom(revoked))
   }
 

@@ -125,7 +125,7 @@ export class Levers {
 
   /** The time that it was held is no time that it waited for a node. */
   #released(request: Request, step: Step | undefined): void {
-    for (const { job } of step === undefined ? request.steps.values() : [step])
+    for (const { job } of step === undefined ? request.steps.loaded() : [step])
       if (job?.phase === 'waiting') job.waitingSinceMs = this.#ledger.moment.nowMs
   }
 
@@ -159,11 +159,11 @@ export class Levers {
 }
 
 function hasBoosts({ steps }: Request): boolean {
-  for (const { boost } of steps.values()) if (boost !== undefined) return true
+  for (const { boost } of steps.loaded()) if (boost !== undefined) return true
   return false
 }
 
 function hasHolds({ steps }: Request): boolean {
-  for (const { hold } of steps.values()) if (hold !== undefined) return true
+  for (const { hold } of steps.loaded()) if (hold !== undefined) return true
   return false
 }

@@ -81,7 +81,7 @@ export class BuiltObjects {
       .values()
       .filter(({ wire }) => mayRead(wire))
       .some(({ steps }) =>
-        steps.values().some(({ derivation, cached }) => cached && derivation.where === path),
+        steps.loaded().some(({ derivation, cached }) => cached && derivation.where === path),
       )
   }
 }

@@ -13,6 +13,8 @@ import type { Carrier, CarrierDeps } from './carry.ts'
 import { neededEntries } from './lease-sets.ts'
 import { sourcesOf } from './local-blob-index.ts'
 import type { BlobEffectsDeps } from './blob-effects.ts'
+import { graphOf } from '../../../scheduler/state/make-request.ts'
+import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Other work gets its turn after so many entries. */
 const ENTRIES_PER_TURN = 1_000
@@ -31,13 +33,13 @@ export interface SaveDeps
 export function* wantedEntries(state: State): Generator<Entry> {
   yield* neededEntries(state)
   for (const request of state.requests.values())
-    if (request.state === 'active') yield* sourcesOf(request.wire)
+    if (request.state === 'active') yield* sourcesOf({ graph: graphOf(request) })
   yield* jobEntries(state)
 }
 
 /** The outputs and logs of all jobs that are known. */
 export function* jobEntries(state: State): Generator<Entry> {
-  for (const step of state.steps.values()) {
+  for (const step of state.requests.values().flatMap((request) => readSteps(request))) {
     if (step.phase === 'done') yield* entriesOf(step)
     if (step.log !== undefined) yield { kind: 'file', executable: false, ...step.log }
     for (const { attempts } of runsOf(step))

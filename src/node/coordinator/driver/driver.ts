@@ -34,6 +34,7 @@ import type { Journal } from '../../state/durable-state.ts'
 import { neededNow } from '../journal/needed.ts'
 import { Timeline } from './timeline.ts'
 import type { SlotJob } from '../../../wire/slot-leases.ts'
+import { pack } from './pack.ts'
 
 /** How long a journal that cannot be written is waited for before the next try. */
 const JOURNAL_RETRY_MS = 1_000
@@ -41,6 +42,8 @@ const JOURNAL_RETRY_MS = 1_000
 const COMPACT_LENGTH_MIN = 10_000
 /** While the node runs it is compacted when it is this long, and three times as long as what is needed of it. */
 const COMPACT_RUNNING_LENGTH_MIN = 100_000
+/** Pages that are archived at a time. Each takes a few milliseconds. */
+const ARCHIVED_PAGES_MAX = 8
 
 /** Where the desired state of a node is sent. */
 export interface NodePort {
@@ -161,7 +164,7 @@ export class Driver {
       auditShare,
       ...(shares === undefined ? {} : { shares }),
     })
-    this.timeline = new Timeline(this.scheduler.state.attempts)
+    this.timeline = new Timeline(this.scheduler.state)
     this.#timer = new DeadlineTimer(deps.clock, () => this.apply({ type: 'tick' }))
   }
 
@@ -386,7 +389,7 @@ export class Driver {
         batch.commits.push(effect)
         if (!this.#isLate(effect)) batch.stored.push(effect)
       } else if (effect.type === 'step') {
-        const ending = effect.step.request.inParts?.endings.get(effect.step)
+        const { ending } = effect.step
         if (ending !== undefined) batch.endings.push([effect.step, ending])
       }
     }
@@ -421,8 +424,14 @@ export class Driver {
         for (const watcher of this.#watchers.get(step.request.wire.id) ?? [])
           watcher.onEnded?.(step, ending)
       this.#release(batch.effects)
+      this.archive()
     }
     this.#isFlushing = false
+  }
+
+  /** Compresses some finished jobs. Called after each write, and at each heartbeat for pages that queries have restored. */
+  archive(): void {
+    this.scheduler.state.archive.shrink(pack, ARCHIVED_PAGES_MAX)
   }
 
   #count(fact: Fact, nowMs: number): void {

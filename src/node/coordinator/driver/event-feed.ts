@@ -5,6 +5,7 @@ import { unfinishedOf, type Request, type Step } from '../../../scheduler/state/
 import { jobView, outputsOf, requestView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api.ts'
 import type { Driver } from './driver.ts'
+import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Changes within this time after a message are told together, each job once. */
 const GATHER_MS = 100
@@ -47,7 +48,7 @@ class Told {
   readonly #isBrief: boolean
   readonly #changed = new Set<Step>()
   /** Fingerprints of what was told of each: a watcher of many jobs would otherwise hold them all once more. */
-  readonly #jobs = new Map<Step, number>()
+  readonly #jobs = new Map<string, number>()
   #notices = 0
   #reasonsMs = Number.NEGATIVE_INFINITY
   #requestMs = Number.NEGATIVE_INFINITY
@@ -65,7 +66,7 @@ class Told {
     this.#request = request
     this.#ownerName = ownerName
     this.#isBrief = isBrief
-    this.mark(request.steps.values())
+    this.mark(readSteps(request))
   }
 
   mark(steps: Iterable<Step>): void {
@@ -96,8 +97,8 @@ class Told {
       const job = jobView(this.#driver.scheduler, step, moment)
       const fingerprint = fingerprintOf(job)
       // Jobs that look the same as last time are not told again.
-      if (this.#jobs.get(step) === fingerprint) continue
-      this.#jobs.set(step, fingerprint)
+      if (this.#jobs.get(step.id) === fingerprint) continue
+      this.#jobs.set(step.id, fingerprint)
       events.push({ type: 'job', at, job })
     }
     this.#changed.clear()

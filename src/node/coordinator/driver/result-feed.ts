@@ -13,6 +13,7 @@ import { decisiveAttempt } from '../../../wire/decisive-attempt.ts'
 import { iso } from '../../../scheduler/explain/slots-mark.ts'
 import type { FeedDeps } from './event-feed.ts'
 import { DirectFeed } from './direct-feed.ts'
+import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Results within this time after a message travel together. A build tool waits for each of them. */
 const GATHER_MS = 4
@@ -58,10 +59,12 @@ function skippedAfter(failed: Step): Set<Step> {
 export async function* resultsOf(
   { driver, clock, ownerName, turn }: FeedDeps,
   request: Request,
-  { endings, unfinished }: InParts,
+  { unfinished }: InParts,
   signal: AbortSignal,
 ): AsyncIterable<readonly Event[]> {
-  const untold = new Map(endings)
+  const untold = new Map<Step, Ending>()
+  for (const step of readSteps(request))
+    if (step.ending !== undefined) untold.set(step, step.ending)
   const told = new WeakSet<Ending>()
   const named = new WeakSet<Step>()
   const feed = new DirectFeed(driver.scheduler, request)
@@ -79,10 +82,8 @@ export async function* resultsOf(
     onEnded(step, ending) {
       untold.set(step, ending)
       if (ending.kind === 'failed')
-        for (const skipped of skippedAfter(step)) {
-          const end = endings.get(skipped)
-          if (end !== undefined) untold.set(skipped, end)
-        }
+        for (const skipped of skippedAfter(step))
+          if (skipped.ending !== undefined) untold.set(skipped, skipped.ending)
       onNews()
     },
     onRequest() {
@@ -120,7 +121,7 @@ export async function* resultsOf(
       noticeCount = request.notices.length
       const results: JobResult[] = []
       for (const [step, ending] of untold) {
-        if (endings.get(step) !== ending || told.has(ending)) continue
+        if (step.ending !== ending || told.has(ending)) continue
         told.add(ending)
         results.push(resultOf(step, ending))
       }

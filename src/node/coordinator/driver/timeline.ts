@@ -9,6 +9,7 @@ import {
   type Step,
 } from '../../../scheduler/state/model.ts'
 import type { Bar, Timeline as TimelineView } from '../../../wire/timeline.ts'
+import type { State } from '../../../scheduler/state/state.ts'
 
 /** The oldest are forgotten. */
 const BARS_MAX = 20_000
@@ -22,7 +23,7 @@ interface Known {
 }
 
 export class Timeline {
-  readonly #attempts: ReadonlyMap<string, Attempt>
+  readonly #state: State
   /** By attempt, the one that changed last at the end. */
   readonly #bars = new Map<string, Known>()
   #seq = 0
@@ -30,8 +31,8 @@ export class Timeline {
   #epoch = 0
   #askedAtMs: number | undefined
 
-  constructor(attempts: ReadonlyMap<string, Attempt>) {
-    this.#attempts = attempts
+  constructor(state: State) {
+    this.#state = state
   }
 
   /** Something of the step has changed. */
@@ -61,7 +62,10 @@ export class Timeline {
   #begin(wallMs: number): void {
     this.#epoch = Math.max(this.#epoch + 1, wallMs)
     this.#seq = 0
-    const attempts = [...this.#attempts.values()].toSorted((a, b) => endOf(a) - endOf(b))
+    const archived = this.#state.archive.attempts().take(BARS_MAX)
+    const attempts = [...archived, ...this.#state.attempts.loaded()].toSorted(
+      (a, b) => endOf(a) - endOf(b),
+    )
     for (const attempt of attempts.slice(-BARS_MAX)) this.#note(attempt)
   }
 

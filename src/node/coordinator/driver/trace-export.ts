@@ -16,6 +16,7 @@ import { openOutward } from '../../../store/outward.ts'
 import { needsOf } from '../../../views/needs.ts'
 import { otlpSpans, type Finished, type OtlpSpan } from '../../../views/otlp.ts'
 import type { Driver } from './driver.ts'
+import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Requests that wait to be sent. */
 const PENDING_MAX = 100
@@ -83,7 +84,7 @@ export class TraceExport implements AsyncDisposable {
     this.#pending.push({
       request: requestView(scheduler, ended, ownerName, moment),
       traceparent,
-      jobs: [...ended.steps.values()].map((step) => jobView(scheduler, step, moment)),
+      jobs: [...readSteps(ended)].map((step) => jobView(scheduler, step, moment)),
       needs: needsOf(graph),
     })
     this.#sending ??= this.#sendAll().finally(() => {

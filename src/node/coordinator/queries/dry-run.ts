@@ -16,6 +16,7 @@ import {
 } from '../../../wire/derivation.ts'
 import type { Entry } from '../../../wire/tree.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'
+import { graphOf } from '../../../scheduler/state/make-request.ts'
 
 /** A request needs a submitter, also one that is never accepted. */
 const NOBODY = {
@@ -77,13 +78,13 @@ export const NO_OUTLOOK: DryRun = {
 /** What is to come of a request: derivations that have their outputs are left out. */
 export function outlookOf(
   scheduler: Scheduler,
-  { wire, steps }: Request,
+  request: Request,
   actions: ActionCache,
 ): Promise<DryRun> {
   const made = new Map<string, Made>()
-  for (const { derivation, phase, outputs } of steps.values())
+  for (const { derivation, phase, outputs } of request.steps.values())
     if (phase === 'done' && outputs !== undefined) made.set(derivation.name, outputs)
-  return dryRun(scheduler, wire.graph, actions, made)
+  return dryRun(scheduler, graphOf(request), actions, made)
 }
 
 /**

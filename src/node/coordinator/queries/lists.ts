@@ -14,6 +14,7 @@ import {
   type RequestView,
 } from '../../../wire/api.ts'
 import type { NameResolver } from './name-resolver.ts'
+import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Names and patterns in a question. */
 const PATTERN_CHARS_MAX = 256
@@ -44,14 +45,22 @@ export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchPar
         (attempt) => isNode(runnerOf(attempt).name) || isNode(attempt.node.name),
       ))
   const after = query.get('after')
+  const last = after === null ? undefined : scheduler.state.steps.get(after)
   let isPast = after === null
   const views: JobView[] = []
   for (const request of only === null ? find.requests(askedFor(query)) : [find.request(only)]) {
     if (!isUser(request.wire.user)) continue
-    for (const step of request.steps.values()) {
+    const from = request === last?.request ? last.index + 1 : 0
+    isPast ||= from > 0
+    if (!isPast) continue
+    // Archived steps are done.
+    const steps =
+      states?.has('done') === false
+        ? request.steps.loaded().filter(({ index }) => index >= from)
+        : readSteps(request, (name, index) => index >= from && isName(name))
+    for (const step of steps) {
       if (views.length >= limit) return views
-      if (!isPast) isPast = step.id === after
-      else if (isMeant(step)) views.push(jobView(scheduler, step, moment))
+      if (isMeant(step)) views.push(jobView(scheduler, step, moment))
     }
   }
   return views

@@ -51,7 +51,12 @@ export class NameResolver {
     const requests = this.requests().slice(0, REQUESTS_SEARCHED_MAX)
     const asRequest = requests.filter((request) => isPrefix(id, request.wire.id, 'r-'))
     if (asRequest.length === 1 && asRequest[0] !== undefined) return mostInteresting(asRequest[0])
-    const found = [...steps.values()].filter((step) => isPrefix(id, step.id, 'j-'))
+    const found = [
+      ...steps
+        .keys()
+        .filter((key) => isPrefix(id, key, 'j-'))
+        .take(CANDIDATES_MAX),
+    ].flatMap((key) => steps.get(key) ?? [])
     if (found.length > 0 || asRequest.length > 0)
       return onlyOne(id, [...found, ...asRequest.map(mostInteresting)], (step) => step.id)
     for (const request of requests) {
@@ -102,13 +107,13 @@ function onlyOne<T>(id: string, found: readonly T[], name: (item: T) => string):
 
 /** What people mean by a request when they ask about one job: what failed, then what waits, then what runs. */
 function mostInteresting(request: Request): Step {
-  const steps = [...request.steps.values()]
+  const steps = [...request.steps.loaded()]
   const found =
     steps.find((step) => step.phase === 'failed') ??
     steps.find((step) => step.phase === 'open' && step.job?.phase === 'waiting') ??
     steps.find((step) => step.phase === 'open') ??
     steps.find((step) => step.phase === 'blocked') ??
-    steps.at(-1)
+    request.steps.get([...request.steps.keys()].at(-1) ?? '')
   if (found === undefined) throw new MeshError('MESH0601', `request ${request.wire.id} has no jobs`)
   return found
 }

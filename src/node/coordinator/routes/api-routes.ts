@@ -52,6 +52,7 @@ import type { TopApi } from './top-api.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 import { earlyReportsTaken, takeSlotReport, type OnWork } from './direct-api.ts'
 import { ReturnedJobs } from '../../../wire/direct.ts'
+import { graphOf } from '../../../scheduler/state/make-request.ts'
 
 export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
@@ -262,9 +263,10 @@ const ROUTES: readonly Route[] = [
     name: 'GET requests/ID/graph',
     needs: 'read',
     answer({ names }, { id, query }) {
-      const { wire, steps } = names.request(id)
+      const request = names.request(id)
+      const { wire, steps } = request
       const name = query.get('derivation')
-      if (name === null) return wire.graph
+      if (name === null) return graphOf(request)
       const step = steps.get(name)
       if (step === undefined)
         throw new MeshError('MESH0601', `request ${wire.id} has no derivation "${name}"`)

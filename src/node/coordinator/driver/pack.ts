@@ -1,0 +1,11 @@
+/** Compresses the pages of the scheduler's archive. The bytes never leave the process, so their format is V8's. */
+import { deserialize, serialize } from 'node:v8'
+import { constants, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
+
+const FASTEST = { params: { [constants.ZSTD_c_compressionLevel]: 1 } }
+
+export function pack<T>(value: T): () => T {
+  // The compressor's result is a view of a larger buffer.
+  const bytes = new Uint8Array(zstdCompressSync(serialize(value), FASTEST))
+  return () => deserialize(zstdDecompressSync(bytes))
+}

@@ -1,0 +1,66 @@
+/** A map some of whose values are in pages of the archive (archive.ts). Keys and their order are always in memory. */
+import assert from 'node:assert/strict'
+
+export abstract class Page {
+  /** Replaces the page by its values in all maps. */
+  abstract restore(): void
+}
+
+export type ReadonlyPagedMap<V> = Omit<PagedMap<V>, 'set' | 'delete'>
+
+export class PagedMap<V> {
+  readonly #entries = new Map<string, V | Page>()
+
+  get size(): number {
+    return this.#entries.size
+  }
+
+  has(key: string): boolean {
+    return this.#entries.has(key)
+  }
+
+  keys(): IteratorObject<string> {
+    return this.#entries.keys()
+  }
+
+  /** Restores the page of an archived value. */
+  get(key: string): V | undefined {
+    const entry = this.#entries.get(key)
+    return entry instanceof Page ? this.#restored(key, entry) : entry
+  }
+
+  /** Restores all pages. Frequent callers use `loaded` or `readSteps`. */
+  *values(): Generator<V> {
+    for (const [, value] of this) yield value
+  }
+
+  *[Symbol.iterator](): Generator<[string, V]> {
+    for (const [key, entry] of this.#entries)
+      yield [key, entry instanceof Page ? this.#restored(key, entry) : entry]
+  }
+
+  /** The values that are not archived. */
+  *loaded(): Generator<V> {
+    for (const entry of this.#entries.values()) if (!(entry instanceof Page)) yield entry
+  }
+
+  /** Each key with its value or its page. */
+  places(): IteratorObject<[string, V | Page]> {
+    return this.#entries.entries()
+  }
+
+  set(key: string, entry: V | Page): void {
+    this.#entries.set(key, entry)
+  }
+
+  delete(key: string): void {
+    this.#entries.delete(key)
+  }
+
+  #restored(key: string, page: Page): V {
+    page.restore()
+    const value = this.#entries.get(key)
+    assert(value !== undefined && !(value instanceof Page), 'a page has the values of its keys')
+    return value
+  }
+}
