@@ -47,6 +47,7 @@ function drainedNodeLines(drain: DrainView, options: ViewOptions): string[] {
 
 function runningText({ running, runningCount }: DrainView['nodes'][number]): string {
   if (runningCount === 0) return 'nothing'
+  if (running.length === 0) return `up to ${plural(runningCount, 'job')}`
   const shown = running
     .slice(0, RUNNING_SHOWN_MAX)
     .map(({ job, name, forMs }) => `${name} (${job}, ${formatDuration(forMs)})`)

@@ -64,7 +64,7 @@ export function drainView(scheduler: Readable, drain: ActiveDrain, moment: Momen
           ...jobOf(attempt),
           forMs: Math.max(0, moment.wallMs - attempt.startedAtWall),
         })),
-        runningCount: runningCountOf(node),
+        runningCount: runningCountOf(node) + silentSlotCountOf(node),
       }
     }),
   }
@@ -95,6 +95,10 @@ export function runningCountOf(node: NodeEntry): number {
   for (const { finished } of node.relayed.values()) if (finished === undefined) count += 1
   return count
 }
+
+/** Slots without a reported job. Each may have started one since its worker's last report. */
+const silentSlotCountOf = ({ attempts }: NodeEntry): number =>
+  [...attempts].filter((one) => isLive(one) && one.job.slot?.running.size === 0).length
 
 function jobOf({ job }: Attempt): { job: string; name: string } {
   for (const step of [...job.waiters, ...job.shownBy])
