@@ -20,6 +20,7 @@ import {
 } from './direct-world.ts'
 import { derivation, environment, peerOf, requestId, requestWire, sha } from './samples.ts'
 import { broken, failed, World, type WorldNode } from './world.ts'
+import { drainView } from '../../src/scheduler/explain/standing-view.ts'
 
 const a = bazelAction('a')
 const b = bazelAction('b')
@@ -239,6 +240,19 @@ test('hold withholds a job, cancel stops it, and a cancelled request loses its s
   assert.deepEqual([node.names, world.scheduler.sessions.demandOf.size], [[], 0])
 })
 
+test('a valid result that is reported just after a cancel is cached, once', () => {
+  const { world, node, slot } = begin([a, b])
+  world.cancel('ann')
+  const [first, second] = [slotJob(slot, a, 'built'), slotJob(slot, b, 'built')]
+  report(slotWorker(world, 'other', 1), second)
+  report(node, { ...second, name: 'a' }, first, first)
+  world.pass(11_000)
+  report(node, second)
+  assert.deepEqual([...world.cache.values()].flat(), [first.result])
+  addPart(world, 'bob', [a])
+  assert.deepEqual([viewOf(world).counts.cancelled, viewOf(world, 'bob').counts.cached], [2, 1])
+})
+
 test('a drain recalls slots, and the waiting jobs say why and keep their time limit', () => {
   const { world, node } = begin()
   addPart(world, 'bob', [b], { waitLimitMs: 5_000 })
@@ -247,7 +261,13 @@ test('a drain recalls slots, and the waiting jobs say why and keep their time li
     lever: { kind: 'drain', order: { selector: 'w', reason: '', deadlineMs: null } },
     by: 'op',
   })
+  const drain =
+    world.scheduler.drains.of(world.scheduler.nodes.get(node.peerId) ?? assert.fail()) ??
+    assert.fail()
+  const runningCount = () => drainView(world.scheduler, drain, world.moment).nodes[0]?.runningCount
+  assert.equal(runningCount(), 2, 'each slot may run a job that is not reported yet')
   assert.equal(obey(node, 20_000), 2)
+  assert.equal(runningCount(), 0)
   assert.match(viewOf(world).why?.text ?? '', /drain/)
   assert.match(
     whyView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,

@@ -210,7 +210,7 @@ export interface Job {
   slot: Slot | undefined
   /** Volatile: its shape, while it waits for its client to send it to a slot. */
   shape: Digest | undefined
-  /** Volatile: it ran before its lookup found a result, which stays in the cache. */
+  /** Volatile: the cache has a result, which a report from a slot does not replace. */
   keepsCached: boolean
   /** Steps that it is run for. */
   readonly waiters: Set<Step>

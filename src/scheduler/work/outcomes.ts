@@ -175,16 +175,7 @@ export class Outcomes {
 
   #built(attempt: Attempt, finished: FinishedAttempt, result: ActionResult | undefined): void {
     const { job } = attempt
-    const expected = job.resolved.outputs
-    const isHonest =
-      result !== undefined &&
-      result.exitCode === 0 &&
-      result.action === attempt.action &&
-      result.attempt === attempt.id &&
-      result.jobKey === job.key &&
-      expected.every((name) => isDeclared(job, result.outputs[name])) &&
-      Object.keys(result.outputs).length === expected.length
-    if (!isHonest) {
+    if (result === undefined || !isResultOf(attempt, result)) {
       if (isLive(attempt))
         this.#parts.attempts.end(
           attempt,
@@ -323,4 +314,20 @@ function isDeclared({ resolved }: Job, output: Entry | undefined): boolean {
  */
 export function fitsWaiters(attempt: Attempt): boolean {
   return [...attempt.job.waiters].every((step) => fitsStep(attempt.userland, attempt.system, step))
+}
+
+/** Whether the result is a success of this attempt, with just the outputs that its job declares. */
+export function isResultOf(
+  { id, action, job }: Pick<Attempt, 'id' | 'action' | 'job'>,
+  result: ActionResult,
+): boolean {
+  const expected = job.resolved.outputs
+  return (
+    result.exitCode === 0 &&
+    result.action === action &&
+    result.attempt === id &&
+    result.jobKey === job.key &&
+    expected.every((name) => isDeclared(job, result.outputs[name])) &&
+    Object.keys(result.outputs).length === expected.length
+  )
 }

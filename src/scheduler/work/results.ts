@@ -60,6 +60,7 @@ export class Results {
 
   lookedUp(id: string, told: readonly ActionResult[], sinceMs = this.#ledger.moment.nowMs): void {
     const job = this.#ledger.state.jobs.get(id)
+    if (job?.phase === 'closed' && told.length > 0) job.keepsCached = true
     if (job === undefined || job.phase !== 'lookup') return
     const { freshness, lookups } = this.#parts
     lookups.ended(job)

@@ -10,14 +10,18 @@ import { shapeOfStep } from '../state/make-slot.ts'
 import { isLive, runnerOf, type Attempt, type Job, type Step } from '../state/model.ts'
 import { bind } from './bind.ts'
 import { mustRunOnce } from './clearing.ts'
-import type { Outcomes } from './outcomes.ts'
+import { isResultOf, type Outcomes } from './outcomes.ts'
 import type { Demand, Sessions } from './sessions.ts'
 import type { SlotSupply } from './slot-supply.ts'
+import type { Digest } from '../../wire/digest.ts'
+import { isCacheable } from '../state/credentials.ts'
 
 /** Early reports of one session. Beyond that the oldest is dropped, and its job counts as not started. */
 const EARLY_MAX = 4_096
 /** Attempts of one job. Reports of further ones are ignored. */
 const ATTEMPTS_MAX = 32
+/** After a cancel, the workers have this long to report the jobs that they had finished. */
+const AFTER_CANCEL_MS = 10_000
 
 interface Parts {
   readonly sessions: Sessions
@@ -40,6 +44,7 @@ export class SlotReports {
     const { state, moment } = this.#ledger
     const { sessions, slotSupply } = this.#parts
     for (const reported of jobs) {
+      this.#cacheAfterCancel(peerId, reported)
       const slot = state.attempts.get(reported.slot)
       const demand = slot?.job.slot && sessions.demandOf.get(slot.job)
       if (slot === undefined || demand === undefined || runnerOf(slot).peerId !== peerId) continue
@@ -51,6 +56,30 @@ export class SlotReports {
         remember(early, reported.name, { slot, reported }, EARLY_MAX)
       if (reported.isLast === true) slotSupply.startsNothing(demand, slot)
     }
+  }
+
+  /** The job stays cancelled, and the next build gets a cache hit. */
+  #cacheAfterCancel(peerId: string, { slot: id, name, finished, result }: ReportedJob): void {
+    if (result === undefined || finished?.outcome.kind !== 'built') return
+    const { state, moment } = this.#ledger
+    const slot = state.attempts.get(id) ?? state.stoppedSlots.get(id)
+    const like = slot?.job.slot?.like
+    if (slot === undefined || like?.request.state !== 'cancelled') return
+    const { steps, endedAtWall = 0 } = like.request
+    if (slot.state === 'lost' || runnerOf(slot).peerId !== peerId) return
+    const step = moment.wallMs > endedAtWall + AFTER_CANCEL_MS ? undefined : steps.get(name)
+    if (step?.phase !== 'cancelled' || shapeOfStep(step) !== shapeOfStep(like)) return
+    const { job } = step
+    if (
+      job?.phase !== 'closed' ||
+      !isCacheable(job) ||
+      job.attempts.some((one) => one.state === 'done')
+    )
+      return
+    if (!fitsStep(slot.userland, slot.system, step)) return
+    if (!isResultOf({ id: finished.attempt, action: actionIn(slot, job), job }, result)) return
+    job.keepsCached = true
+    this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
   }
 
   /** After a restart a cleared action is looked up again. Its report is journaled at once. */
@@ -122,8 +151,7 @@ export class SlotReports {
     const demand = sessions.demandOf.get(slot.job)
     if ((job.shape ?? shapeOfStep(step)) !== (demand?.shape ?? shapeOfStep(like))) return
     if (!job.waiters.values().every((waiter) => fitsStep(userland, system, waiter))) return
-    const fingerprint = fingerprintOfUserland(system, userland)
-    const action = actionDigest(makeAction(job.resolved, { system, machine }, fingerprint))
+    const action = actionIn(slot, job)
     if (action !== reported.action) return
     const { wallMs } = this.#ledger.moment
     queues.remove(job)
@@ -151,6 +179,9 @@ export class SlotReports {
       this.#ledger.marks.jobs.add(other)
   }
 }
+
+const actionIn = ({ system, machine, userland }: Attempt, { resolved }: Job): Digest =>
+  actionDigest(makeAction(resolved, { system, machine }, fingerprintOfUserland(system, userland)))
 
 /** A slot serves its session in all its requests. An unfinished step is preferred. */
 function stepOf({ request, session }: Demand, name: string): Step | undefined {

@@ -36,11 +36,12 @@ export async function takeSlotReport(
   const jobs = decodeObject(SlotJobs, Buffer.from(bytes, 'base64'), 'jobs of a slot report')
   const sender = call.principal.holder ?? call.via ?? selfId
   const known = jobs.filter(({ slot: id }) => {
-    const slot = state.attempts.get(id)
+    const slot = state.attempts.get(id) ?? state.stoppedSlots.get(id)
     if (slot?.job.slot === undefined) return false
     // A relay speaks for its workers that have no certificate.
     const isAllowed = sender === node || sender === slot.node.peerId
     if (isAllowed && runnerOf(slot).peerId === node && nodes.has(slot.node.peerId)) return true
+    if (!state.attempts.has(id)) return false
     throw new MeshError('MESH0603', `${call.principal.user} is not known to run the slot ${id}`)
   })
   const before = state.attempts.size
