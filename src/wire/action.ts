@@ -95,7 +95,7 @@ export function decodeAction(bytes: Uint8Array): Action {
   return decodeCanonical(Action, bytes, 'action')
 }
 export function actionDigest(action: Action): Digest {
-  return sha256(encodeAction(action))
+  return sha256(encodeBriefly(Action, action))
 }
 
 /** An action with its bytes, for a lease that is sent soon: they share their memory with other bytes. */

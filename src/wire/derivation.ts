@@ -6,7 +6,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../base/errors.ts'
-import { encodeObject } from './codec/cbor.ts'
+import { encodeBriefly, encodeObject } from './codec/cbor.ts'
 import { inputsOf, type WithInputs } from './derivation-inputs.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from './digest.ts'
 import {
@@ -331,7 +331,7 @@ const entryOf = (input: InputRef, lookup: OutputLookup): Entry | undefined =>
 
 /** The unit of dedupe and of cache look-up, known before any node is chosen. */
 export function jobKey(resolved: ResolvedDerivation): Digest {
-  return sha256(encodeJob(resolved))
+  return sha256(encodeBriefly(Resolved, resolved))
 }
 
 export const encodeJob = (resolved: ResolvedDerivation): Uint8Array<ArrayBuffer> =>
