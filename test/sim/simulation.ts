@@ -36,6 +36,7 @@ import {
 } from './workload.ts'
 import type { RequestWire } from '../../src/wire/facts.ts'
 import { directPlans, SimSession } from './sim-slots.ts'
+import { graphOf } from '../../src/scheduler/state/make-request.ts'
 
 /** Requests come, and things go wrong, until then. */
 const ROUGH_MS = 60_000
@@ -415,11 +416,11 @@ export class Simulation {
       ({ state }) => state === 'done',
     )
     if (done.length === 0) return
-    const { wire } = this.dice.pick(done)
+    const request = this.dice.pick(done)
     this.owner?.apply({
       type: 'lost',
-      request: wire.id,
-      derivation: this.dice.pick(wire.graph.wanted),
+      request: request.wire.id,
+      derivation: this.dice.pick(graphOf(request).wanted),
     })
   }
 

@@ -8,11 +8,11 @@ import { FEATURE_SLOTS } from '../../../src/wire/work-messages.ts'
 import { sessionId, slotJob } from '../../scheduler/direct-world.ts'
 import { derivation, environment, GIB, peerOf, requestWire } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
+import type { Driver } from '../../../src/node/coordinator/driver/driver.ts'
+import { resultsOf } from '../../../src/node/coordinator/driver/result-feed.ts'
+import { systemClock } from '../../../src/base/clock.ts'
 
-test('the first part is answered with its slot, and only the worker of that slot may report it', async () => {
-  await using bench = await Bench.open()
-  const driver = bench.owner
-  const [peerId, other] = [peerOf('w'), peerOf('other')]
+function attachWorker(driver: Driver, peerId: string): void {
   driver.attach(
     { peerId, name: 'w', roles: ['worker'], addresses: [], http: null },
     { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
@@ -30,6 +30,13 @@ test('the first part is answered with its slot, and only the worker of that slot
     running: [],
     finished: [],
   })
+}
+
+test('the first part is answered with its slot, and only the worker of that slot may report it', async () => {
+  await using bench = await Bench.open()
+  const driver = bench.owner
+  const [peerId, other] = [peerOf('w'), peerOf('other')]
+  attachWorker(driver, peerId)
   const job = derivation('a')
   const part = { ...requestWire('part', [job], { partOf: 'build' }), session: sessionId('build') }
   const request = await driver.submit(part)
@@ -63,4 +70,38 @@ test('the first part is answered with its slot, and only the worker of that slot
   await send(peerId, peerId)
   assert.deepEqual(await send(peerId, peerId), { againMs: 1_000, cancel: [] })
   assert.deepEqual([request.steps.get('a')?.job?.phase, credits], ['leased', [1]])
+})
+
+test('the older jobs of a long build are archived, and a new event stream still has each result', async () => {
+  await using bench = await Bench.open()
+  const driver = bench.owner
+  const { state } = driver.scheduler
+  const peerId = peerOf('w')
+  attachWorker(driver, peerId)
+  const jobs = Array.from({ length: 1_100 }, (_, at) => derivation(`n${at}`))
+  const part = {
+    ...requestWire('part', jobs, { partOf: 'build' }),
+    session: sessionId('build'),
+    sessionJobs: 1,
+  }
+  const request = await driver.submit(part)
+  assert(request?.inParts !== undefined)
+  await driver.until(request, 60_000, () => state.attempts.size > 0)
+  const [slot = assert.fail()] = state.attempts.values()
+  await driver.applyDurably({
+    type: 'slot-report',
+    peerId,
+    jobs: jobs.map((job) => slotJob(slot, job, 'built')),
+  })
+  await driver.applyDurably({ type: 'cancel', request: request.wire.id })
+  const deps = { driver, clock: systemClock(), ownerName: 'root', turn: () => Promise.resolve() }
+  const events = await Array.fromAsync(
+    resultsOf(deps, request, request.inParts, new AbortController().signal),
+  )
+  const results = events.flat().flatMap((event) => (event.type === 'results' ? event.results : []))
+  assert.deepEqual(
+    results.map(({ name, node }) => [name, node]),
+    jobs.map(({ name }) => [name, 'w']),
+  )
+  assert.equal([...state.steps.loaded()].length, 1_100 - 128)
 })

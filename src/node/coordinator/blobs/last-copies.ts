@@ -13,7 +13,6 @@ import type { Carrier, CarrierDeps } from './carry.ts'
 import { neededEntries } from './lease-sets.ts'
 import { sourcesOf } from './local-blob-index.ts'
 import type { BlobEffectsDeps } from './blob-effects.ts'
-import { graphOf } from '../../../scheduler/state/make-request.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Other work gets its turn after so many entries. */
@@ -33,7 +32,9 @@ export interface SaveDeps
 export function* wantedEntries(state: State): Generator<Entry> {
   yield* neededEntries(state)
   for (const request of state.requests.values())
-    if (request.state === 'active') yield* sourcesOf({ graph: graphOf(request) })
+    if (request.state === 'active')
+      for (const { derivation } of readSteps(request))
+        yield* sourcesOf({ graph: { ...request.wire.graph, derivations: [derivation] } })
   yield* jobEntries(state)
 }
 
