@@ -108,7 +108,7 @@ interface RunDeps extends Call {
   readonly signal: AbortSignal
 }
 
-/** An input was edited after the compile had been planned. */
+/** An input differs from its version in the plan. */
 class InputsChanged extends Error {}
 
 class Run {
@@ -132,7 +132,7 @@ class Run {
         this.#images = await Promise.all(imageNames.map((name) => build.image(name)))
       for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt += 1) {
         try {
-          return await this.#run(await this.#plan())
+          return await this.#run(await this.#plan(attempt === 0 ? build.presumedSinceMs : Infinity))
         } catch (error) {
           if (error instanceof NotRelocatable) this.#mayRelocate = false
           else if (!(error instanceof InputsChanged)) throw error
@@ -146,9 +146,9 @@ class Run {
     }
   }
 
-  #plan(): Promise<Plan> {
+  #plan(presumedSinceMs = Infinity): Promise<Plan> {
     const asked = { ...this.#deps, images: this.#images, cache: this.#cache }
-    return this.#planner.plan(asked, { mayRelocate: this.#mayRelocate })
+    return this.#planner.plan(asked, { mayRelocate: this.#mayRelocate, presumedSinceMs })
   }
 
   async #run(plan: Plan): Promise<number> {
@@ -156,7 +156,8 @@ class Run {
     const plannedAtMs = context.clock.nowMs()
     const hit = await findResult(this.#cache, plan.key, () => build.stamp.current())
     if (hit !== undefined) {
-      if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await this.#checkUnchanged(plan)
+      if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
+      if (this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
       if ((await this.#deliverIfValid(plan, hit)) === undefined)
         return this.record({ outcome: 'localHit' })
     }
@@ -184,7 +185,8 @@ class Run {
 
   /** Throws InputsChanged. An object that is newer than an edit which it lacks would never be built again. */
   async #checkUnchanged(plan: Plan): Promise<void> {
-    if (await this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
+    await plan.index.refresh()
+    if (this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
   }
 
   /** Resolves to the reason why the result is not valid here, if there is one. */
@@ -218,6 +220,7 @@ class Run {
       })
     }
     if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
+    await this.#checkUnchanged(plan)
     // A header that was not sent is an error too, so only the local compiler can tell that the source is at fault.
     if (settings.hasFallback)
       return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)

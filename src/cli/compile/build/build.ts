@@ -43,6 +43,8 @@ const DOWN_MS = 5_000
 const CHECK_MS = 1_000
 /** Errors of the daemon, the root, the membership and the pool of workers. */
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
+/** A longer time would waste more jobs on files that are edited during a build. */
+const PRESUMED_MS_MAX = 2_000
 const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
 
 export const concernsAll = (error: unknown): boolean =>
@@ -95,6 +97,7 @@ export class Build {
   #status: Status | undefined
   #down: { readonly error: unknown; readonly untilMs: number } | undefined
   readonly #ended = new AbortController()
+  readonly #startMs: number
   #timer: Timer
   #activeCount = 0
   #activeAtMs: number
@@ -123,7 +126,8 @@ export class Build {
       onAbandoned: () =>
         void this.#connection?.request.queue.cancel(new Error('the compile was interrupted')),
     })
-    this.#activeAtMs = context.clock.nowMs()
+    this.#startMs = context.clock.nowMs()
+    this.#activeAtMs = this.#startMs
     this.#timer = context.clock.setTimer(TICK_MS, () => this.#tick())
   }
 
@@ -136,6 +140,12 @@ export class Build {
         this.#activeAtMs = this.#deps.context.clock.nowMs()
       },
     }
+  }
+
+  /** Files that were checked after this time have hardly changed: people edit between builds. */
+  get presumedSinceMs(): number {
+    if (!this.#identity.isBuildTool) return Infinity
+    return Math.max(this.#startMs, this.#deps.context.clock.nowMs() - PRESUMED_MS_MAX)
   }
 
   /** A name means one image for the whole build. */

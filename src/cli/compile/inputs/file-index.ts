@@ -1,6 +1,7 @@
 /**
  * What this process remembers of the file system: for each file its identity, digest and directives, and for each directory
- * the names that it lacks. After `refresh`, each entry is compared with the disk again before its first use.
+ * the names that it lacks. After `refresh`, each entry is compared with the disk again before its first use, except
+ * within `presuming`.
  */
 import { lstatSync, readdirSync, readFileSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import type { Clock } from '../../../base/clock.ts'
@@ -45,6 +46,8 @@ export class FileNode {
   modifiedAtMs = 0
   /** The `refresh` after which the entry was compared last. */
   epoch = 0
+  /** The time of that `refresh`. */
+  checkedAtMs = 0
   /** The entry changed so shortly before it was read that its identity proves nothing. */
   isRacy = true
   children: Map<string, FileNode> | undefined
@@ -83,6 +86,8 @@ export class FileIndex {
   readonly #stat: typeof statSync
   #root = new FileNode(undefined, '')
   #epoch = 1
+  #refreshedAtMs = Number.NEGATIVE_INFINITY
+  #presumedSinceMs = Infinity
   #entryCount = 0
   /** Links that the current walk has followed. */
   #linkCount = 0
@@ -103,10 +108,28 @@ export class FileIndex {
     return (this.#refreshing ??= nextTurn().then(() => {
       this.#refreshing = undefined
       this.#epoch += 1
+      this.#refreshedAtMs = this.#clock.nowMs()
       if (this.#entryCount <= ENTRIES_MAX) return
       this.#root = new FileNode(undefined, '')
       this.#entryCount = 0
     }))
+  }
+
+  /**
+   * During the synchronous `work`, a hashed file that was compared with the disk after `sinceMs` is presumed unchanged.
+   * The result is a guess until `stillExists` has compared its files. Directories and links are compared as always.
+   */
+  presuming<T>(sinceMs: number, work: () => T): T {
+    this.#presumedSinceMs = sinceMs
+    try {
+      return work()
+    } finally {
+      this.#presumedSinceMs = Infinity
+    }
+  }
+
+  #isPresumed({ checkedAtMs, digest, isRacy }: FileNode): boolean {
+    return checkedAtMs > this.#presumedSinceMs && digest !== undefined && !isRacy
   }
 
   /**
@@ -155,7 +178,7 @@ export class FileIndex {
     if (directory.epoch !== this.#epoch) this.#update(directory, lstatSync(directory.path || '/'))
     if (directory.absent?.has(name) === true) return undefined
     let node = directory.children?.get(name)
-    if (node?.epoch === this.#epoch) return node
+    if (node !== undefined && (node.epoch === this.#epoch || this.#isPresumed(node))) return node
     const path = node?.path ?? `${directory.path}/${name}`
     if (node === undefined && OF_PROCESS.test(path)) throw new LocalOnly(`it reads ${path}`)
     const stat = statOf(path, this.#stat)
@@ -176,6 +199,7 @@ export class FileIndex {
 
   #update(node: FileNode, stat: Stats): void {
     node.epoch = this.#epoch
+    node.checkedAtMs = this.#refreshedAtMs
     const isSame =
       stat.ctimeMs === node.changedAtMs &&
       stat.mtimeMs === node.modifiedAtMs &&

@@ -80,8 +80,11 @@ export class Planner {
     this.#toolchains = new Toolchains(clock, this.#index)
   }
 
-  /** Throws LocalOnly. */
-  async plan(asked: Asked, { mayRelocate } = { mayRelocate: true }): Promise<Plan> {
+  /**
+   * With `presumedSinceMs`, the plan may have old versions of the files that were checked after that time, so no outcome of
+   * its job counts before `isOutdated` has been asked. Throws LocalOnly.
+   */
+  async plan(asked: Asked, { mayRelocate = true, presumedSinceMs = Infinity } = {}): Promise<Plan> {
     const { context, command, cache } = asked
     checkCommand(asked)
     await this.#index.refresh()
@@ -94,14 +97,16 @@ export class Planner {
       throw new LocalOnly('clang records its temporary directory in assembled debug information')
     const planWith = (answer?: Answer): Plan =>
       this.#planWith(asked, { toolchain, answer, mayRelocate })
-    const plan = planWith()
+    const guessWith = (answer?: Answer): Plan =>
+      this.#index.presuming(presumedSinceMs, () => planWith(answer))
+    const plan = guessWith()
     if (!plan.inputs.isUnsure && !plan.inputs.mentionsClock) return plan
 
     // An earlier answer holds as long as it leads to the same files.
     const answerKey = sha256(`${plan.key} ${context.cwd}`)
     const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
     const earlier = Answer.safeParse(JSON.parse(text)).data
-    const again = earlier && planWith(earlier)
+    const again = earlier && guessWith(earlier)
     if (again !== undefined && again.key === keyThen) return again
     const askedAtMs = this.#clock.wallMs()
     const answer = await askPreprocessor(context, command)
@@ -112,15 +117,14 @@ export class Planner {
     return sure
   }
 
-  /** Whether a file or link in the key of a plan has changed since. Throws LocalOnly. */
-  async isOutdated({ placed }: Plan, cache: LocalCache): Promise<boolean> {
-    const index = this.#index
-    await index.refresh()
-    return placed.entries().some(([node, then]) => {
+  /** Whether a file or link in the key of a plan differs from the disk, as of the index's last refresh. Throws LocalOnly. */
+  isOutdated({ placed, index }: Plan, cache: LocalCache): boolean {
+    for (const [node, then] of placed) {
       if (!index.stillExists(node) || node.kind !== then.kind) return true
-      if (then.kind === 'link') return index.targetOf(node) !== then.target
-      return then.kind === 'file' && index.digestOf(node, cache.digests) !== then.digest
-    })
+      if (then.kind === 'link' && index.targetOf(node) !== then.target) return true
+      if (then.kind === 'file' && index.digestOf(node, cache.digests) !== then.digest) return true
+    }
+    return false
   }
 
   #planWith(
