@@ -5,7 +5,8 @@
  *   mesh-client NODE MAIN [ARGUMENT...]
  *
  * It becomes NODE MAIN ARGUMENT... where no such process can be used. One is started after the second command within a
- * minute, so that a single command leaves nothing behind; warm-main.ts says what it does and when it ends.
+ * minute, so that a single command leaves nothing behind, or for the first compile of a build.
+ * warm-main.ts says what it does and when it ends.
  *
  * Both belong to one user, and to one setting of what a process has for itself: its program, namespaces, root, groups,
  * umask and some variables. All of that is in the name of the socket.
@@ -245,7 +246,8 @@ static int start_server(void)
 	const char *end = strrchr(node[1], '/'), *extension = strrchr(node[1], '.');
 	if (end == NULL || extension == NULL || snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >= (int)sizeof program || access(program, R_OK) < 0) return 0;
 	int is_soon = was_touched(at_place(".used"), SOON_S), is_free = has_room();
-	if (!is_soon || !is_free) return 0;
+	int is_in_build = compiler != NULL && (getenv("MAKELEVEL") != NULL || getenv("MESH_BUILD") != NULL);
+	if (!(is_soon || is_in_build) || !is_free) return 0;
 	if (was_touched(at_place(".start"), START_S)) return 1;
 	pid_t pid = fork();
 	if (pid != 0) return pid > 0;
@@ -253,7 +255,7 @@ static int start_server(void)
 	for (int fd = 0; fd < 3; fd++) dup2(null, fd);
 	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0) for (int fd = 3; fd < 1024; fd++) close(fd);
 	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
-	execl(node[0], node[0], "--max-semi-space-size=4", program, place, (char *)NULL);
+	execl(node[0], node[0], "--max-semi-space-size=4", program, place, compiler == NULL ? "any" : "cc", (char *)NULL);
 	_exit(126);
 }
 

@@ -2,7 +2,7 @@
  * Runs commands of `mesh` for one user, each for a small program that has the terminal (mesh-client.c, which explains
  * their messages and starts this process). Its code is loaded and compiled, which is most of what a command costs.
  *
- * The argument is the path of its socket. It ends when nobody has come for a while.
+ * The arguments are the path of its socket, and `cc` if a compile waits. It ends when nobody has come for a while.
  */
 import { readdirSync, renameSync, rmSync, statSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
@@ -18,7 +18,7 @@ const FAKEROOT_IDLE_MS = 15_000
 /** More at once have processes of their own. */
 const COMMANDS_MAX = 4_096
 
-const [, program = '', path = ''] = process.argv
+const [, program = '', path = '', purpose] = process.argv
 const clock = systemClock()
 const commands = new Set<WarmCommand>()
 const idleMs = process.env['FAKEROOTKEY'] === undefined ? IDLE_MS : FAKEROOT_IDLE_MS
@@ -115,5 +115,6 @@ server.listen(`${path}.new`, () => {
   inode = inodeOf(path)
   rmSync(`${path}.start`, { force: true })
   // The commands that people wait for most.
-  void Promise.all([import('../commands/run.ts'), import('../commands/queries.ts')])
+  if (purpose === 'cc') void import('../commands/cc.ts')
+  else void Promise.all([import('../commands/run.ts'), import('../commands/queries.ts')])
 })

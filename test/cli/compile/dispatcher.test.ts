@@ -16,7 +16,7 @@ const BUILT: Remote = { cached: false, buildMs: 500, bytes: Buffer.from('object'
 
 /** Builds that share `stored` run on one machine. */
 function openBuild(given: Partial<MeshState> = {}, stored = new Map<string, Buffer>()) {
-  const state = { cpus: 8, idleCpusMax: 1, isStalled: false, ...given }
+  const state = { cpus: 8, idleCpusMax: 1, isStalled: false, isCold: false, ...given }
   const facts = { isCached: false, runnable: 0, abandonedCount: 0 }
   const clock = new SimClock()
   const sent: Started<Remote>[] = []
@@ -65,6 +65,25 @@ test('cc: idle CPUs take the first compiles, and the rest of a large -j waits in
   here[0]?.resolve({ code: 0 })
   sent[0]?.resolve(BUILT)
   assert.deepEqual(await after(), [65, 4])
+})
+
+test('cc: a short build uploads no compiler, and uses the local CPUs whatever the load is', async () => {
+  const { facts, place, after, here } = openBuild({ isCold: true, idleCpusMax: 2 })
+  facts.runnable = 9
+  for (let at = 0; at < 5; at += 1) place()
+  assert.deepEqual(await after(500), [0, 2])
+  here[0]?.resolve({ code: 0 })
+  assert.deepEqual(await after(), [0, 3])
+  // The build proves to be longer.
+  assert.deepEqual(await after(2_500), [5, 3])
+})
+
+test('cc: a large build uploads its compiler at once, and local CPUs take its jobs meanwhile', async () => {
+  const { place, after, here } = openBuild({ isCold: true, idleCpusMax: 2 })
+  for (let at = 0; at < 20; at += 1) place()
+  assert.deepEqual(await after(), [18, 2])
+  here[0]?.resolve({ code: 0 })
+  assert.deepEqual(await after(), [18, 3])
 })
 
 test('cc: without local CPUs, every compile waits for the mesh', async () => {

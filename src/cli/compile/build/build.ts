@@ -30,6 +30,7 @@ import { isOver, type Identity } from './identity.ts'
 import { InvalidationStamp } from './invalidation-stamp.ts'
 import type { LocalCpus } from './local-cpus.ts'
 import { MeshJobs } from './mesh-jobs.ts'
+import { NewCompilers } from './new-compilers.ts'
 
 const TICK_MS = 500
 const STATUS_MS = 30_000
@@ -49,6 +50,9 @@ const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
 
 export const concernsAll = (error: unknown): boolean =>
   error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
+
+const compilerKeyOf = ({ words, cwd, layers }: Plan['checkJob']): string =>
+  JSON.stringify([words, cwd, layers.at(-1)?.text])
 
 /** A job that the mesh has ended; `bytes` is its result unless it failed. */
 export interface Ended extends Ending {
@@ -91,6 +95,7 @@ export class Build {
   readonly #checks = new Map<string, Promise<void>>()
   /** When each unfinished check began. */
   readonly #checking = new Map<string, number>()
+  readonly #newCompilers = new NewCompilers()
   readonly #images = new Map<string, Promise<Entry>>()
   readonly #connected = onDemand(() => this.#connect())
   #connection: Connection | undefined
@@ -173,13 +178,24 @@ export class Build {
       const [, ended] = await Promise.all([this.#check(plan), this.#run(job, object, stop)])
       return ended
     }
-    const isCached = (): Promise<boolean> => this.#isCached(plan).catch(() => false)
+    const isCached = (): Promise<boolean> => this.#isCached(job).catch(() => false)
+    void this.#findCompiler(plan)
     return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
   }
 
-  async #isCached({ job, object }: Plan): Promise<boolean> {
+  /** A mesh that has the result of a compiler's check has received that compiler. */
+  async #findCompiler({ checkJob }: Plan): Promise<void> {
+    // Only the resident process can count the local compiles of a build.
+    if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
+    const key = compilerKeyOf(checkJob)
+    if (!this.#newCompilers.add(key) || !(await this.#isCached(checkJob).catch(() => false))) return
+    this.#newCompilers.markKnown(key)
+    this.#dispatcher.dispatch()
+  }
+
+  async #isCached(job: Plan['job']): Promise<boolean> {
     const { peek } = await this.#connected.get()
-    return Boolean(await peek(this.#deps.derivations.of(job, object).derivation))
+    return Boolean(await peek(this.#deps.derivations.of(job, 'lookup').derivation))
   }
 
   #meshState(): MeshState {
@@ -189,9 +205,11 @@ export class Build {
     const isWorker =
       this.#connection?.client.isHere === true && this.#status?.roles.includes('worker') === true
     const isCancelled = hasCode(this.#down?.error, 'MESH0304')
+    const isCold = this.#newCompilers.size > 0
     return {
+      isCold,
       cpus: this.#status?.cpus.total,
-      idleCpusMax: isCancelled ? 0 : Math.min(settings.idleCpusMax, isWorker ? 1 : Infinity),
+      idleCpusMax: isCancelled ? 0 : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
       isStalled:
         this.#connection?.request.isCrowded === true ||
         context.clock.nowMs() - checkedAtMs > CHECK_MS,
@@ -263,11 +281,12 @@ export class Build {
 
   /** A driver looks at the machine in ways that it does not report. So once it has to plan the same commands on a worker. */
   #check({ checkJob, toolchain, command }: Plan): Promise<void> {
-    const key = JSON.stringify([checkJob.words, checkJob.cwd, checkJob.layers.at(-1)?.text])
+    const key = compilerKeyOf(checkJob)
     let check = this.#checks.get(key)
     if (check === undefined) {
       check = this.#run(checkJob, `check-${command.program.split('/').at(-1)}`).then(
         ({ bytes, failure }) => {
+          this.#newCompilers.markKnown(key)
           const printed = bytes && decodeResult(bytes)?.stderr.toString()
           if (printed !== undefined && commandLinesOf(printed) === toolchain.check.expected) return
           const why =

@@ -18,6 +18,8 @@ const OVERDUE = 1.5
 const HEAD_START_MS = 1_000
 /** Under some policies only the root finds hits. So after this many local compiles in a row, one is sent as well. */
 const UNSENT_MAX = 16
+/** The upload of a compiler takes about this long and uses local CPUs, so it would only slow a shorter build down. */
+const UPLOAD_MS = 3_000
 const LOST = new Error('the compile has ended elsewhere')
 
 export interface Remote {
@@ -60,6 +62,8 @@ export interface MeshState {
   readonly idleCpusMax: number
   /** The workers are busy with other builds, or are still fetching the compiler. */
   readonly isStalled: boolean
+  /** The mesh is not known to have the compiler. */
+  readonly isCold: boolean
 }
 
 interface Deps {
@@ -73,6 +77,7 @@ interface Deps {
 
 export class Dispatcher<R extends Remote, L extends Local> {
   readonly #deps: Deps
+  readonly #startMs: number
   readonly #waiting = new Set<Ticket<R, L>>()
   /** A compile in a race is in both of these sets. */
   readonly #sent = new Set<Ticket<R, L>>()
@@ -86,6 +91,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
 
   constructor(deps: Deps) {
     this.#deps = deps
+    this.#startMs = deps.clock.nowMs()
   }
 
   async place(candidate: Candidate<R, L>, signal: AbortSignal): Promise<Placement<R, L>> {
@@ -121,7 +127,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
     for (const ticket of this.#waiting) {
       if (mayRunHere && this.#isSoonerHere(ticket, state) && this.#startHere(ticket, state))
         void this.#lookUp(ticket)
-      else if (this.#sent.size < window) this.#send(ticket, state)
+      else if (this.#sent.size < window && !this.#endsBeforeUpload(state)) this.#send(ticket, state)
       else break
       this.#waiting.delete(ticket)
     }
@@ -143,6 +149,14 @@ export class Dispatcher<R extends Remote, L extends Local> {
     return this.#deps.clock.nowMs() - (this.#hitAtMs ?? -Infinity) < HEAD_START_MS
   }
 
+  /** Whether the local CPUs are expected to start all waiting compiles before a mesh that lacks the compiler could. */
+  #endsBeforeUpload({ isCold, idleCpusMax }: MeshState): boolean {
+    if (!isCold || idleCpusMax === 0 || this.#sent.size > 0 || this.#expectsHits()) return false
+    let ms = this.#deps.clock.nowMs() - this.#startMs
+    for (const ticket of this.#waiting) ms += this.#estimateOf(ticket).localMs / idleCpusMax
+    return ms < UPLOAD_MS
+  }
+
   #estimateOf(ticket: Ticket<R, L>): Estimate {
     return (ticket.estimate ??= this.#deps.times.of(ticket.object))
   }
@@ -156,7 +170,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
   #isSoonerHere(ticket: Ticket<R, L>, state: MeshState): boolean {
     const { localMs, isLocalMeasured } = this.#estimateOf(ticket)
     if (this.#expectsHits()) return isLocalMeasured && localMs < this.#deps.times.overheadMs
-    return state.isStalled || localMs < this.#remoteMs(ticket, state)
+    return state.isStalled || state.isCold || localMs < this.#remoteMs(ticket, state)
   }
 
   #race(state: MeshState): void {
@@ -168,8 +182,10 @@ export class Dispatcher<R extends Remote, L extends Local> {
       if (ticket.local !== undefined || ticket.sent === undefined) continue
       const { atMs, expectedMs } = ticket.sent
       const mayWin = isWorthRacing(nowMs - atMs, expectedMs, this.#estimateOf(ticket).localMs)
-      if ((state.isStalled || (isQuiet && mayWin)) && !this.#startHere(ticket, state)) break
+      const isDue = state.isStalled || state.isCold || (isQuiet && mayWin)
+      if (isDue && !this.#startHere(ticket, state)) break
     }
+    if (this.#endsBeforeUpload(state)) return
     for (const ticket of this.#here) {
       if (!isQuiet || state.isStalled || this.#sent.size >= (state.cpus ?? 1)) return
       const ranMs = nowMs - (ticket.local?.atMs ?? nowMs)
@@ -183,16 +199,17 @@ export class Dispatcher<R extends Remote, L extends Local> {
   /** Without this lookup, a build that fits on this machine would never find the results of others. */
   async #lookUp(ticket: Ticket<R, L>): Promise<void> {
     this.#unsentCount += 1
-    if (this.#unsentCount <= UNSENT_MAX) {
+    if (this.#unsentCount <= UNSENT_MAX || this.#endsBeforeUpload(this.#deps.state())) {
       if (!(await ticket.isCached())) return
       this.#hitAtMs = this.#deps.clock.nowMs()
     }
     if (this.#here.has(ticket) && ticket.sent === undefined) this.#send(ticket, this.#deps.state())
   }
 
-  #startHere(ticket: Ticket<R, L>, { idleCpusMax }: MeshState): boolean {
+  #startHere(ticket: Ticket<R, L>, { idleCpusMax, isCold }: MeshState): boolean {
     const { clock, cpus, times } = this.#deps
-    const cpu = cpus.acquireIdle(idleCpusMax)
+    // At a cold start, mesh's own processes make the machine look busy.
+    const cpu = isCold ? cpus.acquireFree(idleCpusMax) : cpus.acquireIdle(idleCpusMax)
     if (cpu === undefined) return false
     const atMs = clock.nowMs()
     const { signal } = ticket.stop

@@ -33,8 +33,13 @@ export class LocalCpus {
 
   /** For a compile that the mesh could also run: only a CPU that nothing else uses now. */
   acquireIdle(usedMax: number): Disposable | undefined {
-    const isIdle = this.#used < Math.min(usedMax, this.#total) && this.#runnable() < this.#total
-    return isIdle ? this.#take() : undefined
+    const isIdle = this.#used < usedMax && this.#runnable() < this.#total
+    return isIdle ? this.acquireFree(usedMax) : undefined
+  }
+
+  /** For a compile that the mesh cannot run soon: a CPU that no other compile uses, whatever the load is. */
+  acquireFree(usedMax: number): Disposable | undefined {
+    return this.#used < Math.min(usedMax, this.#total) ? this.#take() : undefined
   }
 
   #take(): Disposable {
