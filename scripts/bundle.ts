@@ -69,15 +69,15 @@ export async function bundle(
     banner: { js: MODULE_BANNER },
     plugins: [levelBinding, placesOfModules(src)],
   })
-  for (const [part, start] of Object.entries(SCRIPTS)) {
-    await bundleScript(join(src, part, 'main.ts'), join(out, 'dist', part, 'main.cjs'), [
+  for (const { main, script, start } of SCRIPTS) {
+    await bundleScript(join(src, `${main}.ts`), join(out, 'dist', script), [
       levelBinding,
       placesOfModules(src, importsOfScript),
     ])
     await build({
       ...FOR_NODE,
       entryPoints: [join(root, 'scripts', start)],
-      outfile: join(out, 'dist', part, 'main.js'),
+      outfile: join(out, 'dist', `${main}.js`),
       format: 'esm',
     })
   }
@@ -136,9 +136,13 @@ function placesOfModules(src: string, change = (text: string): string => text): 
   }
 }
 
-/** The folders whose `main.ts` becomes one script, and what starts it. */
-const SCRIPTS = { node: 'start-node.ts', cli: 'start-client.ts' }
-const MODULES = ['cli/api.ts', 'cli/warm/warm-main.ts']
+/** The programs that become one script each, which must be one folder below `dist/`. `start` takes the place of `main`. */
+const SCRIPTS = [
+  { main: 'node/main', script: 'node/main.cjs', start: 'start-node.ts' },
+  { main: 'cli/main', script: 'cli/main.cjs', start: 'start-client.ts' },
+  { main: 'cli/warm/warm-main', script: 'cli/resident.cjs', start: 'start-resident.ts' },
+]
+const MODULES = ['cli/api.ts']
 
 function startedFiles(src: string): string[] {
   return globSync('**/*.ts', { cwd: src }).flatMap((path) =>

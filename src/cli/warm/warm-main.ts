@@ -101,20 +101,25 @@ function onUncaught(error: unknown): void {
   void command.fail(error)
 }
 
+async function listen(): Promise<void> {
+  if (await tidy()) process.exit()
+  const server = createServer(serve)
+  server.on('error', (error) => {
+    console.error(`mesh: ${messageOf(error)}`)
+    process.exit(1)
+  })
+  // By rename: nobody finds a socket that does not listen yet.
+  server.listen(`${path}.new`, () => {
+    renameSync(`${path}.new`, path)
+    inode = inodeOf(path)
+    rmSync(`${path}.start`, { force: true })
+    // The commands that people wait for most.
+    if (purpose === 'cc') void import('../commands/cc.ts')
+    else void Promise.all([import('../commands/run.ts'), import('../commands/queries.ts')])
+  })
+}
+
 process.on('unhandledRejection', onUncaught)
 process.on('uncaughtException', onUncaught)
-if (await tidy()) process.exit()
-const server = createServer(serve)
-server.on('error', (error) => {
-  console.error(`mesh: ${messageOf(error)}`)
-  process.exit(1)
-})
-// By rename: nobody finds a socket that does not listen yet.
-server.listen(`${path}.new`, () => {
-  renameSync(`${path}.new`, path)
-  inode = inodeOf(path)
-  rmSync(`${path}.start`, { force: true })
-  // The commands that people wait for most.
-  if (purpose === 'cc') void import('../commands/cc.ts')
-  else void Promise.all([import('../commands/run.ts'), import('../commands/queries.ts')])
-})
+// In a bundle this module is a part of a script, which cannot wait.
+void listen()
