@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, readdirSync } from 'node:fs'
+import { existsSync, readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { z } from 'zod'
@@ -209,6 +209,47 @@ test(
       const { local, remote, remoteHit } = (await lastBuild(desk, env)).counts
       assert.equal((cpus === '0' ? 0 : local) + remote + remoteHit, 2)
     }
+  },
+)
+
+test(
+  'cc: a header that changes between two compiles of a build is in the second object',
+  { skip, timeout: 180_000 },
+  async (t) => {
+    await using farm = await openFarm(t)
+    const { desk } = farm
+    // With the old header, the second compile would be a cache hit, a job, a failed job, or a local compile.
+    const cases = [
+      ['hit', 'inc/hit.h', 'mesh cc gcc', ''],
+      ['job', 'inc/job.h', 'mesh cc gcc', '-DOTHER'],
+      ['failure', 'inc/failure.h', 'mesh cc gcc', '-DV=NEW'],
+      ['hidden', 'hidden.h', 'mesh cc gcc', ''],
+      ['local', 'inc/local.h', 'MESH_CC_LOCAL=1 mesh cc gcc', '-DOTHER'],
+    ] as const
+    const old = '#define V0 "BEFORE"\n'
+    desk.write('old', old)
+    desk.write('new', '#define V0 "EDITED"\n#define NEW V0\n')
+    const lines = cases.flatMap(([name, edited, compiler, option]) => {
+      desk.write(`${name}.c`, `#include "${name}.h"\nchar v[] = V;\n`)
+      desk.write(`inc/${name}.h`, old)
+      const compile = `${compiler} -w -DV=V0 -Iinc -c ${name}.c`
+      const show = `grep -aoE 'BEFORE|EDITED' ${name}.o`
+      const again = name === 'failure' ? compile : `${compile} ${option}`
+      return [
+        compile,
+        `cat new >${edited}; ${compile} ${option}`,
+        show,
+        `cat old >${edited}; ${again}`,
+        show,
+      ]
+    })
+    const { ctimeMs } = statSync(desk.write('Makefile', `all:\n\t${lines.join('\n\t')}\n`))
+    await until(
+      'the headers to be old enough to be remembered',
+      async () => Date.now() - ctimeMs > 2_100 || undefined,
+    )
+    const { stdout } = await succeeds(desk, 'make -s', { MESH_CC_FALLBACK: '0' })
+    assert.equal(stdout, 'EDITED\nBEFORE\n'.repeat(cases.length))
   },
 )
 

@@ -156,6 +156,7 @@ class Run {
     const plannedAtMs = context.clock.nowMs()
     const hit = await findResult(this.#cache, plan.key, () => build.stamp.current())
     if (hit !== undefined) {
+      await this.#checkToolchain(plan)
       if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
       if (this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
       if ((await this.#deliverIfValid(plan, hit)) === undefined)
@@ -185,8 +186,14 @@ class Run {
 
   /** Throws InputsChanged. An object that is newer than an edit which it lacks would never be built again. */
   async #checkUnchanged(plan: Plan): Promise<void> {
+    await this.#checkToolchain(plan)
     await plan.index.refresh()
     if (this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
+  }
+
+  /** Throws InputsChanged. A local compile needs no such check, so an edit after a pause does not wait for it. */
+  async #checkToolchain({ toolchain, key }: Plan): Promise<void> {
+    if (toolchain.isExpired && (await this.#plan()).key !== key) throw new InputsChanged()
   }
 
   /** Resolves to the reason why the result is not valid here, if there is one. */

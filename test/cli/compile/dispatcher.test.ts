@@ -75,7 +75,7 @@ test('cc: a short build uploads no compiler, and uses the local CPUs whatever th
   here[0]?.resolve({ code: 0 })
   assert.deepEqual(await after(), [0, 3])
   // The build proves to be longer.
-  assert.deepEqual(await after(2_500), [5, 3])
+  assert.deepEqual(await after(2_500), [4, 3])
 })
 
 test('cc: a large build uploads its compiler at once, and local CPUs take its jobs meanwhile', async () => {

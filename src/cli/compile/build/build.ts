@@ -209,7 +209,9 @@ export class Build {
     return {
       isCold,
       cpus: this.#status?.cpus.total,
-      idleCpusMax: isCancelled ? 0 : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
+      idleCpusMax: isCancelled
+        ? 0
+        : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
       isStalled:
         this.#connection?.request.isCrowded === true ||
         context.clock.nowMs() - checkedAtMs > CHECK_MS,

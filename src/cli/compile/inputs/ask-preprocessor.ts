@@ -24,7 +24,10 @@ const INCLUDE = /^#\s*(?:include_next|include|import|embed)\s*("[^"\n]+"|<[^>\n]
 const ADJACENT_STRINGS = /(?<!\\)"\s*(?:^#.*\s*)*"/gm
 
 /** Throws LocalOnly. */
-export async function askPreprocessor(context: Context, command: CompileCommand): Promise<Answer> {
+export async function askPreprocessor(
+  context: Pick<Context, 'cwd' | 'env' | 'gone'>,
+  command: CompileCommand,
+): Promise<Answer> {
   // A macro that the command defines itself does not read the clock.
   const macros = CLOCK_MACROS.filter(
     (macro) => !command.defines.some((one) => one.split('=')[0] === macro),

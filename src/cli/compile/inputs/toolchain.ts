@@ -38,6 +38,8 @@ export interface Toolchain extends BuiltIns {
   readonly isWrapper: boolean
   /** Whether a job prints the same words as the compiler here, which may be translated. */
   readonly hasSameMessages: boolean
+  /** The compiler must be asked again before a result that rests on this answer is used. */
+  readonly isExpired?: true
   readonly knowsSourceDateEpoch: boolean
   /** A command that makes the driver print what it would run, and the line that it prints here. */
   readonly check: { readonly words: readonly string[]; readonly expected: string }

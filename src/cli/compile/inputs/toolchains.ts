@@ -22,6 +22,8 @@ interface Known {
   /** `stamp` has the identities that the watched files had then. */
   readonly asked: Promise<{ toolchain: Toolchain; watched: readonly string[]; stamp: string }>
   readonly atMs: number
+  /** The compiler has answered, and is no wrapper. */
+  isUsable: boolean
 }
 
 export class Toolchains {
@@ -34,11 +36,11 @@ export class Toolchains {
     this.#index = index
   }
 
-  /** Throws LocalOnly. */
+  /** With `mayBeExpired`, an old answer whose files are unchanged is returned without asking again. Throws LocalOnly. */
   async of(
     context: Pick<Context, 'cwd' | 'env'>,
     command: CompileCommand,
-    cacheDirectory: string,
+    { cacheDirectory, mayBeExpired }: { cacheDirectory: string; mayBeExpired: boolean },
   ): Promise<Toolchain> {
     const { cwd, env } = context
     const { program, language, toolchainOptions } = command
@@ -48,12 +50,14 @@ export class Toolchains {
       [usesCwd(command, path) && cwd, VARIABLES.map((name) => env[name])],
     ])
     let known = this.#known.get(key)
-    if (known !== undefined && this.#clock.nowMs() - known.atMs < FRESH_MS) {
+    const isExpired = this.#clock.nowMs() - (known?.atMs ?? 0) >= FRESH_MS
+    if (known !== undefined && (!isExpired || (mayBeExpired && known.isUsable))) {
       const { toolchain, watched, stamp } = await known.asked
       const hasSameVariables = toolchain.variables.every(
         (name) => env[name] === toolchain.env[name],
       )
-      if (hasSameVariables && this.#stampOf(watched) === stamp) return toolchain
+      if (hasSameVariables && this.#stampOf(watched) === stamp)
+        return isExpired ? { ...toolchain, isExpired } : toolchain
     }
     const found = locate(program, { path, cwd })
     const asking = findTracer(cacheDirectory).then((tracer) =>
@@ -63,9 +67,11 @@ export class Toolchains {
       const watched = watchedPathsOf(toolchain, { cwd, path })
       return { toolchain, watched, stamp: this.#stampOf(watched) }
     })
-    known = { asked, atMs: this.#clock.nowMs() }
+    known = { asked, atMs: this.#clock.nowMs(), isUsable: false }
     remember(this.#known, key, known, KNOWN_MAX)
-    return (await asked).toolchain
+    const { toolchain } = await asked
+    known.isUsable = !toolchain.isWrapper
+    return toolchain
   }
 
   /** The files of a toolchain, with the links and directories on the way to them. */

@@ -31,7 +31,7 @@ const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-\w+
 const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
 
 export interface Asked {
-  readonly context: Context
+  readonly context: Pick<Context, 'cwd' | 'env' | 'gone'>
   readonly command: CompileCommand
   /** The command line as it was given, with its response files. */
   readonly words: readonly string[]
@@ -81,14 +81,17 @@ export class Planner {
   }
 
   /**
-   * With `presumedSinceMs`, the plan may have old versions of the files that were checked after that time, so no outcome of
-   * its job counts before `isOutdated` has been asked. Throws LocalOnly.
+   * With `presumedSinceMs`, the plan is a guess: it may have old versions of the files that were checked after that time,
+   * and an expired toolchain. The caller must check both before it uses a result. Throws LocalOnly.
    */
   async plan(asked: Asked, { mayRelocate = true, presumedSinceMs = Infinity } = {}): Promise<Plan> {
     const { context, command, cache } = asked
     checkCommand(asked)
     await this.#index.refresh()
-    const toolchain = await this.#toolchains.of(context, command, asked.settings.directory)
+    const toolchain = await this.#toolchains.of(context, command, {
+      cacheDirectory: asked.settings.directory,
+      mayBeExpired: presumedSinceMs < Infinity,
+    })
     if (toolchain.isWrapper && asked.images.length === 0)
       throw new LocalOnly(
         `${command.program} is or runs a wrapper, which may add options: name the compiler itself`,
@@ -234,7 +237,7 @@ export class Planner {
   }
 
   /** A compiler records `$PWD` where that is a name of its working directory. */
-  #spelledCwd({ cwd, env }: Context): string {
+  #spelledCwd({ cwd, env }: Asked['context']): string {
     const { PWD = cwd } = env
     const isSame = PWD.startsWith('/') && this.#index.walk(this.#index.root, PWD)?.node.path === cwd
     if (!isSame || PWD === cwd) return cwd
@@ -328,7 +331,7 @@ function sandboxClashOf({ layers }: Job): string | undefined {
 
 /** As ccache has it: a result with the date is valid for one day, and one with the time is never used again. */
 function clockOf(
-  { env }: Context,
+  { env }: Asked['context'],
   { knowsSourceDateEpoch }: Toolchain,
   answer: Answer | undefined,
   clock: Clock,

@@ -1,0 +1,62 @@
+/** A plan that guesses from earlier compiles is found to be outdated after any change. */
+import assert from 'node:assert/strict'
+import { realpathSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { systemClock } from '../../../src/base/clock.ts'
+import { systemRandom } from '../../../src/base/random.ts'
+import { readCommand } from '../../../src/cli/compile/command/compile-command.ts'
+import { settingsOf } from '../../../src/cli/compile/command/settings.ts'
+import { LocalCache } from '../../../src/cli/compile/job/local-cache.ts'
+import { Planner } from '../../../src/cli/compile/job/plan.ts'
+import { directoryWith } from '../../support/directory-with.ts'
+import { lacks } from '../../support/needs.ts'
+
+test(
+  'cc plan: a guess skips checked headers, and the final check sees each change',
+  { skip: lacks('gcc') },
+  async () => {
+    const cwd = realpathSync(
+      directoryWith({ 'a.c': '#include "a.h"\n#include "b.h"\n', 'a.h': '' }),
+    )
+    let nowMs = 1
+    // An hour later no file is recent enough to be read again for that reason.
+    const clock = { ...systemClock(), nowMs: () => nowMs, wallMs: () => Date.now() + 3_600_000 }
+    const env = { PATH: process.env['PATH'], MESH_CC_CACHE: directoryWith({}) }
+    const settings = settingsOf(env)
+    const cache = new LocalCache({ clock, random: systemRandom() }, settings)
+    const words = ['gcc', '-c', 'a.c']
+    const command = readCommand(words, cwd)
+    assert(command !== undefined)
+    const planner = new Planner(clock)
+    const asked = {
+      context: { cwd, env },
+      command,
+      words,
+      responseFiles: [],
+      images: [],
+      cache,
+      settings,
+    }
+    const guess = () => planner.plan(asked, { presumedSinceMs: 0 })
+
+    const first = await guess()
+    assert.equal(planner.isOutdated(await guess(), cache), false)
+    writeFileSync(join(cwd, 'b.h'), '')
+    assert.notEqual((await guess()).key, first.key, 'a new header is seen at once')
+    for (const change of [
+      () => writeFileSync(join(cwd, 'a.h'), 'int a;'),
+      () => rmSync(join(cwd, 'a.h')),
+    ]) {
+      const before = await guess()
+      change()
+      const stale = await guess()
+      assert.deepEqual([stale.key, planner.isOutdated(stale, cache)], [before.key, true])
+      assert.notEqual((await guess()).key, before.key)
+    }
+
+    nowMs += 60_000
+    assert.equal((await guess()).toolchain.isExpired, true)
+    assert.equal((await planner.plan(asked)).toolchain.isExpired, undefined)
+  },
+)
