@@ -35,13 +35,8 @@ export class EqualFiles {
     return isTwin
   }
 
-  get hasCopies(): boolean {
-    return this.#copiedBytes > 0
-  }
-
-  /** Follows a change of a tree without copies. False if the changed tree needs one. */
-  replace(removed: readonly FileEntry[], added: readonly FileEntry[]): boolean {
-    for (const file of removed) this.#seen.delete(keyOf(file))
-    return !added.some((file) => this.needsCopy(file))
+  /** Forgets files that were removed from the tree. */
+  remove(files: readonly FileEntry[]): void {
+    for (const file of files) this.#seen.delete(keyOf(file))
   }
 }

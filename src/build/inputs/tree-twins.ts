@@ -23,7 +23,7 @@ export class TreeTwins {
   /** Contents that had two names stay known, since the other name may be the link. */
   remove(files: readonly FileEntry[]): void {
     const single = files.filter(({ digest }) => !this.#digests.has(digest))
-    this.#equal.replace(single, [])
+    this.#equal.remove(single)
   }
 
   /** Whether a patched tree is sure to have every copy that a new tree would have. */
