@@ -395,7 +395,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMin: 0,
     operandsMax: 3,
     sentence:
-      'List jobs, the newest first; or show one. VERB: boost, cancel, diff, hold, release, retry.',
+      'List jobs, newest request first; or show one. VERB: boost, cancel, diff, hold, release, retry.',
     examples: [
       ['mesh jobs r-k3m9', 'of one request; any unique prefix is enough'],
       ['mesh jobs --state active --user ann/local', "one user's waiting and running jobs"],

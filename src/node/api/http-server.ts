@@ -203,7 +203,9 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     if (asker === undefined) throw new MeshError('MESH0001', 'nobody was asked who this is')
     return asker
   }
-  app.setErrorHandler((error, _request, reply) => sendProblem(reply, withCode(error), backend.log))
+  app.setErrorHandler((error, request, reply) =>
+    sendProblem(reply, withCode(error, request.raw), backend.log),
+  )
   app.setNotFoundHandler((request, reply) =>
     sendProblem(
       reply,
@@ -492,8 +494,10 @@ async function streamTo(
 }
 
 /** Refusals of the HTTP library are the client's mistakes and have a code of ours. */
-function withCode(error: unknown): unknown {
+function withCode(error: unknown, request: IncomingMessage): unknown {
   if (error instanceof MeshError) return error
+  if (request.errored === error)
+    return new MeshError('MESH0210', 'the client closed the connection during its request')
   if (hasCode(error, 'FST_ERR_CTP_BODY_TOO_LARGE'))
     return new MeshError('MESH0211', `the body is larger than ${API_BODY_BYTES_MAX} bytes`)
   if (
