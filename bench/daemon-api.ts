@@ -1,7 +1,7 @@
 /** What the benches ask a daemon over its socket without `mesh` in between. */
 import { request } from 'node:http'
 import type { Daemon } from '../scripts/cluster.ts'
-import { EntryJson, type Entry } from '../src/wire/tree.ts'
+import { EntryJson, type Entry } from '../src/wire/core/tree.ts'
 
 /** Has the daemon fetch all that is in the entry; throws with what it answered instead. */
 export async function fetchInto(daemon: Daemon, entry: Entry): Promise<void> {

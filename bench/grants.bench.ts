@@ -15,7 +15,7 @@ import type { Journal } from '../src/node/state/durable-state.ts'
 import { openCacheIndex } from '../src/node/caches/cache-index.ts'
 import { CACHE, openLevel } from '../src/store/open-level.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
-import { Fact } from '../src/wire/facts.ts'
+import { Fact } from '../src/wire/work/journal-records.ts'
 import { derivation, requestWire } from '../test/scheduler/samples.ts'
 import { newSigner, PullingNode, type Pulling } from './farm/pulling-nodes.ts'
 import {

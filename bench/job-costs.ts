@@ -2,7 +2,7 @@
 import { z } from 'zod'
 import { lastJson, openCluster, type Cluster } from '../scripts/cluster.ts'
 import { startSmallMesh, submit, type SmallMesh } from '../scripts/small-mesh.ts'
-import { JobView } from '../src/wire/api.ts'
+import { JobView } from '../src/wire/api/api.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { cpuSecondsBelow, ownCpuSeconds } from './processes.ts'
 import { compared, figure, median, timedFromNow, type Context, type Figures } from './subject.ts'

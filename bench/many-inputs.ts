@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { encode, Message, set } from '../src/gateway/grpc/protobuf.ts'
 import * as m from '../src/gateway/reapi/messages.ts'
-import { refOfBytes } from '../src/wire/digest.ts'
+import { refOfBytes } from '../src/wire/core/digest.ts'
 import { CAS, type RemoteClient } from '../test/gateway/reapi/remote-client.ts'
 import { timed } from './subject.ts'
 

@@ -10,7 +10,7 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { z } from 'zod'
 import { openCluster, type Cluster, type Daemon } from '../scripts/cluster.ts'
-import { JobView, NodeView } from '../src/wire/api.ts'
+import { JobView, NodeView } from '../src/wire/api/api.ts'
 import { askDaemon } from './daemon-api.ts'
 import { figure, type Context, type Subject } from './subject.ts'
 

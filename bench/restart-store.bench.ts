@@ -9,7 +9,7 @@ import { pino } from 'pino'
 import { systemClock } from '../src/base/clock.ts'
 import { nextTurn } from '../src/io/async/map-limited.ts'
 import { openFsBlobStore, type FsBlobStore } from '../src/store/fs-blob-store.ts'
-import { sha256 } from '../src/wire/digest.ts'
+import { sha256 } from '../src/wire/core/digest.ts'
 import { figure, timed, type Subject } from './subject.ts'
 
 const BLOBS = 1_000_000

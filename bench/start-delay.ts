@@ -1,7 +1,7 @@
 /** How soon a job starts. */
 import { z } from 'zod'
 import { lastJson, type Cluster, type Daemon } from '../scripts/cluster.ts'
-import { JobView, RequestView } from '../src/wire/api.ts'
+import { JobView, RequestView } from '../src/wire/api/api.ts'
 
 /** Milliseconds from the submission of a request to the start of its first job. */
 export async function startDelayMs(

@@ -7,7 +7,7 @@
 import { mkdir, readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { openCluster, run, type Cluster, type Daemon } from '../scripts/cluster.ts'
-import { parseCid, sha256 } from '../src/wire/digest.ts'
+import { parseCid, sha256 } from '../src/wire/core/digest.ts'
 import { fetchInto, metric } from './daemon-api.ts'
 import { figure, type Context, type Subject } from './subject.ts'
 

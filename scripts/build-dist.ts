@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { compileProgram, CROSS_COMPILERS, findCompiler } from '../src/install/c-program.ts'
 import { HELPER } from '../src/build/sandbox/helper-program.ts'
 import { GUEST_INIT, LAUNCHER } from '../src/build/vm/vm-programs.ts'
-import { TRACER } from '../src/cli/compile/trace/tracer.ts'
+import { TRACER } from '../src/compile/trace/tracer.ts'
 import { bundle } from './bundle.ts'
 import { compileSmallParts } from './compile-small.ts'
 

@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { hasCode } from '../src/base/errors.ts'
-import { NODE_FILE, NodeFile } from '../src/wire/node-file.ts'
+import { NODE_FILE, NodeFile } from '../src/wire/machines/node-file.ts'
 
 /** The programs of this checkout. */
 const BIN = join(import.meta.dirname, '../bin')

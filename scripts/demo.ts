@@ -12,7 +12,7 @@ import { parseArgs } from 'node:util'
 import { z } from 'zod'
 import { sourcesDirectory } from '../examples/leveldb/steps.ts'
 import { EXIT, messageOf } from '../src/base/errors.ts'
-import { JobView } from '../src/wire/api.ts'
+import { JobView } from '../src/wire/api/api.ts'
 import { interruptSignal, lastJson, openCluster, type Cluster, type Daemon } from './cluster.ts'
 import { RESULT, startSmallMesh, submit, SubmitFailed } from './small-mesh.ts'
 

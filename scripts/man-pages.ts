@@ -5,7 +5,7 @@ import {
   optionsOf,
   type CommandSpec,
   type OptionSpec,
-} from '../src/cli/invocation/command.ts'
+} from '../src/client/invocation/command.ts'
 import { nodeHelp } from '../src/node/program/commands/node-help.ts'
 
 /** By file name. */

@@ -11,12 +11,12 @@ import {
   PREFER_BRIEF,
   RequestState,
   ShellQuery,
-} from '../src/wire/api.ts'
-import { Span } from '../src/wire/caches.ts'
-import { DeedQuery } from '../src/wire/deeds.ts'
-import { DigestHex } from '../src/wire/digest.ts'
-import { HISTORY_MINUTES_MAX } from '../src/wire/timeline.ts'
-import { TokenQuery } from '../src/wire/trust/members.ts'
+} from '../src/wire/api/api.ts'
+import { Span } from '../src/wire/caches/caches.ts'
+import { DeedQuery } from '../src/wire/trust/audit-entries.ts'
+import { DigestHex } from '../src/wire/core/digest.ts'
+import { HISTORY_MINUTES_MAX } from '../src/wire/work/timeline.ts'
+import { TokenQuery } from '../src/wire/api/members.ts'
 import type { SchemaName } from './openapi-schemas.ts'
 
 /** JSON with that schema, a JSON array of it, one JSON value per line, or a media type without a schema. */

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { chromium, type Page } from 'playwright-core'
 import { z } from 'zod'
 import { sourcesDirectory } from '../examples/leveldb/steps.ts'
-import { RequestView } from '../src/wire/api.ts'
+import { RequestView } from '../src/wire/api/api.ts'
 import { interruptSignal, lastJson, openCluster, until, type Daemon } from './cluster.ts'
 
 const ROOT = join(import.meta.dirname, '..')

@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { z } from 'zod'
 import { EXIT } from '../src/base/errors.ts'
-import { Bytes, NodeView } from '../src/wire/api.ts'
+import { Bytes, NodeView } from '../src/wire/api/api.ts'
 import { lastJson, until, type Cluster, type Daemon, type DaemonOptions } from './cluster.ts'
 
 /** What `mesh submit --json` prints, as far as the demo reads it; the rest is passed on as it is. */

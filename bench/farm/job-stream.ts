@@ -1,5 +1,5 @@
 /** Jobs that come one by one, as the farm's scheduler gets them: each a request of its own. */
-import type { RequestWire } from '../../src/wire/facts.ts'
+import type { RequestWire } from '../../src/wire/work/journal-records.ts'
 import type { Dice } from '../../test/sim/dice.ts'
 import type { MeshFarm } from './mesh-farm.ts'
 import type { TaskGraph } from './task-graph.ts'

@@ -8,15 +8,15 @@
 import type { Timer } from '../../src/base/clock.ts'
 import type { Desired, Effect, Event, Grant, Moment } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import type { Derivation, InputRef } from '../../src/wire/derivation.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
-import type { RequestWire } from '../../src/wire/facts.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
+import type { Derivation, InputRef } from '../../src/wire/jobs/derivation.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
+import type { RequestWire } from '../../src/wire/work/journal-records.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import {
   HEARTBEAT_MS,
   type FinishedAttempt,
   type SyncMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import {
   derivation,
   environment,

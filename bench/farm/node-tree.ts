@@ -14,11 +14,11 @@ import {
 } from '../../src/node/coordinator/uplink/uplink-session.ts'
 import type { Effect, Event } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import { actionDigest, decodeAction } from '../../src/wire/action.ts'
+import { actionDigest, decodeAction } from '../../src/wire/jobs/action.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import type { PeerRecord } from '../../src/wire/peer-record.ts'
-import { signResult, type ActionResult } from '../../src/wire/result.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
+import { signResult, type ActionResult } from '../../src/wire/jobs/result.ts'
 import {
   FEATURE_TREE,
   HEARTBEAT_MS,
@@ -27,7 +27,7 @@ import {
   type FinishedAttempt,
   type Lease,
   type SyncMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import {
   derivation,
   environment,

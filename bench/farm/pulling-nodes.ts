@@ -7,13 +7,13 @@ import { desiredMessage } from '../../src/node/coordinator/children/desired-mess
 import type { Driver } from '../../src/node/coordinator/driver/driver.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
-import { signResult } from '../../src/wire/result.ts'
-import { peerIdOf, type Signer } from '../../src/wire/signature.ts'
+import { signResult } from '../../src/wire/jobs/result.ts'
+import { peerIdOf, type Signer } from '../../src/wire/core/signature.ts'
 import {
   WorkMessage,
   type FinishedAttempt,
   type SyncMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import { environment, GIB, resultOf } from '../../test/scheduler/samples.ts'
 import { failed } from '../../test/scheduler/world.ts'
 

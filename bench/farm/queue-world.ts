@@ -6,9 +6,9 @@
  */
 import type { Desired, Effect, Event, Grant, Moment } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
-import type { FinishedAttempt } from '../../src/wire/work-messages.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
+import type { FinishedAttempt } from '../../src/wire/work/work-messages.ts'
 import {
   derivation,
   environment,

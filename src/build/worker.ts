@@ -11,12 +11,12 @@ import type { Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/file-workers.ts'
-import { entriesOfAction, type Action } from '../wire/action.ts'
-import { isCompile } from '../wire/compile-action.ts'
+import { entriesOfAction, type Action } from '../wire/jobs/action.ts'
+import { isCompile } from '../wire/jobs/compile-action.ts'
 import { diskSpace } from '../io/fs/disk-space.ts'
-import type { Usage } from '../wire/result.ts'
-import type { Signer } from '../wire/signature.ts'
-import type { Entry } from '../wire/tree.ts'
+import type { Usage } from '../wire/jobs/result.ts'
+import type { Signer } from '../wire/core/signature.ts'
+import type { Entry } from '../wire/core/tree.ts'
 import {
   sameLimits,
   type AttemptOutcome,
@@ -24,7 +24,7 @@ import {
   type Lease,
   type Limits,
   type RunningAttempt,
-} from '../wire/work-messages.ts'
+} from '../wire/work/work-messages.ts'
 import type { AcceptanceChecks } from './host/acceptance-checks.ts'
 import type { AttemptRecords } from './attempt/attempt-records.ts'
 import { Attempt, type LiveLog } from './attempt/attempt.ts'
@@ -59,10 +59,10 @@ import { slotLeaseOf, type SlotLease } from './slots/job-lease.ts'
 import { LeasedSlots } from './slots/leased-slots.ts'
 import type { SendReport } from './slots/slot-reporter.ts'
 import type { StartedJob } from './slots/slot.ts'
-import type { Userland } from '../wire/environment.ts'
+import type { Userland } from '../wire/jobs/environment.ts'
 import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
-import type { Digest } from '../wire/digest.ts'
-import { OVERLAID_VARIABLE } from '../wire/remote-action.ts'
+import type { Digest } from '../wire/core/digest.ts'
+import { OVERLAID_VARIABLE } from '../wire/jobs/remote-action.ts'
 
 /** With less than this free on its disk a build that fails has failed for want of room. */
 const DISK_FULL_BYTES = 256 * 1024

@@ -6,9 +6,9 @@
  */
 import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
-import { DERIVATIONS_MAX, tooManyDerivations } from '../wire/derivation.ts'
+import { DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/derivation.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
-import { ProjectFiles } from './compile/project-files.ts'
+import { ProjectFiles } from '../compile/cc/project-files.ts'
 
 export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>

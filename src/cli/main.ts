@@ -4,9 +4,9 @@ import { hasCode } from '../base/errors.ts'
 import { keepAlive } from '../base/keep-alive.ts'
 import { systemRandom } from '../base/random.ts'
 import { drained } from '../io/async/drained.ts'
-import type { Context, Output } from './invocation/context.ts'
+import type { Context, Output } from '../client/invocation/context.ts'
 import { runCommandLine, tellError } from './dispatch/run-command-line.ts'
-import { styleOf } from './text/style.ts'
+import { styleOf } from '../client/text/style.ts'
 
 /** Exit code of a program that writes to a closed pipe (128 + SIGPIPE). */
 const EXIT_BROKEN_PIPE = 141

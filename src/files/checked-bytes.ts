@@ -1,6 +1,6 @@
 /** Checks the bytes of a blob against its digest and size while they are read. */
 import { MeshError } from '../base/errors.ts'
-import { cidOf, Hasher, type BlobRef } from '../wire/digest.ts'
+import { cidOf, Hasher, type BlobRef } from '../wire/core/digest.ts'
 
 /** Passes on at most `ref.size` bytes. Throws MESH0502 after the last of them if they are not the blob. */
 export async function* checkedBytes(

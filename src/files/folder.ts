@@ -1,8 +1,8 @@
 /** Encodes a directory that was assembled in memory as tree listings. */
 import { MeshError } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import { sha256, type Digest } from '../wire/digest.ts'
-import { encodeTree, TREE_DEPTH_MAX, TREE_ENTRIES_MAX, type Entry } from '../wire/tree.ts'
+import { sha256, type Digest } from '../wire/core/digest.ts'
+import { encodeTree, TREE_DEPTH_MAX, TREE_ENTRIES_MAX, type Entry } from '../wire/core/tree.ts'
 
 export type Folder = Map<string, Entry | Folder>
 type Directory = Extract<Entry, { kind: 'dir' }>

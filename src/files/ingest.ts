@@ -7,8 +7,8 @@
  */
 import { closeSync, constants, fstatSync, openSync, readSync, type BigIntStats } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
-import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef } from '../wire/digest.ts'
-import type { Entry } from '../wire/tree.ts'
+import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef } from '../wire/core/digest.ts'
+import type { Entry } from '../wire/core/tree.ts'
 import { PIECE_BYTES, readAt } from '../io/fs/file-io.ts'
 import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
 import { changed, kindOf, refused, unreadable } from './refusal.ts'

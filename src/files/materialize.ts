@@ -2,15 +2,15 @@
  * Materializes a tree as files, directories and links in the user's file system.
  *
  * Writes only below directories that it created, opens files exclusively and follows no link; tree names cannot escape
- * (wire/tree.ts). Symbolic link targets are written unchanged. Bytes are verified against their digests.
+ * (wire/core/tree.ts). Symbolic link targets are written unchanged. Bytes are verified against their digests.
  */
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { mkdir, rm, symlink } from 'node:fs/promises'
 import { join } from 'node:path'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import type { BlobRef } from '../wire/digest.ts'
-import { decodeTree, TREE_DEPTH_MAX, type Entry } from '../wire/tree.ts'
+import type { BlobRef } from '../wire/core/digest.ts'
+import { decodeTree, TREE_DEPTH_MAX, type Entry } from '../wire/core/tree.ts'
 import { checkedBytes } from './checked-bytes.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { mapLimited } from '../io/async/map-limited.ts'

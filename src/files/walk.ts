@@ -8,7 +8,7 @@
 import { lstatSync, opendirSync, readdirSync, readlinkSync, type BigIntStats } from 'node:fs'
 import { join } from 'node:path'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import { sha256, type BlobRef } from '../wire/digest.ts'
+import { sha256, type BlobRef } from '../wire/core/digest.ts'
 import {
   encodeTree,
   TARGET_BYTES_MAX,
@@ -16,7 +16,7 @@ import {
   TREE_ENTRIES_MAX,
   type Entry,
   type TreeEntry,
-} from '../wire/tree.ts'
+} from '../wire/core/tree.ts'
 import { matchesAny } from './path-globs.ts'
 import { kindOf, refused, tooLarge, unreadable } from './refusal.ts'
 

@@ -6,8 +6,8 @@
  * make another list. Runs in worker threads as well: imports nothing but wire.
  */
 import { hash as hashOf } from 'node:crypto'
-import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../wire/chunk-list.ts'
-import { Hasher } from '../wire/digest.ts'
+import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../wire/blobs/chunk-list.ts'
+import { Hasher } from '../wire/core/digest.ts'
 
 /** Up to here a cut must satisfy the strict mask (20 bits), from here on the loose one (16): lengths gather around it. */
 const USUAL_BYTES = 256 * 1024

@@ -1,8 +1,8 @@
 /** The mesh as a user of it sees it: what clients of other protocols need to have something built. */
 import type { DirectPort } from '../jobs/port.ts'
-import { Event } from '../wire/api.ts'
+import { Event } from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
-import type { ApiAnswer } from '../wire/work-messages.ts'
+import type { ApiAnswer } from '../wire/work/work-messages.ts'
 import type { Announce } from './nix/store-objects.ts'
 
 /** The requests of one user. */

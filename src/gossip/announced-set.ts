@@ -9,9 +9,9 @@ import {
   ANNOUNCEMENT_ITEMS_MAX,
   type Announcement,
   type Fingerprint,
-} from '../wire/announcement.ts'
-import type { Digest } from '../wire/digest.ts'
-import { isSameSet, SetDigest } from '../wire/set-digest.ts'
+} from '../wire/core/announcement.ts'
+import type { Digest } from '../wire/core/digest.ts'
+import { isSameSet, SetDigest } from '../wire/core/set-digest.ts'
 
 type Change = 'added' | 'gone'
 

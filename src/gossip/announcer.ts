@@ -17,8 +17,8 @@ import {
   ANNOUNCED_MS,
   type Announced,
   type Announcement,
-} from '../wire/announcement.ts'
-import type { Digest } from '../wire/digest.ts'
+} from '../wire/core/announcement.ts'
+import type { Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
 import type { BlobDirectory } from './directory.ts'
 

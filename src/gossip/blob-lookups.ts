@@ -9,14 +9,14 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock, type Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
-import type { BlobRef, Digest } from '../wire/digest.ts'
-import type { PeerRecord } from '../wire/peer-record.ts'
+import type { BlobRef, Digest } from '../wire/core/digest.ts'
+import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import {
   ABSENT_ITEMS_MAX,
   LOCATE_ITEMS_MAX,
   type BlobLocations,
   type Question,
-} from '../wire/work-messages.ts'
+} from '../wire/work/work-messages.ts'
 import { ANNOUNCE_BYTES_MIN } from './announcer.ts'
 import type { BlobDirectory } from './directory.ts'
 import { NobodyCache, type Doubts } from './nobody-cache.ts'

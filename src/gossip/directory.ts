@@ -4,7 +4,7 @@
  * The announcer (announcer.ts) and the lookups (blob-lookups.ts) also work with several index nodes, which
  * test/sim/routing.test.ts simulates.
  */
-import type { Digest } from '../wire/digest.ts'
+import type { Digest } from '../wire/core/digest.ts'
 
 export interface BlobDirectory {
   readonly indexNodes: readonly string[]

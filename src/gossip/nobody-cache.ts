@@ -3,8 +3,8 @@
  * Whoever is told that it came takes it out. Pure.
  */
 import { oldestOf } from '../base/oldest.ts'
-import type { Digest } from '../wire/digest.ts'
-import type { PeerRecord } from '../wire/peer-record.ts'
+import type { Digest } from '../wire/core/digest.ts'
+import type { PeerRecord } from '../wire/trust/peer-record.ts'
 
 const FIRST_MS = 5_000
 const GROWTH = 4

@@ -13,10 +13,10 @@ import {
   ANNOUNCED_MS,
   type Announcement,
   type Fingerprint,
-} from '../wire/announcement.ts'
+} from '../wire/core/announcement.ts'
 import { oldestOf } from '../base/oldest.ts'
-import type { Digest } from '../wire/digest.ts'
-import { isSameSet } from '../wire/set-digest.ts'
+import type { Digest } from '../wire/core/digest.ts'
+import { isSameSet } from '../wire/core/set-digest.ts'
 
 export const PROVIDERS_PER_DIGEST_MAX = 8
 const PROVIDED_DIGESTS_MAX = 200_000

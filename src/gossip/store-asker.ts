@@ -5,9 +5,9 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
-import { HAVE_ITEMS_MAX } from '../wire/cas-messages.ts'
-import type { Digest } from '../wire/digest.ts'
-import type { PeerRecord } from '../wire/peer-record.ts'
+import { HAVE_ITEMS_MAX } from '../wire/blobs/cas-messages.ts'
+import type { Digest } from '../wire/core/digest.ts'
+import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import { orAborted } from '../base/or-aborted.ts'
 
 /** Store nodes that are asked in one search; more are named unasked. */

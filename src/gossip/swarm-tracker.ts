@@ -5,7 +5,7 @@
  * Bounded in blobs, in peers of each, and in blobs of one peer; the one that was joined longest ago goes. Pure.
  */
 import { randomFraction, type Random } from '../base/random.ts'
-import type { Digest } from '../wire/digest.ts'
+import type { Digest } from '../wire/core/digest.ts'
 
 /** A partial provider is named for this long after it asked. */
 export const PARTIAL_MS = 120_000

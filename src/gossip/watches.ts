@@ -2,7 +2,7 @@
  * "Tell me when": who waits for a digest that nobody has. One word for each, when somebody has it; without
  * it, the wait ends by itself. So a digest that does not exist costs nothing while it is wanted. Pure.
  */
-import type { Digest } from '../wire/digest.ts'
+import type { Digest } from '../wire/core/digest.ts'
 
 /** A wait that is not renewed ends after this. */
 export const WATCH_MS = 3600_000

@@ -5,7 +5,7 @@ import { chmod, mkdir, mkdtemp, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { findTool, SEARCH_PATH } from '../io/fs/tool-path.ts'
-import { sha256 } from '../wire/digest.ts'
+import { sha256 } from '../wire/core/digest.ts'
 import { hardeningFlags, PRELOAD_FLAGS, STATIC_FLAGS, STRICT_FLAGS } from './c-flags.ts'
 
 const COMPILE_MS = 60_000

@@ -3,7 +3,7 @@ import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pipeline, Readable } from 'node:stream'
 import { createGzip } from 'node:zlib'
-import { Hasher, sha256 } from '../wire/digest.ts'
+import { Hasher, sha256 } from '../wire/core/digest.ts'
 import { installationFiles, NODE_PROGRAMS, type Arch } from './installation.ts'
 import { bytesOf, tarOf } from '../formats/tar-writer.ts'
 

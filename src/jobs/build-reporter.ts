@@ -1,6 +1,6 @@
 /** Sends a build's own counts to its open requests. A report also keeps a request open. */
 import type { Clock, Timer } from '../base/clock.ts'
-import type { ReportOrder } from '../wire/build-report.ts'
+import type { ReportOrder } from '../wire/jobs/build-report.ts'
 import type { JobPort } from './port.ts'
 
 const REPORT_MS = 5_000

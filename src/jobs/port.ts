@@ -7,10 +7,10 @@ import {
   type JobResult,
   type RequestView,
   type Submission,
-} from '../wire/api.ts'
+} from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
-import type { Derivation } from '../wire/derivation.ts'
-import type { DirectJob, DirectOutcome } from '../wire/direct-jobs.ts'
+import type { Derivation } from '../wire/jobs/derivation.ts'
+import type { DirectJob, DirectOutcome } from '../wire/api/direct-jobs.ts'
 
 export type Part = Omit<Submission, 'noWait'>
 

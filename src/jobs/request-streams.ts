@@ -1,7 +1,7 @@
 /** Follows the events of the requests that have a client's jobs, with one stream for each request. */
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
-import type { Event } from '../wire/api.ts'
+import type { Event } from '../wire/api/api.ts'
 import type { JobPort, Taker } from './port.ts'
 import { RootDeadline, type RootPatience } from './root-deadline.ts'
 

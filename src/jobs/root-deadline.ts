@@ -1,6 +1,6 @@
 /** Limits how long a build waits for a lost root. Build tools do not show what a job waits for. */
 import type { Clock, Timer } from '../base/clock.ts'
-import type { Event } from '../wire/api.ts'
+import type { Event } from '../wire/api/api.ts'
 
 export interface RootPatience {
   waitMs(): number

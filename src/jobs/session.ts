@@ -3,15 +3,15 @@
  * every other case the job goes to another slot, or its end comes from the root.
  */
 import type { Clock, Timer } from '../base/clock.ts'
-import type { Digest } from '../wire/digest.ts'
-import type { DirectOutcome } from '../wire/direct-jobs.ts'
+import type { Digest } from '../wire/core/digest.ts'
+import type { DirectOutcome } from '../wire/api/direct-jobs.ts'
 import {
   RETURNED_JOBS_MAX,
   shapeOf,
   type DirectUpdate,
   type Pool,
   type ReturnedJobs,
-} from '../wire/direct.ts'
+} from '../wire/jobs/direct.ts'
 import type { Ending, Job, JobPort } from './port.ts'
 
 /** After this many cache misses in a row, a job that may run twice does not wait for its lookup. */

@@ -1,7 +1,7 @@
 /** Reads what Nix writes: numbers of 64 bits, strings behind their lengths, and archives of both. */
 import { MeshError } from '../base/errors.ts'
 import { shortened } from '../base/shortened.ts'
-import { TARGET_BYTES_MAX } from '../wire/tree.ts'
+import { TARGET_BYTES_MAX } from '../wire/core/tree.ts'
 import { paddingOf } from './nar.ts'
 
 /** The longest word of an archive: a name, or the target of a link. */

@@ -7,7 +7,7 @@
  */
 import { MeshError } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import { isDigest, refOfBytes, type BlobRef } from '../wire/digest.ts'
+import { isDigest, refOfBytes, type BlobRef } from '../wire/core/digest.ts'
 import {
   decodeTree,
   encodeTree,
@@ -15,7 +15,7 @@ import {
   sameEntry,
   type Entry,
   type TreeEntry,
-} from '../wire/tree.ts'
+} from '../wire/core/tree.ts'
 import type { NarSum } from './nar.ts'
 import { baseOf, parseStorePath } from './store-path.ts'
 

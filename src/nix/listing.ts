@@ -1,5 +1,5 @@
 /** The files of an object as binary caches list them (`HASH.ls`), each with its place in the archive. */
-import { decodeTree, type Entry } from '../wire/tree.ts'
+import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import { narString, paddingOf, type PourBlob } from './nar.ts'
 
 type Listed =

@@ -14,10 +14,10 @@ import {
   type InputRef,
   type Needs,
   type RunLimits,
-} from '../wire/derivation.ts'
-import { refOfBytes } from '../wire/digest.ts'
-import { systemNamed } from '../wire/systems.ts'
-import { encodeTree, type Entry } from '../wire/tree.ts'
+} from '../wire/jobs/derivation.ts'
+import { refOfBytes } from '../wire/core/digest.ts'
+import { systemNamed } from '../wire/core/systems.ts'
+import { encodeTree, type Entry } from '../wire/core/tree.ts'
 import { Attributes } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import { printDerivation, type StoreDerivation } from './derivation-text.ts'

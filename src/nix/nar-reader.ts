@@ -2,7 +2,7 @@
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { SMALL_FILE_BYTES } from '../files/ingest.ts'
 import { MeshError } from '../base/errors.ts'
-import { BLOB_BYTES_MAX, Hasher, refOfBytes, type BlobRef } from '../wire/digest.ts'
+import { BLOB_BYTES_MAX, Hasher, refOfBytes, type BlobRef } from '../wire/core/digest.ts'
 import {
   compareNames,
   encodeTree,
@@ -11,7 +11,7 @@ import {
   TREE_ENTRIES_MAX,
   type Entry,
   type TreeEntry,
-} from '../wire/tree.ts'
+} from '../wire/core/tree.ts'
 import { ByteReader, malformed } from './byte-reader.ts'
 import { NAR_MAGIC, type NarSum } from './nar.ts'
 

@@ -1,6 +1,6 @@
 /** Archives of Nix and Guix: the one sequence of bytes that a file, link or directory has. */
-import { Hasher, type BlobRef, type Digest } from '../wire/digest.ts'
-import { decodeTree, type Entry } from '../wire/tree.ts'
+import { Hasher, type BlobRef, type Digest } from '../wire/core/digest.ts'
+import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import type { ReadBlob } from '../files/materialize.ts'
 
 export const NAR_MAGIC = 'nix-archive-1'

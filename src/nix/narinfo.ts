@@ -5,7 +5,7 @@ import { collectBytes } from '../io/async/collect-bytes.ts'
 import { parseHash } from './hash-text.ts'
 import { encodeNix32 } from './nix32.ts'
 import type { NarSum } from './nar.ts'
-import { isDigest } from '../wire/digest.ts'
+import { isDigest } from '../wire/core/digest.ts'
 import { baseOf, isBaseName, parseStorePath, type StoreDirectory } from './store-path.ts'
 
 const INFO_BYTES_MAX = 1024 * 1024

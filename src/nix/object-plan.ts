@@ -2,8 +2,8 @@
  * How a build gets objects that exist already: from a closure in the mesh, or by jobs that fetch them from binary
  * caches, each after what it refers to. So workers fetch them, and nobody passes them on.
  */
-import { OBJECTS, type Derivation, type InputRef } from '../wire/derivation.ts'
-import { refOfBytes, type BlobRef, type Digest } from '../wire/digest.ts'
+import { OBJECTS, type Derivation, type InputRef } from '../wire/jobs/derivation.ts'
+import { refOfBytes, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { inputNamed, nameOfDerivation, objectsDerivation } from './mesh-derivation.ts'
 import { printNarInfo, type NarInfo } from './narinfo.ts'
 

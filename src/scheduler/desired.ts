@@ -1,10 +1,15 @@
 /**
  * The desired state of a node, as the next message tells it.
  */
-import { encoded, makeAction, type Action } from '../wire/action.ts'
-import { DEFAULT_LIMITS, VERIFY_MAX } from '../wire/derivation.ts'
-import { toolOf, type Environment } from '../wire/environment.ts'
-import { FEATURE_TREE, TOOLS_WANTED_MAX, type Lease, type Limits } from '../wire/work-messages.ts'
+import { encoded, makeAction, type Action } from '../wire/jobs/action.ts'
+import { DEFAULT_LIMITS, VERIFY_MAX } from '../wire/jobs/derivation.ts'
+import { toolOf, type Environment } from '../wire/jobs/environment.ts'
+import {
+  FEATURE_TREE,
+  TOOLS_WANTED_MAX,
+  type Lease,
+  type Limits,
+} from '../wire/work/work-messages.ts'
 import type { Ledger } from './state/ledger.ts'
 import type { Queues } from './queue/queue.ts'
 import type { Allotments } from './plan/allotments.ts'
@@ -20,7 +25,7 @@ import type { NodeEntry } from './state/node-entry.ts'
 import { classOf } from './match/requirement-wire.ts'
 import { fingerprintOfUserland } from './match/userlands.ts'
 import type { Parent } from './tree/parent.ts'
-import { programNameOf } from '../wire/tool-search.ts'
+import { programNameOf } from '../wire/jobs/tool-search.ts'
 
 /** Nodes to be avoided that a lease names. */
 const AVOID_MAX = 64

@@ -7,10 +7,10 @@
  *
  * An event changes facts and marks what it touched. Then `settling` looks at the marks, and what can be granted is granted.
  */
-import type { Place } from '../wire/derivation.ts'
-import type { Fact, NodeRef, RequestWire } from '../wire/facts.ts'
-import type { PeerRecord } from '../wire/peer-record.ts'
-import type { Lease, SyncMessage } from '../wire/work-messages.ts'
+import type { Place } from '../wire/jobs/derivation.ts'
+import type { Fact, NodeRef, RequestWire } from '../wire/work/journal-records.ts'
+import type { PeerRecord } from '../wire/trust/peer-record.ts'
+import type { Lease, SyncMessage } from '../wire/work/work-messages.ts'
 import type { Explainer } from './explain/explainer.ts'
 import type { Drains } from './nodes/drains.ts'
 import type { NodeSlots } from './nodes/node-slots.ts'

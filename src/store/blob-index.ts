@@ -10,7 +10,7 @@ import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
-import { digestFromBytes, type Digest } from '../wire/digest.ts'
+import { digestFromBytes, type Digest } from '../wire/core/digest.ts'
 import type { StoreStats } from './blob-store.ts'
 import {
   changed,

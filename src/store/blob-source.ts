@@ -2,8 +2,8 @@
  * The one interface of everything that blobs are fetched from: peers over HTTP or over a frame channel,
  * and plain HTTP mirrors. A source is asked and may fail or lie; only the store decides what is true.
  */
-import type { ChunkList } from '../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../wire/digest.ts'
+import type { ChunkList } from '../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../wire/core/digest.ts'
 
 /** Blobs up to this size are fetched many at a time and held in memory. */
 export const SMALL_BLOB_BYTES_MAX = 256 * 1024

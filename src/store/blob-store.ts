@@ -5,8 +5,8 @@
  * what is visible never changes. A blob may be evicted at any moment, also between `has` and `open`: not
  * found is therefore a value everywhere. A reader that has opened a blob keeps it to the end.
  */
-import type { BlobRef, Digest } from '../wire/digest.ts'
-import type { Entry } from '../wire/tree.ts'
+import type { BlobRef, Digest } from '../wire/core/digest.ts'
+import type { Entry } from '../wire/core/tree.ts'
 
 /** Part of a blob; without `lengthBytes` to its end. A range that begins beyond the end is empty. */
 export interface BlobRange {

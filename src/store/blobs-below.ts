@@ -1,8 +1,8 @@
 /** Lists what a store has to hand over for some entries. */
 import { MeshError } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import { cidOf, type BlobRef, type Digest } from '../wire/digest.ts'
-import { decodeTree, type Entry } from '../wire/tree.ts'
+import { cidOf, type BlobRef, type Digest } from '../wire/core/digest.ts'
+import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import type { BlobStore } from './blob-store.ts'
 
 /** Each blob once, a directory before its contents. Throws MESH0501 for a listing that the store lacks. */

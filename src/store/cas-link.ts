@@ -21,10 +21,10 @@ import {
   FEATURE_ZSTD,
   OFFER_ITEMS_MAX,
   type CasMessage,
-} from '../wire/cas-messages.ts'
-import type { BlobRef, Digest } from '../wire/digest.ts'
+} from '../wire/blobs/cas-messages.ts'
+import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../wire/codec/frame-channel.ts'
-import type { PeerRecord } from '../wire/peer-record.ts'
+import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import { SourceError, STALL_MS, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
 import type { BulkConnection } from './bulk/bulk-connection.ts'
@@ -73,7 +73,7 @@ export interface CasLinkOptions {
   /** Without one this end only asks. */
   readonly store?: BlobStore
   readonly mayRead?: (digest: Digest) => boolean
-  /** Encoded chunk lists of what is in the store, for peers that ask (wire/chunk-list.ts). */
+  /** Encoded chunk lists of what is in the store, for peers that ask (wire/blobs/chunk-list.ts). */
   readonly encodedListOf?: ((digest: Digest) => Promise<Uint8Array | undefined>) | undefined
   readonly listings?: ListingSender | undefined
   /** The swarms that this end takes part in. */

@@ -1,6 +1,6 @@
 /** Checks that received bytes are those of their digest: every store does. */
 import { MeshError } from '../base/errors.ts'
-import { BLOB_BYTES_MAX, cidOf, type BlobRef } from '../wire/digest.ts'
+import { BLOB_BYTES_MAX, cidOf, type BlobRef } from '../wire/core/digest.ts'
 
 /** Throws MESH0502 unless `got` is what was expected. */
 export function checkDigest(got: BlobRef, expected: BlobRef | undefined): void {

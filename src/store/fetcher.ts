@@ -11,9 +11,9 @@ import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
 import { mapLimited } from '../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import { isChunked, type ChunkList } from '../wire/chunk-list.ts'
-import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/digest.ts'
-import { blobOf, decodeTree, type Entry, type Tree } from '../wire/tree.ts'
+import { isChunked, type ChunkList } from '../wire/blobs/chunk-list.ts'
+import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/core/digest.ts'
+import { blobOf, decodeTree, type Entry, type Tree } from '../wire/core/tree.ts'
 import {
   LIST_MS,
   REQUESTS_AT_ONCE,

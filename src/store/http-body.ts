@@ -2,8 +2,8 @@
 import { createBrotliDecompress, createGunzip, createInflate } from 'node:zlib'
 import { pipeline, type Readable } from 'node:stream'
 import { unzstd } from '../formats/unzstd.ts'
-import { BATCH_HEAD_BYTES, BatchCutter, type BatchBlob } from '../wire/blob-batch.ts'
-import type { BlobRef, Digest } from '../wire/digest.ts'
+import { BATCH_HEAD_BYTES, BatchCutter, type BatchBlob } from '../wire/blobs/blob-batch.ts'
+import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError } from './blob-source.ts'
 
 /** The body without the encoding that the server has applied. Throws SourceError for an unknown encoding. */

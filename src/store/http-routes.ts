@@ -13,18 +13,18 @@ import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
 import { whenClientLeaves } from '../io/async/client-left.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { sent } from '../io/async/drained.ts'
-import { batchPieces, type BatchBlob } from '../wire/blob-batch.ts'
-import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
+import { batchPieces, type BatchBlob } from '../wire/blobs/blob-batch.ts'
+import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/blobs/bucket.ts'
 import { encodeObject } from '../wire/codec/cbor.ts'
-import { CHUNKED_BYTES_MIN } from '../wire/chunk-list.ts'
+import { CHUNKED_BYTES_MIN } from '../wire/blobs/chunk-list.ts'
 import {
   BASES_HEADER,
   BATCH_REQUEST_BYTES_MAX,
   decodeBases,
   decodeBatchRequest,
-} from '../wire/cas-messages.ts'
-import { isDigest, VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/digest.ts'
-import { encodeSignedResult } from '../wire/result.ts'
+} from '../wire/blobs/cas-messages.ts'
+import { isDigest, VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.ts'
+import { encodeSignedResult } from '../wire/jobs/result.ts'
 import type { ActionCache } from './results/action-cache.ts'
 import { SMALL_BLOB_BYTES_MAX } from './blob-source.ts'
 import type { BlobRange, BlobReader } from './blob-store.ts'

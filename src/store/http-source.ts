@@ -9,16 +9,16 @@ import { Pool, type Dispatcher } from 'undici'
 import { sleep, type Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
-import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/bucket.ts'
+import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/blobs/bucket.ts'
 import {
   BASES_HEADER,
   encodeBases,
   encodeBatchRequest,
   LISTINGS_BYTES_MAX,
-} from '../wire/cas-messages.ts'
+} from '../wire/blobs/cas-messages.ts'
 import { decodeObject, OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import type { ChunkList } from '../wire/chunk-list.ts'
-import { VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/digest.ts'
+import type { ChunkList } from '../wire/blobs/chunk-list.ts'
+import { VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import {
   BATCH_ITEMS_MAX,
   CONNECT_MS,

@@ -3,7 +3,7 @@ import { MeshError } from '../base/errors.ts'
 import { joined } from '../io/async/collect-bytes.ts'
 import { hashFile, ingest } from '../files/ingest.ts'
 import { readFile, rm } from 'node:fs/promises'
-import { refOfBytes, type BlobRef, type Digest } from '../wire/digest.ts'
+import { refOfBytes, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import type { BlobStore } from './blob-store.ts'
 import { checkDigest, SizeGuard } from './check-digest.ts'
 

@@ -3,7 +3,7 @@ import { createSecureContext } from 'node:tls'
 import type { buildConnector } from 'undici'
 import type { Clock } from '../base/clock.ts'
 import { certificateFault, connectPinned } from '../io/net/pinned-tls.ts'
-import type { Digest } from '../wire/digest.ts'
+import type { Digest } from '../wire/core/digest.ts'
 import { CONNECT_MS, SourceError } from './blob-source.ts'
 
 /** What this node needs to read from a peer over TLS. */

@@ -1,7 +1,7 @@
 /** The blobs of a store for whoever reads them one after the other. */
 import { MeshError } from '../base/errors.ts'
 import type { ReadBlob } from '../files/materialize.ts'
-import { cidOf, type BlobRef } from '../wire/digest.ts'
+import { cidOf, type BlobRef } from '../wire/core/digest.ts'
 import type { BlobReader, BlobStore } from './blob-store.ts'
 
 type Store = Pick<BlobStore, 'open'>

@@ -8,7 +8,7 @@ import { MeshError } from '../base/errors.ts'
 import { formatDuration } from '../base/units.ts'
 import { drained } from '../io/async/drained.ts'
 import type { BlobStore } from './blob-store.ts'
-import type { BlobRef } from '../wire/digest.ts'
+import type { BlobRef } from '../wire/core/digest.ts'
 
 /** How many interrupted uploads wait for their clients; beyond that the one that was interrupted first is dropped. */
 const WAITING_MAX = 64

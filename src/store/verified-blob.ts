@@ -1,6 +1,6 @@
 /** Blobs for clients that do not hash what they download. A damaged blob is replaced during the download if possible. */
 import { MeshError } from '../base/errors.ts'
-import { cidOf, type BlobRef } from '../wire/digest.ts'
+import { cidOf, type BlobRef } from '../wire/core/digest.ts'
 import type { BlobRange, BlobReader, BlobStore } from './blob-store.ts'
 import { DamagedPiece } from './check-digest.ts'
 import { pourFrom } from './read-blob.ts'

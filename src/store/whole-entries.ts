@@ -2,8 +2,8 @@
 import { hasCode } from '../base/errors.ts'
 import { nextTurn } from '../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
-import type { BlobRef } from '../wire/digest.ts'
-import { decodeTree, type Entry } from '../wire/tree.ts'
+import type { BlobRef } from '../wire/core/digest.ts'
+import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import type { BlobStore } from './blob-store.ts'
 import type { KeptEntry } from './retention/kept.ts'
 

@@ -1,7 +1,7 @@
 /** What is said of a build: a request to which make, ninja or Bazel adds jobs while it runs. Pure. */
 import { EXIT } from '../base/errors.ts'
-import type { RequestView } from '../wire/api.ts'
-import type { BuildReport } from '../wire/build-report.ts'
+import type { RequestView } from '../wire/api/api.ts'
+import type { BuildReport } from '../wire/jobs/build-report.ts'
 import { shortName } from './short-name.ts'
 
 export const isBuild = ({ isOpen }: Pick<RequestView, 'isOpen'>): boolean => isOpen !== undefined

@@ -1,5 +1,5 @@
 /** The traffic of a named cache as rates and words, for `mesh cache` and the dashboard. */
-import type { CacheNodeView, Series, Span, Traffic } from '../wire/caches.ts'
+import type { CacheNodeView, Series, Span, Traffic } from '../wire/caches/caches.ts'
 
 export const SPAN_TEXTS: Readonly<Record<Span, string>> = {
   '2h': '2 hours',

@@ -1,7 +1,7 @@
 /** What is to be said of a job beside its state: why it waits, what went wrong, who has changed it. */
 import { plural } from '../base/units.ts'
-import type { JobView } from '../wire/api.ts'
-import { decisiveAttempt } from '../wire/decisive-attempt.ts'
+import type { JobView } from '../wire/api/api.ts'
+import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
 
 export function jobNote(job: JobView): string {
   if (job.held !== undefined && job.state === 'waiting') return heldText(job.held)

@@ -1,5 +1,5 @@
 /** What the derivations of a graph take from each other. Pure. */
-import { inputsOf, type WithInputs } from '../wire/derivation-inputs.ts'
+import { inputsOf, type WithInputs } from '../wire/jobs/derivation-inputs.ts'
 import type { Needs } from './spans.ts'
 
 type Input = { readonly kind: 'entry' } | { readonly kind: 'output'; readonly derivation: string }

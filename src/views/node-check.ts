@@ -1,6 +1,6 @@
 /** Describes the data that would be lost with a node, for `mesh nodes check` and for the node's log. */
 import { formatSize, plural } from '../base/units.ts'
-import type { NodeCheck } from '../wire/hand-over.ts'
+import type { NodeCheck } from '../wire/caches/hand-over.ts'
 
 export function lossesOf({ blobs, bytes, images, pins, caches }: NodeCheck): string[] {
   return [

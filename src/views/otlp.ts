@@ -1,6 +1,6 @@
 /** A request that has ended as spans of OpenTelemetry, in the JSON of OTLP. Names of attributes are those of its CI/CD conventions. Pure. */
-import type { JobView, RequestView } from '../wire/api.ts'
-import { parentSpanOf, spanIdOf, traceIdOf } from '../wire/traceparent.ts'
+import type { JobView, RequestView } from '../wire/api/api.ts'
+import { parentSpanOf, spanIdOf, traceIdOf } from '../wire/core/traceparent.ts'
 import { PHASES, spansOf, type Needs, type Span } from './spans.ts'
 
 export interface Finished {

@@ -1,6 +1,6 @@
 /** What is in the page that `mesh report` writes. Pure. */
-import type { JobView, RequestView } from '../wire/api.ts'
-import type { BuildReport } from '../wire/build-report.ts'
+import type { JobView, RequestView } from '../wire/api/api.ts'
+import type { BuildReport } from '../wire/jobs/build-report.ts'
 
 export interface Report {
   readonly request: RequestView

@@ -1,5 +1,5 @@
 /** A request in time: what ran where and when, and what waited. For timelines of all kinds. Pure. */
-import type { AttemptView, JobView } from '../wire/api.ts'
+import type { AttemptView, JobView } from '../wire/api/api.ts'
 
 export interface Traced {
   /** When the request was submitted, and what counts as now for what still runs. */

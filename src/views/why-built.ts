@@ -2,8 +2,8 @@
  * Why a job was built and not taken from the cache: what of its derivation is another than in the last request of the
  * same name. Pure.
  */
-import type { JobView, RequestView } from '../wire/api.ts'
-import type { Graph } from '../wire/derivation.ts'
+import type { JobView, RequestView } from '../wire/api/api.ts'
+import type { Graph } from '../wire/jobs/derivation.ts'
 import { needsOf } from './needs.ts'
 import type { Needs } from './spans.ts'
 

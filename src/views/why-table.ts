@@ -1,6 +1,6 @@
 /** The table of `mesh why`: a row for each requirement, a column for each node or kind of nodes. Pure. */
 import { plural } from '../base/units.ts'
-import type { Verdict, Why } from '../wire/api.ts'
+import type { Verdict, Why } from '../wire/api/api.ts'
 
 /** With more nodes than this, those that are alike share a column. */
 const NODES_APART_MAX = 12

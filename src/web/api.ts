@@ -1,5 +1,5 @@
 /** Questions and orders of the dashboard to the node that it comes from. */
-import type { Problem } from '../wire/api.ts'
+import type { Problem } from '../wire/api/api.ts'
 
 /** What the node, or the owner behind it, refuses. */
 export class Refused extends Error {

@@ -1,7 +1,7 @@
 /** Answers of the API that stay true: one stream of events for all that a page watches, which goes on where it was. */
 import { useEffect, useMemo, useState } from 'preact/hooks'
 import { answerOf } from '../views/rows.ts'
-import type { Problem } from '../wire/api.ts'
+import type { Problem } from '../wire/api/api.ts'
 import { ask, problemOf, toLogin } from './api.ts'
 import { every, later, now } from './time.ts'
 

@@ -1,7 +1,7 @@
 /** Who is logged in, and what that one may do: what nobody would obey is not offered. */
 import { createContext } from 'preact'
 import { useContext } from 'preact/hooks'
-import type { WhoAmI } from '../wire/trust/members.ts'
+import type { WhoAmI } from '../wire/api/members.ts'
 
 export const Who = createContext<WhoAmI | undefined>(undefined)
 

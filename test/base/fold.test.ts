@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { fold } from '../../src/base/fold.ts'
 import { COMMANDS } from '../../src/cli/dispatch/command-table.ts'
-import { helpOf } from '../../src/cli/invocation/command.ts'
+import { helpOf } from '../../src/client/invocation/command.ts'
 import { nodeHelp } from '../../src/node/program/commands/node-help.ts'
 import { joinHelp } from '../../src/node/program/join/join-line.ts'
 

@@ -9,7 +9,7 @@ import {
   systemRandom,
   type Random,
 } from '../../src/base/random.ts'
-import { AttemptId, JobId, RequestId } from '../../src/wire/names.ts'
+import { AttemptId, JobId, RequestId } from '../../src/wire/core/names.ts'
 
 /** Gives the bytes 0, 1, 2 ... 255, 0 ... */
 function counting(): Random {

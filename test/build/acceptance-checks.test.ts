@@ -10,10 +10,10 @@ import {
   type AcceptanceChecks,
   type Refused,
 } from '../../src/build/host/acceptance-checks.ts'
-import { encodeAction, makeAction } from '../../src/wire/action.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import { jobKey, resolveDerivation } from '../../src/wire/derivation.ts'
-import { REFUSAL_MS_MAX, type Lease } from '../../src/wire/work-messages.ts'
+import { encodeAction, makeAction } from '../../src/wire/jobs/action.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { jobKey, resolveDerivation } from '../../src/wire/jobs/derivation.ts'
+import { REFUSAL_MS_MAX, type Lease } from '../../src/wire/work/work-messages.ts'
 import { derivation, LINUX } from '../scheduler/samples.ts'
 import { Builds, processesWith, uniqueSleep, until } from './builds.ts'
 

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import fc from 'fast-check'
 import { closeLog, tailOf } from '../../src/build/logs/attempt-log.ts'
-import { encodeLogRecord, LogDecoder, type LogRecord } from '../../src/wire/log-record.ts'
+import { encodeLogRecord, LogDecoder, type LogRecord } from '../../src/wire/logs/log-record.ts'
 
 let directory: string
 before(async () => {

@@ -13,7 +13,7 @@ import {
 } from '../../src/build/attempt/attempt-records.ts'
 import { KeptLogs } from '../../src/build/attempt/kept-logs.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 const DAY_MS = 24 * 3600 * 1000

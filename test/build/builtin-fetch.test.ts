@@ -7,7 +7,7 @@ import { test, type TestContext } from 'node:test'
 import { brotliCompressSync, gzipSync } from 'node:zlib'
 import { systemClock } from '../../src/base/clock.ts'
 import { fetchSource, type FetchEnd } from '../../src/build/inputs/builtin-fetch.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { never, serve, StepClock, temporaryDirectory } from '../store/support.ts'
 
 async function fetched(

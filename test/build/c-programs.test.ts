@@ -8,7 +8,7 @@ import { hardeningFlags, STRICT_FLAGS } from '../../src/install/c-flags.ts'
 import { compileProgram } from '../../src/install/c-program.ts'
 import { HELPER } from '../../src/build/sandbox/helper-program.ts'
 import { GUEST_INIT, LAUNCHER } from '../../src/build/vm/vm-programs.ts'
-import { TRACER } from '../../src/cli/compile/trace/tracer.ts'
+import { TRACER } from '../../src/compile/trace/tracer.ts'
 import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
 

@@ -7,7 +7,7 @@ import { fetchNar } from '../../src/build/inputs/fetch-nar.ts'
 import { pourBy, pourNar } from '../../src/nix/nar.ts'
 import { nixHash, printNarInfo, type NarInfo } from '../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 const content = Buffer.alloc(3_000_000, 'some content of a file ')
 const entry = {

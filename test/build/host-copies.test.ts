@@ -7,7 +7,7 @@ import { systemClock } from '../../src/base/clock.ts'
 import { HostCopies } from '../../src/build/inputs/host-copies.ts'
 import { openFetcher } from '../../src/store/fetcher.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { encodeTree, type Entry } from '../../src/wire/tree.ts'
+import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
 import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { log, never, random, temporaryDirectory } from '../store/support.ts'
 

@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { openHostEnvironment, timesOf } from '../../src/build/host/host-environment.ts'
-import { EnvironmentJson, fingerprintOf } from '../../src/wire/environment.ts'
+import { EnvironmentJson, fingerprintOf } from '../../src/wire/jobs/environment.ts'
 
 const none = { method: 'none', reasons: [], program: '' } as const
 

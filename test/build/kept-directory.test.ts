@@ -5,8 +5,8 @@ import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { prepareKept } from '../../src/build/attempt/kept-directory.ts'
-import type { Action } from '../../src/wire/action.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import type { Action } from '../../src/wire/jobs/action.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
 const digest = sha256('input')

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { lastLine } from '../../src/build/logs/last-line.ts'
-import { cidOf, sha256 } from '../../src/wire/digest.ts'
-import type { AttemptOutcome } from '../../src/wire/work-messages.ts'
+import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
+import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 
 const digest = sha256(Buffer.from('x'))
 

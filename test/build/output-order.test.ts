@@ -4,7 +4,7 @@ import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { OutputOrder, type OutputStream } from '../../src/build/running/output-order.ts'
-import { LogDecoder } from '../../src/wire/log-record.ts'
+import { LogDecoder } from '../../src/wire/logs/log-record.ts'
 import { Builds, until } from './builds.ts'
 
 let builds: Builds

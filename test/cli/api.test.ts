@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { cid, defineGraph, files, path, source } from '../../src/cli/api.ts'
 import { GraphDescription } from '../../src/cli/graph-file/description.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 test('api: derivations, sources and outputs become the JSON form', () => {
   const graph = defineGraph(

@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { SETUP_TOOLS, TOOL_SETTINGS } from '../../src/cli/cache/tool-settings.ts'
 import { cacheLines } from '../../src/cli/views/cache-views.ts'
 import { hitPercent } from '../../src/views/cache-traffic.ts'
-import type { CacheDetail, Series } from '../../src/wire/caches.ts'
+import type { CacheDetail, Series } from '../../src/wire/caches/caches.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 

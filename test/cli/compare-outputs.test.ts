@@ -5,10 +5,10 @@ import {
   compareOutputs,
   DIFFERENCES_SHOWN_MAX,
   type Reader,
-} from '../../src/cli/outputs/compare-outputs.ts'
+} from '../../src/client/outputs/compare-outputs.ts'
 import { differLines } from '../../src/cli/views/diff-view.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
-import { encodeTree, decodeTree, type Entry } from '../../src/wire/tree.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
+import { encodeTree, decodeTree, type Entry } from '../../src/wire/core/tree.ts'
 
 /** Blobs by digest, and how often each was read. */
 class Blobs implements Reader {

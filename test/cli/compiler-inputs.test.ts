@@ -5,7 +5,7 @@ import { symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { compilerInputs } from '../../src/cli/api.ts'
-import { ProjectFiles } from '../../src/cli/compile/project-files.ts'
+import { ProjectFiles } from '../../src/compile/cc/project-files.ts'
 import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { EscapeFilter, type EscapePolicy } from '../../src/cli/text/escape-filter.ts'
+import { EscapeFilter, type EscapePolicy } from '../../src/client/text/escape-filter.ts'
 
 // oxlint-disable-next-line no-control-regex
 const ALLOWED = /\x1b\[[0-9:;]*[mK]/g

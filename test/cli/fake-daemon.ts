@@ -1,5 +1,5 @@
 /**
- * A daemon in little: the API of wire/api.ts on a unix socket, with a store in memory and builds that
+ * A daemon in little: the API of wire/api/api.ts on a unix socket, with a store in memory and builds that
  * really run, one after the other, as plain processes on this machine.
  */
 import { spawn } from 'node:child_process'
@@ -37,24 +37,24 @@ import {
   type Top,
   type Undrained,
   type Why,
-} from '../../src/wire/api.ts'
+} from '../../src/wire/api/api.ts'
 import { SecretOrder } from '../../src/wire/trust/secrets.ts'
 import {
   dependenciesOf,
   jobKey,
   resolveDerivation,
   type Derivation,
-} from '../../src/wire/derivation.ts'
+} from '../../src/wire/jobs/derivation.ts'
 import {
   EMPTY_DIGEST,
   digestFromBytes,
   isDigest,
   sha256,
   type Digest,
-} from '../../src/wire/digest.ts'
-import { encodeLogRecord } from '../../src/wire/log-record.ts'
-import { makeAction } from '../../src/wire/action.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+} from '../../src/wire/core/digest.ts'
+import { encodeLogRecord } from '../../src/wire/logs/log-record.ts'
+import { makeAction } from '../../src/wire/jobs/action.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 
 export const PEER_ID = `12D3KooW${'A'.repeat(44)}`
 const NODE = 'ci-a'

@@ -5,7 +5,7 @@ import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { z } from 'zod'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { MESH } from '../support/programs.ts'
 
 const Answer = z.strictObject({

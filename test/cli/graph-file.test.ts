@@ -12,10 +12,10 @@ import type { Located } from '../../src/cli/graph-file/located.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
-import { Upload } from '../../src/cli/upload/upload.ts'
-import { GraphJson, type Graph } from '../../src/wire/derivation.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import { encodeTree } from '../../src/wire/tree.ts'
+import { Upload } from '../../src/client/upload/upload.ts'
+import { GraphJson, type Graph } from '../../src/wire/jobs/derivation.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { encodeTree } from '../../src/wire/core/tree.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'mesh-graph-'))
 after(() => rmSync(directory, { recursive: true }))

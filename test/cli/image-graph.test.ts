@@ -12,11 +12,11 @@ import type { Located } from '../../src/cli/graph-file/located.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { outputsUsedBy, planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
-import { Upload } from '../../src/cli/upload/upload.ts'
-import { makeAction } from '../../src/wire/action.ts'
-import { resolveDerivation, type Derivation, type Place } from '../../src/wire/derivation.ts'
-import { cidOf, sha256 } from '../../src/wire/digest.ts'
-import type { ImageView } from '../../src/wire/images.ts'
+import { Upload } from '../../src/client/upload/upload.ts'
+import { makeAction } from '../../src/wire/jobs/action.ts'
+import { resolveDerivation, type Derivation, type Place } from '../../src/wire/jobs/derivation.ts'
+import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
+import type { ImageView } from '../../src/wire/images/images.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'mesh-image-graph-'))
 after(() => rmSync(directory, { recursive: true }))

@@ -8,7 +8,7 @@ import {
   quoted,
   undrainedLine,
 } from '../../src/cli/views/operator-views.ts'
-import type { DrainView, NodeView } from '../../src/wire/api.ts'
+import type { DrainView, NodeView } from '../../src/wire/api/api.ts'
 import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 

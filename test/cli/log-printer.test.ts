@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { logPrinter } from '../../src/cli/views/log-printer.ts'
-import { JobView } from '../../src/wire/api.ts'
+import { JobView } from '../../src/wire/api/api.ts'
 import { SILENT } from './silent-output.ts'
 
 test('log-printer: a character that two records share is whole in the JSON', async () => {

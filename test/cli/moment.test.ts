@@ -1,7 +1,7 @@
 /** Moments as people type them, and as they are told what was understood. */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
-import { dateTime, momentText, readMoment, type Side } from '../../src/cli/options/moment.ts'
+import { dateTime, momentText, readMoment, type Side } from '../../src/client/options/moment.ts'
 
 /** One hour ahead of UTC in winter, two in summer. */
 const ZONE = 'Europe/Berlin'

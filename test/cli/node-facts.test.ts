@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { nodeShowLines } from '../../src/cli/views/node-views.ts'
-import { NodeView } from '../../src/wire/api.ts'
+import { NodeView } from '../../src/wire/api/api.ts'
 
 const T0 = '2026-11-22T10:00:00.000Z'
 

@@ -1,8 +1,8 @@
 /** What `mesh submit` says at once of what could start nowhere. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { DEFAULT_LIMITS } from '../../src/wire/derivation.ts'
-import type { DryRun } from '../../src/wire/api.ts'
+import { DEFAULT_LIMITS } from '../../src/wire/jobs/derivation.ts'
+import type { DryRun } from '../../src/wire/api/api.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 

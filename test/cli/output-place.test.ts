@@ -22,9 +22,9 @@ import {
   MARKER_FILE,
   outputPlaces,
   writePlaces,
-} from '../../src/cli/outputs/output-place.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+} from '../../src/client/outputs/output-place.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 
 const random = systemRandom()
 const blobs = new Map<Digest, string>()

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { ingestPath } from '../../src/cli/graph-file/ingest-plan.ts'
-import { Upload } from '../../src/cli/upload/upload.ts'
+import { Upload } from '../../src/client/upload/upload.ts'
 import { Workplace } from './mesh-process.ts'
 
 const FILES = ['a.c', 'build/a.o', 'lib/build/b.o', 'tools/build']

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { nodeLines, nodeShowLines } from '../../src/cli/views/node-views.ts'
 import { topLines } from '../../src/cli/views/top-view.ts'
-import type { NodeView, Top } from '../../src/wire/api.ts'
-import { PolicyView } from '../../src/wire/policy.ts'
+import type { NodeView, Top } from '../../src/wire/api/api.ts'
+import { PolicyView } from '../../src/wire/machines/policy.ts'
 
 const POLICY: PolicyView = {
   name: 'when-idle',

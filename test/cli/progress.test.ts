@@ -17,10 +17,10 @@ import {
   printable,
   wantsColour,
   type Style,
-} from '../../src/cli/text/style.ts'
+} from '../../src/client/text/style.ts'
 import { requestLines } from '../../src/cli/views/query-views.ts'
-import type { AttemptView, Event, Failure, JobView, RequestView } from '../../src/wire/api.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import type { AttemptView, Event, Failure, JobView, RequestView } from '../../src/wire/api/api.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 const PLAIN: Style = { colour: false, unicode: true }
 const ASCII: Style = { colour: false, unicode: false }

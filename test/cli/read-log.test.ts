@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { MeshError } from '../../src/base/errors.ts'
-import { readLog } from '../../src/cli/client/read-log.ts'
-import { encodeLogRecord, LOG_RECORD_HEAD_BYTES } from '../../src/wire/log-record.ts'
+import { readLog } from '../../src/client/api/read-log.ts'
+import { encodeLogRecord, LOG_RECORD_HEAD_BYTES } from '../../src/wire/logs/log-record.ts'
 
 /** Waits are over at once. */
 const clock = {

@@ -1,7 +1,7 @@
 /** Progress bars in logs, for who has no terminal. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { lastDrawn, RedrawnLines } from '../../src/cli/text/redrawn-lines.ts'
+import { lastDrawn, RedrawnLines } from '../../src/client/text/redrawn-lines.ts'
 
 test('redrawn-lines: each state of a line is a line, whatever pieces it comes in', () => {
   const lines: readonly (readonly [printed: string, seen: string])[] = [

@@ -10,7 +10,7 @@ const MODULES = new URL('../../src/', import.meta.url).href
 /** Has an output `out/a/b` and an output `out/c`. */
 const PROGRAM = `
 const [{ bringBack }, { encodeTree }, { sha256 }, { systemRandom }, fs] = await Promise.all(
-  ['cli/run/run-outputs.ts', 'wire/tree.ts', 'wire/digest.ts', 'base/random.ts']
+  ['cli/run/run-outputs.ts', 'wire/core/tree.ts', 'wire/core/digest.ts', 'base/random.ts']
     .map((path) => import(${JSON.stringify(MODULES)} + path))
     .concat(import('node:fs')))
 const blobs = new Map()

@@ -1,5 +1,5 @@
 /** An output that nobody reads. */
-import type { Output } from '../../src/cli/invocation/context.ts'
+import type { Output } from '../../src/client/invocation/context.ts'
 
 export const SILENT: Output = {
   write: () => Promise.resolve(),

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobSlotsLine, nodeSlotsLines, slotsLines } from '../../src/cli/views/slots-views.ts'
-import type { JobView } from '../../src/wire/api.ts'
-import type { SlotsView } from '../../src/wire/slots.ts'
+import type { JobView } from '../../src/wire/api/api.ts'
+import type { SlotsView } from '../../src/wire/machines/slots.ts'
 import { PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { statusLines } from '../../src/cli/views/query-views.ts'
-import type { Status } from '../../src/wire/api.ts'
+import type { Status } from '../../src/wire/api/api.ts'
 
 const STATUS: Status = {
   v: 1,

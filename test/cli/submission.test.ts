@@ -1,7 +1,7 @@
 /** What a caller is told while nobody answers for a request. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { tellUnanswered } from '../../src/cli/submit/submission.ts'
+import { tellUnanswered } from '../../src/client/submit/submission.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 test('submission: a request that no node answers for is told of, an ordinary one is not', () => {

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { traceEvents } from '../../src/cli/views/trace-events.ts'
-import { JobView } from '../../src/wire/api.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { JobView } from '../../src/wire/api/api.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 const SUBMITTED = Date.parse('2026-12-01T10:00:00Z')
 const at = (ms: number): string => new Date(SUBMITTED + ms).toISOString()

@@ -1,11 +1,11 @@
 /** The size of an input is that of its files. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { composeTree } from '../../src/cli/upload/compose-tree.ts'
-import { TreeSizes } from '../../src/cli/upload/tree-size.ts'
-import { Upload } from '../../src/cli/upload/upload.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+import { composeTree } from '../../src/client/upload/compose-tree.ts'
+import { TreeSizes } from '../../src/client/upload/tree-size.ts'
+import { Upload } from '../../src/client/upload/upload.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 
 const file = (size: number): Entry => ({
   kind: 'file',

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { untilSteady } from '../../src/cli/upload/until-steady.ts'
+import { untilSteady } from '../../src/client/upload/until-steady.ts'
 import { changed } from '../../src/files/refusal.ts'
 
 test('until-steady: a file that changed is read again, with a notice', async () => {

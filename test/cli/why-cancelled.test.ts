@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { cancelReason } from '../../src/cli/views/why-cancelled.ts'
-import type { Failure } from '../../src/wire/api.ts'
-import type { Deed } from '../../src/wire/deeds.ts'
+import type { Failure } from '../../src/wire/api/api.ts'
+import type { Deed } from '../../src/wire/trust/audit-entries.ts'
 
 const at = '2026-12-01T10:00:00.000Z'
 const request = { id: 'r-1', failures: [], endedAt: at }

@@ -1,8 +1,8 @@
 /** `mesh why` as people see it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Why, type Verdict, type WhyNode } from '../../src/wire/api.ts'
-import { displayWidth } from '../../src/cli/text/style.ts'
+import { Why, type Verdict, type WhyNode } from '../../src/wire/api/api.ts'
+import { displayWidth } from '../../src/client/text/style.ts'
 import { whyLines } from '../../src/cli/views/why-view.ts'
 
 // Moments are shown in local time.

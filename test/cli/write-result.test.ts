@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { writeResult } from '../../src/cli/outputs/write-result.ts'
+import { writeResult } from '../../src/client/outputs/write-result.ts'
 import { Workplace } from './mesh-process.ts'
 import { SILENT } from './silent-output.ts'
 

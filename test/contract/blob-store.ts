@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import type { BlobReader, BlobStore } from '../../src/store/blob-store.ts'
-import { EMPTY_DIGEST, sha256, type BlobRef } from '../../src/wire/digest.ts'
+import { EMPTY_DIGEST, sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 
 export const refOf = (bytes: Uint8Array): BlobRef => ({
   digest: sha256(bytes),

@@ -14,7 +14,7 @@ import {
 import { createServer } from 'node:http'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { cidOf, sha256, type Digest } from '../../src/wire/digest.ts'
+import { cidOf, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, problem, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
 import { mkdtempDisposableSync } from 'node:fs'
 import { z } from 'zod'
-import { BuildReport } from '../../src/wire/build-report.ts'
+import { BuildReport } from '../../src/wire/jobs/build-report.ts'
 import type { Workplace } from '../cli/mesh-process.ts'
 import { PROGRAMS } from '../support/programs.ts'
 

@@ -4,7 +4,7 @@ import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'
-import { Status } from '../../src/wire/api.ts'
+import { Status } from '../../src/wire/api/api.ts'
 import { MESH_NODE } from '../support/programs.ts'
 import { openMesh, until } from './meshes.ts'
 

@@ -1,7 +1,7 @@
 /** Stops nodes in order, and reads their reports. */
 import assert from 'node:assert/strict'
 import { existsSync, readFileSync, rmSync } from 'node:fs'
-import { NodeCheck } from '../../src/wire/hand-over.ts'
+import { NodeCheck } from '../../src/wire/caches/hand-over.ts'
 import { until, type Daemon, type Desk } from './meshes.ts'
 
 /** Sends SIGTERM, deletes the data directory after the exit, and returns the last log line of the hand-over. */

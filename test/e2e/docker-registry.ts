@@ -8,7 +8,7 @@ import { request as httpRequest, type IncomingMessage, type ServerResponse } fro
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { z } from 'zod'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { serve, type TestServer } from '../support/http-server.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, until } from './meshes.ts'

@@ -8,7 +8,7 @@ import { MESH } from '../support/programs.ts'
 import { openMesh, submitted, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
 import { run } from '../../scripts/cluster.ts'
 import { z } from 'zod'
-import { NodeView } from '../../src/wire/api.ts'
+import { NodeView } from '../../src/wire/api/api.ts'
 
 const skip =
   process.geteuid?.() === 0 ? lacks('unshare', 'cc', 'script') : 'only root mounts over /usr/local'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { DrainView, JobView, Status, Undrained } from '../../src/wire/api.ts'
+import { DrainView, JobView, Status, Undrained } from '../../src/wire/api/api.ts'
 import { lastJson } from '../../scripts/cluster.ts'
 import { processesWith } from '../build/builds.ts'
 import { openMesh, submitted, until } from './meshes.ts'

@@ -4,7 +4,7 @@ import { get } from 'node:http'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import { LogDecoder } from '../../src/wire/log-record.ts'
+import { LogDecoder } from '../../src/wire/logs/log-record.ts'
 import { openMesh, startPair, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
 
 let mesh: Mesh

@@ -8,10 +8,10 @@ import { test, type TestContext } from 'node:test'
 import { z } from 'zod'
 import { lastJson, run } from '../../scripts/cluster.ts'
 import type { PeerLink } from '../../src/node/links/peer-link.ts'
-import { RequestView } from '../../src/wire/api.ts'
-import { cidOf, sha256 } from '../../src/wire/digest.ts'
-import { MirrorView } from '../../src/wire/mirrors.ts'
-import { countersignResult, signResult, type ActionResult } from '../../src/wire/result.ts'
+import { RequestView } from '../../src/wire/api/api.ts'
+import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
+import { MirrorView } from '../../src/wire/blobs/mirrors.ts'
+import { countersignResult, signResult, type ActionResult } from '../../src/wire/jobs/result.ts'
 import {
   ApiAnswer,
   Done,
@@ -21,7 +21,7 @@ import {
   type DesiredMessage,
   type Lease,
   type SyncMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import type { Ended } from '../cli/mesh-process.ts'
 import { HostileMember } from '../hostile/hostile-member.ts'
 import { environment, fileEntry, LINUX, peerOf } from '../scheduler/samples.ts'

@@ -26,7 +26,7 @@ import {
   RequestView,
   Status,
   type AttemptView,
-} from '../../src/wire/api.ts'
+} from '../../src/wire/api/api.ts'
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
 import { startNode, stopNode } from '../support/hosted-programs.ts'
 import { PROGRAMS } from '../support/programs.ts'

@@ -1,11 +1,17 @@
 /** A request in parts through real daemons, from a developer's machine that no other node can dial. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
-import type { Client } from '../../src/cli/client/client.ts'
-import { BatchAnswer, RequestView, Status, type Event, type JobResult } from '../../src/wire/api.ts'
-import { BuildReport } from '../../src/wire/build-report.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import type { Client } from '../../src/client/api/client.ts'
+import {
+  BatchAnswer,
+  RequestView,
+  Status,
+  type Event,
+  type JobResult,
+} from '../../src/wire/api/api.ts'
+import { BuildReport } from '../../src/wire/jobs/build-report.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import { ownClient } from '../node/nodes-here.ts'
 import { derivation, requestId, requestWire } from '../scheduler/samples.ts'

@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { NodeView, Top } from '../../src/wire/api.ts'
+import { NodeView, Top } from '../../src/wire/api/api.ts'
 import { FakeMachine } from '../node/policy/fake-machine.ts'
 import { openMesh, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 

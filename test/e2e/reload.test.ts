@@ -5,7 +5,7 @@ import { chmodSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { promisify } from 'node:util'
-import type { NodeView } from '../../src/wire/api.ts'
+import type { NodeView } from '../../src/wire/api/api.ts'
 import { openMesh, submitted, until, type Desk } from './meshes.ts'
 import { MESH_NODE } from '../support/programs.ts'
 

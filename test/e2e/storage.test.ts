@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
 import { lastJson } from '../../scripts/cluster.ts'
-import { GcReport, Pin, Storage } from '../../src/wire/storage.ts'
+import { GcReport, Pin, Storage } from '../../src/wire/blobs/storage.ts'
 import { openMesh } from './meshes.ts'
 
 test('storage: what is pinned is told, stays, and may go again', async (t) => {

@@ -9,8 +9,8 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { fetchInto, metric } from '../../bench/daemon-api.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
 
 const BLOB_BYTES = 8 * 1024 * 1024

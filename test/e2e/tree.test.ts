@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson } from '../../scripts/cluster.ts'
-import { DryRun } from '../../src/wire/api.ts'
+import { DryRun } from '../../src/wire/api/api.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from './meshes.ts'
 
 /** Plain processes, so that a test can hold them back with files of the host. */

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { Audits } from '../../src/wire/comparisons.ts'
+import { Audits } from '../../src/wire/jobs/comparisons.ts'
 import { lastJson } from '../../scripts/cluster.ts'
 import { openMesh, submitted, until } from './meshes.ts'
 

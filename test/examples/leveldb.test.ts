@@ -4,7 +4,7 @@ import { existsSync, readFileSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
 import { test } from 'node:test'
 import { leveldbSteps, sourcesDirectory } from '../../examples/leveldb/steps.ts'
-import { DerivationName, InputName } from '../../src/wire/names.ts'
+import { DerivationName, InputName } from '../../src/wire/core/names.ts'
 
 const steps = leveldbSteps()
 const sources = sourcesDirectory()

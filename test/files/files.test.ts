@@ -28,8 +28,8 @@ import {
 } from '../../src/files/ingest.ts'
 import { materialize, type ReadBlob } from '../../src/files/materialize.ts'
 import { encodeCbor } from '../../src/wire/codec/cbor.ts'
-import { digestBytes, EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/digest.ts'
-import { sameEntry, type Entry } from '../../src/wire/tree.ts'
+import { digestBytes, EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/core/digest.ts'
+import { sameEntry, type Entry } from '../../src/wire/core/tree.ts'
 
 function temporaryDirectory(): Disposable & { readonly path: string } {
   const path = mkdtempSync(join(tmpdir(), 'mesh-'))

@@ -9,7 +9,7 @@ import { openFileWorkers } from '../../src/files/threads/file-workers.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { blobStoreContract } from '../contract/blob-store.ts'
 import { log, temporaryDirectory } from '../store/support.ts'
 

@@ -27,8 +27,8 @@ import {
   type FileWorkers,
 } from '../../src/files/threads/file-workers.ts'
 import type { TakenFile } from '../../src/files/threads/write-jobs.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import { decodeTree } from '../../src/wire/tree.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { decodeTree } from '../../src/wire/core/tree.ts'
 import { StepClock, turnOver } from '../store/support.ts'
 
 const log = { warn: () => undefined }

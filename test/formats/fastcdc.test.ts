@@ -4,8 +4,8 @@ import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { Chunker, FastCdc, GEAR } from '../../src/formats/fastcdc.ts'
-import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../../src/wire/chunk-list.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../../src/wire/blobs/chunk-list.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 
 const MIB = 1024 * 1024

@@ -1,12 +1,12 @@
 /** One valid message of each kind, with everything in it that may be in it: what hostile ones are made of. */
-import type { CasMessage } from '../../src/wire/cas-messages.ts'
+import type { CasMessage } from '../../src/wire/blobs/cas-messages.ts'
 import { encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import { encodeAction } from '../../src/wire/action.ts'
-import type { Fact, RequestWire } from '../../src/wire/facts.ts'
-import type { PeerRecord } from '../../src/wire/peer-record.ts'
-import { signRecord } from '../../src/wire/peer-record.ts'
-import { countersignResult, signResult } from '../../src/wire/result.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { encodeAction } from '../../src/wire/jobs/action.ts'
+import type { Fact, RequestWire } from '../../src/wire/work/journal-records.ts'
+import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
+import { signRecord } from '../../src/wire/trust/peer-record.ts'
+import { countersignResult, signResult } from '../../src/wire/jobs/result.ts'
 import { signProof } from '../../src/wire/trust/proof.ts'
 import { ROLES } from '../../src/wire/trust/roles.ts'
 import {
@@ -17,7 +17,7 @@ import {
   type RequirementWire,
   type SyncMessage,
   type WorkMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import { derivation, environment, fileEntry, requestWire } from '../scheduler/samples.ts'
 import { ACTION, BUILDER, DERIVATION, OWNER, RESULT } from '../wire/samples.ts'
 import { certify, MEMBER, PROOF, REVOCATION, say } from '../wire/trust/samples.ts'

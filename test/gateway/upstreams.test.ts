@@ -7,7 +7,7 @@ import { test, type TestContext } from 'node:test'
 import { pino } from 'pino'
 import { Upstreams } from '../../src/gateway/nix/upstreams.ts'
 import { fingerprintOf, printNarInfo, signText } from '../../src/nix/narinfo.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { StepClock } from '../store/support.ts'
 

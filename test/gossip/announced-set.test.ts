@@ -4,8 +4,8 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { AnnouncedSet } from '../../src/gossip/announced-set.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
-import { ANNOUNCEMENT_ITEMS_MAX, type Announcement } from '../../src/wire/announcement.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
+import { ANNOUNCEMENT_ITEMS_MAX, type Announcement } from '../../src/wire/core/announcement.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 
 const digests = Array.from({ length: 12 }, (_, at) => sha256(`${at}`))
 

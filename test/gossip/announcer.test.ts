@@ -14,8 +14,8 @@ import {
   ANNOUNCED_MS,
   ANNOUNCEMENT_ITEMS_MAX,
   type Announcement,
-} from '../../src/wire/announcement.ts'
-import { isDigest, sha256, type Digest } from '../../src/wire/digest.ts'
+} from '../../src/wire/core/announcement.ts'
+import { isDigest, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { log, random, StepClock, turnOver } from '../store/support.ts'
 import { rendezvous } from './rendezvous.ts'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { singleIndex } from '../../src/gossip/directory.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { rendezvous, REPLICAS } from './rendezvous.ts'
 
 const NODES = 50

@@ -4,7 +4,7 @@
  */
 import { hash } from 'node:crypto'
 import type { BlobDirectory } from '../../src/gossip/directory.ts'
-import type { Digest } from '../../src/wire/digest.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
 
 /** Index nodes that keep each record. */
 export const REPLICAS = 3

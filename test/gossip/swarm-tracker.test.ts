@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../src/base/random.ts'
 import { PARTIAL_MS, SWARM_PEERS_MAX, SwarmTracker } from '../../src/gossip/swarm-tracker.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 const a = sha256('a')
 

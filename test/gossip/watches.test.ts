@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { WATCH_MS, Watches } from '../../src/gossip/watches.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 const [a, b] = [sha256('a'), sha256('b')]
 

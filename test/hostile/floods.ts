@@ -11,14 +11,14 @@ import { multiaddr } from '@multiformats/multiaddr'
 import { z } from 'zod'
 import { encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import {
   ApiAnswer,
   LOG_PROTOCOL,
   Owner,
   WorkMessage,
   type Call,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import type { HostileMember } from './hostile-member.ts'
 
 export type Flood = (member: HostileMember, signal: AbortSignal) => Promise<void>

@@ -19,9 +19,9 @@ import { GreetingNoise, type Greeter } from '../../src/node/links/greeting-noise
 import { openPeerLink, type PeerLink } from '../../src/node/links/peer-link.ts'
 import { identityOf, type Identity } from '../../src/node/process/identity.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../src/wire/derivation.ts'
-import type { Digest } from '../../src/wire/digest.ts'
-import { subjectOfRequest, type RequestWire } from '../../src/wire/facts.ts'
+import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
+import { subjectOfRequest, type RequestWire } from '../../src/wire/work/journal-records.ts'
 import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
 import { signProof, subjectOfCall } from '../../src/wire/trust/proof.ts'
@@ -36,7 +36,7 @@ import {
   type Call,
   type DesiredMessage,
   type HelloMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 
 const log = pino({ level: 'silent' })
 const random = systemRandom()

@@ -26,8 +26,8 @@ import { narString, pourBy, pourNar, sumOf } from '../../src/nix/nar.ts'
 import { readNar } from '../../src/nix/nar-reader.ts'
 import { ReferenceScanner, WantedHashes } from '../../src/nix/references.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
-import { encodeTree, type Entry } from '../../src/wire/tree.ts'
-import { sha256, type BlobRef, type Digest } from '../../src/wire/digest.ts'
+import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
+import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 
 const VECTORS = join(import.meta.dirname, 'vectors')
 const nar = readFileSync(join(VECTORS, 'nar/narfix.nar'))

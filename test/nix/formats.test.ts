@@ -19,7 +19,7 @@ import {
   printNarInfo,
   signText,
 } from '../../src/nix/narinfo.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 const VECTORS = join(import.meta.dirname, 'vectors')
 const derivations = new Map(

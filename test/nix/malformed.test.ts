@@ -8,7 +8,7 @@ import { readKnownNar, sinkInto } from '../../src/nix/nar-reader.ts'
 import { narString } from '../../src/nix/nar.ts'
 import { parseNarInfo } from '../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 const BASE = `${'0'.repeat(32)}-a`
 

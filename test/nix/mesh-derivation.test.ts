@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import type { StoreDerivation } from '../../src/nix/derivation-text.ts'
 import { downloadOf } from '../../src/nix/download.ts'
 import { meshDerivation, STORE_RUN } from '../../src/nix/mesh-derivation.ts'
-import { EMPTY_DIGEST } from '../../src/wire/digest.ts'
+import { EMPTY_DIGEST } from '../../src/wire/core/digest.ts'
 
 const NIX = '/nix/store/qr9jjilsw13hka8ypvkj0vyjf49yyx7q-hello-2.10'
 const GUIX = '/gnu/store/hbdalsf5lpf01x4dcknwx6xbn6n5km6k-hello-2.10.tar.gz'

@@ -6,9 +6,9 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { findDerivation } from '../../src/cli/store-graph/read-derivations.ts'
 import { storeGraph } from '../../src/cli/store-graph/store-graph.ts'
-import { Upload } from '../../src/cli/upload/upload.ts'
+import { Upload } from '../../src/client/upload/upload.ts'
 import type { FindObjects, FoundObject } from '../../src/nix/object-plan.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { openNix } from '../e2e/nix/nix.ts'
 
 test('parts: each takes only what was built before it', async (t) => {

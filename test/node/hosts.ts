@@ -4,7 +4,7 @@ import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { openHost, type Host } from '../../src/node/links/libp2p-host.ts'
 import { identityOf } from '../../src/node/process/identity.ts'
 import { Doorkeeper } from '../../src/node/trust/doorkeeper.ts'
-import type { HelloMessage } from '../../src/wire/work-messages.ts'
+import type { HelloMessage } from '../../src/wire/work/work-messages.ts'
 
 export const PROTOCOL = '/mesh/test/1'
 export const LOOPBACK = '/ip4/127.0.0.1/tcp/0'

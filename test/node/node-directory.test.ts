@@ -9,7 +9,7 @@ import { createInterface } from 'node:readline'
 import { test } from 'node:test'
 import { loadAddon } from '../../src/node/process/addon.ts'
 import { openNodeDirectory } from '../../src/node/process/node-directory.ts'
-import type { NodeFile } from '../../src/wire/node-file.ts'
+import type { NodeFile } from '../../src/wire/machines/node-file.ts'
 import { lacks } from '../support/needs.ts'
 import { DIST } from '../support/programs.ts'
 

@@ -9,7 +9,7 @@ import { MeshError } from '../../src/base/errors.ts'
 import { createParents, type Parents } from '../../src/node/links/parents.ts'
 import { openPeerLink, type PeerLink } from '../../src/node/links/peer-link.ts'
 import { WORK_FRAME_BYTES_MAX } from '../../src/wire/codec/frame-channel.ts'
-import { WORK_PROTOCOL } from '../../src/wire/work-messages.ts'
+import { WORK_PROTOCOL } from '../../src/wire/work/work-messages.ts'
 import { log, random, StepClock, turnOver } from '../store/support.ts'
 import { hello, host, until } from './hosts.ts'
 

@@ -2,7 +2,7 @@
 import { noise } from '@chainsafe/libp2p-noise'
 import { lpStream } from '@libp2p/utils'
 import { GreetingNoise, type Greeter } from '../../src/node/links/greeting-noise.ts'
-import { WORK_VERSION } from '../../src/wire/work-messages.ts'
+import { WORK_VERSION } from '../../src/wire/work/work-messages.ts'
 
 const greeter: Greeter = {
   greet: () => ({

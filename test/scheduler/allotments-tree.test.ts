@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
-import { FEATURE_TREE } from '../../src/wire/work-messages.ts'
+import { FEATURE_TREE } from '../../src/wire/work/work-messages.ts'
 import type { Desired, Effect, Event } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { derivation, environment, GIB, peerOf } from './samples.ts'

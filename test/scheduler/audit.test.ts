@@ -1,7 +1,7 @@
 /** Finished jobs that are built again on idle nodes, and compared. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Fact } from '../../src/wire/facts.ts'
+import type { Fact } from '../../src/wire/work/journal-records.ts'
 import { derivation, environment, type DerivationOptions } from './samples.ts'
 import { broken, World, type NodeOptions, type WorldNode } from './world.ts'
 

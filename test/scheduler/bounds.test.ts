@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { AWAY_MS_MAX, NODES_MAX } from '../../src/scheduler/work/gone-nodes.ts'
 import { FINISHED_STEPS_MAX } from '../../src/scheduler/work/requests.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import { Fact } from '../../src/wire/facts.ts'
+import { Fact } from '../../src/wire/work/journal-records.ts'
 import { derivation, requestId } from './samples.ts'
 import { World } from './world.ts'
 

@@ -1,7 +1,7 @@
 /** Graphs that hold nothing together are refused before they are accepted. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Derivation, Graph } from '../../src/wire/derivation.ts'
+import type { Derivation, Graph } from '../../src/wire/jobs/derivation.ts'
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
 import { derivation } from './samples.ts'
 

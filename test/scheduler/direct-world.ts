@@ -4,10 +4,10 @@ import { derivedId } from '../../src/base/random.ts'
 import { fingerprintOfUserland } from '../../src/scheduler/match/userlands.ts'
 import type { ReportedJob } from '../../src/scheduler/state/events.ts'
 import type { Attempt } from '../../src/scheduler/state/model.ts'
-import { actionDigest, makeAction } from '../../src/wire/action.ts'
-import { jobKey, resolveDerivation, type Derivation } from '../../src/wire/derivation.ts'
-import { ACTION_VARIABLE } from '../../src/wire/remote-action.ts'
-import { FEATURE_SLOTS, type AttemptOutcome } from '../../src/wire/work-messages.ts'
+import { actionDigest, makeAction } from '../../src/wire/jobs/action.ts'
+import { jobKey, resolveDerivation, type Derivation } from '../../src/wire/jobs/derivation.ts'
+import { ACTION_VARIABLE } from '../../src/wire/jobs/remote-action.ts'
+import { FEATURE_SLOTS, type AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import {
   derivation,
   requestId,

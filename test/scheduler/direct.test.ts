@@ -4,10 +4,10 @@ import { test } from 'node:test'
 import { DirectFeed } from '../../src/node/coordinator/driver/direct-feed.ts'
 import { requestView, totals, whyView } from '../../src/scheduler/explain/views.ts'
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
-import { BUILDER_TAG } from '../../src/wire/derivation.ts'
-import { shapeOf } from '../../src/wire/direct.ts'
-import { SLOT_VARIABLE } from '../../src/wire/slot-leases.ts'
-import { FEATURE_SLOTS } from '../../src/wire/work-messages.ts'
+import { BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'
+import { shapeOf } from '../../src/wire/jobs/direct.ts'
+import { SLOT_VARIABLE } from '../../src/wire/work/slot-leases.ts'
+import { FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
 import {
   addPart,
   bazelAction,

@@ -1,7 +1,7 @@
 /** Nodes that begin to lie and are revoked some time later, in any order with all else: nothing of their lies is left. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { jobKey, resolveDerivation } from '../../src/wire/derivation.ts'
+import { jobKey, resolveDerivation } from '../../src/wire/jobs/derivation.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
 import { Dice } from '../sim/dice.ts'
 import { derivation, requestId } from './samples.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { restartedFrom } from '../../src/scheduler/explain/revocation-view.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { SKEW_MS } from '../../src/wire/trust/greeting.ts'
 import { derivation, fileEntry } from './samples.ts'
 import { finish, listed, make, makeOf, makerOf, revoke } from './revocations.ts'

@@ -1,8 +1,8 @@
 /** Nodes that are drained by an operator: what they still do, what is taken back, and whom it concerns. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { DrainOrder } from '../../src/wire/api.ts'
-import type { DesiredMessage, DrainWire } from '../../src/wire/work-messages.ts'
+import type { DrainOrder } from '../../src/wire/api/api.ts'
+import type { DesiredMessage, DrainWire } from '../../src/wire/work/work-messages.ts'
 import { isSelected, parseSelector } from '../../src/scheduler/match/selector.ts'
 import { drainView, standingView } from '../../src/scheduler/explain/standing-view.ts'
 import { derivation, environment, peerOf } from './samples.ts'

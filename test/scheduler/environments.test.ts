@@ -6,8 +6,8 @@ import {
   requirementFromWire,
   requirementToWire,
 } from '../../src/scheduler/match/requirement-wire.ts'
-import type { Environment } from '../../src/wire/environment.ts'
-import { RequirementWire } from '../../src/wire/work-messages.ts'
+import type { Environment } from '../../src/wire/jobs/environment.ts'
+import { RequirementWire } from '../../src/wire/work/work-messages.ts'
 import { derivation, environment, LINUX } from './samples.ts'
 import { teach } from './teach.ts'
 import { TreeWorld } from './tree-world.ts'

@@ -1,7 +1,7 @@
 /** Many derivations of a request that differ in their names alone share one job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Derivation } from '../../src/wire/derivation.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { derivation } from './samples.ts'
 import { TreeWorld } from './tree-world.ts'
 

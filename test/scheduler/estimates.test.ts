@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
-import { Fact } from '../../src/wire/facts.ts'
+import { Fact } from '../../src/wire/work/journal-records.ts'
 import {
   DEFAULT_MS,
   ESTIMATE_KEYS_MAX,

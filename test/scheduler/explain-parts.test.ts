@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import type { Verdict, WhyNode } from '../../src/wire/api.ts'
+import type { Verdict, WhyNode } from '../../src/wire/api/api.ts'
 import { expectedStart, type EtaNode } from '../../src/scheduler/explain/eta.ts'
 import { groupsOf, mergeGroups } from '../../src/scheduler/explain/groups.ts'
 import { about, progressText } from '../../src/scheduler/explain/words.ts'

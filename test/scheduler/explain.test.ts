@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ERRORS } from '../../src/base/errors.ts'
 import { jobView, nodeView, reasonOf, whyView } from '../../src/scheduler/explain/views.ts'
-import type { Why } from '../../src/wire/api.ts'
+import type { Why } from '../../src/wire/api/api.ts'
 import { derivation, environment, GIB } from './samples.ts'
 import { broken, failed, World } from './world.ts'
 

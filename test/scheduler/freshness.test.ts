@@ -1,11 +1,11 @@
 /** A cached result is a hit only while a worker has the files that it was built with. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { HostFilesWire } from '../../src/wire/host-files.ts'
+import type { HostFilesWire } from '../../src/wire/jobs/host-files.ts'
 import { Ledger } from '../../src/scheduler/state/ledger.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import { Freshness } from '../../src/scheduler/work/freshness.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import { derivation, environment, sha } from './samples.ts'
 import { World } from './world.ts'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobView } from '../../src/scheduler/explain/views.ts'
-import { cidOf, sha256 } from '../../src/wire/digest.ts'
+import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
 import { derivation } from './samples.ts'
 import { failed, World } from './world.ts'
 

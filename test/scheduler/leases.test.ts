@@ -1,7 +1,7 @@
 /** Leases, attempts and restarts: what runs where, and what becomes of it when somebody is lost. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { LEASE_MS, LEASE_SLACK_MS } from '../../src/wire/work-messages.ts'
+import { LEASE_MS, LEASE_SLACK_MS } from '../../src/wire/work/work-messages.ts'
 import { DISCONNECT_GRACE_MS } from '../../src/scheduler/nodes/occupancy.ts'
 import { RECOVERY_MS } from '../../src/scheduler/scheduler.ts'
 import { derivation } from './samples.ts'

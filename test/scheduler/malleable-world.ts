@@ -1,5 +1,5 @@
 /** A world whose jobs are work: with twice the processors they take half as long. Used by tests and benches. */
-import type { Derivation } from '../../src/wire/derivation.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { World, type WorldNode } from './world.ts'
 
 /** How far the time goes in one step: nothing ends more exactly than that. */

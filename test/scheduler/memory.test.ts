@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { whyView } from '../../src/scheduler/explain/views.ts'
-import type { AttemptOutcome } from '../../src/wire/work-messages.ts'
+import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import { derivation, GIB } from './samples.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
 

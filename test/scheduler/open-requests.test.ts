@@ -8,13 +8,13 @@ import { checkNames } from '../../src/scheduler/state/destination.ts'
 import { Estimates } from '../../src/scheduler/state/estimates.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
 import { FINISHED_IN_PARTS_MAX } from '../../src/scheduler/work/requests.ts'
-import type { RequestView } from '../../src/wire/api.ts'
-import { OPEN_IDLE_MS, OPEN_SILENT_MS, type BuildReport } from '../../src/wire/build-report.ts'
-import { DERIVATIONS_MAX, type Derivation } from '../../src/wire/derivation.ts'
+import type { RequestView } from '../../src/wire/api/api.ts'
+import { OPEN_IDLE_MS, OPEN_SILENT_MS, type BuildReport } from '../../src/wire/jobs/build-report.ts'
+import { DERIVATIONS_MAX, type Derivation } from '../../src/wire/jobs/derivation.ts'
 import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
 import { derivation, environment, requestId, requestWire, type RequestOptions } from './samples.ts'
 import { World } from './world.ts'
-import { ACTION_VARIABLE } from '../../src/wire/remote-action.ts'
+import { ACTION_VARIABLE } from '../../src/wire/jobs/remote-action.ts'
 
 const job = (name: string): Derivation => derivation(name, { args: [name] })
 

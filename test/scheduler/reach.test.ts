@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { REWINDS_MAX } from '../../src/scheduler/state/model.ts'
 import { whyView } from '../../src/scheduler/explain/views.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { derivation, environment, peerOf } from './samples.ts'
 import { missing, World, type WorldNode } from './world.ts'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { verdictsOf } from '../../src/scheduler/match/match.ts'
-import type { AttemptOutcome } from '../../src/wire/work-messages.ts'
+import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import { derivation } from './samples.ts'
 import { World } from './world.ts'
 import { requirementOf } from '../../src/scheduler/match/requirements.ts'

@@ -11,7 +11,7 @@ import {
   type FinishedAttempt,
   type Lease,
   type SyncMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import { derivation, environment, GIB, peerOf } from './samples.ts'
 import { TreeWorld, type TreeNode } from './tree-world.ts'
 

@@ -5,8 +5,8 @@ import { requirementOf, withMemory } from '../../src/scheduler/match/requirement
 import { sameEnvironments } from '../../src/scheduler/match/same-environments.ts'
 import { makeRequest } from '../../src/scheduler/state/make-request.ts'
 import type { Step } from '../../src/scheduler/state/model.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
-import type { Environment } from '../../src/wire/environment.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { Environment } from '../../src/wire/jobs/environment.ts'
 import { derivation, environment, GIB, LINUX, requestWire, sha } from './samples.ts'
 
 function stepOf(one: Derivation, bound?: Environment): Step {

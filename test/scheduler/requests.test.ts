@@ -1,7 +1,7 @@
 /** Requests from their submission to their end: what is built, what is shared, what fails. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { AttemptOutcome } from '../../src/wire/work-messages.ts'
+import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import { requestView } from '../../src/scheduler/explain/views.ts'
 import { limitsOf } from '../../src/scheduler/desired.ts'
 import { WAIT_MS_MAX } from '../../src/scheduler/plan/waiting.ts'

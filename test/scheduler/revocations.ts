@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import type { Step } from '../../src/scheduler/state/model.ts'
 import { distrustedBy } from '../../src/scheduler/explain/revocation-view.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 import type { World, WorldNode } from './world.ts'
 
 export interface RevokeOptions {

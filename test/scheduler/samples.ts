@@ -1,17 +1,17 @@
 /** Graphs, environments and results in the shortest form that tests of the scheduler need. */
-import { digestBytes, sha256, type Digest } from '../../src/wire/digest.ts'
+import { digestBytes, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import {
   DEFAULT_LIMITS,
   DEFAULT_NEEDS,
   type Derivation,
   type InputRef,
   type RunLimits,
-} from '../../src/wire/derivation.ts'
-import type { Environment } from '../../src/wire/environment.ts'
-import type { RequestWire } from '../../src/wire/facts.ts'
-import { type ActionResult, type SignedResult } from '../../src/wire/result.ts'
-import { peerIdOf } from '../../src/wire/signature.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+} from '../../src/wire/jobs/derivation.ts'
+import type { Environment } from '../../src/wire/jobs/environment.ts'
+import type { RequestWire } from '../../src/wire/work/journal-records.ts'
+import { type ActionResult, type SignedResult } from '../../src/wire/jobs/result.ts'
+import { peerIdOf } from '../../src/wire/core/signature.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 import type { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Grant, Seen } from '../../src/scheduler/state/events.ts'
 import { derivedId } from '../../src/base/random.ts'

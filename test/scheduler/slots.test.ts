@@ -5,7 +5,7 @@ import fc from 'fast-check'
 import { isLive } from '../../src/scheduler/state/model.ts'
 import { slotsView } from '../../src/scheduler/explain/slots-view.ts'
 import { jobView } from '../../src/scheduler/explain/views.ts'
-import { SLOT_ORDERS_MAX } from '../../src/wire/work-messages.ts'
+import { SLOT_ORDERS_MAX } from '../../src/wire/work/work-messages.ts'
 import { derivation, requestId } from './samples.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
 

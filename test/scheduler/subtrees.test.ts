@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { classOf } from '../../src/scheduler/match/requirement-wire.ts'
-import type { SyncMessage } from '../../src/wire/work-messages.ts'
+import type { SyncMessage } from '../../src/wire/work/work-messages.ts'
 import { derivation, environment, GIB } from './samples.ts'
 import { teach } from './teach.ts'
 import { liveOf, World, type WorldNode } from './world.ts'

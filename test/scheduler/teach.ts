@@ -1,5 +1,5 @@
 /** What a scheduler would have learnt from earlier runs. */
-import type { Derivation } from '../../src/wire/derivation.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Scheduler } from '../../src/scheduler/scheduler.ts'
 
 /** As if the derivation had run `count` times, each for so long on a machine of speed 1. */

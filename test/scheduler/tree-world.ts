@@ -10,12 +10,12 @@ import type { Event } from '../../src/scheduler/state/events.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
 import type { Relayed } from '../../src/scheduler/state/node-entry.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import { decodeAction } from '../../src/wire/action.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
-import type { Environment } from '../../src/wire/environment.ts'
-import type { Fact } from '../../src/wire/facts.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
+import { decodeAction } from '../../src/wire/jobs/action.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { Environment } from '../../src/wire/jobs/environment.ts'
+import type { Fact } from '../../src/wire/work/journal-records.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import {
   FEATURE_TREE,
   HEARTBEAT_MS,
@@ -24,7 +24,7 @@ import {
   type FinishedAttempt,
   type Lease,
   type SyncMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import {
   environment,
   fileEntry,

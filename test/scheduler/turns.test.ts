@@ -1,7 +1,7 @@
 /** Requests of one user take turns, as users do. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Derivation } from '../../src/wire/derivation.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { derivation, requestId } from './samples.ts'
 import { teach } from './teach.ts'
 import { World, type WorldNode } from './world.ts'

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { EXIT } from '../../src/base/errors.ts'
 import { DISCONNECT_GRACE_MS } from '../../src/scheduler/nodes/occupancy.ts'
 import { requestView, reasonOf } from '../../src/scheduler/explain/views.ts'
-import type { Fact } from '../../src/wire/facts.ts'
+import type { Fact } from '../../src/wire/work/journal-records.ts'
 import { derivation, environment, peerOf } from './samples.ts'
 import { broken, failed, liveOf, missing, World, type WorldNode } from './world.ts'
 

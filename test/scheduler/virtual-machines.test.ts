@@ -1,8 +1,8 @@
 /** Jobs in virtual machines: where they run, and for which kernel their results count. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { inVirtualMachine, type Derivation } from '../../src/wire/derivation.ts'
-import type { Environment } from '../../src/wire/environment.ts'
+import { inVirtualMachine, type Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { Environment } from '../../src/wire/jobs/environment.ts'
 import { derivation, environment, fileEntry, sha } from './samples.ts'
 import { TreeWorld } from './tree-world.ts'
 import { World } from './world.ts'

@@ -5,13 +5,17 @@
 import assert from 'node:assert/strict'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
-import type { Digest } from '../../src/wire/digest.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
-import type { Environment } from '../../src/wire/environment.ts'
-import { Fact } from '../../src/wire/facts.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
-import type { Entry } from '../../src/wire/tree.ts'
-import type { AttemptOutcome, FinishedAttempt, SyncMessage } from '../../src/wire/work-messages.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { Environment } from '../../src/wire/jobs/environment.ts'
+import { Fact } from '../../src/wire/work/journal-records.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
+import type {
+  AttemptOutcome,
+  FinishedAttempt,
+  SyncMessage,
+} from '../../src/wire/work/work-messages.ts'
 import { isLive, type Attempt, type Request, type Step } from '../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import type {

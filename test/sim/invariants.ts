@@ -1,7 +1,7 @@
 /** What must hold in a simulation: after every event, in every message, over the whole history, and at the end. */
-import type { Digest } from '../../src/wire/digest.ts'
-import type { Fact } from '../../src/wire/facts.ts'
-import type { Userland } from '../../src/wire/environment.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
+import type { Fact } from '../../src/wire/work/journal-records.ts'
+import type { Userland } from '../../src/wire/jobs/environment.ts'
 import { isPrivate } from '../../src/scheduler/state/credentials.ts'
 import {
   isAhead,

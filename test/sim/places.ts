@@ -1,5 +1,5 @@
 /** Where each blob is in a simulation: at which workers, and at which it ever was. */
-import type { Digest } from '../../src/wire/digest.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
 
 export class Places {
   readonly #now = new Map<Digest, Set<string>>()

@@ -3,11 +3,11 @@
  * what is not on the disk yet; a write under way may or may not have made it.
  */
 import type { Timer } from '../../src/base/clock.ts'
-import type { Digest } from '../../src/wire/digest.ts'
-import { Fact, type RequestWire } from '../../src/wire/facts.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
-import type { PeerRecord } from '../../src/wire/peer-record.ts'
-import { type SyncMessage, FEATURE_SLOTS } from '../../src/wire/work-messages.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
+import { Fact, type RequestWire } from '../../src/wire/work/journal-records.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
+import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
+import { type SyncMessage, FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
 import type { Copy, Effect, Event, Moment, Seen } from '../../src/scheduler/state/events.ts'
 import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'

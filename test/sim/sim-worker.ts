@@ -5,12 +5,12 @@
  * The second argument of a derivation says what its build does: see `Behaviour`.
  */
 import type { Timer } from '../../src/base/clock.ts'
-import type { Action } from '../../src/wire/action.ts'
+import type { Action } from '../../src/wire/jobs/action.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
-import type { Digest } from '../../src/wire/digest.ts'
-import type { Environment, Isolation, Userland } from '../../src/wire/environment.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
-import { blobOf, type Entry } from '../../src/wire/tree.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
+import type { Environment, Isolation, Userland } from '../../src/wire/jobs/environment.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
+import { blobOf, type Entry } from '../../src/wire/core/tree.ts'
 import {
   HEARTBEAT_MS,
   WorkMessage,
@@ -19,12 +19,12 @@ import {
   type Limits,
   type RunningAttempt,
   type SyncMessage,
-} from '../../src/wire/work-messages.ts'
+} from '../../src/wire/work/work-messages.ts'
 import { fileEntry, peerOf, sha, sourceOf, unsigned } from '../scheduler/samples.ts'
 import { Connection, SILENCE_MS } from './connection.ts'
 import type { Simulation } from './simulation.ts'
 import { SimSlot } from './sim-slots.ts'
-import { SLOT_VARIABLE } from '../../src/wire/slot-leases.ts'
+import { SLOT_VARIABLE } from '../../src/wire/work/slot-leases.ts'
 
 /** ok: outputs hang on the action. constant: always the same outputs. random: other outputs each time. broken: the node fails it now and then. slow: longer than small limits. */
 const BEHAVIOURS = ['ok', 'constant', 'random', 'fail', 'broken', 'slow'] as const

@@ -6,10 +6,10 @@
 import { createHash } from 'node:crypto'
 import type { z } from 'zod'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
-import type { Digest } from '../../src/wire/digest.ts'
-import type { Userland } from '../../src/wire/environment.ts'
-import type { ActionResult } from '../../src/wire/result.ts'
-import { blobOf } from '../../src/wire/tree.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
+import type { Userland } from '../../src/wire/jobs/environment.ts'
+import type { ActionResult } from '../../src/wire/jobs/result.ts'
+import { blobOf } from '../../src/wire/core/tree.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
 import { sha } from '../scheduler/samples.ts'
 import { Dice } from './dice.ts'
@@ -34,7 +34,7 @@ import {
   otherEnvironment,
   type Plan,
 } from './workload.ts'
-import type { RequestWire } from '../../src/wire/facts.ts'
+import type { RequestWire } from '../../src/wire/work/journal-records.ts'
 import { directPlans, SimSession } from './sim-slots.ts'
 import { graphOf } from '../../src/scheduler/state/make-request.ts'
 

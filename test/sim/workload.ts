@@ -1,7 +1,7 @@
 /** Random machines, graphs and requests. What differs between two requests is what differs in practice: a changed source, other needs, other limits. */
-import { dependenciesOf, type Derivation, type RunLimits } from '../../src/wire/derivation.ts'
-import type { Environment } from '../../src/wire/environment.ts'
-import type { RequestWire } from '../../src/wire/facts.ts'
+import { dependenciesOf, type Derivation, type RunLimits } from '../../src/wire/jobs/derivation.ts'
+import type { Environment } from '../../src/wire/jobs/environment.ts'
+import type { RequestWire } from '../../src/wire/work/journal-records.ts'
 import {
   derivation,
   environment,

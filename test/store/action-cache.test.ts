@@ -10,14 +10,14 @@ import { signEntries, wantedBy } from '../../src/store/caches/built-in.ts'
 import { CACHE, openLevel } from '../../src/store/open-level.ts'
 import { isWithdrawn, withMarks } from '../../src/store/results/withdrawals.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import { BlobRefWire, digestBytes, sha256 } from '../../src/wire/digest.ts'
+import { BlobRefWire, digestBytes, sha256 } from '../../src/wire/core/digest.ts'
 import {
   countersignResult,
   encodeSignedResult,
   openResult,
   signResult,
   type ActionResult,
-} from '../../src/wire/result.ts'
+} from '../../src/wire/jobs/result.ts'
 import { SKEW_MS } from '../../src/wire/trust/greeting.ts'
 import type { Revocation } from '../../src/wire/trust/trust-fact.ts'
 import { ManualClock } from '../node/manual-clock.ts'

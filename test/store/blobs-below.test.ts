@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { blobsBelow } from '../../src/store/blobs-below.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { encodeTree } from '../../src/wire/tree.ts'
+import { encodeTree } from '../../src/wire/core/tree.ts'
 
 test('blobs-below: each blob once, also where a file has the bytes of a listing', async () => {
   const store = openMemoryBlobStore()

@@ -7,7 +7,7 @@ import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
 import type { RangeServer } from '../../src/store/bulk/bulk-connection.ts'
 import { BulkPeers } from '../../src/store/bulk/bulk-peers.ts'
 import { BulkThread } from '../../src/store/bulk/bulk-thread.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { log, temporaryDirectory } from './support.ts'
 
 export type BulkKind = 'reachable' | 'nat' | 'impostor'

@@ -4,9 +4,9 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { isCleared } from '../../src/store/caches/entry-rules.ts'
 import { openEntryTable } from '../../src/store/caches/entry-table.ts'
-import type { CatalogCache } from '../../src/wire/cache-catalog.ts'
-import type { CacheEntry } from '../../src/wire/cache-messages.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import type { CatalogCache } from '../../src/wire/caches/cache-catalog.ts'
+import type { CacheEntry } from '../../src/wire/caches/cache-messages.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { log, never, StepClock, temporaryDirectory } from './support.ts'
 
 const CACHE: CatalogCache = {

@@ -2,7 +2,7 @@
 import { Chunker } from '../../src/formats/fastcdc.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
 import type { JobName } from '../../src/files/threads/jobs.ts'
-import type { ChunkList } from '../../src/wire/chunk-list.ts'
+import type { ChunkList } from '../../src/wire/blobs/chunk-list.ts'
 import { refOf } from '../contract/blob-store.ts'
 import { turnOver } from './support.ts'
 

@@ -13,8 +13,12 @@ import { openChunkTable } from '../../src/store/chunks/chunk-table.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { CHUNKED_BYTES_MIN, decodeChunkList, encodeChunkList } from '../../src/wire/chunk-list.ts'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
+import {
+  CHUNKED_BYTES_MIN,
+  decodeChunkList,
+  encodeChunkList,
+} from '../../src/wire/blobs/chunk-list.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { bytesOf, readAll } from '../contract/blob-store.ts'
 import { chunkListOf, until, watchedWorkers, type WatchedWorkers } from './chunk-support.ts'
 import { log, temporaryDirectory, turnOver } from './support.ts'

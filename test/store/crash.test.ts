@@ -8,7 +8,7 @@ import { createInterface } from 'node:readline'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { isDigest } from '../../src/wire/digest.ts'
+import { isDigest } from '../../src/wire/core/digest.ts'
 import { refOf } from '../contract/blob-store.ts'
 import { log, temporaryDirectory, turnOver } from './support.ts'
 

@@ -8,7 +8,7 @@ import { systemClock } from '../../src/base/clock.ts'
 import { openBlobIndex } from '../../src/store/blob-index.ts'
 import { spaceOf } from '../../src/io/fs/disk-space.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { sha256, type BlobRef } from '../../src/wire/digest.ts'
+import { sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, inPieces, readAll, refOf } from '../contract/blob-store.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
 

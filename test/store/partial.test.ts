@@ -24,8 +24,12 @@ import { openChunkIndex, type ChunkIndex } from '../../src/store/chunks/chunk-in
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { openPartialBlobs } from '../../src/store/partial/part-directory.ts'
 import type { PartialBlob, PartialBlobs } from '../../src/store/partial/partial-blobs.ts'
-import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type ChunkList } from '../../src/wire/chunk-list.ts'
-import { sha256, type BlobRef } from '../../src/wire/digest.ts'
+import {
+  CHUNK_BYTES_MAX,
+  CHUNK_BYTES_MIN,
+  type ChunkList,
+} from '../../src/wire/blobs/chunk-list.ts'
+import { sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, readAll, refOf } from '../contract/blob-store.ts'
 import { chunkListOf, until, watchedWorkers, type WatchedWorkers } from './chunk-support.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
@@ -365,7 +369,7 @@ import { systemClock } from ${JSON.stringify(import.meta.resolve('../../src/base
 import { Chunker } from ${JSON.stringify(import.meta.resolve('../../src/formats/fastcdc.ts'))}
 import { inlineFileWorkers } from ${JSON.stringify(import.meta.resolve('../../src/files/threads/file-workers.ts'))}
 import { openPartialBlobs } from ${JSON.stringify(import.meta.resolve('../../src/store/partial/part-directory.ts'))}
-import { sha256 } from ${JSON.stringify(import.meta.resolve('../../src/wire/digest.ts'))}
+import { sha256 } from ${JSON.stringify(import.meta.resolve('../../src/wire/core/digest.ts'))}
 const [directory, file] = process.argv.slice(1)
 const whole = readFileSync(file)
 const chunker = new Chunker()

@@ -10,7 +10,7 @@ import { GuardedHttp, type GuardedHttpDeps } from '../../src/store/registry/guar
 import { isPublicAddress } from '../../src/store/registry/public-address.ts'
 import { Repository } from '../../src/store/registry/repository.ts'
 import { resolveImage } from '../../src/store/registry/resolve-image.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { serve, type TestServer } from '../support/http-server.ts'
 import { never, random } from './support.ts'
 

@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import type { Gone } from '../../src/store/fs/blob-files.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'
-import type { Digest } from '../../src/wire/digest.ts'
+import type { Digest } from '../../src/wire/core/digest.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 import { log, StepClock, temporaryDirectory, turnOver } from './support.ts'
 

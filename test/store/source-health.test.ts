@@ -10,7 +10,7 @@ import { openFetcher } from '../../src/store/fetcher.ts'
 import { SourceHealth } from '../../src/store/fetch/source-health.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { log, never, random, StepClock } from './support.ts'
 

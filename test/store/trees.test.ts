@@ -17,9 +17,9 @@ import {
   decodeCasFrame,
   encodeBatchRequest,
   LISTINGS_BYTES_MAX,
-} from '../../src/wire/cas-messages.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import { encodeTree, type Entry, type Tree } from '../../src/wire/tree.ts'
+} from '../../src/wire/blobs/cas-messages.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { encodeTree, type Entry, type Tree } from '../../src/wire/core/tree.ts'
 import { refOf, text } from '../contract/blob-store.ts'
 import { log, memoryChannels, never, random, serve, StepClock } from './support.ts'
 

@@ -6,7 +6,7 @@ import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { Uploads } from '../../src/store/uploads.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { log, StepClock, temporaryDirectory, turnOver } from './support.ts'
 
 const BYTES = randomBytes(3_000_000)

@@ -1,6 +1,6 @@
 /** Runs programs in the process of `program-host.ts`, which is started with the first of them. */
 import { fork, type ChildProcess } from 'node:child_process'
-import type { NodeFile } from '../../src/wire/node-file.ts'
+import type { NodeFile } from '../../src/wire/machines/node-file.ts'
 import type { Answer, ClientLine, NodeLine, Order, Printed } from './program-host.ts'
 import { PROGRAM_HOST } from './programs.ts'
 import { V8_FLAGS } from './v8-flags.ts'

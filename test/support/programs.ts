@@ -78,7 +78,7 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
   const { HELPER } = await import('../../src/build/sandbox/helper-program.ts')
-  const { TRACER } = await import('../../src/cli/compile/trace/tracer.ts')
+  const { TRACER } = await import('../../src/compile/trace/tracer.ts')
   // Without a compiler each daemon finds out by itself that it has no helper, as on any such machine.
   const compiler = findCompiler(process.arch)
   if (compiler !== undefined) {

@@ -1,7 +1,7 @@
 /** Damages files of a store as a disk does: size and modification time stay. */
 import { chmodSync, closeSync, openSync, readSync, utimesSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 /** Flips one bit. */
 export function rot(path: string, offsetBytes = 0): void {

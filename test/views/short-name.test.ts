@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { matchesGlob } from '../../src/base/glob.ts'
-import { Derivations } from '../../src/cli/compile/job/derivation.ts'
+import { Derivations } from '../../src/compile/job/derivation.ts'
 import { hashedNames, shortName } from '../../src/views/short-name.ts'
 
 test('short-name: a compile is shown by its object', () => {

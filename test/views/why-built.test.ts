@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { earlierGraph, earlierOf, whyBuilt } from '../../src/views/why-built.ts'
-import type { AttemptView, JobView } from '../../src/wire/api.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
+import type { AttemptView, JobView } from '../../src/wire/api/api.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { derivation, type DerivationOptions } from '../scheduler/samples.ts'
 
 const ATTEMPT: AttemptView = {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { focusOf, layOutGraph } from '../../src/web/parts/graph-layout.ts'
 import { DRAWN, KINDS, layOut, type StreamBar } from '../../src/web/parts/stream-layout.ts'
-import type { JobView } from '../../src/wire/api.ts'
+import type { JobView } from '../../src/wire/api/api.ts'
 
 const bar = (
   id: string,

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { runsOf } from '../../src/web/log/ansi.ts'
 import { errorsIn, plainly } from '../../src/web/log/find.ts'
 import { LogLines } from '../../src/web/log/log-lines.ts'
-import { encodeLogRecord, type LogStream } from '../../src/wire/log-record.ts'
+import { encodeLogRecord, type LogStream } from '../../src/wire/logs/log-record.ts'
 
 const record = (stream: LogStream, text: string, atMs = 0) =>
   encodeLogRecord({ stream, atMs, bytes: Buffer.from(text) })

@@ -8,9 +8,9 @@ import {
   encodeAction,
   makeAction,
   type Action,
-} from '../../src/wire/action.ts'
+} from '../../src/wire/jobs/action.ts'
 import { decodeCbor, encodeCbor } from '../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import {
   dependenciesOf,
   GraphJson,
@@ -19,9 +19,9 @@ import {
   jobKey,
   resolveDerivation,
   type Derivation,
-} from '../../src/wire/derivation.ts'
+} from '../../src/wire/jobs/derivation.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 import { anyDerivation } from './arbitraries.ts'
 import { ACTION, DERIVATION } from './samples.ts'
 

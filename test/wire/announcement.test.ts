@@ -1,9 +1,9 @@
 /** Announcements as they travel: digests in one run of bytes, within bounds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Announcement, ANNOUNCEMENT_ITEMS_MAX } from '../../src/wire/announcement.ts'
+import { Announcement, ANNOUNCEMENT_ITEMS_MAX } from '../../src/wire/core/announcement.ts'
 import { decodeObject, encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
-import { digestBytes, sha256 } from '../../src/wire/digest.ts'
+import { digestBytes, sha256 } from '../../src/wire/core/digest.ts'
 
 const to = { digest: sha256('a'), count: 1 }
 const decode = (bytes: Uint8Array): Announcement => decodeObject(Announcement, bytes, 'it')

@@ -1,8 +1,8 @@
 /** Random valid objects of the wire, for properties. */
 import fc from 'fast-check'
-import { sha256, type Digest } from '../../src/wire/digest.ts'
-import type { InputRef, Derivation } from '../../src/wire/derivation.ts'
-import type { Entry } from '../../src/wire/tree.ts'
+import { sha256, type Digest } from '../../src/wire/core/digest.ts'
+import type { InputRef, Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { Entry } from '../../src/wire/core/tree.ts'
 
 /** Objects as they are decoded, with the usual prototype. */
 const plain = { noNullPrototype: true } as const

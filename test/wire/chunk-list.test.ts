@@ -7,7 +7,7 @@ import {
   CHUNKS_REPLY_BYTES_MAX,
   decodeCasFrame,
   encodeCasMessage,
-} from '../../src/wire/cas-messages.ts'
+} from '../../src/wire/blobs/cas-messages.ts'
 import { decodeCbor, encodeCbor, OBJECT_BYTES_MAX } from '../../src/wire/codec/cbor.ts'
 import {
   CHUNK_BYTES_MAX,
@@ -19,8 +19,8 @@ import {
   encodeChunkList,
   isChunked,
   type ChunkList,
-} from '../../src/wire/chunk-list.ts'
-import { digestBytes, sha256 } from '../../src/wire/digest.ts'
+} from '../../src/wire/blobs/chunk-list.ts'
+import { digestBytes, sha256 } from '../../src/wire/core/digest.ts'
 import { CAS_FRAME_BYTES_MAX } from '../../src/wire/codec/frame-channel.ts'
 
 /** A list of chunks with these lengths. */

@@ -1,9 +1,9 @@
 /** Which actions a worker treats as compiles of `mesh cc`. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Derivations } from '../../src/cli/compile/job/derivation.ts'
-import { isCompile } from '../../src/wire/compile-action.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { Derivations } from '../../src/compile/job/derivation.ts'
+import { isCompile } from '../../src/wire/jobs/compile-action.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 test('compile-action: only the script of mesh cc in an image is a compile', () => {
   const job = { words: ['cc'], cwd: '/', env: {}, outputDirectories: [], layers: [], images: [] }

@@ -1,7 +1,7 @@
 /** The attempt that a job is told by, where others ran beside it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { decisiveAttempt } from '../../src/wire/decisive-attempt.ts'
+import { decisiveAttempt } from '../../src/wire/api/decisive-attempt.ts'
 
 test('decisive attempt: the last one that was not stopped because another was first', () => {
   const of = (...states: Parameters<typeof decisiveAttempt>[0][number]['state'][]) =>

@@ -11,7 +11,7 @@ import {
   isDigest,
   parseCid,
   sha256,
-} from '../../src/wire/digest.ts'
+} from '../../src/wire/core/digest.ts'
 
 test('digest: it is what sha256sum prints', () => {
   assert.equal(EMPTY_DIGEST, 'e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855')

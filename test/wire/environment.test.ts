@@ -1,8 +1,13 @@
 /** Fingerprints: what of a host's userland a job hangs on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { sha256 } from '../../src/wire/digest.ts'
-import { EnvironmentJson, fingerprintOf, toolOf, userlandFor } from '../../src/wire/environment.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import {
+  EnvironmentJson,
+  fingerprintOf,
+  toolOf,
+  userlandFor,
+} from '../../src/wire/jobs/environment.ts'
 
 const flex = sha256('flex')
 const environment = { system: 'x86_64-linux', base: sha256('base'), tools: { flex, m4: null } }

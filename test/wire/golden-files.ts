@@ -1,7 +1,7 @@
 /** Files with the bytes that an encoding has to give for ever: line 1 is their sha256, line 2 the bytes in hex. */
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 
 export async function golden(
   name: string,

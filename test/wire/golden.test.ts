@@ -4,20 +4,20 @@
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { decodeAction, encodeAction } from '../../src/wire/action.ts'
+import { decodeAction, encodeAction } from '../../src/wire/jobs/action.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import { jobKey, resolveDerivation } from '../../src/wire/derivation.ts'
-import { fingerprintOf } from '../../src/wire/environment.ts'
-import { Fact } from '../../src/wire/facts.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { jobKey, resolveDerivation } from '../../src/wire/jobs/derivation.ts'
+import { fingerprintOf } from '../../src/wire/jobs/environment.ts'
+import { Fact } from '../../src/wire/work/journal-records.ts'
 import {
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
   openResult,
   signResult,
-} from '../../src/wire/result.ts'
-import { decodeTree, encodeTree, type Entry } from '../../src/wire/tree.ts'
+} from '../../src/wire/jobs/result.ts'
+import { decodeTree, encodeTree, type Entry } from '../../src/wire/core/tree.ts'
 import { assertGolden, golden } from './golden-files.ts'
 import { ACTION, BUILDER, DERIVATION, OWNER, RESULT, TREE } from './samples.ts'
 

@@ -1,8 +1,8 @@
 /** References to images, and the names under which they are stored. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { imageNameOf, ImageReference } from '../../src/wire/image-reference.ts'
-import { ImageName } from '../../src/wire/names.ts'
+import { imageNameOf, ImageReference } from '../../src/wire/images/image-reference.ts'
+import { ImageName } from '../../src/wire/core/names.ts'
 
 const DIGEST = `sha256:${'ab'.repeat(32)}`
 

@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { LogProgress } from '../../src/wire/log-progress.ts'
+import { LogProgress } from '../../src/wire/logs/log-progress.ts'
 import {
   encodeLogPosition,
   encodeLogRecord,
   LogDecoder,
   type LogRecord,
-} from '../../src/wire/log-record.ts'
-import type { LogView } from '../../src/wire/log-view.ts'
+} from '../../src/wire/logs/log-record.ts'
+import type { LogView } from '../../src/wire/logs/log-view.ts'
 
 const record = fc.record({
   stream: fc.constantFrom('stdout' as const, 'stderr' as const),

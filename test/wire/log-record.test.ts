@@ -8,7 +8,7 @@ import {
   LOG_RECORD_HEAD_BYTES,
   LogDecoder,
   type LogRecord,
-} from '../../src/wire/log-record.ts'
+} from '../../src/wire/logs/log-record.ts'
 
 const anyRecord: fc.Arbitrary<LogRecord> = fc.record({
   stream: fc.constantFrom('stdout', 'stderr', 'mesh'),

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { ShellQuery, Submission } from '../../src/wire/api.ts'
+import { ShellQuery, Submission } from '../../src/wire/api/api.ts'
 import {
   DATA_BYTES_MAX,
   decodeBatchRequest,
@@ -13,11 +13,11 @@ import {
   GET_ITEMS_MAX,
   type CasMessage,
   type DataPiece,
-} from '../../src/wire/cas-messages.ts'
+} from '../../src/wire/blobs/cas-messages.ts'
 import { decodeObject, encodeCbor, encodeObject, parseWith } from '../../src/wire/codec/cbor.ts'
-import { CREDENTIALS_MAX } from '../../src/wire/derivation.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import { Fact } from '../../src/wire/facts.ts'
+import { CREDENTIALS_MAX } from '../../src/wire/jobs/derivation.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { Fact } from '../../src/wire/work/journal-records.ts'
 import {
   LEASE_MS,
   HEARTBEAT_MS,
@@ -25,8 +25,8 @@ import {
   RUNNING_MAX,
   WorkMessage,
   type Call,
-} from '../../src/wire/work-messages.ts'
-import { signResult } from '../../src/wire/result.ts'
+} from '../../src/wire/work/work-messages.ts'
+import { signResult } from '../../src/wire/jobs/result.ts'
 import { environment, peerOf, requestWire, derivation } from '../scheduler/samples.ts'
 import { BUILDER, RESULT } from './samples.ts'
 

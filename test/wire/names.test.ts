@@ -15,7 +15,7 @@ import {
   text,
   ToolName,
   VariableName,
-} from '../../src/wire/names.ts'
+} from '../../src/wire/core/names.ts'
 import { peerOf } from '../scheduler/samples.ts'
 
 function check(schema: z.ZodType, good: readonly string[], bad: readonly string[]): void {

@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { mintToken, openToken } from '../../src/wire/access-token.ts'
+import { mintToken, openToken } from '../../src/wire/trust/access-token.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import {
   isSignedByItself,
   PeerRecord,
   signRecord,
   type PeerFacts,
-} from '../../src/wire/peer-record.ts'
+} from '../../src/wire/trust/peer-record.ts'
 import { signerOf } from './samples.ts'
 
 const SIGNER = signerOf('node')

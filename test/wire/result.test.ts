@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { sign } from 'node:crypto'
 import { test } from 'node:test'
 import { decodeCbor, encodeCbor } from '../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../src/wire/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import {
   ActionResultJson,
   countersignResult,
@@ -12,9 +12,9 @@ import {
   openResult,
   signResult,
   type SignedResult,
-} from '../../src/wire/result.ts'
-import { peerIdOf, publicKeyOf } from '../../src/wire/signature.ts'
-import { PeerId } from '../../src/wire/names.ts'
+} from '../../src/wire/jobs/result.ts'
+import { peerIdOf, publicKeyOf } from '../../src/wire/core/signature.ts'
+import { PeerId } from '../../src/wire/core/names.ts'
 import { BUILDER, OWNER, RESULT, signerOf } from './samples.ts'
 
 const refused = { code: 'MESH0210' }

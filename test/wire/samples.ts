@@ -1,11 +1,11 @@
 /** Fixed objects of every hashed kind, for the golden files and as the start of hostile variants. */
 import { createPrivateKey, createPublicKey } from 'node:crypto'
-import type { Action } from '../../src/wire/action.ts'
-import { sha256 } from '../../src/wire/digest.ts'
-import type { Derivation } from '../../src/wire/derivation.ts'
-import { type ActionResult } from '../../src/wire/result.ts'
-import { peerIdOf, type Signer } from '../../src/wire/signature.ts'
-import type { Tree } from '../../src/wire/tree.ts'
+import type { Action } from '../../src/wire/jobs/action.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
+import { type ActionResult } from '../../src/wire/jobs/result.ts'
+import { peerIdOf, type Signer } from '../../src/wire/core/signature.ts'
+import type { Tree } from '../../src/wire/core/tree.ts'
 
 /** DER head of an Ed25519 private key (RFC 8410); the 32 bytes of the seed follow. */
 const PKCS8_HEAD = Buffer.from('302e020100300506032b657004220420', 'hex')

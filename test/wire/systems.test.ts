@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ELF_KINDS } from '../../src/build/probe/trial-program.ts'
-import { nodeSelector } from '../../src/cli/options/node-selector.ts'
+import { nodeSelector } from '../../src/client/options/node-selector.ts'
 import {
   AnySystem,
   isHostSystem,
   KNOWN_SYSTEMS,
   KnownSystem,
   systemNamed,
-} from '../../src/wire/systems.ts'
+} from '../../src/wire/core/systems.ts'
 
 test('systems: other names mean the one that travels', () => {
   const names: Readonly<Record<string, string>> = {

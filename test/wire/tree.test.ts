@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { encodeCbor, OBJECT_BYTES_MAX } from '../../src/wire/codec/cbor.ts'
-import { digestBytes, EMPTY_DIGEST, sha256 } from '../../src/wire/digest.ts'
+import { digestBytes, EMPTY_DIGEST, sha256 } from '../../src/wire/core/digest.ts'
 import {
   blobOf,
   compareNames,
@@ -13,7 +13,7 @@ import {
   sameEntry,
   TREE_ENTRIES_MAX,
   type Entry,
-} from '../../src/wire/tree.ts'
+} from '../../src/wire/core/tree.ts'
 import { TREE } from './samples.ts'
 import { anyEntry } from './arbitraries.ts'
 

@@ -23,7 +23,7 @@ import { CHANGES, OVERLAY_SCRATCH, WRITABLE } from '../sandbox/sandbox-layout.ts
 
 /** Entries between two turns of the event loop. */
 const BATCH = 500
-/** Below this no tree can be stored (wire/tree.ts), so nobody reads it. */
+/** Below this no tree can be stored (wire/core/tree.ts), so nobody reads it. */
 const OWNED_DEPTH_MAX = 128
 
 /** Makes the writable directories that are not there yet. Synchronous: a few calls of microseconds. */

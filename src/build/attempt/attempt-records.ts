@@ -13,8 +13,8 @@ import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { diskSpace } from '../../io/fs/disk-space.ts'
 import { formatDuration, formatSize } from '../../base/units.ts'
-import { BlobRefJson, type Digest } from '../../wire/digest.ts'
-import { AttemptId, JobId } from '../../wire/names.ts'
+import { BlobRefJson, type Digest } from '../../wire/core/digest.ts'
+import { AttemptId, JobId } from '../../wire/core/names.ts'
 
 /** Records that are kept, whatever their size; about 500 bytes of memory each. */
 const RECORDS_MAX = 100_000

@@ -1,6 +1,6 @@
 /** The secrets that a lease names, from whoever has them to the build that is given them. */
 import { MeshError } from '../../base/errors.ts'
-import type { Lease } from '../../wire/work-messages.ts'
+import type { Lease } from '../../wire/work/work-messages.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 
 /** Gives the values of all that the lease names. The caller keeps none of them. */

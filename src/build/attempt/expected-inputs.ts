@@ -3,9 +3,9 @@
  * cannot be had is met by the attempt itself.
  */
 import { forgetOldest } from '../../base/oldest.ts'
-import { decodeAction, type Action } from '../../wire/action.ts'
-import { SLOT_VARIABLE } from '../../wire/slot-leases.ts'
-import type { Lease } from '../../wire/work-messages.ts'
+import { decodeAction, type Action } from '../../wire/jobs/action.ts'
+import { SLOT_VARIABLE } from '../../wire/work/slot-leases.ts'
+import type { Lease } from '../../wire/work/work-messages.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { Runnable } from '../probe/systems.ts'
 import type { KnownClosures } from './known-closures.ts'

@@ -1,7 +1,7 @@
 /** How much of the inputs of an attempt has come, for people who wait: told once that takes long. */
 import type { Clock } from '../../base/clock.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
-import type { Fetched } from '../../wire/work-messages.ts'
+import type { Fetched } from '../../wire/work/work-messages.ts'
 
 const SOON_MS = 2_000
 

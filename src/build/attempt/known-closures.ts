@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { readClosure, type Closure } from '../../nix/closure.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
 /** Objects in all that are remembered: about 500 bytes each. */
 const OBJECTS_MAX = 50_000

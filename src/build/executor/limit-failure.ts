@@ -1,6 +1,6 @@
 /** The failure message of a build that exceeded a limit, and the default disk limit of a build. */
 import { formatSize } from '../../base/units.ts'
-import type { AttemptOutcome, Limits } from '../../wire/work-messages.ts'
+import type { AttemptOutcome, Limits } from '../../wire/work/work-messages.ts'
 import type { BuildEnd } from './executor-protocol.ts'
 
 type Failed = Extract<AttemptOutcome, { kind: 'failed' }>

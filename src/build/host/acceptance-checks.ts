@@ -9,8 +9,8 @@ import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { readText } from '../../base/text.ts'
-import type { Action } from '../../wire/action.ts'
-import { REFUSAL_MS_MAX, type AttemptOutcome, type Lease } from '../../wire/work-messages.ts'
+import type { Action } from '../../wire/jobs/action.ts'
+import { REFUSAL_MS_MAX, type AttemptOutcome, type Lease } from '../../wire/work/work-messages.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
 import {
   OPERATOR_MS_MAX,

@@ -4,7 +4,7 @@
  */
 import { open } from 'node:fs/promises'
 import { join } from 'node:path'
-import { LogDecoder } from '../../wire/log-record.ts'
+import { LogDecoder } from '../../wire/logs/log-record.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
 
 /** How long one may take. */

@@ -8,7 +8,7 @@ import { messageOf } from '../../base/errors.ts'
 import { decoded } from '../../store/http-body.ts'
 import { openOutward, withoutPassword } from '../../store/outward.ts'
 import { within, withStallLimit } from '../../store/stall-limit.ts'
-import { Hasher, type Digest } from '../../wire/digest.ts'
+import { Hasher, type Digest } from '../../wire/core/digest.ts'
 
 /** The largest source that is fetched from a URL. */
 const SOURCE_BYTES_MAX = 64 * 1024 ** 3

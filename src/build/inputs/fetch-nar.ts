@@ -8,7 +8,7 @@ import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { openOutward } from '../../store/outward.ts'
 import { unpacked } from '../../store/unpacked.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 
 const CONNECT_MS = 10_000
 /** How long a cache may send nothing. */

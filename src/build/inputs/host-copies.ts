@@ -14,7 +14,7 @@ import { SMALL_BLOB_BYTES_MAX } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { CopyLocal } from '../../store/fetcher.ts'
 import type { PlacedFile } from '../../store/trees/tree-walk.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
 
 const COPIES_AT_ONCE = 8

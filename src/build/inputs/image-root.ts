@@ -2,9 +2,9 @@
  * Images as root file systems of builds: for which systems this machine can run them, and how. An image uses nothing of
  * the host, so a machine that can execute a system's programs can run any image of that system.
  */
-import { STORE_FEATURE } from '../../wire/derivation.ts'
-import { EMPTY_DIGEST } from '../../wire/digest.ts'
-import type { Environment } from '../../wire/environment.ts'
+import { STORE_FEATURE } from '../../wire/jobs/derivation.ts'
+import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Emulator, ImageRoot } from '../executor/executor-protocol.ts'
 import { QEMU_FORMATS } from '../probe/emulators.ts'
 import type { Runnable } from '../probe/systems.ts'

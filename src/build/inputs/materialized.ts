@@ -25,8 +25,8 @@ import type {
 import type { BlobStore } from '../../store/blob-store.ts'
 import { diskError } from '../../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
-import { decodeTree, entryIn, TREE_DEPTH_MAX, type Entry } from '../../wire/tree.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { decodeTree, entryIn, TREE_DEPTH_MAX, type Entry } from '../../wire/core/tree.ts'
 import { CopyPool } from './copy-pool.ts'
 import { coresOf, isCoreOf, type Subtree } from './tree-cores.ts'
 import {

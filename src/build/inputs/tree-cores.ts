@@ -3,7 +3,7 @@
  * inputs, so a new tree takes the core of one that is not in use, with one rename instead of a link for each file.
  */
 import { dirname } from 'node:path'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 /** Fewer names are linked in some milliseconds. */
 const CORE_ENTRIES_MIN = 1_000

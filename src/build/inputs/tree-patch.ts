@@ -8,7 +8,7 @@ import { remember } from '../../base/oldest.ts'
 import type { FileEntry, LaidDirectory } from '../../files/threads/lay-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   decodeTree,
   encodeTree,
@@ -16,7 +16,7 @@ import {
   TREE_DEPTH_MAX,
   type Entry,
   type TreeEntry,
-} from '../../wire/tree.ts'
+} from '../../wire/core/tree.ts'
 
 const LISTINGS_MAX = 256
 /** About 1,000 names. A tree in which a larger directory differs is not patched. */

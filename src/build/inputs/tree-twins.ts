@@ -1,7 +1,7 @@
 /** Tracks the equal files of one tree through its patches, so that no two of them come to share an inode. */
 import { EqualFiles } from '../../files/equal-files.ts'
 import type { FileEntry } from '../../files/threads/lay-job.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 /** Together well below the limit at which `EqualFiles` stops asking for copies. */
 const TWIN_COPIES_MAX = { count: 4_096, bytes: 16 * 1024 * 1024 }

@@ -1,6 +1,6 @@
 /** Detects which make a build would find, by running it with the build's sandbox, root and PATH, once per environment. */
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { BUILD_PATH } from '../../wire/action.ts'
+import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { makeStyleOf, type MakeStyle } from '../../jobserver/make-style.ts'
 
 /** Environments remembered; when full, it starts anew. */

@@ -2,7 +2,7 @@
 import { mkdtemp, readFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { LogDecoder } from '../../wire/log-record.ts'
+import { LogDecoder } from '../../wire/logs/log-record.ts'
 import type { BuildOutcome } from '../executor/executor.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import type { RunTrial, TrialEnd } from './make-probe.ts'

@@ -11,7 +11,7 @@ import {
   LogDecoder,
   logRecordHead,
   wholeRecordBytes,
-} from '../../wire/log-record.ts'
+} from '../../wire/logs/log-record.ts'
 
 const READ_BYTES = 256 * 1024
 

@@ -1,6 +1,6 @@
 /** Formats the last line of a log, which says why the attempt ended, from its outcome. A successful build has none. */
-import { cidOf } from '../../wire/digest.ts'
-import type { AttemptOutcome } from '../../wire/work-messages.ts'
+import { cidOf } from '../../wire/core/digest.ts'
+import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 
 /** One line without its line feed; undefined for success. `reason` is why somebody gave the attempt up. */
 export function lastLine(outcome: AttemptOutcome, reason?: string): string | undefined {

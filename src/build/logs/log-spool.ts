@@ -5,7 +5,7 @@ import {
   LOG_RECORD_BYTES_MAX,
   LOG_RECORD_HEAD_BYTES,
   type LogRecord,
-} from '../../wire/log-record.ts'
+} from '../../wire/logs/log-record.ts'
 
 export type LogPiece = Pick<LogRecord, 'stream' | 'bytes'>
 

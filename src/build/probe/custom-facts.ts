@@ -10,7 +10,7 @@ import { mkdir, mkdtemp } from 'node:fs/promises'
 import { join } from 'node:path'
 import { readText } from '../../base/text.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { Feature } from '../../wire/names.ts'
+import { Feature } from '../../wire/core/names.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
 import {
   OPERATOR_MS_MAX,

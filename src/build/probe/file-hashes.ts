@@ -3,7 +3,7 @@ import { readFileSync, realpathSync, renameSync, statSync, writeFileSync } from 
 import * as z from 'zod'
 import { openFile, readAt } from '../../io/fs/file-io.ts'
 import { ifThere } from '../../io/fs/if-there.ts'
-import { DigestHex, Hasher, type Digest } from '../../wire/digest.ts'
+import { DigestHex, Hasher, type Digest } from '../../wire/core/digest.ts'
 
 /** Files whose digests are kept; when full, it starts anew. */
 const CACHE_ENTRIES_MAX = 4096

@@ -4,7 +4,7 @@
  * The configuration may restrict, and add names of its own; it can claim nothing that a probe has disproved.
  * Where it tries to, a notice says so.
  */
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import { formatSize } from '../../base/units.ts'
 import { PROBED_FEATURES, isProbed, type CustomFacts } from './custom-facts.ts'
 import type { Known } from './known.ts'

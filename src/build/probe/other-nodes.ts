@@ -6,7 +6,7 @@ import { existsSync, readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import * as z from 'zod'
 import { allPids, readProcess, statOf, type ProcessStat } from '../../proc/process-stat.ts'
-import { LOCK_FILE } from '../../wire/node-file.ts'
+import { LOCK_FILE } from '../../wire/machines/node-file.ts'
 
 const SPAWNER = 'mesh-sandbox'
 /** Where it works, in the data directory. */

@@ -1,7 +1,7 @@
 /** The virtual machines that a worker offers, as environments and as facts for people. Pure. */
-import { STORE_FEATURE } from '../../wire/derivation.ts'
-import { EMPTY_DIGEST } from '../../wire/digest.ts'
-import type { Environment } from '../../wire/environment.ts'
+import { STORE_FEATURE } from '../../wire/jobs/derivation.ts'
+import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 
 /** The guests of one system. */
 export interface VmOffer {

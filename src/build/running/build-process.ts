@@ -4,7 +4,7 @@
  */
 import type { ChildProcess } from 'node:child_process'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import type { Usage } from '../../wire/result.ts'
+import type { Usage } from '../../wire/jobs/result.ts'
 import type { BuildEnd, BuildSpec } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import type { StartControl } from '../jobserver/build-jobs.ts'

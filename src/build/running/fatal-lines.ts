@@ -1,6 +1,6 @@
 /** Reads along in the log of a build, and tells of the first line that says that it cannot come to a good end. */
 import { open } from 'node:fs/promises'
-import { LogDecoder, type LogStream } from '../../wire/log-record.ts'
+import { LogDecoder, type LogStream } from '../../wire/logs/log-record.ts'
 
 const READ_BYTES = 256 * 1024
 /** So much is kept of a line that is not complete yet. */

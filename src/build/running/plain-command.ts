@@ -7,7 +7,7 @@ import { findProgram } from '../../io/fs/find-program.ts'
 import { plainPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { DIRECTORY_VARIABLE } from '../executor/leftovers.ts'
-import { BUILD_PATH } from '../../wire/action.ts'
+import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { buildPath } from '../../io/fs/tool-path.ts'
 
 const ENV = '/usr/bin/env'

@@ -1,6 +1,6 @@
 /*
  * The log of one build: what it writes to its two pipes, in one file and in the order in which it was written, part of
- * mesh-sandbox.c. The format is that of src/wire/log-record.ts.
+ * mesh-sandbox.c. The format is that of src/wire/logs/log-record.ts.
  *
  * Two pipes do not keep the order, but the kernel reports each write to a watched file. The report has no length, and
  * several writes to one pipe in a row may come as one. The lines of a stream are therefore spread evenly over its

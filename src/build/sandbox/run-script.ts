@@ -7,7 +7,7 @@ import { quote } from '../../base/quote.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { SCRIPT_DESCRIPTORS } from '../jobserver/build-jobs.ts'
 import { INNER_ID, type HostLayout } from './sandbox-layout.ts'
-import { BUILD_PATH } from '../../wire/action.ts'
+import { BUILD_PATH } from '../../wire/jobs/action.ts'
 
 /** The command that gives up all rights and goes on with the script on descriptor 4. */
 export function sealArgs(layout: HostLayout, { devices }: BuildSpec, asRoot: boolean): string[] {

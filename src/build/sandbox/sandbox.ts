@@ -19,7 +19,7 @@ import { HELPER_SOURCE, helperProgram } from './helper-program.ts'
 import { systemOfKernel } from '../probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../probe/trial-program.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
-import { BUILD_PATH } from '../../wire/action.ts'
+import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
 
 const TRIAL_MS = 20_000

@@ -1,13 +1,13 @@
 /** Recognises the lease of a slot, and derives the leases of its jobs from it. Pure. */
 import { derivedId } from '../../base/random.ts'
-import { ACTION_INLINE_BYTES_MAX } from '../../wire/action-limits.ts'
-import { encodeAction, entriesOfAction, makeAction, type Action } from '../../wire/action.ts'
-import { jobKey, resolveDerivation, type Derivation } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import { SLOT_VARIABLE, SlotTerms } from '../../wire/slot-leases.ts'
-import { traceparentOf } from '../../wire/traceparent.ts'
-import { Limits, type Lease } from '../../wire/work-messages.ts'
+import { ACTION_INLINE_BYTES_MAX } from '../../wire/jobs/action-limits.ts'
+import { encodeAction, entriesOfAction, makeAction, type Action } from '../../wire/jobs/action.ts'
+import { jobKey, resolveDerivation, type Derivation } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import { SLOT_VARIABLE, SlotTerms } from '../../wire/work/slot-leases.ts'
+import { traceparentOf } from '../../wire/core/traceparent.ts'
+import { Limits, type Lease } from '../../wire/work/work-messages.ts'
 
 export interface SentJob {
   readonly derivation: Derivation

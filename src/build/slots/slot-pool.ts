@@ -1,6 +1,6 @@
 /** The slots that one session has on this worker for one shape, and the queue that they share. */
 import type { Clock } from '../../base/clock.ts'
-import type { SlotJob } from '../../wire/slot-leases.ts'
+import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import type { SentJob } from './job-lease.ts'
 import type { Slot } from './slot.ts'
 

@@ -4,8 +4,8 @@ import type * as z from 'zod'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { orLate } from '../../base/or-late.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
-import type { SlotJob, SlotsReported } from '../../wire/slot-leases.ts'
-import { HEARTBEAT_MS } from '../../wire/work-messages.ts'
+import type { SlotJob, SlotsReported } from '../../wire/work/slot-leases.ts'
+import { HEARTBEAT_MS } from '../../wire/work/work-messages.ts'
 
 const REPORT_MS = 1_000
 /** A worker that falls idle reports at once, this often, so that a result is in the cache before the next build asks. */

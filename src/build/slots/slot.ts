@@ -4,15 +4,15 @@ import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { orLate } from '../../base/or-late.ts'
 import { derivedId } from '../../base/random.ts'
-import { sha256 } from '../../wire/digest.ts'
-import type { Userland } from '../../wire/environment.ts'
-import type { SlotJob, SlotTerms } from '../../wire/slot-leases.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import type { Userland } from '../../wire/jobs/environment.ts'
+import type { SlotJob, SlotTerms } from '../../wire/work/slot-leases.ts'
 import {
   LEASE_MS,
   type AttemptOutcome,
   type FinishedAttempt,
   type Lease,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'
 import { outcomeOfError } from '../attempt/ends.ts'
 import { jobLeaseOf, type SentJob, type SlotLease } from './job-lease.ts'

@@ -5,7 +5,7 @@ import { buffer } from 'node:stream/consumers'
 import { formatSize } from '../../base/units.ts'
 import { cpioOf, fileEntry, MODE } from '../../formats/cpio.ts'
 import { KERNEL_BYTES_MAX } from '../../formats/kernel-image.ts'
-import { Hasher, type Digest } from '../../wire/digest.ts'
+import { Hasher, type Digest } from '../../wire/core/digest.ts'
 import { BadKernel, type KernelFiles } from './kernel-files.ts'
 import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modules.ts'
 

@@ -1,7 +1,7 @@
 /** Finds out how this machine can run the guests of one system, by running one. */
 import { dirname } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
-import { LogDecoder } from '../../wire/log-record.ts'
+import { LogDecoder } from '../../wire/logs/log-record.ts'
 import type { Isolator } from '../executor/executor.ts'
 import type { Ability } from '../probe/known.ts'
 import type { VmOffer } from '../probe/vm-offer.ts'

@@ -1,9 +1,9 @@
 /** Questions about named caches, which a root of an older version does not know. */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { CacheDetail, CacheName, type Span } from '../../wire/caches.ts'
-import type { Client } from '../client/client.ts'
-import { orNothing } from '../client/or-nothing.ts'
+import { CacheDetail, CacheName, type Span } from '../../wire/caches/caches.ts'
+import type { Client } from '../../client/api/client.ts'
+import { orNothing } from '../../client/api/or-nothing.ts'
 
 /** Throws MESH0002 for a text that cannot be the name of a cache. */
 export function cacheNameOf(text: string): string {

@@ -1,7 +1,7 @@
 /** `mesh cache setup`: only the settings go to stdout, so that a shell can evaluate them or append them to a file. */
 import { MeshError } from '../../base/errors.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { cacheNameOf } from './ask-root.ts'
 import { findOrigin } from './find-origin.ts'
 import { goSettings, SETUP_TOOLS, TOKEN_VARIABLE, TOOL_SETTINGS } from './tool-settings.ts'

@@ -12,12 +12,12 @@ import {
   SPAN_DEFAULT,
   WriterName,
   type CacheTokenOrder,
-} from '../../wire/caches.ts'
-import { sha256 } from '../../wire/digest.ts'
-import { openClient, type Client } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { within } from '../options/within.ts'
+} from '../../wire/caches/caches.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import { openClient, type Client } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { within } from '../../client/options/within.ts'
 import {
   cacheTokenColumns,
   cacheTokenMadeLine,

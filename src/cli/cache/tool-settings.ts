@@ -1,6 +1,6 @@
 /** The settings by which each build tool uses a named cache. None of them has the token, so they can be committed. Pure. */
 import { quoted } from '../../base/quote.ts'
-import { CACHE_PATH, TOOLS, type Tool } from '../../wire/caches.ts'
+import { CACHE_PATH, TOOLS, type Tool } from '../../wire/caches/caches.ts'
 import { isPlain } from './origin.ts'
 
 export type SetupTool = Exclude<Tool, 'other'>

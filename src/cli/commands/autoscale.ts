@@ -2,10 +2,10 @@
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { formatLimit, parseDuration, plural } from '../../base/units.ts'
 import { hoursText, parseHours } from '../../base/week-hours.ts'
-import { MACHINES_MAX, ScaleOrder, ScaleView } from '../../wire/machines.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { MACHINES_MAX, ScaleOrder, ScaleView } from '../../wire/machines/machines.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { printList } from '../views/print-list.ts'
 
 export async function autoscale(context: Context, args: Arguments): Promise<number> {

@@ -6,10 +6,10 @@ import { randomId } from '../../base/random.ts'
 import { textOf } from '../../base/text.ts'
 import { formatSize } from '../../base/units.ts'
 import { syncDirectory } from '../../io/fs/replace-file.ts'
-import { BACKUP_PATH } from '../../wire/roots.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { BACKUP_PATH } from '../../wire/trust/roots.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 
 type Bytes = AsyncIterable<Uint8Array>
 

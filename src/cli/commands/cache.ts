@@ -15,11 +15,11 @@ import {
   SPAN_DEFAULT,
   SPANS,
   type CacheOrder,
-} from '../../wire/caches.ts'
+} from '../../wire/caches/caches.ts'
 import { cacheNameOf, fetchCache, orTooOld } from '../cache/ask-root.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments, CommandRun } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments, CommandRun } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import {
   cacheColumns,
   cacheLines,

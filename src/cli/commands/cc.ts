@@ -1,16 +1,16 @@
 /** `mesh cc`: runs a compiler on the mesh, with a cache on this machine. Anything but a compile runs here unchanged. */
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
-import { BuildLog, latestBuild } from '../compile/build/build-log.ts'
-import { readCommand } from '../compile/command/compile-command.ts'
-import { expandResponseFiles } from '../compile/command/response-files.ts'
-import { compile } from '../compile/compile.ts'
-import { LocalCache } from '../compile/job/local-cache.ts'
-import { settingsOf } from '../compile/command/settings.ts'
-import { statsLines } from '../compile/stats.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { isLauncher } from '../compile/launchers.ts'
+import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
+import { readCommand } from '../../compile/cc/command/compile-command.ts'
+import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
+import { compile } from '../../compile/cc/compile.ts'
+import { LocalCache } from '../../compile/job/local-cache.ts'
+import { settingsOf } from '../../compile/local/settings.ts'
+import { statsLines } from '../../compile/build/stats.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { isLauncher } from '../../compile/cc/launchers.ts'
 
 /** Programs that run a compiler themselves. */
 const CACHE = /(?:^|\/)s?ccache$/

@@ -6,10 +6,10 @@ import { pathToFileURL } from 'node:url'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { openPrivateDirectory, writePrivate } from '../../io/fs/private-file.ts'
-import { isInvocationId } from '../../wire/names.ts'
-import { openClient, type Client } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { isInvocationId } from '../../wire/core/names.ts'
+import { openClient, type Client } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 
 const Invited = z.object({
   code: z.string(),

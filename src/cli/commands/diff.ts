@@ -1,15 +1,15 @@
 /** `mesh diff` and `mesh jobs diff`: the builds of one job that were compared, and where they differ. */
 import { EXIT } from '../../base/errors.ts'
-import { JobDiff } from '../../wire/comparisons.ts'
-import type { Entry } from '../../wire/tree.ts'
-import { openClient, type Client } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { compareDiff, differingPair, type VotePair } from '../outputs/compare-builds.ts'
-import type { Comparison, Difference } from '../outputs/compare-outputs.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { JobDiff } from '../../wire/jobs/comparisons.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import { openClient, type Client } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { compareDiff, differingPair, type VotePair } from '../../client/outputs/compare-builds.ts'
+import type { Comparison, Difference } from '../../client/outputs/compare-outputs.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { agreeLines, differLines, failedLines } from '../views/diff-view.ts'
-import { resolveJob } from '../client/resolve-job.ts'
-import { entryCid } from '../client/entry-cid.ts'
+import { resolveJob } from '../../client/api/resolve-job.ts'
+import { entryCid } from '../../client/api/entry-cid.ts'
 
 export async function diff(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)

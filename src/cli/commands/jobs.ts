@@ -1,12 +1,12 @@
 /** `mesh jobs` and `mesh requests`: lists with filters, one job in full, and the levers under their other names. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { JobState, JobView, LIST_MAX, RequestView } from '../../wire/api.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { askedRows, filterQuery, nodeFilterOf } from '../options/list-filters.ts'
-import { checkKnown } from '../client/or-nothing.ts'
+import { JobState, JobView, LIST_MAX, RequestView } from '../../wire/api/api.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { askedRows, filterQuery, nodeFilterOf } from '../../client/options/list-filters.ts'
+import { checkKnown } from '../../client/api/or-nothing.ts'
 import {
   jobLines,
   jobShowLines,
@@ -15,7 +15,7 @@ import {
   requestStateWord,
   viewOptions,
 } from '../views/query-views.ts'
-import { resolveJob } from '../client/resolve-job.ts'
+import { resolveJob } from '../../client/api/resolve-job.ts'
 import { diff } from './diff.ts'
 import { boost, cancel, hold, release, retry } from './operator-actions.ts'
 

@@ -14,13 +14,13 @@ import { writeJobsFile, JOBS_NAME } from '../../jobserver/jobs-file.ts'
 import { FIFO_NAME, Jobserver } from '../../jobserver/jobserver.ts'
 import { makeStyleOf, withoutJobserver, type MakeStyle } from '../../jobserver/make-style.ts'
 import { TokenPool } from '../../jobserver/token-pool.ts'
-import { LOCAL_CPUS_MAX } from '../../wire/local-build.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { findSocket } from '../remote/find-socket.ts'
+import { LOCAL_CPUS_MAX } from '../../wire/machines/local-build.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { findSocket } from '../../client/remote/find-socket.ts'
 import { runCommand } from '../jobserver/command-process.ts'
 import { followShare } from '../jobserver/local-share.ts'
-import { paint } from '../text/style.ts'
+import { paint } from '../../client/text/style.ts'
 
 /** For make 4.2 and 4.3: far from those that scripts use. */
 const DESCRIPTORS = [198, 199] as const

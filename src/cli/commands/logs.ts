@@ -1,17 +1,17 @@
 /** `mesh logs`: what jobs printed, in the order in which they printed it, live or from long ago. */
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
-import type { AttemptView, JobView } from '../../wire/api.ts'
-import { LogView, patternProblem, TAIL_LINES_MAX } from '../../wire/log-view.ts'
-import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import type { Context } from '../invocation/context.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
+import type { AttemptView, JobView } from '../../wire/api/api.ts'
+import { LogView, patternProblem, TAIL_LINES_MAX } from '../../wire/logs/log-view.ts'
+import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { buildStartMs, logPrinter, type LogSubject } from '../views/log-printer.ts'
-import { tellOfLostRoot } from '../client/lost-root.ts'
-import { momentOption } from '../options/moment.ts'
-import { readLog } from '../client/read-log.ts'
-import { isRequest, resolveJob, resolveJobs } from '../client/resolve-job.ts'
-import { paint, printable, printableLine } from '../text/style.ts'
+import { tellOfLostRoot } from '../../client/api/lost-root.ts'
+import { momentOption } from '../../client/options/moment.ts'
+import { readLog } from '../../client/api/read-log.ts'
+import { isRequest, resolveJob, resolveJobs } from '../../client/api/resolve-job.ts'
+import { paint, printable, printableLine } from '../../client/text/style.ts'
 
 /** Logs of failed jobs that are shown one after the other. */
 const FAILED_MAX = 1_000

@@ -1,9 +1,9 @@
 /** `mesh members` and `mesh whoami`: who belongs to the mesh, and what they may do. */
 import * as z from 'zod'
-import { MemberView, WhoAmI } from '../../wire/trust/members.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { MemberView, WhoAmI } from '../../wire/api/members.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { memberLines, whoAmILines } from '../views/member-views.ts'
 import { viewOptions } from '../views/query-views.ts'
 

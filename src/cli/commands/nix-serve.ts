@@ -4,10 +4,10 @@ import { request, type IncomingMessage } from 'node:http'
 import { pipeline } from 'node:stream/promises'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { Problem } from '../../wire/api.ts'
-import type { Arguments } from '../invocation/command.ts'
-import type { Context } from '../invocation/context.ts'
-import { findSocket } from '../remote/find-socket.ts'
+import { Problem } from '../../wire/api/api.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { findSocket } from '../../client/remote/find-socket.ts'
 
 const HEAD_BYTES = 5
 const STANDARD_ERROR = 2

@@ -2,12 +2,17 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
-import { Forgotten, JobView, NodeView, type ForgetOrder } from '../../wire/api.ts'
-import { CheckProgress, type CheckOrder, type NodeCheck } from '../../wire/hand-over.ts'
+import { Forgotten, JobView, NodeView, type ForgetOrder } from '../../wire/api/api.ts'
+import { CheckProgress, type CheckOrder, type NodeCheck } from '../../wire/caches/hand-over.ts'
 import { lossesOf } from '../../views/node-check.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import {
+  printFolded,
+  printJson,
+  printLines,
+  type Context,
+} from '../../client/invocation/context.ts'
 import { findNodes, nodeLines, nodeShowLines } from '../views/node-views.ts'
 import { viewOptions } from '../views/query-views.ts'
 import { revoke } from './revoke.ts'

@@ -8,11 +8,11 @@ import {
   RequestView,
   Undrained,
   type DrainOrder,
-} from '../../wire/api.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { operatorTarget } from '../client/operator-target.ts'
+} from '../../wire/api/api.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { operatorTarget } from '../../client/api/operator-target.ts'
 import {
   drainLines,
   drainListLines,
@@ -20,8 +20,8 @@ import {
   undrainedLine,
   type Lever,
 } from '../views/operator-views.ts'
-import { momentOption } from '../options/moment.ts'
-import { nodeSelector } from '../options/node-selector.ts'
+import { momentOption } from '../../client/options/moment.ts'
+import { nodeSelector } from '../../client/options/node-selector.ts'
 import { viewOptions } from '../views/query-views.ts'
 
 const PRIORITY_BOOSTED = 100

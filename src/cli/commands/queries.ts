@@ -1,8 +1,13 @@
 /** The command that shows this node and the mesh around it on one screen. */
-import { Status } from '../../wire/api.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
+import { Status } from '../../wire/api/api.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import {
+  printFolded,
+  printJson,
+  printLines,
+  type Context,
+} from '../../client/invocation/context.ts'
 import { statusLines } from '../views/query-views.ts'
 
 export async function status(context: Context, args: Arguments): Promise<number> {

@@ -1,10 +1,10 @@
 /** `mesh nodes revoke NAME`: a machine or person belongs to the mesh no more, and what it made is looked at. */
-import { Revoked, type RevokeOrder } from '../../wire/trust/members.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import { Revoked, type RevokeOrder } from '../../wire/api/members.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { revokedLines } from '../views/member-views.ts'
-import { momentOption } from '../options/moment.ts'
+import { momentOption } from '../../client/options/moment.ts'
 
 export async function revoke(context: Context, args: Arguments, name: string): Promise<number> {
   const nowWallMs = context.clock.wallMs()

@@ -2,11 +2,11 @@
 import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
-import { RootsView } from '../../wire/roots.ts'
-import { openClient, type Client } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { table } from '../text/table.ts'
+import { RootsView } from '../../wire/trust/roots.ts'
+import { openClient, type Client } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { table } from '../../client/text/table.ts'
 import { viewOptions } from '../views/query-views.ts'
 
 const MOVE_MS_MAX = 30_000

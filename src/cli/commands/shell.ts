@@ -2,12 +2,12 @@
 import { spawn } from 'node:child_process'
 import { Readable } from 'node:stream'
 import { EXIT, hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { ShellReady } from '../../wire/api.ts'
+import { ShellReady } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { linesOf, openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printLines, type Context } from '../invocation/context.ts'
-import { resolveJob } from '../client/resolve-job.ts'
+import { linesOf, openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printLines, type Context } from '../../client/invocation/context.ts'
+import { resolveJob } from '../../client/api/resolve-job.ts'
 
 const REPORT_CHARS_MAX = 64 * 1024
 

@@ -2,12 +2,17 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize, parseSize } from '../../base/units.ts'
-import { cidOf, parseCid } from '../../wire/digest.ts'
-import { GcReport, Pin, Storage } from '../../wire/storage.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
-import { orNothing } from '../client/or-nothing.ts'
+import { cidOf, parseCid } from '../../wire/core/digest.ts'
+import { GcReport, Pin, Storage } from '../../wire/blobs/storage.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import {
+  printFolded,
+  printJson,
+  printLines,
+  type Context,
+} from '../../client/invocation/context.ts'
+import { orNothing } from '../../client/api/or-nothing.ts'
 import { gcLines, pinLines, pinnedCid, storageLines } from '../views/storage-views.ts'
 
 export async function du(context: Context, args: Arguments): Promise<number> {

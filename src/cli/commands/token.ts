@@ -14,7 +14,7 @@ import {
   PassMade,
   TokenView,
   type TokenOrder,
-} from '../../wire/trust/members.ts'
+} from '../../wire/api/members.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import {
   fetchCacheTokens,
@@ -22,13 +22,13 @@ import {
   makeCacheToken,
   revokeCacheToken,
 } from '../cache/tokens.ts'
-import { openClient } from '../client/client.ts'
-import { orNothing } from '../client/or-nothing.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { makeToken } from '../client/make-token.ts'
-import { within } from '../options/within.ts'
-import { table } from '../text/table.ts'
+import { openClient } from '../../client/api/client.ts'
+import { orNothing } from '../../client/api/or-nothing.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { makeToken } from '../../client/api/make-token.ts'
+import { within } from '../../client/options/within.ts'
+import { table } from '../../client/text/table.ts'
 import { cacheTokenColumns } from '../views/cache-views.ts'
 import { tokenLines, tokenMadeLines } from '../views/member-views.ts'
 import { viewOptions } from '../views/query-views.ts'

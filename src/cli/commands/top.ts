@@ -1,11 +1,11 @@
 /** `mesh top`: everything that moves, on the whole screen and again each second; one snapshot where there is none. */
 import { sleep } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { Top } from '../../wire/api.ts'
-import { openClient, type Client } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { timeOfDay } from '../options/moment.ts'
+import { Top } from '../../wire/api/api.ts'
+import { openClient, type Client } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { timeOfDay } from '../../client/options/moment.ts'
 import { openScreen } from '../terminal/screen.ts'
 import { HISTORY_MAX, topLines, type TopOptions } from '../views/top-view.ts'
 

@@ -1,14 +1,14 @@
 /** `mesh trace`: a request as a file that trace viewers open. */
 import { formatDuration, plural } from '../../base/units.ts'
-import { RequestView } from '../../wire/api.ts'
-import { GraphJson } from '../../wire/derivation.ts'
-import { openClient } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { fetchJobs } from '../client/resolve-job.ts'
+import { RequestView } from '../../wire/api/api.ts'
+import { GraphJson } from '../../wire/jobs/derivation.ts'
+import { openClient } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { fetchJobs } from '../../client/api/resolve-job.ts'
 import { needsOf } from '../../views/needs.ts'
 import { traceEvents } from '../views/trace-events.ts'
-import { writeResult } from '../outputs/write-result.ts'
+import { writeResult } from '../../client/outputs/write-result.ts'
 
 const VIEWER = 'https://ui.perfetto.dev'
 

@@ -1,9 +1,9 @@
 /** `mesh completion`: prints the script of a shell, and answers that script at each Tab. */
 import { ERRORS, MeshError } from '../../base/errors.ts'
 import { homePath } from '../../base/home-path.ts'
-import { Arguments, type CommandRun } from '../invocation/command.ts'
-import { printLines, type Context } from '../invocation/context.ts'
-import { printableLine } from '../text/style.ts'
+import { Arguments, type CommandRun } from '../../client/invocation/command.ts'
+import { printLines, type Context } from '../../client/invocation/context.ts'
+import { printableLine } from '../../client/text/style.ts'
 import { TOPICS } from '../help/topics.ts'
 import { expectedAfter, isPlaceholder, type CommandTable, type Expected } from './expected.ts'
 import type { Row } from './known-names.ts'
@@ -69,7 +69,7 @@ async function askNode(context: Context, { choices, globals }: Expected): Promis
     .filter(isPlaceholder)
     .flatMap((choice) => KNOWN_NAMES[choice] ?? [])
   if (questions.length === 0) return []
-  const { openClient } = await import('../client/client.ts')
+  const { openClient } = await import('../../client/api/client.ts')
   // The shell has not replaced ~ yet.
   const home = context.env['HOME'] ?? '~'
   const values = [...globals].map(([name, value]) => [name, [homePath(value, home)]] as const)

@@ -4,7 +4,7 @@ import {
   optionsOf,
   type CommandSpec,
   type OptionSpec,
-} from '../invocation/command.ts'
+} from '../../client/invocation/command.ts'
 
 export interface Expected {
   /** Words as they are, and placeholders in upper case such as `JOB`. */

@@ -1,7 +1,7 @@
 /** Ids and names of what the mesh has, each with what it stands for, by the placeholders of usage lines. */
 import * as z from 'zod'
-import { JobView, NodeView, RequestView } from '../../wire/api.ts'
-import type { Client } from '../client/client.ts'
+import { JobView, NodeView, RequestView } from '../../wire/api/api.ts'
+import type { Client } from '../../client/api/client.ts'
 import { jobStateWord, requestStateWord } from '../views/query-views.ts'
 
 export type Row = readonly [word: string, text: string]

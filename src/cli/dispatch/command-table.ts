@@ -1,5 +1,5 @@
 /** All commands of `mesh`: the one place that names them, their options and their help. */
-import type { CommandSpec, OptionSpec } from '../invocation/command.ts'
+import type { CommandSpec, OptionSpec } from '../../client/invocation/command.ts'
 
 const RUN_RESOURCES = 'the resources for CMD (default: 1 CPU); a size is like "8 GiB"'
 const RUN_VM = "in a virtual machine, as root there, with an image's kernel"
@@ -1261,7 +1261,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     examples: [['mesh version', '']],
     options: [],
     exit: '0 ok.',
-    load: async () => (await import('../invocation/version.ts')).version,
+    load: async () => (await import('../../client/invocation/version.ts')).version,
   },
 ]
 

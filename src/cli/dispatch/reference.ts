@@ -1,7 +1,7 @@
 /** Generates docs/cli.md, the help of every command, from the command table. */
 import { EXIT } from '../../base/errors.ts'
 import { COMMANDS } from './command-table.ts'
-import { GLOBAL_OPTIONS, helpOf, optionLine } from '../invocation/command.ts'
+import { GLOBAL_OPTIONS, helpOf, optionLine } from '../../client/invocation/command.ts'
 
 const EXIT_MEANINGS: readonly (readonly [number, string])[] = [
   [EXIT.ok, 'everything asked for was built or cached'],

@@ -13,10 +13,15 @@ import {
   optionLine,
   readArguments,
   type CommandSpec,
-} from '../invocation/command.ts'
-import { printFolded, printJson, printLines, type Context } from '../invocation/context.ts'
+} from '../../client/invocation/command.ts'
+import {
+  printFolded,
+  printJson,
+  printLines,
+  type Context,
+} from '../../client/invocation/context.ts'
 import { errorJson } from '../../base/error-report.ts'
-import { errorLines, reportOf } from '../invocation/report-error.ts'
+import { errorLines, reportOf } from '../../client/invocation/report-error.ts'
 
 /** Gives the exit code. `argv` begins after the name of the program. */
 export async function runCommandLine(context: Context, argv: readonly string[]): Promise<number> {
@@ -84,7 +89,7 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
     )(context, args)
   } catch (error) {
     if (error instanceof MeshError && error.code === 'MESH0502') {
-      const { complainOf } = await import('../client/wrong-bytes.ts')
+      const { complainOf } = await import('../../client/api/wrong-bytes.ts')
       // The original error is reported in any case.
       await complainOf(error, context, args).catch(() => undefined)
     }
@@ -93,7 +98,7 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
 }
 
 async function hintsFor(name: string): Promise<string[]> {
-  const { isCompiler } = await import('../compile/command/compile-command.ts')
+  const { isCompiler } = await import('../../compile/cc/command/compile-command.ts')
   // Build tools that take the first word of CC for a program beside the compiler keep this in their logs.
   if (isCompiler(name))
     return [

@@ -2,8 +2,8 @@
  * Checks that some machine can have the system that a derivation asks for: a job with a mistyped system would wait for
  * a day.
  */
-import { hostsOf } from '../../wire/derivation.ts'
-import { isHostSystem, isKnownSystem, KNOWN_SYSTEMS } from '../../wire/systems.ts'
+import { hostsOf } from '../../wire/jobs/derivation.ts'
+import { isHostSystem, isKnownSystem, KNOWN_SYSTEMS } from '../../wire/core/systems.ts'
 import { errorAt, type Located, type Path } from './located.ts'
 import type { Plan } from './plan.ts'
 

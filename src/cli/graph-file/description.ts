@@ -12,8 +12,8 @@ import {
   FATAL_TEXTS_MAX,
   FatalText,
   VERIFY_MAX,
-} from '../../wire/derivation.ts'
-import { isDigest, parseCid } from '../../wire/digest.ts'
+} from '../../wire/jobs/derivation.ts'
+import { isDigest, parseCid } from '../../wire/core/digest.ts'
 import {
   CredentialName,
   DerivationName,
@@ -23,8 +23,8 @@ import {
   text,
   ToolName,
   VariableName,
-} from '../../wire/names.ts'
-import { AnySystem } from '../../wire/systems.ts'
+} from '../../wire/core/names.ts'
+import { AnySystem } from '../../wire/core/systems.ts'
 import { ImageNeed, IsolationNeed, Layer } from './image-description.ts'
 import { nearest } from '../../base/nearest.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'

@@ -1,9 +1,9 @@
 /** `needs.image` as people write it: one layer, or a list of them with the uppermost first. */
 import * as z from 'zod'
-import { LAYERS_MAX } from '../../wire/derivation.ts'
-import { parseCid } from '../../wire/digest.ts'
-import { ImageReference } from '../../wire/image-reference.ts'
-import { text } from '../../wire/names.ts'
+import { LAYERS_MAX } from '../../wire/jobs/derivation.ts'
+import { parseCid } from '../../wire/core/digest.ts'
+import { ImageReference } from '../../wire/images/image-reference.ts'
+import { text } from '../../wire/core/names.ts'
 
 /** How strong the walls must be at least. */
 export const IsolationNeed = z.enum(['host', 'namespace', 'image', 'vm'])

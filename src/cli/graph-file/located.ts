@@ -2,7 +2,7 @@
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import type { Outline, Position } from '../../formats/outline.ts'
-import { displayWidth } from '../text/style.ts'
+import { displayWidth } from '../../client/text/style.ts'
 
 export type Path = readonly (string | number)[]
 

@@ -4,7 +4,7 @@
  * directory, or copy it there. All files of a copy keep one time, so that make and automake find nothing out of date.
  * The lines are part of the derivation: every node can run them, whatever its version is.
  */
-import type { Derivation } from '../../wire/derivation.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
 
 export interface PlacedInput {
   /** Its name in the working directory. */

@@ -3,12 +3,12 @@
  * what nobody asked for pruned. Reads no file; `ingest-plan.ts` does the rest.
  */
 import type { MeshError } from '../../base/errors.ts'
-import { inputsOf, type WithInputs } from '../../wire/derivation-inputs.ts'
-import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
-import { isDigest } from '../../wire/digest.ts'
-import { InputName, VariableName } from '../../wire/names.ts'
-import { derivationOfSource } from '../../wire/source-derivation.ts'
-import { placeName } from '../outputs/output-place.ts'
+import { inputsOf, type WithInputs } from '../../wire/jobs/derivation-inputs.ts'
+import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
+import { isDigest } from '../../wire/core/digest.ts'
+import { InputName, VariableName } from '../../wire/core/names.ts'
+import { derivationOfSource } from '../../wire/jobs/source-derivation.ts'
+import { placeName } from '../../client/outputs/output-place.ts'
 import { nearest } from '../../base/nearest.ts'
 import {
   sourceDerivation,

@@ -5,7 +5,7 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import { hasCode, isMeshError, MeshError, messageOf } from '../../base/errors.ts'
 import { textOf } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import type { Context } from '../invocation/context.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { hookGenerator } from './generator-hooks.ts'
 import { errorAt, type Located } from './located.ts'
 

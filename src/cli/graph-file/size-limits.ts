@@ -1,6 +1,6 @@
 /** Refuses a derivation file that is over a limit, before its values are built or checked. */
 import { DEPTH_MAX, Outline, type OutlineOptions } from '../../formats/outline.ts'
-import { DERIVATIONS_MAX, INPUTS_MAX, tooManyDerivations } from '../../wire/derivation.ts'
+import { DERIVATIONS_MAX, INPUTS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.ts'
 import { KEYS_MAX } from '../../wire/codec/parse-first.ts'
 import { errorAt, type Located } from './located.ts'
 

@@ -1,9 +1,9 @@
 /** `mesh explain` and the generator of docs/errors.md, both based on the error table in base/errors.ts. */
 import { ERRORS, isErrorCode, MeshError, type ErrorCode } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
-import { wrap } from '../text/wrap.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { wrap } from '../../client/text/wrap.ts'
 import { isTopic, TOPICS } from './topics.ts'
 
 export async function explain(context: Context, args: Arguments): Promise<number> {

@@ -1,6 +1,6 @@
 /** Chooses one of the images that an archive or an index has. */
 import { MeshError } from '../../base/errors.ts'
-import { parseReference } from '../../wire/image-reference.ts'
+import { parseReference } from '../../wire/images/image-reference.ts'
 import { platformText, systemOf, type ContainerImage } from '../../files/oci/manifests.ts'
 
 /** Images that a message lists. */

@@ -4,8 +4,8 @@
  * The client writes them into the derivation. So they are part of its key, and a worker of any version applies them.
  */
 import { MeshError } from '../../base/errors.ts'
-import { hostsOf, type Derivation } from '../../wire/derivation.ts'
-import type { ImageView } from '../../wire/images.ts'
+import { hostsOf, type Derivation } from '../../wire/jobs/derivation.ts'
+import type { ImageView } from '../../wire/images/images.ts'
 
 type Env = Derivation['env']
 

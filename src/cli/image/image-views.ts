@@ -1,9 +1,9 @@
 /** Images as people see them. */
 import { formatSize } from '../../base/units.ts'
-import type { ImageView } from '../../wire/images.ts'
+import type { ImageView } from '../../wire/images/images.ts'
 import { since, type ViewOptions } from '../views/query-views.ts'
-import { printableLine } from '../text/style.ts'
-import { table } from '../text/table.ts'
+import { printableLine } from '../../client/text/style.ts'
+import { table } from '../../client/text/table.ts'
 
 export function imageLines(images: readonly ImageView[], options: ViewOptions): string[] {
   if (images.length === 0) return ['no image has a name yet: mesh image put NAME PATH']

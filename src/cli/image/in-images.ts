@@ -1,7 +1,7 @@
 /** A command that runs in images. */
 import { MeshError } from '../../base/errors.ts'
-import type { Derivation } from '../../wire/derivation.ts'
-import type { ImageView } from '../../wire/images.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import type { ImageView } from '../../wire/images/images.ts'
 import { envOfLayers, withImageEnv } from './image-env.ts'
 
 /** Without a system of its own it is built for that of the image. Throws MESH0002 where they differ. */

@@ -1,16 +1,16 @@
 /** Gives a tree a name: sends what the daemon lacks, tells the owner, and waits until a store node has it. */
 import { sleep } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { imagePath } from '../../wire/image-pull.ts'
-import { ImageReference } from '../../wire/image-reference.ts'
-import { Status } from '../../wire/api.ts'
-import { SYSTEM_FORM, systemNamed } from '../../wire/systems.ts'
-import { ImageView, type ImageOrder } from '../../wire/images.ts'
+import { imagePath } from '../../wire/images/image-pull.ts'
+import { ImageReference } from '../../wire/images/image-reference.ts'
+import { Status } from '../../wire/api/api.ts'
+import { SYSTEM_FORM, systemNamed } from '../../wire/core/systems.ts'
+import { ImageView, type ImageOrder } from '../../wire/images/images.ts'
 import type { Described } from '../../files/image/describe.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
-import type { Client } from '../client/client.ts'
-import type { Context } from '../invocation/context.ts'
-import type { Upload } from '../upload/upload.ts'
+import type { Client } from '../../client/api/client.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import type { Upload } from '../../client/upload/upload.ts'
 
 /** How long a store node is waited for; it goes on without the client. */
 const STORED_MS = 600_000

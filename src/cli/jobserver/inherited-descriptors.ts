@@ -2,7 +2,7 @@
  * The descriptors above 2 that this process has inherited. Node closes them in its children, and cannot tell them from its
  * own. So bin/mesh and mesh-client.c list them in a variable, after the process id.
  */
-import type { Context } from '../invocation/context.ts'
+import type { Context } from '../../client/invocation/context.ts'
 
 export const DESCRIPTORS_VARIABLE = 'MESH_DESCRIPTORS'
 

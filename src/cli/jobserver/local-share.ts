@@ -7,10 +7,10 @@ import { request } from 'node:http'
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
-import { Problem } from '../../wire/api.ts'
+import { Problem } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { LOCAL_BUILDS_PATH, LocalShare, type LocalBuild } from '../../wire/local-build.ts'
-import type { Context } from '../invocation/context.ts'
+import { LOCAL_BUILDS_PATH, LocalShare, type LocalBuild } from '../../wire/machines/local-build.ts'
+import type { Context } from '../../client/invocation/context.ts'
 
 const RETRY = { firstMs: 500, maxMs: 10_000 } as const
 /** A line of the daemon is a number; what is longer is none. */

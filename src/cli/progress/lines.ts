@@ -1,9 +1,9 @@
 /** The words of the progress display: pure functions from state to lines, shared by all modes. */
 import { failedCountOf, failureNote, isBuild } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
-import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api.ts'
-import { lastDrawn } from '../text/redrawn-lines.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
+import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api/api.ts'
+import { lastDrawn } from '../../client/text/redrawn-lines.ts'
 import {
   displayWidth,
   padEnd,
@@ -17,8 +17,8 @@ import {
   type Style,
   type SymbolName,
   type Tone,
-} from '../text/style.ts'
-import { bar } from '../text/bars.ts'
+} from '../../client/text/style.ts'
+import { bar } from '../../client/text/bars.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import type { ProgressState, Transition } from './state.ts'
 

@@ -2,10 +2,10 @@
 import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { isInForeground } from '../terminal/foreground.ts'
-import type { Event, RequestView } from '../../wire/api.ts'
-import type { Arguments } from '../invocation/command.ts'
-import type { Context, Output } from '../invocation/context.ts'
-import { displayWidth } from '../text/style.ts'
+import type { Event, RequestView } from '../../wire/api/api.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import type { Context, Output } from '../../client/invocation/context.ts'
+import { displayWidth } from '../../client/text/style.ts'
 import {
   failureLines,
   heartbeatLine,

@@ -1,5 +1,5 @@
 /** Whether a job still waits for the same reason, so that a log tells each reason once. */
-import type { JobView } from '../../wire/api.ts'
+import type { JobView } from '../../wire/api/api.ts'
 
 type Reason = NonNullable<JobView['why']>
 

@@ -3,8 +3,8 @@
  * Pure: events that come twice (after a lost connection) tell nothing the second time.
  */
 import { isBuild } from '../../views/build.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
-import type { AttemptView, Event, Failure, JobView, RequestView } from '../../wire/api.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
+import type { AttemptView, Event, Failure, JobView, RequestView } from '../../wire/api/api.ts'
 import { isSameReason } from './same-reason.ts'
 
 /** Something that happened, for one line on the screen. */

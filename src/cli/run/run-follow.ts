@@ -1,14 +1,14 @@
 /** Follows the request of `mesh run` to its end: shows the command's output, and says why it waits. */
 import type { Timer } from '../../base/clock.ts'
 import { formatSize } from '../../base/units.ts'
-import { RequestView, type JobView } from '../../wire/api.ts'
-import type { Derivation } from '../../wire/derivation.ts'
-import type { Client } from '../client/client.ts'
-import type { Context } from '../invocation/context.ts'
+import { RequestView, type JobView } from '../../wire/api/api.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import type { Client } from '../../client/api/client.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import type { CommandOutput } from './run-log.ts'
 import { isProgramMissing } from './run-program.ts'
 import { isSameReason } from '../progress/same-reason.ts'
-import { cancelOnInterrupt, followRequest, tellUnanswered } from '../submit/submission.ts'
+import { cancelOnInterrupt, followRequest, tellUnanswered } from '../../client/submit/submission.ts'
 
 export const EXIT_INTERRUPTED = 130
 /** After this time a script is told as well why its command waits. */

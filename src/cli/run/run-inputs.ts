@@ -6,8 +6,8 @@ import { readdirSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
 import { quote } from '../../base/quote.ts'
-import { segmentsOf } from '../upload/compose-tree.ts'
-import { ProjectFiles } from '../compile/project-files.ts'
+import { segmentsOf } from '../../client/upload/compose-tree.ts'
+import { ProjectFiles } from '../../compile/cc/project-files.ts'
 
 const BUILD_TOOL = /^(?:make|ninja|cargo|cmake|npm|meson|go|mvn|gradle)$/
 /** What compilers, interpreters and shells say about a file that is not there. */

@@ -1,10 +1,10 @@
 /** Copies the stdout and stderr of a `mesh run` command from its log to the user's own. */
-import type { JobView } from '../../wire/api.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
-import { isLostLogNote } from '../../wire/log-record.ts'
-import type { Client } from '../client/client.ts'
-import type { Context } from '../invocation/context.ts'
-import { readLog } from '../client/read-log.ts'
+import type { JobView } from '../../wire/api/api.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
+import { isLostLogNote } from '../../wire/logs/log-record.ts'
+import type { Client } from '../../client/api/client.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { readLog } from '../../client/api/read-log.ts'
 
 const TAIL_CHARS = 8 * 1024
 

@@ -5,8 +5,8 @@ import { basename, dirname, join } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { materialize, type ReadBlob } from '../../files/materialize.ts'
-import { sameEntry, type Entry } from '../../wire/tree.ts'
-import { readTree } from '../client/read-tree.ts'
+import { sameEntry, type Entry } from '../../wire/core/tree.ts'
+import { readTree } from '../../client/api/read-tree.ts'
 import { isBelow } from './run-inputs.ts'
 
 const IF_THERE = { throwIfNoEntry: false } as const

@@ -1,12 +1,12 @@
 /** Adds the program of a `mesh run` command to the job's requirements, so that it runs on a worker that has it. */
 import { basename, dirname } from 'node:path'
 import * as z from 'zod'
-import { BUILD_PATH } from '../../wire/action.ts'
-import { NodeView } from '../../wire/api.ts'
-import type { Derivation } from '../../wire/derivation.ts'
-import { ToolName } from '../../wire/names.ts'
-import { programNameOf } from '../../wire/tool-search.ts'
-import type { Client } from '../client/client.ts'
+import { BUILD_PATH } from '../../wire/jobs/action.ts'
+import { NodeView } from '../../wire/api/api.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import { ToolName } from '../../wire/core/names.ts'
+import { programNameOf } from '../../wire/jobs/tool-search.ts'
+import type { Client } from '../../client/api/client.ts'
 import { CARRIED_PATH } from './run-script.ts'
 
 const LOCAL_BIN = '/usr/local/bin'

@@ -1,9 +1,9 @@
 /** The flags of `mesh run` that ask for a virtual machine. */
 import { MeshError } from '../../base/errors.ts'
-import type { Derivation } from '../../wire/derivation.ts'
-import type { Client } from '../client/client.ts'
-import { imageOf } from '../image/obtain-image.ts'
-import type { Arguments } from '../invocation/command.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import type { Client } from '../../client/api/client.ts'
+import { imageOf } from '../../client/submit/obtain-image.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
 
 /** Undefined for a command that runs in the sandbox. Throws MESH0002, and MESH0601 for an unknown kernel. */
 export async function virtualMachineOf(

@@ -2,8 +2,8 @@
 import { MeshError } from '../../base/errors.ts'
 import { parseNarInfo } from '../../nix/narinfo.ts'
 import type { FindObjects, FoundObject } from '../../nix/object-plan.ts'
-import { FoundObjects, OBJECTS_ASKED_MAX, type PathsQuery } from '../../wire/store-objects.ts'
-import type { Client } from '../client/client.ts'
+import { FoundObjects, OBJECTS_ASKED_MAX, type PathsQuery } from '../../wire/jobs/store-objects.ts'
+import type { Client } from '../../client/api/client.ts'
 
 export function findObjectsBy(client: Client): FindObjects {
   return async (paths) => {

@@ -1,6 +1,6 @@
 /** Derivations that another program lists on standard input: by their paths, or as `nix-eval-jobs` does. */
 import * as z from 'zod'
-import type { GraphSource } from '../upload/graph-source.ts'
+import type { GraphSource } from '../../client/upload/graph-source.ts'
 
 const Line = z.union([
   z.object({ attr: z.string(), drvPath: z.string() }),

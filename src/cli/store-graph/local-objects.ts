@@ -8,8 +8,8 @@ import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts
 import { pourBy, sumOf } from '../../nix/nar.ts'
 import { ReferenceScanner, WantedHashes } from '../../nix/references.ts'
 import { hashOf, isBaseName, isDerivation } from '../../nix/store-path.ts'
-import type { Entry } from '../../wire/tree.ts'
-import type { Upload } from '../upload/upload.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { Upload } from '../../client/upload/upload.ts'
 import { referencesOf } from '../../nix/derivation-hash.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 

@@ -22,12 +22,12 @@ import {
   type Derivation,
   type Graph,
   type InputRef,
-} from '../../wire/derivation.ts'
-import { refOfBytes, sha256 } from '../../wire/digest.ts'
-import type { Entry } from '../../wire/tree.ts'
-import { API_BODY_BYTES_MAX } from '../../wire/work-messages.ts'
-import type { Upload } from '../upload/upload.ts'
-import type { GraphPart } from '../upload/graph-source.ts'
+} from '../../wire/jobs/derivation.ts'
+import { refOfBytes, sha256 } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import { API_BODY_BYTES_MAX } from '../../wire/work/work-messages.ts'
+import type { Upload } from '../../client/upload/upload.ts'
+import type { GraphPart } from '../../client/upload/graph-source.ts'
 import { LocalObjects } from './local-objects.ts'
 import { readDerivations, type StoreFile } from './read-derivations.ts'
 

@@ -1,20 +1,24 @@
 /** Follows a request to its end: shows its progress, downloads its outputs and determines the exit code. */
 import { resolve } from 'node:path'
-import { FetchAnswer, RequestView as RequestViewSchema, type RequestView } from '../../wire/api.ts'
+import {
+  FetchAnswer,
+  RequestView as RequestViewSchema,
+  type RequestView,
+} from '../../wire/api/api.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
-import type { Client } from '../client/client.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { entryCid } from '../client/entry-cid.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import type { Client } from '../../client/api/client.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { entryCid } from '../../client/api/entry-cid.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
-import type { GraphSource } from '../upload/graph-source.ts'
+import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { readKeys } from '../terminal/keys.ts'
-import { outputPlaces, writePlaces } from '../outputs/output-place.ts'
+import { outputPlaces, writePlaces } from '../../client/outputs/output-place.ts'
 import { quietLines } from '../progress/lines.ts'
 import { isQuiet, NO_PROGRESS, type Progress } from '../progress/progress.ts'
-import { cancelOnInterrupt, followRequest } from './submission.ts'
+import { cancelOnInterrupt, followRequest } from '../../client/submit/submission.ts'
 import { differencesOf } from './report-differences.ts'
-import { printableLine } from '../text/style.ts'
+import { printableLine } from '../../client/text/style.ts'
 
 /** How often lost outputs are asked to be built again. */
 const LOST_MAX = 3

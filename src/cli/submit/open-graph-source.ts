@@ -1,18 +1,18 @@
 /** Detects the kind of the files given to `mesh submit`, and opens them as a graph source. */
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import type { Arguments } from '../invocation/command.ts'
-import { entryOfCid } from '../client/entry-cid.ts'
-import type { Context } from '../invocation/context.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { entryOfCid } from '../../client/api/entry-cid.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { hintsOf } from '../graph-file/hints.ts'
 import { ingestPlan } from '../graph-file/ingest-plan.ts'
 import { parseDescription } from '../graph-file/parse-description.ts'
 import { planGraph } from '../graph-file/plan.ts'
 import { graphOfStdin, readGraphFile, readStdin } from '../graph-file/read-graph-file.ts'
-import { imageOf } from '../image/obtain-image.ts'
-import type { GraphSource } from '../upload/graph-source.ts'
-import { placeName } from '../outputs/output-place.ts'
-import { thisSystem } from './submission.ts'
+import { imageOf } from '../../client/submit/obtain-image.ts'
+import type { GraphSource } from '../../client/upload/graph-source.ts'
+import { placeName } from '../../client/outputs/output-place.ts'
+import { thisSystem } from '../../client/submit/submission.ts'
 
 export async function openGraphSource(context: Context, args: Arguments): Promise<GraphSource> {
   const files = args.operands.filter((file) => file.endsWith('.drv'))

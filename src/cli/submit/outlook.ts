@@ -1,7 +1,7 @@
 /** Warns right after a submit about derivations that no node can build, before they reach the queue. */
 import { MeshError } from '../../base/errors.ts'
-import { DryRun } from '../../wire/api.ts'
-import type { Client } from '../client/client.ts'
+import { DryRun } from '../../wire/api/api.ts'
+import type { Client } from '../../client/api/client.ts'
 
 /** Derivations that are told of one by one. */
 const TOLD_MAX = 5

@@ -1,9 +1,9 @@
 /** Reports the first differing paths when the outputs of a request were not reproducible. */
 import { MeshError } from '../../base/errors.ts'
-import type { Failure } from '../../wire/api.ts'
-import { JobDiff } from '../../wire/comparisons.ts'
-import type { Client } from '../client/client.ts'
-import { compareDiff, differingPair } from '../outputs/compare-builds.ts'
+import type { Failure } from '../../wire/api/api.ts'
+import { JobDiff } from '../../wire/jobs/comparisons.ts'
+import type { Client } from '../../client/api/client.ts'
+import { compareDiff, differingPair } from '../../client/outputs/compare-builds.ts'
 import { differenceLines, placeOf } from '../views/diff-view.ts'
 
 /** Failures that are looked into, and paths told of each; `mesh jobs diff` tells more. */

@@ -1,5 +1,5 @@
 /** Reads a secret from the terminal without echoing it. */
-import type { Context } from '../invocation/context.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { readKeys } from './keys.ts'
 
 const END_KEY = '\x04'

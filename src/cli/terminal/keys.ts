@@ -7,7 +7,7 @@
  */
 import type { Timer } from '../../base/clock.ts'
 import { isInForeground } from './foreground.ts'
-import type { Context } from '../invocation/context.ts'
+import type { Context } from '../../client/invocation/context.ts'
 
 /** The terminal gives no signals for keys while single ones are read: these two are sent from here. */
 const STOP_KEY = '\x1a'

@@ -2,7 +2,7 @@
  * Full-screen terminal mode for a live view: alternate screen, key presses and resize events. The terminal is restored
  * on exit and while the program is suspended.
  */
-import type { Context } from '../invocation/context.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { readKeys } from './keys.ts'
 
 const ENTER = '\x1b[?1049h\x1b[?25l\x1b[2J'

@@ -1,7 +1,7 @@
 /** The line about a bucket that `mesh status` and `mesh du` print. */
 import { formatSize, plural } from '../../base/units.ts'
-import type { BucketState } from '../../wire/bucket.ts'
-import { printableLine } from '../text/style.ts'
+import type { BucketState } from '../../wire/blobs/bucket.ts'
+import { printableLine } from '../../client/text/style.ts'
 
 export function bucketText(bucket: BucketState): string {
   const { url, isLoaded, usedBytes, quotaBytes, objects, waiting } = bucket

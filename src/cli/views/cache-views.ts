@@ -16,10 +16,10 @@ import type {
   CacheView,
   Series,
   Traffic,
-} from '../../wire/caches.ts'
-import { bar, sparkline } from '../text/bars.ts'
-import { paint, printableLine, symbol, type Style } from '../text/style.ts'
-import { table, type Column } from '../text/table.ts'
+} from '../../wire/caches/caches.ts'
+import { bar, sparkline } from '../../client/text/bars.ts'
+import { paint, printableLine, symbol, type Style } from '../../client/text/style.ts'
+import { table, type Column } from '../../client/text/table.ts'
 import { leftOf } from './member-views.ts'
 import { since, type ViewOptions } from './query-views.ts'
 

@@ -1,8 +1,8 @@
 /** What `mesh jobs diff` prints: pure functions from the comparison to lines. */
 import { formatSize, plural } from '../../base/units.ts'
-import type { JobDiff } from '../../wire/comparisons.ts'
-import type { Comparison, Difference } from '../outputs/compare-outputs.ts'
-import { printableLine } from '../text/style.ts'
+import type { JobDiff } from '../../wire/jobs/comparisons.ts'
+import type { Comparison, Difference } from '../../client/outputs/compare-outputs.ts'
+import { printableLine } from '../../client/text/style.ts'
 
 export interface ComparedNodes {
   readonly first: string

@@ -1,8 +1,8 @@
 /** What `mesh submit --dry-run` prints: what is cached, fetched and built, where, and how long that takes. Pure. */
-import type { DryRun } from '../../wire/api.ts'
+import type { DryRun } from '../../wire/api/api.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
-import { printableLine } from '../text/style.ts'
-import { table, type TableOptions } from '../text/table.ts'
+import { printableLine } from '../../client/text/style.ts'
+import { table, type TableOptions } from '../../client/text/table.ts'
 
 /** Names of nodes that are listed in a cell. */
 const NODES_SHOWN_MAX = 4

@@ -1,6 +1,6 @@
 /** Summarizes the build environments of a node, and the systems whose images it can run. Pure. */
-import type { NodeView } from '../../wire/api.ts'
-import { environmentName } from '../../wire/environment.ts'
+import type { NodeView } from '../../wire/api/api.ts'
+import { environmentName } from '../../wire/jobs/environment.ts'
 
 type Environment = NodeView['environments'][number]
 

@@ -1,11 +1,11 @@
 /** How `mesh logs` shows records: as they were printed, with times, or as JSON. */
 import { StringDecoder } from 'node:string_decoder'
-import type { AttemptView, JobView } from '../../wire/api.ts'
-import type { LogStream } from '../../wire/log-record.ts'
-import { printJson, type Context } from '../invocation/context.ts'
-import type { ReadRecord } from '../client/read-log.ts'
-import { EscapeFilter, type EscapePolicy } from '../text/escape-filter.ts'
-import { RedrawnLines } from '../text/redrawn-lines.ts'
+import type { AttemptView, JobView } from '../../wire/api/api.ts'
+import type { LogStream } from '../../wire/logs/log-record.ts'
+import { printJson, type Context } from '../../client/invocation/context.ts'
+import type { ReadRecord } from '../../client/api/read-log.ts'
+import { EscapeFilter, type EscapePolicy } from '../../client/text/escape-filter.ts'
+import { RedrawnLines } from '../../client/text/redrawn-lines.ts'
 
 export interface LogPrinter {
   print(record: ReadRecord): Promise<void>

@@ -1,12 +1,12 @@
 /** What `mesh token`, `mesh members` and `mesh whoami` print. Pure. */
 import { formatDuration, formatLimit, plural } from '../../base/units.ts'
-import type { MemberView, Revoked, TokenView, WhoAmI } from '../../wire/trust/members.ts'
+import type { MemberView, Revoked, TokenView, WhoAmI } from '../../wire/api/members.ts'
 import { OPERATIONS, ROLE_TEXTS, may, type OperationName } from '../../wire/trust/roles.ts'
-import type { NewToken } from '../client/make-token.ts'
-import { dateTime } from '../options/moment.ts'
+import type { NewToken } from '../../client/api/make-token.ts'
+import { dateTime } from '../../client/options/moment.ts'
 import { since, type ViewOptions } from './query-views.ts'
-import { printableLine } from '../text/style.ts'
-import { table } from '../text/table.ts'
+import { printableLine } from '../../client/text/style.ts'
+import { table } from '../../client/text/table.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
 
 /** The one command to paste, and how to see that it was the right mesh. `code` is for a camera. */

@@ -1,9 +1,9 @@
 /** What `mesh nodes` and `mesh nodes show` print: the tree of nodes with their states and reasons. Pure. */
-import type { JobView, NodeView } from '../../wire/api.ts'
-import type { PolicyView } from '../../wire/policy.ts'
+import type { JobView, NodeView } from '../../wire/api/api.ts'
+import type { PolicyView } from '../../wire/machines/policy.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
-import { printableLine } from '../text/style.ts'
-import { table, type Column } from '../text/table.ts'
+import { printableLine } from '../../client/text/style.ts'
+import { table, type Column } from '../../client/text/table.ts'
 import { environmentTexts, systemsText } from './environment-view.ts'
 import { attemptTime, since, type ViewOptions } from './query-views.ts'
 

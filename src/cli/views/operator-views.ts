@@ -1,12 +1,12 @@
 /** The output of operator actions (drain, hold, …): what changed, what still runs, and how to undo it. Pure. */
-import type { DrainView, JobView, RequestView, Undrained } from '../../wire/api.ts'
+import type { DrainView, JobView, RequestView, Undrained } from '../../wire/api/api.ts'
 import { quote } from '../../base/quote.ts'
 import { formatDuration, plural } from '../../base/units.ts'
-import { momentText } from '../options/moment.ts'
+import { momentText } from '../../client/options/moment.ts'
 import { shortPeer } from './node-views.ts'
 import { since, type ViewOptions } from './query-views.ts'
-import { printableLine } from '../text/style.ts'
-import { table } from '../text/table.ts'
+import { printableLine } from '../../client/text/style.ts'
+import { table } from '../../client/text/table.ts'
 
 /** Jobs of a node that are named. */
 const RUNNING_SHOWN_MAX = 3

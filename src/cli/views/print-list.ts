@@ -1,8 +1,8 @@
 /** Prints the lists of commands such as `mesh secret ls`. */
-import type { Arguments } from '../invocation/command.ts'
-import { printJson, printLines, type Context } from '../invocation/context.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { viewOptions } from './query-views.ts'
-import { table, type Column } from '../text/table.ts'
+import { table, type Column } from '../../client/text/table.ts'
 
 /** `empty` says what to do where there is nothing yet. */
 export async function printList<Row>(

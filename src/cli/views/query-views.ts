@@ -1,5 +1,5 @@
 /** What `mesh jobs`, `requests` and `status` print: pure functions from answers to lines. */
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { failureNote } from '../../views/build.ts'
 import { heldText, jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
@@ -9,12 +9,12 @@ import {
   type JobView,
   type RequestView,
   type Status,
-} from '../../wire/api.ts'
-import type { SlotsMark } from '../../wire/slots.ts'
-import type { Context } from '../invocation/context.ts'
-import { paint, printableLine, type Style } from '../text/style.ts'
-import { table, type Column, type TableOptions } from '../text/table.ts'
-import type { CopiesState } from '../../wire/copies.ts'
+} from '../../wire/api/api.ts'
+import type { SlotsMark } from '../../wire/machines/slots.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { paint, printableLine, type Style } from '../../client/text/style.ts'
+import { table, type Column, type TableOptions } from '../../client/text/table.ts'
+import type { CopiesState } from '../../wire/blobs/copies.ts'
 import { bucketText } from './bucket-text.ts'
 import { withoutAddress } from '../../base/connect-reason.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'

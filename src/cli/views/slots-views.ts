@@ -1,12 +1,12 @@
 /** What `mesh slots` prints. Pure. */
 import { formatDuration, plural } from '../../base/units.ts'
-import type { JobView } from '../../wire/api.ts'
-import type { JobSlotsView, NodeSlotsView, SlotsView } from '../../wire/slots.ts'
+import type { JobView } from '../../wire/api/api.ts'
+import type { JobSlotsView, NodeSlotsView, SlotsView } from '../../wire/machines/slots.ts'
 import { quoted } from './operator-views.ts'
-import { momentText } from '../options/moment.ts'
+import { momentText } from '../../client/options/moment.ts'
 import { since, type ViewOptions } from './query-views.ts'
-import { printableLine } from '../text/style.ts'
-import { table } from '../text/table.ts'
+import { printableLine } from '../../client/text/style.ts'
+import { table } from '../../client/text/table.ts'
 
 /** All that is set. */
 export function slotsLines({ nodes, jobs }: SlotsView, options: ViewOptions): string[] {

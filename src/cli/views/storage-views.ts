@@ -1,11 +1,11 @@
 /** What `mesh du`, `mesh gc` and `mesh pin` print: pure functions from answers to lines. */
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
-import { cidOf } from '../../wire/digest.ts'
-import type { GcReport, Pin, Space, Storage, StorageClass } from '../../wire/storage.ts'
+import { cidOf } from '../../wire/core/digest.ts'
+import type { GcReport, Pin, Space, Storage, StorageClass } from '../../wire/blobs/storage.ts'
 import { bucketText } from './bucket-text.ts'
 import type { ViewOptions } from './query-views.ts'
-import { paint, padStart, printableLine, type Style } from '../text/style.ts'
-import { table } from '../text/table.ts'
+import { paint, padStart, printableLine, type Style } from '../../client/text/style.ts'
+import { table } from '../../client/text/table.ts'
 
 const MEANINGS: Readonly<Record<StorageClass, string>> = {
   pinned: 'kept until it is unpinned',

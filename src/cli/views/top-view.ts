@@ -4,14 +4,14 @@
  * Sections are in order of importance: problems, nodes, running jobs, wait reasons, usage by user. When rows are short,
  * the longest sections are truncated first and say how much they omit.
  */
-import { BLOCKING, type Top } from '../../wire/api.ts'
+import { BLOCKING, type Top } from '../../wire/api/api.ts'
 import { formatDuration, plural } from '../../base/units.ts'
-import { timeOfDay, zoneAt } from '../options/moment.ts'
+import { timeOfDay, zoneAt } from '../../client/options/moment.ts'
 import { isGone, restrictionNote, shortPeer, STATE_ORDER } from './node-views.ts'
 import { jobNameIn } from './query-views.ts'
-import { bar, sparkline } from '../text/bars.ts'
-import { paint, printableLine, truncate, type Style } from '../text/style.ts'
-import { table } from '../text/table.ts'
+import { bar, sparkline } from '../../client/text/bars.ts'
+import { paint, printableLine, truncate, type Style } from '../../client/text/style.ts'
+import { table } from '../../client/text/table.ts'
 
 /** Samples of busy processors that are kept and drawn. */
 export const HISTORY_MAX = 60

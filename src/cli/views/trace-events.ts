@@ -2,7 +2,7 @@
  * Converts a request to the trace event format of Perfetto and chrome://tracing: a group per machine, a row per
  * concurrent job, and arrows from each dependency to its job.
  */
-import type { AttemptView, JobView } from '../../wire/api.ts'
+import type { AttemptView, JobView } from '../../wire/api/api.ts'
 import { PHASES, rowsInTime, spansOf, WAITING, type Span, type Traced } from '../../views/spans.ts'
 
 /** Times are in microseconds. */

@@ -1,11 +1,11 @@
 /** Why a job was cancelled: by a person, or since another job of its request failed. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { RequestView, type Why } from '../../wire/api.ts'
-import { Deed, DEEDS_MAX } from '../../wire/deeds.ts'
-import type { Client } from '../client/client.ts'
-import { dateTime } from '../options/moment.ts'
-import { printableLine } from '../text/style.ts'
+import { RequestView, type Why } from '../../wire/api/api.ts'
+import { Deed, DEEDS_MAX } from '../../wire/trust/audit-entries.ts'
+import type { Client } from '../../client/api/client.ts'
+import { dateTime } from '../../client/options/moment.ts'
+import { printableLine } from '../../client/text/style.ts'
 
 export async function fetchCancelReason(
   client: Client,

@@ -1,7 +1,7 @@
 /** The table of `mesh why` for a terminal. Pure. */
 import { whyTable, type Cell } from '../../views/why-table.ts'
-import type { Why } from '../../wire/api.ts'
-import { displayWidth, padEnd, paint, printableLine, type Style } from '../text/style.ts'
+import type { Why } from '../../wire/api/api.ts'
+import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
 
 /** Where no terminal says how wide it is. */
 const WIDTH_DEFAULT = 80

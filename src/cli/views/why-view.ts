@@ -1,10 +1,10 @@
 /** What `mesh why` prints: the reason, every requirement against every node, and what can be done. Pure. */
-import type { Why } from '../../wire/api.ts'
+import type { Why } from '../../wire/api/api.ts'
 import { formatDuration, formatLimit } from '../../base/units.ts'
-import { dateTime, zoneAt } from '../options/moment.ts'
-import { displayWidth, padEnd, paint, printableLine, type Style } from '../text/style.ts'
-import { table } from '../text/table.ts'
-import { wrap } from '../text/wrap.ts'
+import { dateTime, zoneAt } from '../../client/options/moment.ts'
+import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
+import { table } from '../../client/text/table.ts'
+import { wrap } from '../../client/text/wrap.ts'
 import { labelOf } from '../../views/why-table.ts'
 import { matrixLines } from './why-matrix.ts'
 

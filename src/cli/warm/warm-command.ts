@@ -5,9 +5,9 @@ import { constants } from 'node:os'
 import { systemClock } from '../../base/clock.ts'
 import { systemRandom } from '../../base/random.ts'
 import { drained } from '../../io/async/drained.ts'
-import type { Context, Output } from '../invocation/context.ts'
+import type { Context, Output } from '../../client/invocation/context.ts'
 import { runCommandLine, specOf, tellError } from '../dispatch/run-command-line.ts'
-import { styleOf } from '../text/style.ts'
+import { styleOf } from '../../client/text/style.ts'
 import { ToldLines } from './told-lines.ts'
 
 const HEAD_BYTES = 5

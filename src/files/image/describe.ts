@@ -1,7 +1,7 @@
 /** What is told of an image beside its tree: found by looking into it. */
 import { MeshError } from '../../base/errors.ts'
-import type { ImageOrder } from '../../wire/images.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { ImageOrder } from '../../wire/images/images.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import type { ReadBlob } from '../materialize.ts'
 import { Inside } from './inside.ts'
 import { recognise } from './recognise.ts'

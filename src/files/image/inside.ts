@@ -7,8 +7,8 @@ import { checkedBytes } from '../checked-bytes.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { ReadBlob } from '../materialize.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import { IMAGE_ENTRIES_MAX } from '../../wire/images.ts'
-import { decodeTree, entryIn, type Entry, type Tree } from '../../wire/tree.ts'
+import { IMAGE_ENTRIES_MAX } from '../../wire/images/images.ts'
+import { decodeTree, entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 
 /** As the kernel does. */
 const LINKS_MAX = 40

@@ -1,5 +1,5 @@
 /** One layer of an image over those below it, as "Applying Changesets" in layer.md of the OCI image specification has it. */
-import type { Entry } from '../../wire/tree.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import type { Folder } from '../folder.ts'
 
 /** Links that follow each other; Linux allows 40. */

@@ -1,7 +1,7 @@
 /** A directory, such as debootstrap makes, as an image: what no image holds is left out and counted. */
 import { accessSync, constants, type BigIntStats } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import { ingest, type IngestSink } from '../ingest.ts'
 import { kindOf } from '../refusal.ts'
 import type { Found } from '../walk.ts'

@@ -5,8 +5,8 @@ import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { readAt, writeAllAt, PIECE_BYTES } from '../../io/fs/file-io.ts'
-import { Hasher } from '../../wire/digest.ts'
-import { IMAGE_BYTES_MAX } from '../../wire/images.ts'
+import { Hasher } from '../../wire/core/digest.ts'
+import { IMAGE_BYTES_MAX } from '../../wire/images/images.ts'
 import type { IngestedBlob } from '../ingest.ts'
 
 /** Contents gather up to so much before they are written. */

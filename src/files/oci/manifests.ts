@@ -5,7 +5,7 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { systemNamed } from '../../wire/systems.ts'
+import { systemNamed } from '../../wire/core/systems.ts'
 import { OciDigest, readDocument, type Content } from './content.ts'
 
 /** Layers of one image, and entries of one index. */

@@ -1,7 +1,7 @@
 /** The `Env` of a container image as variables that builds can get. */
 import { MeshError } from '../../base/errors.ts'
-import { ImageEnv } from '../../wire/images.ts'
-import { VariableName } from '../../wire/names.ts'
+import { ImageEnv } from '../../wire/images/images.ts'
+import { VariableName } from '../../wire/core/names.ts'
 
 type Env = Record<string, string>
 

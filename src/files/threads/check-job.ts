@@ -2,7 +2,7 @@
 import { closeSync, constants, fstatSync, futimesSync, lstatSync, openSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { hasCode } from '../../base/errors.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { hashPieces } from './read-jobs.ts'
 
 /** Other jobs of the worker get their turn after this many small files. */

@@ -5,9 +5,9 @@
  * promise to await it, or a part to report or ask something; it then waits for the next value. Values are copied
  * between threads, except for an ArrayBuffer in a field `buffer`, which is transferred.
  */
-import type { Chunk } from '../../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { Chunk } from '../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import { checkFilesJob, type CheckedFile, type FileToCheck } from './check-job.ts'
 import {
   layDirectoriesJob,

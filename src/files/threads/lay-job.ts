@@ -20,8 +20,8 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
-import type { BlobRef } from '../../wire/digest.ts'
-import { decodeTree, type Entry } from '../../wire/tree.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
+import { decodeTree, type Entry } from '../../wire/core/tree.ts'
 import { readPieces } from './read-jobs.ts'
 
 /** Files whose paths are asked for in one message. */

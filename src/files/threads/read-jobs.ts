@@ -1,7 +1,13 @@
 /** File jobs that hash: whole files, byte ranges, and content-defined chunks. */
 import { closeSync, readSync } from 'node:fs'
-import type { Chunk } from '../../wire/chunk-list.ts'
-import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
+import type { Chunk } from '../../wire/blobs/chunk-list.ts'
+import {
+  BLOB_BYTES_MAX,
+  Hasher,
+  sha256,
+  type BlobRef,
+  type Digest,
+} from '../../wire/core/digest.ts'
 import { Chunker } from '../../formats/fastcdc.ts'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import {

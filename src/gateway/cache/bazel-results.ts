@@ -5,12 +5,12 @@
  */
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { blobsNamedBy } from '../reapi/named-blobs.ts'
 import { readStored } from '../reapi/stored-blobs.ts'
 import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
-import type { CacheValue } from '../../wire/cache-messages.ts'
+import type { CacheValue } from '../../wire/caches/cache-messages.ts'
 
 /**
  * The blobs that a result names; undefined if the cache lacks one of them. The result is in the store, and `prefix` is the

@@ -1,8 +1,8 @@
 /** The differences between the tools that use a cache over HTTP: how they are recognised, their keys, and the statuses they survive. */
 import type { IncomingHttpHeaders } from 'node:http'
-import { KEPT_HEADER_CHARS_MAX, type CacheValue } from '../../wire/cache-messages.ts'
-import type { Tool } from '../../wire/caches.ts'
-import { isDigest, type Digest } from '../../wire/digest.ts'
+import { KEPT_HEADER_CHARS_MAX, type CacheValue } from '../../wire/caches/cache-messages.ts'
+import type { Tool } from '../../wire/caches/caches.ts'
+import { isDigest, type Digest } from '../../wire/core/digest.ts'
 
 const TURBO = /(?:^|\/)v8\/artifacts(?:\/|$)/
 /** Turborepo verifies the tag of an artifact with a key of its own, and shows the duration as time saved. */

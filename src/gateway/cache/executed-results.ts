@@ -12,9 +12,9 @@ import {
   jobKey,
   resolveDerivation,
   type Derivation,
-} from '../../wire/derivation.ts'
-import { DigestHex, sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
-import type { ActionResult } from '../../wire/result.ts'
+} from '../../wire/jobs/derivation.ts'
+import { DigestHex, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { ClientText } from '../reapi/client-text.ts'
 import { outputsOf, putResult } from './bazel-results.ts'
 import type { OpenCache } from './open-cache.ts'

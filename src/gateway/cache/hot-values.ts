@@ -3,7 +3,7 @@
  * and verifying a blob is a third of the cost of a hit. All are dropped together, which also gives the memory back.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 const HOT_BYTES_MAX = 32 * 1024 ** 2
 const HOT_MS = 30_000

@@ -11,9 +11,9 @@ import { sent } from '../../io/async/drained.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { pourFrom } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
-import type { CacheValue } from '../../wire/cache-messages.ts'
-import { CACHE_PATH, type Tool } from '../../wire/caches.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { CacheValue } from '../../wire/caches/cache-messages.ts'
+import { CACHE_PATH, type Tool } from '../../wire/caches/caches.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { outputsOf } from './bazel-results.ts'
 import {
   bazelKeyOf,

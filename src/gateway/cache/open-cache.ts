@@ -3,9 +3,9 @@ import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { checkDigest } from '../../store/check-digest.ts'
-import type { CacheValue } from '../../wire/cache-messages.ts'
-import type { Tool, Traffic } from '../../wire/caches.ts'
-import { Hasher, type BlobRef, type Digest } from '../../wire/digest.ts'
+import type { CacheValue } from '../../wire/caches/cache-messages.ts'
+import type { Tool, Traffic } from '../../wire/caches/caches.ts'
+import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
 export interface CacheRights {
   readonly name: string

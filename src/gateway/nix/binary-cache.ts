@@ -12,14 +12,14 @@ import { whenClientLeaves } from '../../io/async/client-left.ts'
 import type { StoreObject } from '../../nix/closure.ts'
 import { cacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
 import { baseOf, hashIn, type StoreDirectory } from '../../nix/store-path.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import type { CacheKeys } from './cache-key.ts'
 import { send, sendArchive } from './answers.ts'
 import { archiveIn } from './uploads.ts'
 import type { StoreObjects } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
-import type { UploadInfo } from '../../wire/store-objects.ts'
+import type { UploadInfo } from '../../wire/jobs/store-objects.ts'
 
 /** Before the public cache, whose priority is 40: what is near is asked first. */
 const PRIORITY = 30

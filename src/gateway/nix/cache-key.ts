@@ -5,7 +5,7 @@ import { remember } from '../../base/oldest.ts'
 import { onDemand } from '../../base/on-demand.ts'
 import { publicKeyIn, signText } from '../../nix/narinfo.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
-import { publicKeyOf, signBytes, type Signer } from '../../wire/signature.ts'
+import { publicKeyOf, signBytes, type Signer } from '../../wire/core/signature.ts'
 
 /** Objects are asked for by each machine. About 500 bytes each. */
 const SIGNATURES_MAX = 20_000

@@ -9,8 +9,8 @@ import { hashIn, isDerivation } from '../../nix/store-path.ts'
 import type { OldFormat } from '../../store/caches/migration.ts'
 import type { InlineValue, SignedEntries } from '../../store/caches/signed-entries.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import { digestBytes, digestFromBytes, type BlobRef, type Digest } from '../../wire/digest.ts'
-import { IndexedPath, type UploadInfo } from '../../wire/store-objects.ts'
+import { digestBytes, digestFromBytes, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { IndexedPath, type UploadInfo } from '../../wire/jobs/store-objects.ts'
 
 export interface IndexedObject {
   /** Of an object, or of a derivation. */

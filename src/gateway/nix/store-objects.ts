@@ -12,15 +12,15 @@ import { isDerivation, hashIn, hashOf, parseStorePath } from '../../nix/store-pa
 import type { BlobReader, BlobStore } from '../../store/blob-store.ts'
 import { pourFrom } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import { printedIn } from '../../wire/log-record.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { printedIn } from '../../wire/logs/log-record.ts'
 import {
   OBJECTS_ASKED_MAX,
   type ObjectsTaken,
   type UploadInfo,
   type UploadReport,
-} from '../../wire/store-objects.ts'
-import { blobOf, type Entry } from '../../wire/tree.ts'
+} from '../../wire/jobs/store-objects.ts'
+import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { IndexedObject, ObjectIndex } from './object-index.ts'
 import type { Upstreams } from './upstreams.ts'
 import { recordHashOf, uploadInfoOf, uploadRecord } from './upload-records.ts'

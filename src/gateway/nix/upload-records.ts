@@ -5,8 +5,8 @@
  */
 import { encodeNix32 } from '../../nix/nix32.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
-import { sha256, type BlobRef } from '../../wire/digest.ts'
-import { UPLOAD_SIGNATURES_MAX, UploadInfo } from '../../wire/store-objects.ts'
+import { sha256, type BlobRef } from '../../wire/core/digest.ts'
+import { UPLOAD_SIGNATURES_MAX, UploadInfo } from '../../wire/jobs/store-objects.ts'
 import type { IndexedObject } from './object-index.ts'
 
 /** The key of the record for the path with this hash. */

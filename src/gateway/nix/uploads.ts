@@ -11,7 +11,7 @@ import { hashIn } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { readerOf } from '../../store/read-blob.ts'
 import { unpacked } from '../../store/unpacked.ts'
-import { isDigest, type Digest } from '../../wire/digest.ts'
+import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { StoreObjects, UploadedObject } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 

@@ -8,10 +8,10 @@ import {
   inVirtualMachine,
   type Derivation,
   type InputRef,
-} from '../../wire/derivation.ts'
-import type { BlobRef } from '../../wire/digest.ts'
-import type { Entry } from '../../wire/tree.ts'
-import type { ImageView } from '../../wire/images.ts'
+} from '../../wire/jobs/derivation.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { ImageView } from '../../wire/images/images.ts'
 import { Message } from '../grpc/protobuf.ts'
 import type { Wanted } from './action-result.ts'
 import { ACTION_SCRIPT, outputWords } from './action-script.ts'
@@ -22,7 +22,7 @@ import { imageIn, kernelIn, wantedBy } from './platform.ts'
 import { readStored } from './stored-blobs.ts'
 import { placesOf, segmentsOf, workingTree } from './working-tree.ts'
 import { unsupported } from './node-properties.ts'
-import { ACTION_VARIABLE } from '../../wire/remote-action.ts'
+import { ACTION_VARIABLE } from '../../wire/jobs/remote-action.ts'
 
 /** Words of environment, command and outputs that one derivation may have; beyond it, the first two are in a file. */
 const WORDS_MAX = ARGS_MAX - 16

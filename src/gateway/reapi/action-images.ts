@@ -1,9 +1,9 @@
 /** The images that actions name in `container-image`. Actions of a build that wait for one pull share the calls to the root. */
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { answered } from '../../wire/answered.ts'
+import { answered } from '../../wire/work/api-answer.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { obtainImage, type ImageCalls, type PullOrder } from '../../wire/image-pull.ts'
-import type { ImageView } from '../../wire/images.ts'
+import { obtainImage, type ImageCalls, type PullOrder } from '../../wire/images/image-pull.ts'
+import type { ImageView } from '../../wire/images/images.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import type { Requests } from '../requests.ts'
 

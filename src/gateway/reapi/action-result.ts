@@ -1,7 +1,7 @@
 /** What an action has left, as a result of the Remote Execution API. */
-import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { entryIn, type Entry, type Tree } from '../../wire/tree.ts'
+import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
 import { LEFT, WORK } from './action-script.ts'
 import type { DirEntry, InputRoots } from './input-roots.ts'

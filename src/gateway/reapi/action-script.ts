@@ -1,5 +1,5 @@
 /** The shell script by which an action of the Remote Execution API runs on a worker. */
-import { OVERLAID_VARIABLE } from '../../wire/remote-action.ts'
+import { OVERLAID_VARIABLE } from '../../wire/jobs/remote-action.ts'
 import type { Place } from './working-tree.ts'
 
 /** Of what an action prints so much is in its log as well; all of it is in its result. */
@@ -21,7 +21,7 @@ export const outputWords = (places: readonly Place[]): string[] =>
 /**
  * $1 is the directory below `work` in which the action starts, and $2 the number of the words that describe its outputs.
  * After those come its whole environment and its command. `$inputs` has `work` and `out` as they are at the start
- * (working-tree.ts); the script copies them unless the worker has mounted them (wire/remote-action.ts).
+ * (working-tree.ts); the script copies them unless the worker has mounted them (wire/jobs/remote-action.ts).
  *
  * Only the outputs are kept, whatever the exit status is. Copies come before moves, since an output that is reached through
  * a link or lies in another output must be found before that one is gone. Starting a program takes as long as a small

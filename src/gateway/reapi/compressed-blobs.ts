@@ -4,7 +4,7 @@ import { pipeline } from 'node:stream/promises'
 import { constants, createZstdCompress } from 'node:zlib'
 import { unzstd } from '../../formats/unzstd.ts'
 import { ByteWindow } from '../../store/byte-window.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 
 /** Memory of one blob on its way: what each decoder of zstd has to be ready for. */

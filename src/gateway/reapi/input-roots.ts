@@ -4,7 +4,7 @@ import { remember } from '../../base/oldest.ts'
 import { plural } from '../../base/units.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
   blobOf,
   decodeTree,
@@ -12,7 +12,7 @@ import {
   type Entry,
   type Tree,
   type TreeEntry,
-} from '../../wire/tree.ts'
+} from '../../wire/core/tree.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { UNICODE, type ClientText } from './client-text.ts'
 import { DIRECTORY, DIRECTORY_NODE, FILE_NODE, refOf, SYMLINK_NODE } from './messages.ts'

@@ -6,7 +6,11 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { JobQueue, type Group, type QueueOptions } from '../../jobs/job-queue.ts'
 import type { Ending } from '../../jobs/port.ts'
-import { REPORT_SLOWEST_MAX, REPORT_TEXT_MAX, type BuildReport } from '../../wire/build-report.ts'
+import {
+  REPORT_SLOWEST_MAX,
+  REPORT_TEXT_MAX,
+  type BuildReport,
+} from '../../wire/jobs/build-report.ts'
 import type { Requests } from '../requests.ts'
 import { portOf, ROOT_PATIENCE } from './job-port.ts'
 import type { Caller } from './request-metadata.ts'

@@ -1,8 +1,8 @@
 /** Connects the job queue to this node's API, with the credentials of one gRPC call. */
 import type { JobPort } from '../../jobs/port.ts'
 import type { RootPatience } from '../../jobs/root-deadline.ts'
-import { answered } from '../../wire/answered.ts'
-import { RequestView } from '../../wire/api.ts'
+import { answered } from '../../wire/work/api-answer.ts'
+import { RequestView } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { eventsOf, type Requests } from '../requests.ts'

@@ -5,7 +5,7 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { ClientText } from './client-text.ts'
 import { missingOf } from './stored-blobs.ts'
 import type { Origin } from '../cache/executed-results.ts'

@@ -3,7 +3,7 @@
  * it uses. Names and numbers are those of remote_execution.proto.
  */
 import { MeshError } from '../../base/errors.ts'
-import { EMPTY_DIGEST, isDigest, type BlobRef } from '../../wire/digest.ts'
+import { EMPTY_DIGEST, isDigest, type BlobRef } from '../../wire/core/digest.ts'
 import {
   bool,
   bytes,

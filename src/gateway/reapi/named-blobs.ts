@@ -1,5 +1,5 @@
 /** The blobs that a result names, those in its directories included. */
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { Message } from '../grpc/protobuf.ts'
 import {
   ACTION_RESULT,

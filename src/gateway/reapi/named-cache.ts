@@ -1,7 +1,7 @@
 /** A named cache behind the Remote Execution API, for calls that have its name as their instance name. */
 import type { BlobStore } from '../../store/blob-store.ts'
 import { checkDigest } from '../../store/check-digest.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { casKey, counted, outputsOf } from '../cache/bazel-results.ts'
 import { checkWrite, receiveValue, type OpenCache } from '../cache/open-cache.ts'
 import type { ClientBlobs } from './blob-methods.ts'

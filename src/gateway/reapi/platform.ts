@@ -5,9 +5,9 @@
 import { MeshError } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import { parseSize } from '../../base/units.ts'
-import { DEFAULT_NEEDS, type Derivation } from '../../wire/derivation.ts'
-import { Feature } from '../../wire/names.ts'
-import { systemNamed } from '../../wire/systems.ts'
+import { DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
+import { Feature } from '../../wire/core/names.ts'
+import { systemNamed } from '../../wire/core/systems.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import { PAIR, PLATFORM } from './messages.ts'
 

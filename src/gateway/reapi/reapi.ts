@@ -39,7 +39,7 @@ import type { OperationName } from '../../wire/trust/roles.ts'
 import { putResult } from '../cache/bazel-results.ts'
 import { readStored } from './stored-blobs.ts'
 import type { ClientText } from './client-text.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 /** Versions of the API: clients refuse a server that is for none of theirs. */
 const LOW = encode(set(VERSION.major, 2))

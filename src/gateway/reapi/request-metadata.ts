@@ -1,6 +1,6 @@
 /** What a client tells of itself and of an action beside it. */
 import type { IncomingHttpHeaders } from 'node:http2'
-import { DerivationName } from '../../wire/names.ts'
+import { DerivationName } from '../../wire/core/names.ts'
 import { Message, part, text } from '../grpc/protobuf.ts'
 import { textOf, type ClientText } from './client-text.ts'
 import { API } from './messages.ts'

@@ -2,7 +2,7 @@
  * Names of blobs as clients of ByteStream write them: `[instance/]blobs/HASH/SIZE`, or `compressed-blobs/zstd/HASH/SIZE`,
  * for uploads behind `uploads/ID/`.
  */
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { parseRef } from './messages.ts'
 

@@ -1,7 +1,7 @@
 /** Blobs of clients of the Remote Execution API in the store of this node. The blob without bytes is in every store. */
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
 /** A listing of a directory. */
 export const DIRECTORY_BYTES_MAX = 16 * 1024 * 1024

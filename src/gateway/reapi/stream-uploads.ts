@@ -5,7 +5,7 @@
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Uploads } from '../../store/uploads.ts'
-import { sha256 } from '../../wire/digest.ts'
+import { sha256 } from '../../wire/core/digest.ts'
 import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'

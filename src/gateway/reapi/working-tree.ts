@@ -3,7 +3,7 @@
  * each of its outputs, and the places to which its outputs go when it has ended.
  */
 import { MeshError } from '../../base/errors.ts'
-import type { TreeEntry } from '../../wire/tree.ts'
+import type { TreeEntry } from '../../wire/core/tree.ts'
 import type { DirEntry, InputRoots } from './input-roots.ts'
 
 /** A directory that is real, with those in it; an output has none. */

@@ -1,7 +1,7 @@
 /** Fixed search paths for programs of the host, so that the daemon's own PATH never affects builds. */
 import { existsSync } from 'node:fs'
 import { findOnPath } from './find-program.ts'
-import { BUILD_PATH } from '../../wire/action.ts'
+import { BUILD_PATH } from '../../wire/jobs/action.ts'
 
 /** NixOS and Guix System have their programs here, and in /bin and /usr/bin nothing but `sh` and `env`. */
 const PROFILES = ['/run/current-system/sw', '/run/current-system/profile'] as const

@@ -5,7 +5,7 @@
 import { hash } from 'node:crypto'
 import type { OnReadOpts } from 'node:net'
 import { connect, type SecureContext, type TLSSocket } from 'node:tls'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 /** Begins a connection. Nothing may be sent before `certificateFault` has found nothing. */
 export function connectPinned(options: {

@@ -7,8 +7,8 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { plural } from '../../base/units.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { BATCH_BYTES_MAX } from '../../wire/api.ts'
-import { BatchCutter, type BatchBlob } from '../../wire/blob-batch.ts'
+import { BATCH_BYTES_MAX } from '../../wire/api/api.ts'
+import { BatchCutter, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
 
 /** Older clients count the heads of a batch in another way. */
 const BODY_BYTES_MAX = BATCH_BYTES_MAX + 1024 * 1024

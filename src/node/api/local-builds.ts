@@ -3,7 +3,7 @@ import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { needs } from './api-access.ts'
-import { LOCAL_BUILDS_PATH, LocalBuild, type LocalShare } from '../../wire/local-build.ts'
+import { LOCAL_BUILDS_PATH, LocalBuild, type LocalShare } from '../../wire/machines/local-build.ts'
 import type { LocalTakers } from '../worker/local-takers.ts'
 
 /** `takers` is undefined on a node that runs no builds: nobody else wants its processors. */

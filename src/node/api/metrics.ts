@@ -1,11 +1,11 @@
 /** The metrics of a node for Prometheus. Base units, no label that grows with use. */
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
 import type { Durations, JobTally } from '../coordinator/driver/job-tally.ts'
-import type { Top } from '../../wire/api.ts'
-import type { CopiesState, CopyReason } from '../../wire/copies.ts'
+import type { Top } from '../../wire/api/api.ts'
+import type { CopiesState, CopyReason } from '../../wire/blobs/copies.ts'
 import type { CopyCounts } from '../blobs/replicator.ts'
-import type { BucketState } from '../../wire/bucket.ts'
-import type { CacheView, Tool, Traffic } from '../../wire/caches.ts'
+import type { BucketState } from '../../wire/blobs/bucket.ts'
+import type { CacheView, Tool, Traffic } from '../../wire/caches/caches.ts'
 import type { PullStats } from '../../store/mirror/pull-through.ts'
 
 export interface MetricsSource {

@@ -1,7 +1,7 @@
 /** Where the Nix binary cache gets blobs. An endpoint asks the other endpoints and the keepers first, which needs no root. */
 import type { StoreObjectsDeps } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 

@@ -6,9 +6,9 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { oldestOf } from '../../base/oldest.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import { OUTPUTS_PER_CALL_MAX, type EndpointCall } from '../../wire/endpoint-messages.ts'
-import { HEARTBEAT_MS } from '../../wire/work-messages.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { OUTPUTS_PER_CALL_MAX, type EndpointCall } from '../../wire/caches/endpoint-messages.ts'
+import { HEARTBEAT_MS } from '../../wire/work/work-messages.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 
 const FILES_MAX = 200_000

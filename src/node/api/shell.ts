@@ -2,8 +2,8 @@
 import { MeshError } from '../../base/errors.ts'
 import type { HostEnvironment } from '../../build/host/host-environment.ts'
 import type { Shells } from '../../build/shells.ts'
-import { decodeAction } from '../../wire/action.ts'
-import { ShellQuery, ShellTarget, type ShellReady } from '../../wire/api.ts'
+import { decodeAction } from '../../wire/jobs/action.ts'
+import { ShellQuery, ShellTarget, type ShellReady } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 
 export interface ShellEndpointDeps {

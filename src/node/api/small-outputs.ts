@@ -1,8 +1,8 @@
 /** Adds the small output files of a direct job to the answer, which saves its client a call for each. */
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { DirectOutcome } from '../../wire/direct-jobs.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
 
 const INLINE_BYTES_MAX = 512 * 1024
 

@@ -1,4 +1,4 @@
-/** The routes of wire/storage.ts: disk usage, garbage collection and pins of this node's store. */
+/** The routes of wire/blobs/storage.ts: disk usage, garbage collection and pins of this node's store. */
 import type { FastifyInstance } from 'fastify'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -9,7 +9,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Pin as StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { needs } from './api-access.ts'
-import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
   GcRequest,
   PinRequest,
@@ -18,7 +18,7 @@ import {
   type Pin,
   type Space,
   type Storage,
-} from '../../wire/storage.ts'
+} from '../../wire/blobs/storage.ts'
 
 export interface StorageDeps {
   readonly clock: Clock

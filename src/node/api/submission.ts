@@ -1,10 +1,10 @@
 /** Validates a user's submission and turns it into the request that is sent to the coordinator. */
 import { checkGraph } from '../../scheduler/state/check-request.ts'
-import { Submission } from '../../wire/api.ts'
+import { Submission } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import type { RequestWire } from '../../wire/facts.ts'
-import { RequestId } from '../../wire/names.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
+import { RequestId } from '../../wire/core/names.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 /** Throws MESH0202-0211 for what cannot be accepted. */
 export function requestFrom(

@@ -1,7 +1,7 @@
 /** The digests of the workers' files and kernels, by which a result that was built without an image is judged. */
 import type { Clock } from '../../base/clock.ts'
 import { orLate } from '../../base/or-late.ts'
-import { CacheStamp } from '../../wire/api.ts'
+import { CacheStamp } from '../../wire/api/api.ts'
 
 /** The root is asked again after this time. */
 const FRESH_MS = 500

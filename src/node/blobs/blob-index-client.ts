@@ -9,11 +9,11 @@ import { Announcer } from '../../gossip/announcer.ts'
 import { singleIndex, type BlobDirectory } from '../../gossip/directory.ts'
 import { BlobLookups } from '../../gossip/blob-lookups.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
-import type { Announced, Announcement } from '../../wire/announcement.ts'
-import { EMPTY_DIGEST, type BlobRef } from '../../wire/digest.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import type { Entry } from '../../wire/tree.ts'
-import type { BlobLocations, Question } from '../../wire/work-messages.ts'
+import type { Announced, Announcement } from '../../wire/core/announcement.ts'
+import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { BlobLocations, Question } from '../../wire/work/work-messages.ts'
 
 /** Both methods throw when the index cannot be reached. */
 export interface BlobIndex {

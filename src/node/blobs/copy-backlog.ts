@@ -2,9 +2,9 @@
 import { COPY_TRIES_MAX } from '../../base/copy-retry.ts'
 import { remember } from '../../base/oldest.ts'
 import { hasBytes, type BlobEntry } from '../../store/whole-entries.ts'
-import type { CopyReason } from '../../wire/copies.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { CopyReason } from '../../wire/blobs/copies.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import { GATHER_MS, type Goal, type Shortfall } from './copy-goal.ts'
 import { NO_STORE, NOT_HERE, type Route } from './copy-routes.ts'
 

@@ -1,5 +1,5 @@
 /** The interface between the replicator and the parts of a node that know which copies should exist. */
-import type { CopyReason } from '../../wire/copies.ts'
+import type { CopyReason } from '../../wire/blobs/copies.ts'
 import type { Missing } from './copy-routes.ts'
 
 /** Background copies wait this long for others, and then travel together. */

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { addAbortListener } from 'node:events'
 import { MeshError } from '../../base/errors.ts'
-import { COPY_REASONS, type CopyReason } from '../../wire/copies.ts'
+import { COPY_REASONS, type CopyReason } from '../../wire/blobs/copies.ts'
 
 export const COPIES_QUEUED_MAX = 4_096
 export const COPIES_RUNNING_MAX = 48

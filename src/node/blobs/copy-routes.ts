@@ -3,8 +3,8 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { lackingOf } from '../../store/whole-entries.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import type { Blobs } from './blobs.ts'
 
 const ALONE_AT_ONCE = 8

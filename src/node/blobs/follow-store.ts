@@ -5,8 +5,8 @@ import { ANNOUNCE_BYTES_MIN, type Announcer } from '../../gossip/announcer.ts'
 import type { StoredBlob } from '../../store/blob-store.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { ANNOUNCED_MAX } from '../../wire/announcement.ts'
-import type { Doubt } from '../../wire/doubt.ts'
+import { ANNOUNCED_MAX } from '../../wire/core/announcement.ts'
+import type { Doubt } from '../../wire/jobs/invalidation.ts'
 
 export interface FollowDeps {
   readonly log: Logger

@@ -3,9 +3,9 @@ import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Leases } from '../../store/retention/leases.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import { Hasher, type BlobRef, type Digest } from '../../wire/digest.ts'
-import { blobOf, decodeTree, type Entry } from '../../wire/tree.ts'
-import type { Call, Checked, Done } from '../../wire/work-messages.ts'
+import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { blobOf, decodeTree, type Entry } from '../../wire/core/tree.ts'
+import type { Call, Checked, Done } from '../../wire/work/work-messages.ts'
 
 /** How long what an owner wants kept is kept when it is not heard of again. */
 const KEEP_MS = 2 * 3600_000

@@ -5,9 +5,9 @@ import type { BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { openPullThrough, type PullThrough } from '../../store/mirror/pull-through.ts'
 import { within } from '../../store/stall-limit.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import type { MirrorView } from '../../wire/mirrors.ts'
-import type { BlobLocations } from '../../wire/work-messages.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { MirrorView } from '../../wire/blobs/mirrors.ts'
+import type { BlobLocations } from '../../wire/work/work-messages.ts'
 import type { Blobs } from './blobs.ts'
 
 /** Peers that are not known by then are not asked. */

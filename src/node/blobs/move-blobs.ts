@@ -1,6 +1,6 @@
 /** Carries out what an owner asks of the blobs of a node: to fetch some, or to offer some to a store node. */
 import { messageOf } from '../../base/errors.ts'
-import type { Call, Done } from '../../wire/work-messages.ts'
+import type { Call, Done } from '../../wire/work/work-messages.ts'
 import type { Blobs } from './blobs.ts'
 
 /** A failure is an answer; only an abort throws. */

@@ -5,8 +5,8 @@
 import { join } from 'node:path'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
-import { signRecord, type PeerFacts, type PeerRecord } from '../../wire/peer-record.ts'
-import type { Signer } from '../../wire/signature.ts'
+import { signRecord, type PeerFacts, type PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { Signer } from '../../wire/core/signature.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const FILE = 'record-seq'

@@ -5,8 +5,8 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { remember } from '../../base/oldest.ts'
-import type { Digest } from '../../wire/digest.ts'
-import { isSignedByItself, type PeerRecord } from '../../wire/peer-record.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { isSignedByItself, type PeerRecord } from '../../wire/trust/peer-record.ts'
 import { isLoopback } from '../config/config-values.ts'
 
 /** Peers whose newest record is kept; beyond it the one that was looked at longest ago is forgotten. */

@@ -11,7 +11,7 @@ import { lazySource } from '../../store/cas/lazy-source.ts'
 import type { HttpSource } from '../../store/http-source.ts'
 import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { DataPlane } from './data-plane.ts'
 import { noRoute, PeerRoutes, type ChannelKind, type PeerRoutesDeps } from './peer-routes.ts'
 

@@ -6,8 +6,8 @@ import type {
   StoredBlob,
   StoreStats,
 } from '../../store/blob-store.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 
 export class ReadMeter implements BlobStore {
   readonly #store: BlobStore

@@ -16,8 +16,8 @@ import {
   sumOfCopies,
   type CopiesState,
   type CopyReason,
-} from '../../wire/copies.ts'
-import type { Entry } from '../../wire/tree.ts'
+} from '../../wire/blobs/copies.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import { CopyBacklog } from './copy-backlog.ts'
 import {
   shortfallOf,

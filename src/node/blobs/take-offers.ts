@@ -3,9 +3,9 @@ import type { BlobSource } from '../../store/blob-source.ts'
 import type { CasLinkOptions } from '../../store/cas-link.ts'
 import type { Fetcher } from '../../store/fetcher.ts'
 import type { Swarms } from '../../store/swarm/swarms.ts'
-import { encodeChunkList, isChunked, type ChunkList } from '../../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import { encodeChunkList, isChunked, type ChunkList } from '../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
   readonly fetcher: Fetcher

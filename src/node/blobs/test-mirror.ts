@@ -11,8 +11,8 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { CONNECT_MS } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { openOutward, withoutPassword } from '../../store/outward.ts'
-import { digestFromBytes, Hasher, type Digest } from '../../wire/digest.ts'
-import type { MirrorTest, MirrorTestQuery } from '../../wire/mirrors.ts'
+import { digestFromBytes, Hasher, type Digest } from '../../wire/core/digest.ts'
+import type { MirrorTest, MirrorTestQuery } from '../../wire/blobs/mirrors.ts'
 
 /** For all that is tried at one mirror. */
 const TEST_MS = 30_000

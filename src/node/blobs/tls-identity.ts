@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
-import { sha256, type Digest } from '../../wire/digest.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { selfSigned } from './certificate.ts'
 

@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { openToken, TOKEN_MS, type TokenHolder } from '../../wire/access-token.ts'
+import { openToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
 
 /** Two thirds of its time are left for a parent that is away. */
 const RENEW_MS = TOKEN_MS / 3

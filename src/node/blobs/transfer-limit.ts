@@ -1,5 +1,5 @@
 /** A time limit for transfers between other nodes, of which this node only hears the end. */
-import type { Entry } from '../../wire/tree.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 
 /** The slowest link that is accepted: 64 KiB/s, about half a megabit per second. */
 const BYTES_PER_MS_MIN = 64

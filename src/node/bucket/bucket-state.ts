@@ -4,7 +4,7 @@ import { shortened } from '../../base/shortened.ts'
 import { formatSize, plural } from '../../base/units.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import { heldBytesOf, usedBytesOf } from '../../store/bucket/collect-plan.ts'
-import { PROBLEM_CHARS_MAX, type BucketState } from '../../wire/bucket.ts'
+import { PROBLEM_CHARS_MAX, type BucketState } from '../../wire/blobs/bucket.ts'
 import type { HoldKeeper } from './hold-keeper.ts'
 import type { OpenBucket } from './open-bucket.ts'
 

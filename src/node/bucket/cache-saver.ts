@@ -4,8 +4,8 @@
  */
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import { wantedBy, type WantedBlob } from '../../store/caches/built-in.ts'
-import { CACHE_ITEMS_MAX, type CacheEntry } from '../../wire/cache-messages.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import { CACHE_ITEMS_MAX, type CacheEntry } from '../../wire/caches/cache-messages.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import type { OpenReplica } from '../caches/open-replica.ts'
 import type { OpenBucket } from './open-bucket.ts'
 

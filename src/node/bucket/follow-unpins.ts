@@ -4,7 +4,7 @@
  */
 import type { BucketView } from '../../store/bucket/bucket-view.ts'
 import type { Pin, Pins } from '../../store/retention/pins.ts'
-import { pinningOf } from '../../wire/bucket-format.ts'
+import { pinningOf } from '../../wire/caches/bucket-format.ts'
 
 /** `older` are the pins that existed before the view's listing began; a newer pin may have followed the unpin. */
 export function followUnpins(

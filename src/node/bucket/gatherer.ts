@@ -2,10 +2,10 @@
 import { hasCode } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import type { Saved } from '../../wire/bucket.ts'
+import type { Saved } from '../../wire/blobs/bucket.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import { decodeTree } from '../../wire/tree.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { decodeTree } from '../../wire/core/tree.ts'
 
 /** The fetcher has the same limit. */
 const TREE_BLOBS_MAX = 500_000

@@ -11,9 +11,9 @@ import {
   type BringOrder,
   type BucketTurn,
   type Saved,
-} from '../../wire/bucket.ts'
+} from '../../wire/blobs/bucket.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 const REPORT_MS = 4_000
 const RETRY_MS = 1_000

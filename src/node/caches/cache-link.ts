@@ -3,7 +3,7 @@ import type * as z from 'zod'
 import { setLimit, type Clock } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
-import { CacheCall, CacheFrame } from '../../wire/cache-messages.ts'
+import { CacheCall, CacheFrame } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 

@@ -7,8 +7,14 @@ import {
   type CacheReport,
   type Counted,
   type ReplicaState,
-} from '../../wire/cache-catalog.ts'
-import { addTraffic, noTraffic, OTHER_USERS, type Tool, type Traffic } from '../../wire/caches.ts'
+} from '../../wire/caches/cache-catalog.ts'
+import {
+  addTraffic,
+  noTraffic,
+  OTHER_USERS,
+  type Tool,
+  type Traffic,
+} from '../../wire/caches/caches.ts'
 
 const DELAY_MS = 200
 /** The time between two reports. There are few replicas, and there may be thousands of other nodes. */

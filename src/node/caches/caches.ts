@@ -10,7 +10,7 @@ import { checkWrite, type CacheRights, type OpenCache } from '../../gateway/cach
 import { isBuiltIn } from '../../store/caches/built-in.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { queryOfJobs } from '../../store/results/action-cache.ts'
-import type { CatalogCache } from '../../wire/cache-catalog.ts'
+import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import {
   Changes,
   Entries,
@@ -23,12 +23,12 @@ import {
   type CacheCall,
   type Credential,
   type KeyedValue,
-} from '../../wire/cache-messages.ts'
-import { VALUE_BYTES_MAX } from '../../wire/caches.ts'
+} from '../../wire/caches/cache-messages.ts'
+import { VALUE_BYTES_MAX } from '../../wire/caches/caches.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { sha256 } from '../../wire/digest.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { may } from '../../wire/trust/roles.ts'
 import type { Principals } from '../trust/principals.ts'
 import type { Standing } from '../trust/standing.ts'
@@ -43,7 +43,7 @@ import type { KeptBlobsDeps } from './kept-blobs.ts'
 import { openReplica, type OpenReplica } from './open-replica.ts'
 import { RemoteIndex } from './remote-index.ts'
 import type { EndpointLinks } from './endpoint-links.ts'
-import { EndpointAnswer } from '../../wire/endpoint-messages.ts'
+import { EndpointAnswer } from '../../wire/caches/endpoint-messages.ts'
 
 /** A node that the catalog does not list connects to so many of those with an index, keepers first. */
 const CONTACTS_MAX = 4

@@ -20,10 +20,10 @@ import {
   type EndpointUrls,
   type SignedByRoot,
   type SyncOrder,
-} from '../../wire/cache-catalog.ts'
+} from '../../wire/caches/cache-catalog.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import type { Digest } from '../../wire/digest.ts'
-import { openObject, type StatementKind } from '../../wire/signed-object.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { openObject, type StatementKind } from '../../wire/core/signed-object.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
 

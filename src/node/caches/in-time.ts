@@ -3,7 +3,7 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { formatDuration } from '../../base/units.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 
 /** ccache gives up after 10 s. */
 const WAIT_MS_MIN = 4_000

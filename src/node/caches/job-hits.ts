@@ -5,17 +5,17 @@
 import { isPrivate } from '../../scheduler/state/credentials.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { lackingOf } from '../../store/whole-entries.ts'
-import type { HitQuery, Hits } from '../../wire/cache-hits.ts'
+import type { HitQuery, Hits } from '../../wire/jobs/cache-hits.ts'
 import {
   jobKey,
   resolveDerivation,
   type Derivation,
   type ResolvedDerivation,
-} from '../../wire/derivation.ts'
-import { needsRoot } from '../../wire/direct.ts'
-import type { ActionResult } from '../../wire/result.ts'
+} from '../../wire/jobs/derivation.ts'
+import { needsRoot } from '../../wire/jobs/direct.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
-import { blobOf, type Entry } from '../../wire/tree.ts'
+import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { Principal } from '../trust/principals.ts'
 import { requiresVm } from '../trust/vm-policy.ts'

@@ -16,7 +16,7 @@ import {
   Entries,
   type CacheEntry,
   type EntryQuery,
-} from '../../wire/cache-messages.ts'
+} from '../../wire/caches/cache-messages.ts'
 import type { Peer } from './cache-peers.ts'
 
 /** For this long after its start, a new leader holds lookups until a keeper has connected. */

@@ -1,9 +1,9 @@
 /** Opens a node's side of the replicated caches when it is first needed. Most nodes never serve one. */
 import { onDemand } from '../../base/on-demand.ts'
-import type { EndpointUrls } from '../../wire/cache-catalog.ts'
-import { CACHE_FRAME_BYTES_MAX } from '../../wire/cache-messages.ts'
+import type { EndpointUrls } from '../../wire/caches/cache-catalog.ts'
+import { CACHE_FRAME_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
 import { may } from '../../wire/trust/roles.ts'
-import { CACHE_PROTOCOL } from '../../wire/work-messages.ts'
+import { CACHE_PROTOCOL } from '../../wire/work/work-messages.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import type { Caches, CachesDeps } from './caches.ts'
 

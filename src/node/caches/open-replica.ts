@@ -11,9 +11,9 @@ import {
   type CatalogCache,
   type Holding,
   type ReplicaState,
-} from '../../wire/cache-catalog.ts'
-import type { CacheEntry } from '../../wire/cache-messages.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+} from '../../wire/caches/cache-catalog.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { CachePeers, Peer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'

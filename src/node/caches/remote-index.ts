@@ -12,10 +12,10 @@ import {
   type CacheCall,
   type Credential,
   type KeyedValue,
-} from '../../wire/cache-messages.ts'
-import { encodeJob, type ResolvedDerivation } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+} from '../../wire/caches/cache-messages.ts'
+import { encodeJob, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { CachePeers } from './cache-peers.ts'
 import { inTime, WAIT_MS_MAX } from './in-time.ts'
 

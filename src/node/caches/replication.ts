@@ -15,7 +15,7 @@ import {
   Changes,
   type CacheCall,
   type CacheEntry,
-} from '../../wire/cache-messages.ts'
+} from '../../wire/caches/cache-messages.ts'
 import type { Peer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 import type { Keeper } from './open-keeper.ts'

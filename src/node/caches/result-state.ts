@@ -3,9 +3,9 @@ import * as z from 'zod'
 import { remember } from '../../base/oldest.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { Withdrawals, type Withdrawal } from '../../store/results/withdrawals.ts'
-import type { CacheEntry } from '../../wire/cache-messages.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import { DigestBytes, isDigest, type Digest } from '../../wire/digest.ts'
+import { DigestBytes, isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { Document } from '../state/documents.ts'
 
 /** Older replacements rely on the keeper that has confirmed them. */

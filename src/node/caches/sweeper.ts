@@ -10,7 +10,7 @@ import { isCleared } from '../../store/caches/entry-rules.ts'
 import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 
 const SWEEP_MS = 60_000

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { formatSize, parseSize } from '../../base/units.ts'
 import type { S3Credentials, S3Place } from '../../store/bucket/s3-store.ts'
-import { QUOTA_BYTES_DEFAULT } from '../../wire/bucket.ts'
+import { QUOTA_BYTES_DEFAULT } from '../../wire/blobs/bucket.ts'
 import type { Env } from './config-io.ts'
 import { isOrigin, isPath, PATH_FORM } from './config-values.ts'
 

@@ -2,7 +2,7 @@
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
 import { nearest } from '../../base/nearest.ts'
-import { expectationOf } from '../../wire/expectation.ts'
+import { expectationOf } from '../../wire/jobs/expectation.ts'
 import type { ConfigFile } from './config-file.ts'
 import { IMAGE_KEYS } from './image-settings.ts'
 import { POLICY_KEYS } from './policy-settings.ts'

@@ -1,7 +1,7 @@
 /** The texts that settings are written in: addresses, sizes, durations. Each parser gives undefined for any other text. */
 import { BlockList, isIP } from 'node:net'
 import { isAbsolute } from 'node:path'
-import { PeerId } from '../../wire/names.ts'
+import { PeerId } from '../../wire/core/names.ts'
 
 export interface HostPort {
   /** A name or an address, IPv6 without brackets. */

@@ -1,7 +1,7 @@
 /** The section `[ha]` of the configuration: several roots that share their state in etcd. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
-import { ETCD_URLS_MAX } from '../../wire/roots.ts'
+import { ETCD_URLS_MAX } from '../../wire/trust/roots.ts'
 import { isOrigin, isPath, PATH_FORM } from './config-values.ts'
 
 export const PREFIX_DEFAULT = '/mesh'

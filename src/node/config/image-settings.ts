@@ -1,8 +1,8 @@
 /** `[[worker.image]]`: root file systems of this machine that builds may have. */
 import { isAbsolute } from 'node:path'
 import * as z from 'zod'
-import { imageNameOf, ImageReference } from '../../wire/image-reference.ts'
-import { KnownSystem } from '../../wire/systems.ts'
+import { imageNameOf, ImageReference } from '../../wire/images/image-reference.ts'
+import { KnownSystem } from '../../wire/core/systems.ts'
 
 const DECLARED_MAX = 16
 

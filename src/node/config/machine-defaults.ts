@@ -1,6 +1,6 @@
 /** Settings whose defaults hang on the machine and on each other: the data directory, the name, the roles. */
 import { join, resolve } from 'node:path'
-import { SOCKET_FILE } from '../../wire/node-file.ts'
+import { SOCKET_FILE } from '../../wire/machines/node-file.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import type { ConfigIo, Env } from './config-io.ts'
 import { parseAbsolutePath } from './config-values.ts'

@@ -1,5 +1,5 @@
 /** The settings that belong to a mesh rather than to one root: `[trust]`, `[registries]` and `[audit]`. */
-import { sha256 } from '../../wire/digest.ts'
+import { sha256 } from '../../wire/core/digest.ts'
 import { parsePercent } from './config-values.ts'
 import { registryConfigOf, type RegistryConfig } from './registry-settings.ts'
 import { Settings } from './settings.ts'

@@ -1,7 +1,7 @@
 /** The tables `[[trust.oidc]]` of the root's configuration: which tokens of CI systems count, and for what. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
-import { CacheName, CACHES_MAX, WriterName } from '../../wire/caches.ts'
+import { CacheName, CACHES_MAX, WriterName } from '../../wire/caches/caches.ts'
 import { isHttpUrl, isLoopback } from './config-values.ts'
 import { missingClaimOf } from './public-issuers.ts'
 

@@ -1,7 +1,7 @@
 /** The section `[registries]` of the configuration: where the root pulls images from, and with which logins. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
-import { CredentialName } from '../../wire/names.ts'
+import { CredentialName } from '../../wire/core/names.ts'
 import { isOrigin } from './config-values.ts'
 
 const REGISTRIES_MAX = 64

@@ -8,8 +8,8 @@ import { isAbsolute } from 'node:path'
 import * as z from 'zod'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { ROLES, Role } from '../../wire/trust/roles.ts'
-import { Feature, NodeName, PeerId } from '../../wire/names.ts'
-import { AnySystem, KNOWN_SYSTEMS, SYSTEM_FORM } from '../../wire/systems.ts'
+import { Feature, NodeName, PeerId } from '../../wire/core/names.ts'
+import { AnySystem, KNOWN_SYSTEMS, SYSTEM_FORM } from '../../wire/core/systems.ts'
 import {
   isHttpUrl,
   isOrigin,

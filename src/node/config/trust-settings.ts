@@ -1,7 +1,7 @@
 /** The section `[trust]` of the configuration: what the root of a mesh says to all of its members. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
-import { VERIFY_MAX } from '../../wire/derivation.ts'
+import { VERIFY_MAX } from '../../wire/jobs/derivation.ts'
 import { Tag, TAGS_MAX } from '../../wire/trust/certificate.ts'
 import {
   MemberPattern,

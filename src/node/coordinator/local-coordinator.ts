@@ -11,17 +11,17 @@ import type { ImageFact } from '../../scheduler/state/images.ts'
 import type { Step } from '../../scheduler/state/model.ts'
 import { isTrusted, type ActionCache } from '../../store/results/action-cache.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { Top } from '../../wire/api.ts'
-import { sumOfCopies, type CopiesState } from '../../wire/copies.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { RequestWire } from '../../wire/facts.ts'
-import type { Announced, Announcement } from '../../wire/announcement.ts'
-import { mintToken, TOKEN_MS, type TokenHolder } from '../../wire/access-token.ts'
-import type { SignedResult } from '../../wire/result.ts'
-import type { Signer } from '../../wire/signature.ts'
+import type { Top } from '../../wire/api/api.ts'
+import { sumOfCopies, type CopiesState } from '../../wire/blobs/copies.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
+import type { Announced, Announcement } from '../../wire/core/announcement.ts'
+import { mintToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
+import type { SignedResult } from '../../wire/jobs/result.ts'
+import type { Signer } from '../../wire/core/signature.ts'
 import { subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
-import type { HandOverAnswer, HandOverCall } from '../../wire/hand-over.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { HandOverAnswer, HandOverCall } from '../../wire/caches/hand-over.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { BesideNode } from '../power/power-controller.ts'
 import {
   type Call,
@@ -29,7 +29,7 @@ import {
   type BlobLocations,
   type Owner as OwnerAnswer,
   type Question,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import {
   answerChild,
   type ApiCall,

@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Greeting } from '../../wire/trust/greeting.ts'
 import { may } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'

@@ -8,15 +8,15 @@ import { programsIn } from './queries/dry-run.ts'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf, hasCode } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import type { RequestView } from '../../wire/api.ts'
-import type { TokenHolder } from '../../wire/access-token.ts'
-import { Announced, type Announcement } from '../../wire/announcement.ts'
+import type { RequestView } from '../../wire/api/api.ts'
+import type { TokenHolder } from '../../wire/trust/access-token.ts'
+import { Announced, type Announcement } from '../../wire/core/announcement.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import type { Digest } from '../../wire/digest.ts'
-import { subjectOfRequest, type RequestWire } from '../../wire/facts.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { subjectOfRequest, type RequestWire } from '../../wire/work/journal-records.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { BesideNode } from '../power/power-controller.ts'
-import { claimOf, type SignedResult } from '../../wire/result.ts'
+import { claimOf, type SignedResult } from '../../wire/jobs/result.ts'
 import { openProof, subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import {
@@ -33,7 +33,7 @@ import {
   Results,
   Token,
   type Question,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import {
   answerChild,
   type ApiCall,
@@ -52,7 +52,7 @@ import { readOnTheWay } from './routes/secrets-api.ts'
 import { REQUEST_MS, type Caller, type Principals } from '../trust/principals.ts'
 import { handUpOrders } from './uplink/hand-up-orders.ts'
 import { holdImages } from './blobs/hold-images.ts'
-import { HandOverAnswer } from '../../wire/hand-over.ts'
+import { HandOverAnswer } from '../../wire/caches/hand-over.ts'
 import type { ParentStatus } from '../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { checkSteer } from './routes/api-rules.ts'

@@ -12,7 +12,7 @@ import {
   type HandOverCall,
   type NodeCheck,
   type PlanOrder,
-} from '../../wire/hand-over.ts'
+} from '../../wire/caches/hand-over.ts'
 import { OfferTaker, type OfferTakerDeps } from './offer-taker.ts'
 import { Pass, unsafe, type PassDeps } from './pass.ts'
 import type { PassOptions } from './successors.ts'

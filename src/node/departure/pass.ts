@@ -6,18 +6,18 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import { blobsBelow } from '../../store/blobs-below.ts'
 import { asEntry } from '../../store/whole-entries.ts'
-import { PROBLEM_CHARS_MAX, PROBLEMS_MAX, type Saved } from '../../wire/bucket.ts'
-import type { CacheEntry } from '../../wire/cache-messages.ts'
-import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { PROBLEM_CHARS_MAX, PROBLEMS_MAX, type Saved } from '../../wire/blobs/bucket.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
   NAMED_MAX,
   OFFERED_BLOBS_MAX,
   type HandOverPlan,
   type NodeCheck,
   type Successor,
-} from '../../wire/hand-over.ts'
-import type { Pin } from '../../wire/storage.ts'
-import type { Entry } from '../../wire/tree.ts'
+} from '../../wire/caches/hand-over.ts'
+import type { Pin } from '../../wire/blobs/storage.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import type { BucketSaver, InBucket } from '../bucket/bucket-saver.ts'
 import { isImagePin } from '../bucket/hold-keeper.ts'
 import type { LateCaches } from '../caches/late-caches.ts'

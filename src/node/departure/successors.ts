@@ -3,7 +3,7 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { asEntry } from '../../store/whole-entries.ts'
 import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import {
   Lacking,
   Offer,
@@ -11,9 +11,9 @@ import {
   PackedAnswer,
   type OfferOrder,
   type Successor,
-} from '../../wire/hand-over.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import { blobOf } from '../../wire/tree.ts'
+} from '../../wire/caches/hand-over.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import { blobOf } from '../../wire/core/tree.ts'
 import { pushRoute } from '../blobs/copy-routes.ts'
 import type { OfferTakerDeps } from './offer-taker.ts'
 

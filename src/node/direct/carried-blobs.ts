@@ -3,11 +3,11 @@ import { isBelowUsr } from '../../build/inputs/host-copies.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { treeOrNone } from '../../store/trees/tree-or-none.ts'
-import { isCompile } from '../../wire/compile-action.ts'
-import type { ResolvedDerivation } from '../../wire/derivation.ts'
-import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
-import { CARRIED_BLOBS_MAX } from '../../wire/job-messages.ts'
-import type { Entry } from '../../wire/tree.ts'
+import { isCompile } from '../../wire/jobs/compile-action.ts'
+import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { CARRIED_BLOBS_MAX } from '../../wire/work/job-messages.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 
 /** Bytes before compression. */
 const INPUT_BYTES_MAX = 1024 * 1024

@@ -8,9 +8,9 @@ import {
   JOB_FRAME_BYTES_MAX,
   JOB_PROTOCOL,
   JOB_TUNNEL_PROTOCOL,
-} from '../../wire/job-messages.ts'
-import { PeerRecord } from '../../wire/peer-record.ts'
-import type { Signer } from '../../wire/signature.ts'
+} from '../../wire/work/job-messages.ts'
+import { PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { Signer } from '../../wire/core/signature.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import { noRoute } from '../blobs/peer-routes.ts'
 import type { Host } from '../links/libp2p-host.ts'

@@ -7,7 +7,7 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { Packer, unpacked } from '../../store/packing.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { JOB_MESSAGE_BYTES_MAX } from '../../wire/job-messages.ts'
+import { JOB_MESSAGE_BYTES_MAX } from '../../wire/work/job-messages.ts'
 
 const KIND = { more: 0, last: 1, lastCompressed: 2 }
 const PIECE_BYTES = 60 * 1024

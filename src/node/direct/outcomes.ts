@@ -1,10 +1,10 @@
 /** From a slot's finished job to the worker's answer, and from that to the outcome that the client gets. Pure. */
 import { MeshError } from '../../base/errors.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { DirectOutcome } from '../../wire/direct-jobs.ts'
-import type { WorkerAnswer } from '../../wire/job-messages.ts'
-import { openResult } from '../../wire/result.ts'
-import type { SlotJob } from '../../wire/slot-leases.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
+import type { WorkerAnswer } from '../../wire/work/job-messages.ts'
+import { openResult } from '../../wire/jobs/result.ts'
+import type { SlotJob } from '../../wire/work/slot-leases.ts'
 
 /** `job` is undefined if it did not start. */
 export function answerOf(id: number, job: SlotJob | undefined): WorkerAnswer {

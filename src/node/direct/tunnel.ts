@@ -7,8 +7,8 @@ import { createCipheriv, createDecipheriv } from 'node:crypto'
 import { MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeCbor, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { TunnelHello } from '../../wire/job-messages.ts'
-import { signBytes, verifyBytes, type Signer } from '../../wire/signature.ts'
+import { TunnelHello } from '../../wire/work/job-messages.ts'
+import { signBytes, verifyBytes, type Signer } from '../../wire/core/signature.ts'
 import { makeBoxKeys, sharedKey, type BoxKeys } from '../../wire/trust/sealed-box.ts'
 
 const CONTEXT = Buffer.from('mesh job tunnel v1\0')

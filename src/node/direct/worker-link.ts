@@ -6,17 +6,17 @@ import { orAborted } from '../../base/or-aborted.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { DirectOutcome } from '../../wire/direct-jobs.ts'
+import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
 import {
   HolderMessage,
   JOB_CALLS_MAX,
   JOB_MESSAGE_BYTES_MAX,
   WorkerAnswer,
-} from '../../wire/job-messages.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import { blobOf } from '../../wire/tree.ts'
+} from '../../wire/work/job-messages.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import { blobOf } from '../../wire/core/tree.ts'
 import { Cargo, SeenBlobs, storeCarried } from './carried-blobs.ts'
 import { MessageStream } from './message-stream.ts'
 import { outcomeOf } from './outcomes.ts'

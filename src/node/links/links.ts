@@ -8,8 +8,8 @@ import {
   WORK_FRAME_BYTES_MAX,
   type FrameChannel,
 } from '../../wire/codec/frame-channel.ts'
-import { JOB_PROTOCOL } from '../../wire/job-messages.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import { JOB_PROTOCOL } from '../../wire/work/job-messages.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import {
   CACHE_PROTOCOL,
   CAS_PROTOCOL,
@@ -25,7 +25,7 @@ import {
   LOG_PROTOCOL,
   WORK_PROTOCOL,
   type HelloMessage,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import type { Host } from './libp2p-host.ts'
 import { openPeerLink, type LinkHandlers, type PeerLink } from './peer-link.ts'
 

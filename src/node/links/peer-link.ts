@@ -18,7 +18,7 @@ import {
   type DesiredMessage,
   type HelloMessage,
   type SyncMessage,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 
 /** How long the peer may take to say hello. */
 const HELLO_MS_MAX = 10_000

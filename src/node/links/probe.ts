@@ -4,7 +4,7 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Greeting, GreetingAnswer } from '../../wire/trust/greeting.ts'
-import { WORK_PROTOCOL } from '../../wire/work-messages.ts'
+import { WORK_PROTOCOL } from '../../wire/work/work-messages.ts'
 import { openHost } from './libp2p-host.ts'
 
 /** A machine that was switched off for good does not answer at all. */

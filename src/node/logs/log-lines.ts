@@ -1,5 +1,5 @@
 /** Lines out of the records of a log: each stream is cut into lines of its own, whatever pieces it came in. */
-import type { LogRecord, LogStream } from '../../wire/log-record.ts'
+import type { LogRecord, LogStream } from '../../wire/logs/log-record.ts'
 
 /** A longer line is cut into pieces of this length, each of which counts as one. */
 const LINE_BYTES_MAX = 32 * 1024

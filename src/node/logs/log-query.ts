@@ -1,8 +1,13 @@
 /** The query of `GET /api/jobs/ID/log`, checked. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { LogView, PATTERN_CHARS_MAX, patternProblem, TAIL_LINES_MAX } from '../../wire/log-view.ts'
-import { AttemptId } from '../../wire/names.ts'
+import {
+  LogView,
+  PATTERN_CHARS_MAX,
+  patternProblem,
+  TAIL_LINES_MAX,
+} from '../../wire/logs/log-view.ts'
+import { AttemptId } from '../../wire/core/names.ts'
 
 const whole = z.string().regex(/^\d{1,15}$/, 'expected a whole number')
 

@@ -7,9 +7,9 @@ import {
   LOG_RECORD_HEAD_BYTES,
   LogDecoder,
   logRecordHead,
-} from '../../wire/log-record.ts'
+} from '../../wire/logs/log-record.ts'
 import { LineCutter } from './log-lines.ts'
-import type { LogView } from '../../wire/log-view.ts'
+import type { LogView } from '../../wire/logs/log-view.ts'
 
 /** The length of the first piece, and the factor by which each further piece is longer. */
 const PIECE_BYTES = 1024 * 1024

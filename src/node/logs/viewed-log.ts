@@ -12,8 +12,8 @@ import {
   LOG_RECORD_HEAD_BYTES,
   LogDecoder,
   type LogRecord,
-} from '../../wire/log-record.ts'
-import type { LogView } from '../../wire/log-view.ts'
+} from '../../wire/logs/log-record.ts'
+import type { LogView } from '../../wire/logs/log-view.ts'
 import { LineCutter, type LogLine } from './log-lines.ts'
 import type { LineSearch, LineSearches } from './line-search.ts'
 

@@ -20,7 +20,7 @@ import {
   type ScalePolicy,
   type StoredCommand,
   type StoredMachine,
-} from '../../wire/machines.ts'
+} from '../../wire/machines/machines.ts'
 import { parsePower, placeOf } from './power-address.ts'
 import { changedScale } from './scale-policy.ts'
 import type { Document } from '../state/documents.ts'

@@ -1,8 +1,8 @@
 /** What is to be said of a machine, and of the node that runs on it while it is away. Pure. */
-import type { MachineView, StoredCommand, StoredMachine } from '../../wire/machines.ts'
+import type { MachineView, StoredCommand, StoredMachine } from '../../wire/machines/machines.ts'
 import type { AwayState } from '../../scheduler/state/events.ts'
 import { about } from '../../scheduler/explain/words.ts'
-import type { Fact } from '../../wire/machine-fact.ts'
+import type { Fact } from '../../wire/machines/machine-fact.ts'
 
 /** The name of the fact with the addresses of a machine's network cards, apart by blanks. */
 export const MACS_FACT = 'mac'

@@ -2,7 +2,7 @@
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomFraction, type Random } from '../../base/random.ts'
-import type { PowerTask } from '../../wire/machines.ts'
+import type { PowerTask } from '../../wire/machines/machines.ts'
 import { BusyError, type PowerDriver } from './driver.ts'
 
 const TRIES_MAX = 5

@@ -1,7 +1,7 @@
 /** How a machine is switched: the text after `--power`, such as `ipmi:10.0.0.7`. */
 import { MeshError } from '../../base/errors.ts'
-import { isDigest, type Digest } from '../../wire/digest.ts'
-import { macOf } from '../../wire/machines.ts'
+import { isDigest, type Digest } from '../../wire/core/digest.ts'
+import { macOf } from '../../wire/machines/machines.ts'
 
 export type PowerAddress =
   | { readonly kind: 'ipmi'; readonly host: string; readonly port: number }

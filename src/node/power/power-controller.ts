@@ -10,7 +10,12 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { onDemand, type OnDemand } from '../../base/on-demand.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { JOIN_TOKEN, PowerWork, type PowerReport, type PowerTask } from '../../wire/machines.ts'
+import {
+  JOIN_TOKEN,
+  PowerWork,
+  type PowerReport,
+  type PowerTask,
+} from '../../wire/machines/machines.ts'
 import { openReleased } from '../../wire/trust/secrets.ts'
 import { makeBoxKeys } from '../../wire/trust/sealed-box.ts'
 import type { Provisioner } from './boot/provisioner.ts'

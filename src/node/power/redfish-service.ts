@@ -8,7 +8,7 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { certificateFault } from '../../io/net/pinned-tls.ts'
 import { openOutward } from '../../store/outward.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { sha256, type Digest } from '../../wire/digest.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { BusyError, type DriverDeps, type PowerTarget } from './driver.ts'
 import type { PowerAddress } from './power-address.ts'
 

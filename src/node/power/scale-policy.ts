@@ -12,7 +12,7 @@ import {
   type ScaleOrder,
   type ScalePolicy,
   type ScaleRule,
-} from '../../wire/machines.ts'
+} from '../../wire/machines/machines.ts'
 
 /** The rule of now, and the hours that it is of. */
 export function scaleRuleAt(

@@ -6,7 +6,7 @@ import { formatLimit, plural } from '../../base/units.ts'
 import type { Coming, Pressure } from '../../scheduler/explain/pressures.ts'
 import { about } from '../../scheduler/explain/words.ts'
 import type { NodeEntry } from '../../scheduler/state/node-entry.ts'
-import type { MachineView, ScaleRule } from '../../wire/machines.ts'
+import type { MachineView, ScaleRule } from '../../wire/machines/machines.ts'
 
 /** What jobs wait for must hold for so long before a machine is switched on, unless nobody else could do them. */
 const SURE_MS = 8_000

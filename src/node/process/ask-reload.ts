@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
-import { NODE_FILE, NodeFile } from '../../wire/node-file.ts'
+import { NODE_FILE, NodeFile } from '../../wire/machines/node-file.ts'
 import { findHolder } from './node-directory.ts'
 import { readReloadOutcome } from './reload-outcome.ts'
 

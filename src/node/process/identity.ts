@@ -8,7 +8,7 @@ import { copyFile, rename, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { SEED_BYTES, signerOfSeed, type Signer } from '../../wire/signature.ts'
+import { SEED_BYTES, signerOfSeed, type Signer } from '../../wire/core/signature.ts'
 import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const KEY_FILE = 'key'

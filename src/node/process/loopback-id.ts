@@ -4,7 +4,7 @@
  */
 import { readFile, readlink } from 'node:fs/promises'
 import { hostname } from 'node:os'
-import { sha256 } from '../../wire/digest.ts'
+import { sha256 } from '../../wire/core/digest.ts'
 
 const HEX_DIGITS = 32
 

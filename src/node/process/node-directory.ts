@@ -25,8 +25,8 @@ import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { quoted } from '../../base/quote.ts'
 import { statOf } from '../../proc/process-stat.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
-import { sha256 } from '../../wire/digest.ts'
-import { LOCK_FILE, NODE_FILE, SOCKET_FILE, type NodeFile } from '../../wire/node-file.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import { LOCK_FILE, NODE_FILE, SOCKET_FILE, type NodeFile } from '../../wire/machines/node-file.ts'
 import { loadAddon, type Addon } from './addon.ts'
 
 /** `sun_path` of unix(7) has 108 bytes, the last of them NUL. */

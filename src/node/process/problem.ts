@@ -1,7 +1,7 @@
 /** Errors as the API tells them: RFC 9457 problem documents with a MESH code. */
 import { ERRORS, EXIT, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
-import type { Problem } from '../../wire/api.ts'
-import type { ApiAnswer } from '../../wire/work-messages.ts'
+import type { Problem } from '../../wire/api/api.ts'
+import type { ApiAnswer } from '../../wire/work/work-messages.ts'
 
 export function problemOf(error: unknown): Problem {
   if (!(error instanceof MeshError)) {

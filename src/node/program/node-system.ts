@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { ConfigIo, Env } from '../config/config-io.ts'
-import type { NodeFile } from '../../wire/node-file.ts'
+import type { NodeFile } from '../../wire/machines/node-file.ts'
 import type { Config } from '../config/config.ts'
 import type { Terminal } from './setup/terminal.ts'
 

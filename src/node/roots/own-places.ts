@@ -1,7 +1,7 @@
 /** The addresses at which members find this root once it leads. A standby does not listen yet, so they come from its settings. */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { ROOT_PLACES_MAX } from '../../wire/roots.ts'
+import { ROOT_PLACES_MAX } from '../../wire/trust/roots.ts'
 import type { RootAddress } from '../../wire/trust/join-token.ts'
 import type { Config } from '../config/config.ts'
 import { parseListenAddress } from '../config/config-values.ts'

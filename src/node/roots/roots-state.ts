@@ -12,7 +12,7 @@
  * | `roots/position` | the position of the state, which each write of a leader advances |
  */
 import * as z from 'zod'
-import { RootInfo } from '../../wire/roots.ts'
+import { RootInfo } from '../../wire/trust/roots.ts'
 import type { Change, EtcdSpace, Row } from './etcd-space.ts'
 import { NO_POSITION, Position } from './position.ts'
 

@@ -3,7 +3,7 @@
  * several roots share it. Other nodes use the journal and the document `trust-facts`. The action cache, blobs and the
  * audit log are no part of it. test/node/state has the tests that every implementation passes.
  */
-import type { Fact } from '../../wire/facts.ts'
+import type { Fact } from '../../wire/work/journal-records.ts'
 import type { Documents } from './documents.ts'
 
 /** Ordered records of the scheduler. */

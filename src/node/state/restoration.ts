@@ -6,7 +6,7 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import { LostTime } from '../../wire/roots.ts'
+import { LostTime } from '../../wire/trust/roots.ts'
 import type { Document } from './documents.ts'
 
 const Stored = LostTime.extend({ v: z.literal(1), isConfirmed: z.boolean() })

@@ -9,7 +9,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
-import { Deed, type DeedQuery } from '../../wire/deeds.ts'
+import { Deed, type DeedQuery } from '../../wire/trust/audit-entries.ts'
 
 const FILE_BYTES_MAX = 8 * 1024 * 1024
 const FILES_MAX = 64

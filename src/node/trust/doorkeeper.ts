@@ -9,7 +9,7 @@ import { remember } from '../../base/oldest.ts'
 import { networkOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { formatDuration } from '../../base/units.ts'
-import type { RootList } from '../../wire/roots.ts'
+import type { RootList } from '../../wire/trust/roots.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
 import {
   refusalError,
@@ -21,7 +21,7 @@ import {
   type JoinRequest,
   type Who,
 } from '../../wire/trust/greeting.ts'
-import { WORK_VERSION } from '../../wire/work-messages.ts'
+import { WORK_VERSION } from '../../wire/work/work-messages.ts'
 import type { Greeter, OtherEnd } from '../links/greeting-noise.ts'
 import { standingOf, TRUSTED, type Standing } from './standing.ts'
 

@@ -5,9 +5,9 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { may, type OperationName } from '../../wire/trust/roles.ts'
-import type { Call, SyncMessage } from '../../wire/work-messages.ts'
+import type { Call, SyncMessage } from '../../wire/work/work-messages.ts'
 import { tagsUnder } from './policy.ts'
 import { standingOf, type Standing } from './standing.ts'
 

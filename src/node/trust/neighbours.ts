@@ -7,8 +7,8 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
 import { FACTS_TOLD_MAX, TRUST_FACTS_MAX } from '../../wire/trust/trust-fact.ts'
-import { isSameSet } from '../../wire/set-digest.ts'
-import { Trusted, type Call } from '../../wire/work-messages.ts'
+import { isSameSet } from '../../wire/core/set-digest.ts'
+import { Trusted, type Call } from '../../wire/work/work-messages.ts'
 import type { PeerLink } from '../links/peer-link.ts'
 
 const TELL_MS = 15_000

@@ -1,7 +1,7 @@
 /** Finds the children whose version knows no VM policy. They do not apply it while they coordinate without the root. */
 import { listSome } from '../../base/units.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
-import { FEATURE_VM } from '../../wire/work-messages.ts'
+import { FEATURE_VM } from '../../wire/work/work-messages.ts'
 import type { PeerLink } from '../links/peer-link.ts'
 
 export class OlderChildren {

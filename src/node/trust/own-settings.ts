@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import { text } from '../../wire/names.ts'
+import { text } from '../../wire/core/names.ts'
 import type { Config } from '../config/config.ts'
 import { MESH_WIDE_DEFAULTS, type SettingValues } from '../config/mesh-wide.ts'
 import { identityDirectory } from '../process/identity.ts'

@@ -1,6 +1,6 @@
 /** What the mesh's policy says of results, put into what is asked for: the scheduler knows tags and votes already. */
-import { BUILTIN_FETCH, BUILDER_TAG } from '../../wire/derivation.ts'
-import type { RequestWire } from '../../wire/facts.ts'
+import { BUILTIN_FETCH, BUILDER_TAG } from '../../wire/jobs/derivation.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
 
 type Rules = Pick<Policy, 'builders' | 'agree'> | undefined

@@ -7,8 +7,8 @@ import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
-import { sha256, type Digest } from '../../wire/digest.ts'
-import type { Signer } from '../../wire/signature.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import type { Signer } from '../../wire/core/signature.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
 import {
   ANY_QUESTION,

@@ -1,6 +1,6 @@
 /** The register of a mesh, at its root: join tokens, and members. All of it is in memory; a change is durable before anybody hears of it. */
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import { StoredMember, StoredToken } from '../../wire/trust/members.ts'
+import { StoredMember, StoredToken } from '../../wire/api/members.ts'
 import type { Table } from '../state/durable-state.ts'
 
 const TOKEN = 't'

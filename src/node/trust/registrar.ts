@@ -8,8 +8,8 @@ import { sameLists } from '../../base/same-lists.ts'
 import type { Clock } from '../../base/clock.ts'
 import { derivedId, type Random } from '../../base/random.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
-import { sha256 } from '../../wire/digest.ts'
-import { NodeName } from '../../wire/names.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import { NodeName } from '../../wire/core/names.ts'
 import {
   ephemeralMsOf,
   openCertificate,
@@ -24,7 +24,7 @@ import {
   type StoredMember,
   type StoredToken,
   type TokenOrder,
-} from '../../wire/trust/members.ts'
+} from '../../wire/api/members.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import {
   REVOCATIONS_MAX,
@@ -34,7 +34,7 @@ import {
   type Revocation,
   type TrustFact,
 } from '../../wire/trust/trust-fact.ts'
-import { isLost } from '../../wire/roots.ts'
+import { isLost } from '../../wire/trust/roots.ts'
 import type { Restoration } from '../state/restoration.ts'
 import { isOf } from './denied.ts'
 import { outdatedKey, type AuthorityKey } from './authority-key.ts'

@@ -7,7 +7,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import type { RequestWire } from '../../wire/facts.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
 import {
   SECRETS_MAX,
   StoredSecret,

@@ -1,6 +1,6 @@
 /** Tells whether the sender of an API call is the node that the call names. */
 import { MeshError } from '../../base/errors.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 /** Throws MESH0603 if `user` is another member. */
 export function checkSpeaksFor(record: PeerRecord, user: string): void {

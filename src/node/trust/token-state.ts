@@ -1,7 +1,7 @@
 /** Whether a join token may still be used, and what is said when not. */
 import { MeshError } from '../../base/errors.ts'
 import { formatDuration } from '../../base/units.ts'
-import type { StoredToken, TokenView } from '../../wire/trust/members.ts'
+import type { StoredToken, TokenView } from '../../wire/api/members.ts'
 
 export function stateOf(
   { revokedBy, notAfterWallMs, useCount, usesMax }: StoredToken,

@@ -1,8 +1,8 @@
 /** Decides whose jobs run only in virtual machines, and rewrites their requests. Pure. */
 import { MeshError } from '../../base/errors.ts'
 import { matchesGlob } from '../../base/glob.ts'
-import { BUILTIN_FETCH, inVirtualMachine, VM_GUARD } from '../../wire/derivation.ts'
-import type { RequestWire } from '../../wire/facts.ts'
+import { BUILTIN_FETCH, inVirtualMachine, VM_GUARD } from '../../wire/jobs/derivation.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
 

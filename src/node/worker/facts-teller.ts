@@ -3,7 +3,7 @@
  * a root hears of ten thousand nodes every few seconds. One per connection. Pure.
  */
 import { sameLists } from '../../base/same-lists.ts'
-import type { Fact } from '../../wire/machine-fact.ts'
+import type { Fact } from '../../wire/machines/machine-fact.ts'
 
 export class FactsTeller {
   /** What was told last, and with which message. */

@@ -2,8 +2,8 @@
 import { watch, type FSWatcher } from 'node:fs'
 import type { Logger } from 'pino'
 import type { HostEnvironment } from '../../build/host/host-environment.ts'
-import type { Digest } from '../../wire/digest.ts'
-import { aliasOf, type ToolSearch } from '../../wire/tool-search.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { aliasOf, type ToolSearch } from '../../wire/jobs/tool-search.ts'
 
 /** Further names are not looked up. */
 const TOOLS_MAX = 4096

@@ -7,8 +7,8 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import type { FileWatcher, Scan, WatcherListener } from '../../build/running/file-watcher.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { HostFilesWire } from '../../wire/host-files.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
 
 /** The pause between a change and the scan. It doubles while scans meet further changes, as during an upgrade. */
 const PAUSE_MS = 50

@@ -1,7 +1,7 @@
 /** What became different between two looks at a machine, for its log. Pure. */
 import { formatSize } from '../../base/units.ts'
 import type { Offered } from '../../build/probe/offered.ts'
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 
 /** One line for each; empty when the same is offered. */
 export function findChanges(before: Offered, after: Offered): string[] {

@@ -6,7 +6,7 @@ import type { Offered } from '../../build/probe/offered.ts'
 import type { Known } from '../../build/probe/known.ts'
 import { vmText, type VmOffer } from '../../build/probe/vm-offer.ts'
 import { MACS_FACT } from '../power/machine-state.ts'
-import { FACTS_MAX, VM_FACT, vmFactOf, type Fact } from '../../wire/machine-fact.ts'
+import { FACTS_MAX, VM_FACT, vmFactOf, type Fact } from '../../wire/machines/machine-fact.ts'
 
 const VALUE_CHARS_MAX = 256
 const HOW_CHARS_MAX = 512

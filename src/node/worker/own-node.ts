@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { OncePerTurn } from '../../io/async/once-per-turn.ts'
-import type { DesiredMessage, Lease, SyncMessage } from '../../wire/work-messages.ts'
+import type { DesiredMessage, Lease, SyncMessage } from '../../wire/work/work-messages.ts'
 import { FactsTeller } from './facts-teller.ts'
 import type { NodeWorker } from './node-worker.ts'
 import type { StoreRoom } from './store-room.ts'

@@ -7,7 +7,7 @@
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import type { PolicyWire } from '../../wire/policy.ts'
+import type { PolicyWire } from '../../wire/machines/policy.ts'
 import {
   FIRST_STATE,
   step,

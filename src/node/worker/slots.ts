@@ -6,8 +6,8 @@
  * `mesh slots` limits both.
  */
 import type { Worker } from '../../build/worker.ts'
-import type { PolicyWire } from '../../wire/policy.ts'
-import type { Resources } from '../../wire/work-messages.ts'
+import type { PolicyWire } from '../../wire/machines/policy.ts'
+import type { Resources } from '../../wire/work/work-messages.ts'
 import type { TakerPool } from './local-takers.ts'
 import type { PolicyKeeper } from './policy-keeper.ts'
 

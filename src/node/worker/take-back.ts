@@ -8,7 +8,7 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { Doubted, type Doubt } from '../../wire/doubt.ts'
+import { Doubted, type Doubt } from '../../wire/jobs/invalidation.ts'
 
 /** An owner that could not be reached is asked again after this time, until this process ends. */
 const AGAIN_MS = 60_000

@@ -10,7 +10,7 @@ import { describeMisfit, mayEverStart } from '../match/match.ts'
 import type { WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
-import type { WaitClass } from '../../wire/api.ts'
+import type { WaitClass } from '../../wire/api/api.ts'
 
 /** What the closest node lacks, for a class that no node can ever run. */
 type Misfit = ReturnType<typeof describeMisfit>

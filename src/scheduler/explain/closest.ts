@@ -1,5 +1,5 @@
 /** Which requirements are worth a row, and which node lacks least. */
-import type { Verdict, WhyGroup, WhyNode } from '../../wire/api.ts'
+import type { Verdict, WhyGroup, WhyNode } from '../../wire/api/api.ts'
 import { lackOf } from './groups.ts'
 
 /** Requirements that no graph asks for and usual nodes meet are shown only if a node lacks them. */

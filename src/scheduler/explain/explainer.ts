@@ -12,7 +12,7 @@ import {
   type Why,
   type WhyNode,
   type WhyPart,
-} from '../../wire/api.ts'
+} from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Reasons } from './reason.ts'
 import { isPresent, isWorker, type ClassViews, type ClassView } from './class-view.ts'

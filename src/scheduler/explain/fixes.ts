@@ -1,6 +1,6 @@
 /** What the user of a waiting job can do: each with the place in the graph file or the command. */
 import { formatSize, listSome } from '../../base/units.ts'
-import type { Verdict, WaitClass, WhyGroup } from '../../wire/api.ts'
+import type { Verdict, WaitClass, WhyGroup } from '../../wire/api/api.ts'
 import { ONLY_IMAGES, ONLY_VM } from '../match/match.ts'
 import type { Step } from '../state/model.ts'
 

@@ -3,7 +3,7 @@
  * alike when they pass and fail the same requirements, each for good or for now.
  */
 import { formatSize } from '../../base/units.ts'
-import { WHY_GROUPS_MAX, type Verdict, type WhyGroup, type WhyNode } from '../../wire/api.ts'
+import { WHY_GROUPS_MAX, type Verdict, type WhyGroup, type WhyNode } from '../../wire/api/api.ts'
 
 /** Names that a group lists. */
 const NAMES_MAX = 5

@@ -10,7 +10,7 @@ import {
   type WhyGroup,
   type WhyNode,
   type WhyPart,
-} from '../../wire/api.ts'
+} from '../../wire/api/api.ts'
 import { closestText, shownRequirements } from './closest.ts'
 import { fixesOf, fixText, type FixContext } from './fixes.ts'
 import { groupsOf, lackOf, mergeGroups } from './groups.ts'

@@ -2,7 +2,7 @@
 import type { Ends } from '../nodes/ends.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { WaitClass } from '../../wire/api.ts'
+import type { WaitClass } from '../../wire/api/api.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ClassViews } from './class-view.ts'
 import type { Order } from './order.ts'

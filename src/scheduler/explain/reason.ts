@@ -3,7 +3,7 @@
  * per class of jobs, so that lists may show it for each of ten thousand jobs.
  */
 import { formatDuration, listSome, plural } from '../../base/units.ts'
-import { inputsOf } from '../../wire/derivation-inputs.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { ClassViews, ClassView } from './class-view.ts'
 import type { Builders } from '../queue/builders.ts'

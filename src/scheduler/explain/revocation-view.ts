@@ -6,7 +6,7 @@ import {
   DISTRUSTED_REQUESTS_MAX,
   type Distrusted,
   type Revoked,
-} from '../../wire/trust/members.ts'
+} from '../../wire/api/members.ts'
 import { addGiven, distrustedSteps, isMade } from '../state/distrusted-steps.ts'
 import { runnerOf, type Request, type Step } from '../state/model.ts'
 import type { State } from '../state/state.ts'

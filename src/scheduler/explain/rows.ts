@@ -3,7 +3,7 @@
  * values. Rows have the form of the API, since those of a subtree come from the node that speaks for it.
  */
 import { formatDuration, formatSize } from '../../base/units.ts'
-import type { Verdict as VerdictWire, WhyNode } from '../../wire/api.ts'
+import type { Verdict as VerdictWire, WhyNode } from '../../wire/api/api.ts'
 import { verdictsOf, type Verdict } from '../match/match.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import type { Job } from '../state/model.ts'

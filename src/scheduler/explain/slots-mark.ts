@@ -1,7 +1,7 @@
 /**
  * The author and time of an order for processors, in the form of the API. Pure.
  */
-import type { SlotsMark } from '../../wire/slots.ts'
+import type { SlotsMark } from '../../wire/machines/slots.ts'
 import type { Moment } from '../state/events.ts'
 import type { Slots } from '../state/model.ts'
 import type { ActiveSlots } from '../nodes/node-slots.ts'

@@ -1,7 +1,7 @@
 /**
  * Orders of people for processors, in the form of the API. Pure.
  */
-import type { SlotsView } from '../../wire/slots.ts'
+import type { SlotsView } from '../../wire/machines/slots.ts'
 import type { Moment } from '../state/events.ts'
 import { isAhead, isLive } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'

@@ -1,7 +1,7 @@
 /**
  * The standing of nodes in the form of the API: what runs on them, drains and quarantines. Pure.
  */
-import type { DrainView, NodeView } from '../../wire/api.ts'
+import type { DrainView, NodeView } from '../../wire/api/api.ts'
 import type { Moment } from '../state/events.ts'
 import { isLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'

@@ -2,7 +2,7 @@
  * `mesh top`: nodes, the longest running attempts, why the other jobs wait, and the order of users. Pure.
  */
 import { formatSize } from '../../base/units.ts'
-import type { Top } from '../../wire/api.ts'
+import type { Top } from '../../wire/api/api.ts'
 import type { Moment } from '../state/events.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 import {

@@ -1,9 +1,9 @@
 /**
  * Jobs, requests, nodes and reasons in the form of the API. Pure.
  */
-import { environmentName } from '../../wire/environment.ts'
+import { environmentName } from '../../wire/jobs/environment.ts'
 import { ERRORS, EXIT, isErrorCode } from '../../base/errors.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type {
   AttemptView,
   JobState,
@@ -13,10 +13,10 @@ import type {
   RequestState,
   RequestView,
   Why,
-} from '../../wire/api.ts'
-import type { BlobRef } from '../../wire/digest.ts'
-import type { PolicyView, PolicyWire } from '../../wire/policy.ts'
-import type { Entry } from '../../wire/tree.ts'
+} from '../../wire/api/api.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
+import type { PolicyView, PolicyWire } from '../../wire/machines/policy.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import {
   holdOfStep,
   isLive,

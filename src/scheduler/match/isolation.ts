@@ -1,7 +1,7 @@
 /**
  * Properties of environments beyond their userland: the strength of their isolation, and the machine that they run on.
  */
-import { Isolation, type Environment } from '../../wire/environment.ts'
+import { Isolation, type Environment } from '../../wire/jobs/environment.ts'
 
 /** The feature of every environment that is not emulated, whatever the node reports. */
 const NATIVE = 'native'

@@ -3,8 +3,8 @@
  * an image for one system and the host's own tools for another, even for one machine and not for the next:
  * what it then needs of a node hangs on the environment that is looked at.
  */
-import { hostsOf, imageFor, type Derivation } from '../../wire/derivation.ts'
-import type { Environment, KernelNeed } from '../../wire/environment.ts'
+import { hostsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
+import type { Environment, KernelNeed } from '../../wire/jobs/environment.ts'
 import { machineOf } from './isolation.ts'
 import type { JobPlace } from '../state/requirement.ts'
 

@@ -3,15 +3,15 @@
  * disagree.
  */
 import { formatSize } from '../../base/units.ts'
-import { programOf, toolOf, type Environment, type Userland } from '../../wire/environment.ts'
-import { VM_FACT, vmFactOf, type Fact } from '../../wire/machine-fact.ts'
+import { programOf, toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
+import { VM_FACT, vmFactOf, type Fact } from '../../wire/machines/machine-fact.ts'
 import { hasFeature, isEmulated, isStronger, strongestOf } from './isolation.ts'
 import { doesServe, hasKernel, hasWalls, systemServes, wallsWanted } from './job-places.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { sameUserland, lacksProgram } from './userlands.ts'
-import { programNameOf } from '../../wire/tool-search.ts'
+import { programNameOf } from '../../wire/jobs/tool-search.ts'
 
 const NOT_PROBED = 'not probed yet'
 /** The walls of a node that runs the system in images alone. */

@@ -6,14 +6,14 @@
  * is better than one without it. Neither is required if no node has the programs: the job then runs anyway, and its
  * failure names the missing program.
  */
-import { hostsOf, imageFor, type Derivation } from '../../wire/derivation.ts'
-import { PROGRAMS_MAX } from '../../wire/work-messages.ts'
+import { hostsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
+import { PROGRAMS_MAX } from '../../wire/work/work-messages.ts'
 import { placesOf } from './job-places.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { withPrograms } from './requirements.ts'
 import { builderOf, declaredOf, searchesOf, toolsOf } from './tools.ts'
-import type { ToolSearch } from '../../wire/tool-search.ts'
+import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
 
 /** How many programs nodes are asked for without a waiting job. */
 export const ASKED_MAX = 64

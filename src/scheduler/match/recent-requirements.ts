@@ -3,7 +3,7 @@
  * with an earlier one costs a tenth of making its requirement with the key.
  */
 import { sameLists } from '../../base/same-lists.ts'
-import type { Derivation } from '../../wire/derivation.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { bindingsOfStep, type Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { isEqualUserland } from './userlands.ts'

@@ -1,11 +1,11 @@
 /**
  * Requirements as messages between the levels of a tree have them, and the requirement of a lease.
  */
-import { sha256 } from '../../wire/digest.ts'
-import type { Lease, RequirementWire } from '../../wire/work-messages.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import type { Lease, RequirementWire } from '../../wire/work/work-messages.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { makeRequirement } from './requirements.ts'
-import { programNameOf } from '../../wire/tool-search.ts'
+import { programNameOf } from '../../wire/jobs/tool-search.ts'
 
 const names = new WeakMap<Requirement, string>()
 

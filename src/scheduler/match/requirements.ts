@@ -1,7 +1,7 @@
 /** Makes the requirement of a job out of what its waiters ask for. */
 import { remember } from '../../base/oldest.ts'
-import type { KernelNeed, Userland } from '../../wire/environment.ts'
-import { hostsOf, BUILTIN_FETCH, VM_GUARD } from '../../wire/derivation.ts'
+import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
+import { hostsOf, BUILTIN_FETCH, VM_GUARD } from '../../wire/jobs/derivation.ts'
 import { placesOf } from './job-places.ts'
 import { comparedFor, comparedMachine } from '../state/votes.ts'
 import { mergeUserlands } from './userlands.ts'

@@ -3,7 +3,7 @@
  * holds as long as they are the same objects.
  */
 import { sameLists } from '../../base/same-lists.ts'
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import { isEqualUserland } from './userlands.ts'
 
 /** A comparison for each field: a field that is added to `Environment` does not compile without one. */

@@ -1,15 +1,15 @@
 /** The programs of the host that a derivation names: its builder and `needs.tools`, each where its PATH finds it. */
-import { BUILD_PATH } from '../../wire/action.ts'
-import type { Derivation } from '../../wire/derivation.ts'
-import { BASE_TOOLS } from '../../wire/environment.ts'
-import { ToolName } from '../../wire/names.ts'
+import { BUILD_PATH } from '../../wire/jobs/action.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import { BASE_TOOLS } from '../../wire/jobs/environment.ts'
+import { ToolName } from '../../wire/core/names.ts'
 import {
   aliasOf,
   programNameOf,
   SEARCH_PATH_CHARS_MAX,
   SEARCHED_NAME_CHARS_MAX,
   type ToolSearch,
-} from '../../wire/tool-search.ts'
+} from '../../wire/jobs/tool-search.ts'
 
 /** Older nodes accept no longer list in a requirement. */
 const TOOLS_MAX = 257

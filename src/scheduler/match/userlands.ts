@@ -6,9 +6,9 @@ import {
   toolOf,
   type Environment,
   type Userland,
-} from '../../wire/environment.ts'
-import { BUILTIN_FETCH } from '../../wire/derivation.ts'
-import { sha256, type Digest } from '../../wire/digest.ts'
+} from '../../wire/jobs/environment.ts'
+import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { bindingsOfStep, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'

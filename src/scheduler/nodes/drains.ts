@@ -6,8 +6,8 @@
  * deadline. A job that is taken back runs elsewhere, and that counts as no failure.
  */
 import { derivedId } from '../../base/random.ts'
-import type { DrainOrder } from '../../wire/api.ts'
-import type { DrainWire } from '../../wire/work-messages.ts'
+import type { DrainOrder } from '../../wire/api/api.ts'
+import type { DrainWire } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { isSelected } from '../match/selector.ts'

@@ -2,7 +2,7 @@
  * Kinds of nodes: nodes of one kind differ only in their free room, for any job.
  */
 import type { HeapMember, IndexedHeap } from '../../base/indexed-heap.ts'
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Fit } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Room, RoomIndex } from './room-index.ts'

@@ -6,8 +6,8 @@
  * that can do with fewer give up what they have beyond their minimum.
  */
 import { derivedId } from '../../base/random.ts'
-import type { SlotsOrder } from '../../wire/slots.ts'
-import type { DesiredMessage, SlotOrderWire } from '../../wire/work-messages.ts'
+import type { SlotsOrder } from '../../wire/machines/slots.ts'
+import type { DesiredMessage, SlotOrderWire } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { isSelected } from '../match/selector.ts'

@@ -1,7 +1,7 @@
 /**
  * The jobs that a subtree could take: its last report, less the grants since then.
  */
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import { isEmulated } from '../match/isolation.ts'
 import { environmentFor } from '../match/match.ts'
 import type { BundleOfferItem, NodeEntry } from '../state/node-entry.ts'

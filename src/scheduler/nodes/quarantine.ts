@@ -6,9 +6,9 @@
  * A quarantine is durable. Failures before it are not: after a restart they are counted anew.
  */
 import { forgetOldest, remember } from '../../base/oldest.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { LostCause, NodeRef } from '../../wire/facts.ts'
-import type { AttemptOutcome } from '../../wire/work-messages.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { LostCause, NodeRef } from '../../wire/work/journal-records.ts'
+import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { isLive, runnerOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry, Relayed } from '../state/node-entry.ts'

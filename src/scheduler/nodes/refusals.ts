@@ -5,7 +5,7 @@
  * Refusals are volatile: an owner that restarted asks again. A node that restarted may have other checks, and is asked
  * again.
  */
-import { REFUSAL_MS_MAX, type AttemptOutcome } from '../../wire/work-messages.ts'
+import { REFUSAL_MS_MAX, type AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { NOBODY, type Refusal, type Attempt, type Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'

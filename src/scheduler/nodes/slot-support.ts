@@ -1,5 +1,5 @@
 /** Which nodes serve slots. A released worker would run the lease of a slot as a build. */
-import { FEATURE_SLOTS } from '../../wire/work-messages.ts'
+import { FEATURE_SLOTS } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 

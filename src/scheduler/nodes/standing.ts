@@ -1,7 +1,7 @@
 /**
  * The state of a node: its own report, unless it is drained, ignores orders, is in quarantine, or refuses all jobs.
  */
-import type { NodeState } from '../../wire/api.ts'
+import type { NodeState } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { drainNote, type Drains } from './drains.ts'
 import type { Quarantine } from './quarantine.ts'

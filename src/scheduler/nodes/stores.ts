@@ -3,8 +3,8 @@
  * back with what it has.
  */
 import { Deadlines } from '../../base/indexed-heap.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import { blobOf, type Entry } from '../../wire/tree.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Request, Step } from '../state/model.ts'
 

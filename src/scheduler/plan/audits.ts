@@ -7,9 +7,9 @@
  * is journaled, then the request is forgotten.
  */
 import { derivedId } from '../../base/random.ts'
-import type { Derivation } from '../../wire/derivation.ts'
-import type { RequestWire, VoteWire } from '../../wire/facts.ts'
-import type { Entry } from '../../wire/tree.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import type { RequestWire, VoteWire } from '../../wire/work/journal-records.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { AuditCandidates, Candidate } from '../work/audit-candidates.ts'
 import type { EndedAudits } from '../work/ended-audits.ts'

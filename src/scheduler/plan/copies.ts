@@ -7,8 +7,8 @@
  */
 import { COPY_RETRY_MS } from '../../base/copy-retry.ts'
 import { forgetOldest } from '../../base/oldest.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import { blobOf, type Entry } from '../../wire/tree.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { COPIES_WANTED, entriesOf, isStore, type Stores } from '../nodes/stores.ts'
 import type { Requests } from '../work/requests.ts'

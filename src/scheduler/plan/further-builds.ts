@@ -2,7 +2,7 @@
  * Further builds of a job that several nodes are to build: they begin while the first still runs, on nodes that nothing
  * that waits could use.
  */
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Builders } from '../queue/builders.ts'
 import type { Matcher } from './matcher.ts'

@@ -10,7 +10,7 @@
  *
  * What this costs hangs on the number of kinds of nodes (profiles.ts), not of nodes, and not on the queue.
  */
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import {
   compareItems,
   hasRoomAside,

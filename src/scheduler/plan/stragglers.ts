@@ -2,7 +2,7 @@
  * A second run of what takes much longer than it should, on another and faster node, while nothing else
  * wants that node. Whichever ends first counts, the other is ended.
  */
-import { actionDigest, makeAction } from '../../wire/action.ts'
+import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Ends } from '../nodes/ends.ts'
 import type { Queues } from '../queue/queue.ts'

@@ -3,7 +3,7 @@
  * will do: the next sweep then unbinds the request. A request that has such results starts over with another userland
  * when no known node can continue with the first.
  */
-import { BUILTIN_FETCH, hostsOf } from '../../wire/derivation.ts'
+import { BUILTIN_FETCH, hostsOf } from '../../wire/jobs/derivation.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Profiles } from '../nodes/profiles.ts'
 import type { StartOver } from '../work/start-over.ts'

@@ -1,7 +1,7 @@
 /** Jobs that wait: where they stand, when they are tried again, and when they are given up. */
 import { formatDuration } from '../../base/units.ts'
 import { Deadlines } from '../../base/indexed-heap.ts'
-import { WAIT_MS_DEFAULT } from '../../wire/api.ts'
+import { WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Attempts } from '../work/attempts.ts'
 import type { Requests } from '../work/requests.ts'

@@ -5,7 +5,7 @@
  * Two nodes of one machine share its kernel and its files, and agree where two machines would not. A node of
  * another machine is therefore waited for as long as one is there that matches; of one machine they will do.
  */
-import type { Userland } from '../../wire/environment.ts'
+import type { Userland } from '../../wire/jobs/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Profiles } from '../nodes/profiles.ts'
 import { fitOf } from '../match/match.ts'

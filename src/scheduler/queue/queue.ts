@@ -3,7 +3,7 @@
  * whatever else waits.
  */
 import { Deadlines } from '../../base/indexed-heap.ts'
-import { WAIT_MS_DEFAULT } from '../../wire/api.ts'
+import { WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
 import { JobClass, type Aside, type Item } from './classes.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Builders } from './builders.ts'

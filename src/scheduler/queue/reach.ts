@@ -5,11 +5,11 @@
  * while, longer each time, until one of the two connects anew or another store does.
  */
 import { remember } from '../../base/oldest.ts'
-import { imageFor, variantFor, type Place } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import { blobOf, type Entry } from '../../wire/tree.ts'
-import { FEATURE_CALL_BACK } from '../../wire/work-messages.ts'
+import { imageFor, variantFor, type Place } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import { blobOf, type Entry } from '../../wire/core/tree.ts'
+import { FEATURE_CALL_BACK } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from './queue.ts'
 import { NOWHERE, runnerOf, type Job, type Step } from '../state/model.ts'

@@ -4,8 +4,8 @@
  * no node with enough room for a later job has. The first job is then kept to nodes with a userland that can build the
  * rest as well.
  */
-import { BUILTIN_FETCH, hostsOf, imageFor } from '../../wire/derivation.ts'
-import { toolOf, type Environment, type Userland } from '../../wire/environment.ts'
+import { BUILTIN_FETCH, hostsOf, imageFor } from '../../wire/jobs/derivation.ts'
+import { toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
 import type { Profiles } from '../nodes/profiles.ts'
 import { fitOf } from '../match/match.ts'
 import type { Request, Step } from '../state/model.ts'

@@ -4,7 +4,7 @@
  *
  * A restored step is a new object. A reference that was kept across events stays readable, but sees no later change.
  */
-import { BUILTIN_STORE } from '../../wire/derivation.ts'
+import { BUILTIN_STORE } from '../../wire/jobs/derivation.ts'
 import type { Attempt, Job, Request, Step } from './model.ts'
 import { Page, type PagedMap } from './paged-map.ts'
 import { endingOf } from './tally.ts'

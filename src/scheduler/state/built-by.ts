@@ -1,8 +1,8 @@
 /**
  * The builders of a step's outputs, which a later revocation is compared with.
  */
-import type { Built, Fact } from '../../wire/facts.ts'
-import type { ActionResult } from '../../wire/result.ts'
+import type { Built, Fact } from '../../wire/work/journal-records.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
 import type { Job } from './model.ts'
 

@@ -1,5 +1,5 @@
 /** What a fact has changed of requests, for all who have to look at that again. */
-import type { Fact } from '../../wire/facts.ts'
+import type { Fact } from '../../wire/work/journal-records.ts'
 import { unfinishedOf, type Job, type Request, type Step } from './model.ts'
 import type { State } from './state.ts'
 

@@ -2,10 +2,10 @@
  * Checks of a graph before its request is accepted. Clients check it too, but are not trusted.
  */
 import { MeshError } from '../../base/errors.ts'
-import { checkActionLimits } from '../../wire/action-limits.ts'
-import { BUILTIN_FETCH, dependenciesOf, type Graph } from '../../wire/derivation.ts'
-import { inputsOf } from '../../wire/derivation-inputs.ts'
-import { SLOT_VARIABLE } from '../../wire/slot-leases.ts'
+import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
+import { BUILTIN_FETCH, dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import { SLOT_VARIABLE } from '../../wire/work/slot-leases.ts'
 
 /** Throws MESH0202-0211 for a graph with duplicate or unknown names, a circle, a malformed fetch, or an action that is too large. */
 export function checkGraph(graph: Graph): void {

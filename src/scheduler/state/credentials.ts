@@ -2,7 +2,7 @@
  * Which steps may share a run of a build that is given secrets: only steps that name the same secrets, and by default
  * only steps of one request.
  */
-import type { Derivation } from '../../wire/derivation.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Job, Step } from './model.ts'
 
 /** Names of the secrets that its build is given; sorted, no duplicates. */

@@ -2,9 +2,9 @@
  * How much unfinished work an owner accepts, in all and from one member, so that no member keeps the others out. The
  * weight of a request is the memory that it takes of the owner, in derivations of the usual size.
  */
-import type { BuildReport } from '../../wire/build-report.ts'
-import type { Derivation, Graph } from '../../wire/derivation.ts'
-import { inputsOf } from '../../wire/derivation-inputs.ts'
+import type { BuildReport } from '../../wire/jobs/build-report.ts'
+import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Request } from './model.ts'
 
 type Kept = Pick<Request, 'state' | 'weight'> & { readonly wire: { readonly user: string } }

@@ -6,11 +6,11 @@ import {
   DerivationWire,
   type Derivation,
   type Graph,
-} from '../../wire/derivation.ts'
-import type { RequestWire } from '../../wire/facts.ts'
+} from '../../wire/jobs/derivation.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Request } from './model.ts'
 import type { State } from './state.ts'
-import { isRemoteAction } from '../../wire/remote-action.ts'
+import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 
 /** Parts of one request, those without a new derivation included. */
 export const PARTS_MAX = DERIVATIONS_MAX

@@ -1,9 +1,9 @@
 /** Which steps have what rests on the word of revoked nodes. Pure; nothing is changed here. */
-import { inputsOf } from '../../wire/derivation-inputs.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { Built } from '../../wire/facts.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Built } from '../../wire/work/journal-records.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
-import { blobOf } from '../../wire/tree.ts'
+import { blobOf } from '../../wire/core/tree.ts'
 import { isLive, type Request, type Step } from './model.ts'
 import { isResolvedTo } from './resolved.ts'
 import { isAudit } from './votes.ts'

@@ -10,9 +10,9 @@
  */
 import { oldestOf } from '../../base/oldest.ts'
 import { RecentNumbers } from '../../base/recent-numbers.ts'
-import { sha256 } from '../../wire/digest.ts'
-import type { Derivation } from '../../wire/derivation.ts'
-import { OUTCOMES_MAX, type OutcomeKind } from '../../wire/facts.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import { OUTCOMES_MAX, type OutcomeKind } from '../../wire/work/journal-records.ts'
 
 /**
  * How fast a job runs in an emulated environment, to a native one of the same machine, until it was seen: qemu

@@ -1,15 +1,15 @@
 /**
  * The input and output of the scheduler: events, effects, and the desired state of a node.
  */
-import type { EncodedAction } from '../../wire/action.ts'
-import type { ReportOrder } from '../../wire/build-report.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { Fact, NodeRef, RequestWire } from '../../wire/facts.ts'
-import type { ActionResult, SignedResult } from '../../wire/result.ts'
-import type { Entry } from '../../wire/tree.ts'
-import type { DrainOrder } from '../../wire/api.ts'
-import type { SlotsOrder } from '../../wire/slots.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { EncodedAction } from '../../wire/jobs/action.ts'
+import type { ReportOrder } from '../../wire/jobs/build-report.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Fact, NodeRef, RequestWire } from '../../wire/work/journal-records.ts'
+import type { ActionResult, SignedResult } from '../../wire/jobs/result.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { DrainOrder } from '../../wire/api/api.ts'
+import type { SlotsOrder } from '../../wire/machines/slots.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type {
   DesiredMessage,
   DrainWire,
@@ -17,14 +17,14 @@ import type {
   Limits,
   RequirementWire,
   SyncMessage,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import type { ImageFact } from './images.ts'
 import type { Below } from './members.ts'
 import type { Attempt, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
-import type { ToolSearch } from '../../wire/tool-search.ts'
-import type { SlotJob } from '../../wire/slot-leases.ts'
-import type { ReturnedJobs } from '../../wire/direct.ts'
+import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
+import type { SlotJob } from '../../wire/work/slot-leases.ts'
+import type { ReturnedJobs } from '../../wire/jobs/direct.ts'
 
 /** When something happens: the machine's two clocks, and the owner's count of blob bytes moved. */
 export interface Moment {

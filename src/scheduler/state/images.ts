@@ -2,8 +2,8 @@
  * The names of images, as the journal tells them. Nothing is decided by them: a derivation that names one
  * was given its tree when it was submitted, so that a name may change while jobs run.
  */
-import type { Fact } from '../../wire/facts.ts'
-import { IMAGES_MAX, type NamedImage } from '../../wire/images.ts'
+import type { Fact } from '../../wire/work/journal-records.ts'
+import { IMAGES_MAX, type NamedImage } from '../../wire/images/images.ts'
 
 export type ImageFact = Extract<Fact, { type: 'image-set' | 'image-removed' }>
 

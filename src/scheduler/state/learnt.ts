@@ -2,9 +2,14 @@
  * How facts become what is learnt: the part of `State.evolve` about estimates and usage, and the snapshot
  * that takes the place of those facts once the journal drops them.
  */
-import { BUILTIN_FETCH } from '../../wire/derivation.ts'
-import { LEARNT_ITEMS_MAX, SPEED_MAX, SPEED_MIN, type Fact } from '../../wire/facts.ts'
-import type { Usage } from '../../wire/result.ts'
+import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
+import {
+  LEARNT_ITEMS_MAX,
+  SPEED_MAX,
+  SPEED_MIN,
+  type Fact,
+} from '../../wire/work/journal-records.ts'
+import type { Usage } from '../../wire/jobs/result.ts'
 import { cpuRangeOf } from './cpu-range.ts'
 import type { Estimates, Outcome } from './estimates.ts'
 import { usersOf, type Attempt } from './model.ts'

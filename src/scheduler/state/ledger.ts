@@ -2,8 +2,8 @@
  * What all parts of the scheduler use: the durable state, the nodes, the time, and the effects and marks of the present
  * event.
  */
-import type { Fact } from '../../wire/facts.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { Fact } from '../../wire/work/journal-records.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { changeBy } from './changes.ts'
 import type { Effect, Moment } from './events.ts'
 import { Marks } from './marks.ts'

@@ -1,6 +1,6 @@
 /** Jobs and attempts as they begin. */
-import type { ResolvedDerivation } from '../../wire/derivation.ts'
-import type { BytesMoved, Fact, Phases } from '../../wire/facts.ts'
+import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import type { BytesMoved, Fact, Phases } from '../../wire/work/journal-records.ts'
 import { credentialsOf, isPrivate } from './credentials.ts'
 import { NOBODY, NOWHERE, runnerOf, runsOf, type Attempt, type Job, type Step } from './model.ts'
 

@@ -1,8 +1,8 @@
 /** A request as its graph makes it: steps that know each other, before anything has happened to them. */
 import assert from 'node:assert/strict'
 import { derivedId } from '../../base/random.ts'
-import { dependenciesOf, type Graph } from '../../wire/derivation.ts'
-import type { RequestWire } from '../../wire/facts.ts'
+import { dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
 import { weightOf } from './crowding.ts'
 import type { Request, Step, SessionRef } from './model.ts'
 import { makeInParts, tally } from './tally.ts'

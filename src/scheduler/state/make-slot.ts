@@ -8,10 +8,10 @@ import {
   resolveDerivation,
   type Derivation,
   BUILDER_TAG,
-} from '../../wire/derivation.ts'
-import { sha256, type Digest } from '../../wire/digest.ts'
-import { shapeOf } from '../../wire/direct.ts'
-import { SLOT_VARIABLE, type SlotTerms } from '../../wire/slot-leases.ts'
+} from '../../wire/jobs/derivation.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import { shapeOf } from '../../wire/jobs/direct.ts'
+import { SLOT_VARIABLE, type SlotTerms } from '../../wire/work/slot-leases.ts'
 import { makeJob } from './make-job.ts'
 import { makeStep } from './make-request.ts'
 import type { Job, Step } from './model.ts'

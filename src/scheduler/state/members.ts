@@ -2,7 +2,7 @@
  * Nodes below this node's children, and the child that each is reached by. Volatile: every child reports them again
  * when it connects.
  */
-import type { PeerRecord } from '../../wire/peer-record.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 /** The number of nodes that are remembered below all children together. */
 const MEMBERS_MAX = 100_000

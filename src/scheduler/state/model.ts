@@ -2,12 +2,12 @@
  * Requests with their steps, and jobs with their attempts. They are durable: only `State.evolve` changes them, by facts.
  * What is marked as volatile is made anew after a restart.
  */
-import type { EncodedAction } from '../../wire/action.ts'
-import type { AttemptState, Failure, WaitClass } from '../../wire/api.ts'
-import type { BuildReport } from '../../wire/build-report.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import type { Derivation, ResolvedDerivation } from '../../wire/derivation.ts'
-import type { Isolation, Userland } from '../../wire/environment.ts'
+import type { EncodedAction } from '../../wire/jobs/action.ts'
+import type { AttemptState, Failure, WaitClass } from '../../wire/api/api.ts'
+import type { BuildReport } from '../../wire/jobs/build-report.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { Derivation, ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import type { Isolation, Userland } from '../../wire/jobs/environment.ts'
 import type {
   Built,
   BytesMoved,
@@ -16,10 +16,10 @@ import type {
   Phases,
   RequestWire,
   VoteWire,
-} from '../../wire/facts.ts'
-import type { ActionResult, Measured, Usage } from '../../wire/result.ts'
-import { sameEntry, type Entry } from '../../wire/tree.ts'
-import type { Fetched, FinishedAttempt } from '../../wire/work-messages.ts'
+} from '../../wire/work/journal-records.ts'
+import type { ActionResult, Measured, Usage } from '../../wire/jobs/result.ts'
+import { sameEntry, type Entry } from '../../wire/core/tree.ts'
+import type { Fetched, FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Estimate } from './estimates.ts'
 import type { Requirement } from './requirement.ts'
 import type { PagedMap } from './paged-map.ts'

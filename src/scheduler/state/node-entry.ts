@@ -2,12 +2,12 @@
  * Nodes as the scheduler sees them, with the leases that were passed on to them. They are volatile: nodes tell their
  * state anew whenever they connect.
  */
-import type { NodeState } from '../../wire/api.ts'
-import type { Environment } from '../../wire/environment.ts'
-import type { NodeRef, Phases } from '../../wire/facts.ts'
-import type { Fact } from '../../wire/machine-fact.ts'
-import type { PeerRecord } from '../../wire/peer-record.ts'
-import type { PolicyWire } from '../../wire/policy.ts'
+import type { NodeState } from '../../wire/api/api.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
+import type { NodeRef, Phases } from '../../wire/work/journal-records.ts'
+import type { Fact } from '../../wire/machines/machine-fact.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { PolicyWire } from '../../wire/machines/policy.ts'
 import type {
   Ahead,
   FinishedAttempt,
@@ -15,9 +15,9 @@ import type {
   Limits,
   Resources,
   RunningAttempt,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import type { Attempt } from './model.ts'
-import type { HostFilesWire } from '../../wire/host-files.ts'
+import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
 
 /** A child with its own worker, or the worker of this daemon itself. */
 export interface NodeEntry {

@@ -3,10 +3,10 @@
  * of. Only facts change them.
  */
 import { forgetOldest } from '../../base/oldest.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { Fact, NodeRef } from '../../wire/facts.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Fact, NodeRef } from '../../wire/work/journal-records.ts'
 import { TRUST_FACTS_MAX } from '../../wire/trust/trust-fact.ts'
-import { DRAINS_MAX, SLOT_ORDERS_MAX } from '../../wire/work-messages.ts'
+import { DRAINS_MAX, SLOT_ORDERS_MAX } from '../../wire/work/work-messages.ts'
 
 /** Quarantines that are remembered; beyond that the oldest is dropped. */
 const QUARANTINES_MAX = 10_000

@@ -1,5 +1,5 @@
 /** What a job requires of a node. */
-import type { KernelNeed, Userland } from '../../wire/environment.ts'
+import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
 
 /** A place where a job may run. If several match an environment, the one with its machine counts. */
 export interface JobPlace {

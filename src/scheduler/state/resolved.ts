@@ -1,6 +1,6 @@
 /** Steps with their inputs as they are now. */
-import { jobKey, resolveDerivation, type ResolvedDerivation } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
+import { jobKey, resolveDerivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { Step } from './model.ts'
 
 /** Undefined while an input is not made. */

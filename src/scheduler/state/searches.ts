@@ -1,6 +1,6 @@
-/** The searches behind the aliases of programs (wire/tool-search.ts), from requests and from the parent. */
+/** The searches behind the aliases of programs (wire/jobs/tool-search.ts), from requests and from the parent. */
 import { remember } from '../../base/oldest.ts'
-import { aliasOf, type ToolSearch } from '../../wire/tool-search.ts'
+import { aliasOf, type ToolSearch } from '../../wire/jobs/tool-search.ts'
 
 const SEARCHES_MAX = 4096
 

@@ -5,7 +5,13 @@
  * what is there after it. Nothing here decides; facts about what is no longer known are ignored.
  */
 import assert from 'node:assert/strict'
-import type { Built, Fact, NodeRef, RequestWire, VoteWire } from '../../wire/facts.ts'
+import type {
+  Built,
+  Fact,
+  NodeRef,
+  RequestWire,
+  VoteWire,
+} from '../../wire/work/journal-records.ts'
 import { weightOfReport } from './crowding.ts'
 import { isMade } from './distrusted-steps.ts'
 import { Estimates } from './estimates.ts'

@@ -1,5 +1,5 @@
 /** Which steps of a request run again when a person says so: what did not come to a good end, and what hangs on it. */
-import { BUILTIN_FETCH } from '../../wire/derivation.ts'
+import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import type { Request, Step } from './model.ts'
 
 /**

@@ -3,11 +3,11 @@
  * audited jobs. Only facts change it, through `State.evolve`.
  */
 import { remember } from '../../base/oldest.ts'
-import { BUILTIN_FETCH } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { Fact, NodeRef, VoteWire } from '../../wire/facts.ts'
-import type { ActionResult } from '../../wire/result.ts'
-import type { Entry } from '../../wire/tree.ts'
+import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Fact, NodeRef, VoteWire } from '../../wire/work/journal-records.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import { madeUntilWall } from './built-by.ts'
 import {
   runnerOf,

@@ -5,7 +5,7 @@
  * Where jobs are short, leases therefore wait here for their turn. They are few, so that none waits long while another
  * machine is free.
  */
-import { RUNNING_MAX, type Ahead, type FinishedAttempt } from '../../wire/work-messages.ts'
+import { RUNNING_MAX, type Ahead, type FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 

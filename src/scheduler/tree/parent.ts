@@ -2,8 +2,8 @@
  * The parent of this node: the connection, how long its leases last, and what it named last. A node without a parent has
  * one all the same, which is not connected and names nothing.
  */
-import { LEASE_MS, type DesiredMessage } from '../../wire/work-messages.ts'
-import type { NodeRef } from '../../wire/facts.ts'
+import { LEASE_MS, type DesiredMessage } from '../../wire/work/work-messages.ts'
+import type { NodeRef } from '../../wire/work/journal-records.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { ParentProcess } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'

@@ -1,5 +1,5 @@
 /** Which of a node's own nodes a lease is passed on to. The grant says in which environment it runs. */
-import { LEASE_MS, type Lease } from '../../wire/work-messages.ts'
+import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { canStart, environmentFor, freeForWaiting } from '../match/match.ts'
 import type { Requirement } from '../state/requirement.ts'

@@ -1,7 +1,7 @@
 /**
  * What nodes are told of the leases of the parent that were passed on to them.
  */
-import { LEASE_MS, type Lease } from '../../wire/work-messages.ts'
+import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { Claim, NodeEntry } from '../state/node-entry.ts'
 import type { Parent } from './parent.ts'
 import type { RelayTable } from './relay-table.ts'

@@ -1,7 +1,7 @@
 /**
  * The leases of the parent that this node holds or has passed on, and the room that each takes on its node.
  */
-import type { Resources } from '../../wire/work-messages.ts'
+import type { Resources } from '../../wire/work/work-messages.ts'
 import { freeOf } from '../match/match.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry, Relayed } from '../state/node-entry.ts'

@@ -1,7 +1,12 @@
 /**
  * A lease that is passed on: how it begins, and which node's report about it counts.
  */
-import type { AttemptOutcome, Lease, Resources, RunningAttempt } from '../../wire/work-messages.ts'
+import type {
+  AttemptOutcome,
+  Lease,
+  Resources,
+  RunningAttempt,
+} from '../../wire/work/work-messages.ts'
 import type { NodeEntry, Relayed } from '../state/node-entry.ts'
 
 /** Reserved for what takes no room, or none any more. */

@@ -16,7 +16,7 @@ import {
   type Lease,
   type Limits,
   type RunningAttempt,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import type { ParentProcess } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'

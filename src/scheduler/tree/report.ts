@@ -4,8 +4,8 @@ import {
   type SyncMessage,
   type FinishedAttempt,
   type RunningAttempt,
-} from '../../wire/work-messages.ts'
-import type { NodeRef } from '../../wire/facts.ts'
+} from '../../wire/work/work-messages.ts'
+import type { NodeRef } from '../../wire/work/journal-records.ts'
 import type { RelayTable } from './relay-table.ts'
 import type { Parent } from './parent.ts'
 import type { LeasesAhead } from './leases-ahead.ts'

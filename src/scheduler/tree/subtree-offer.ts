@@ -3,14 +3,14 @@
  * room. A subtree reports how many jobs it could take of each class that waits above. Memory is never summed up: a job
  * runs on one machine.
  */
-import type { Environment } from '../../wire/environment.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 import {
   CLASSES_MAX,
   OFFER_COUNT_MAX,
   type Bundle,
   type Resources,
   type SyncMessage,
-} from '../../wire/work-messages.ts'
+} from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
 import { isOpen } from '../nodes/kinds.ts'
@@ -20,7 +20,7 @@ import type { Requirement } from '../state/requirement.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import { unconfirmedOf } from '../nodes/offers.ts'
 import type { LeasesAhead } from './leases-ahead.ts'
-import { HOST_STATES_MAX, type HostFilesWire } from '../../wire/host-files.ts'
+import { HOST_STATES_MAX, type HostFilesWire } from '../../wire/jobs/host-files.ts'
 
 /** Environments that a subtree tells of; further ones get nothing from above. */
 const ENVIRONMENTS_MAX = 64

@@ -4,7 +4,7 @@
  * A class stays named for a while after its last job began: then the next job of the class need not wait for the
  * subtrees to report what they could take of it. Each list has a version, and a node is told a list once.
  */
-import { CLASSES_MAX } from '../../wire/work-messages.ts'
+import { CLASSES_MAX } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { NamedClass } from '../state/events.ts'

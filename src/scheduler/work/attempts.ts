@@ -1,7 +1,7 @@
 /** The end of attempts, whatever the reason, and the next try of their jobs. */
-import type { BlobRef } from '../../wire/digest.ts'
-import type { Fact, LostCause } from '../../wire/facts.ts'
-import type { FinishedAttempt } from '../../wire/work-messages.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
+import type { Fact, LostCause } from '../../wire/work/journal-records.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { NO_BYTES } from '../state/make-job.ts'
 import type { Learning } from './learning.ts'

@@ -1,7 +1,7 @@
 /** Finished jobs that may be audited: a share of them, chosen by lot. */
 import { remember } from '../../base/oldest.ts'
-import { sha256 } from '../../wire/digest.ts'
-import type { VoteWire } from '../../wire/facts.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Attempt, Job } from '../state/model.ts'
 import { isAudit, voteOfAttempt } from '../state/votes.ts'

@@ -3,7 +3,7 @@
  * objects of two userlands never meet.
  */
 import assert from 'node:assert/strict'
-import type { Userland } from '../../wire/environment.ts'
+import type { Userland } from '../../wire/jobs/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Step } from '../state/model.ts'
 import { fitsBinding, mergeUserlands, sameUserland } from '../match/userlands.ts'

@@ -6,7 +6,7 @@
  * **Invariant:** an action that was cleared is not queued while a slot may run it unreported.
  */
 import { Deadlines } from '../../base/indexed-heap.ts'
-import { isRemoteAction } from '../../wire/remote-action.ts'
+import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { Event } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'

@@ -3,7 +3,7 @@
  * elsewhere at once, which counts as no failure. Results that it made since the given date, and results built from
  * those, are built again if a request needs them. If the outputs are equal, later steps use the stored results.
  */
-import type { Built, Fact } from '../../wire/facts.ts'
+import type { Built, Fact } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { takenBackFrom, type Attempts } from './attempts.ts'
 import type { StartOver } from './start-over.ts'

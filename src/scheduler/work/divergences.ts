@@ -1,7 +1,7 @@
 /** Outputs of one action that differ: what is journaled of them, and that both are kept. */
-import { VERIFY_MAX } from '../../wire/derivation.ts'
-import type { VoteWire } from '../../wire/facts.ts'
-import { blobOf, type Entry } from '../../wire/tree.ts'
+import { VERIFY_MAX } from '../../wire/jobs/derivation.ts'
+import type { VoteWire } from '../../wire/work/journal-records.ts'
+import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Step } from '../state/model.ts'
 

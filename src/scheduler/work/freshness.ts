@@ -7,10 +7,10 @@
  *
  * Likewise, a result from a virtual machine with a worker's own kernel is a cache hit only while some worker has that kernel.
  */
-import { actionDigest, makeAction } from '../../wire/action.ts'
-import type { ResolvedDerivation } from '../../wire/derivation.ts'
-import { sha256, type Digest } from '../../wire/digest.ts'
-import type { ActionResult } from '../../wire/result.ts'
+import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
+import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import { fingerprintOfUserland } from '../match/userlands.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'

@@ -2,8 +2,8 @@
  * What the scheduler learns from the end of an attempt: additional fields of its fact, the speed of its node, and which
  * requests end sooner or later than expected.
  */
-import type { Fact } from '../../wire/facts.ts'
-import type { FinishedAttempt } from '../../wire/work-messages.ts'
+import type { Fact } from '../../wire/work/journal-records.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import { clampSpeed } from '../state/learnt.ts'

@@ -2,11 +2,11 @@
  * Attempts that could not get their inputs: the nodes that should have them are asked, what is nowhere is built again, and
  * what is out of reach is waited for.
  */
-import { entriesOf } from '../../wire/derivation.ts'
-import { inputsOf } from '../../wire/derivation-inputs.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { Entry } from '../../wire/tree.ts'
-import type { FinishedAttempt } from '../../wire/work-messages.ts'
+import { entriesOf } from '../../wire/jobs/derivation.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Reach } from '../queue/reach.ts'
 import type { Attempts } from './attempts.ts'

@@ -1,6 +1,6 @@
 /** Jobs that ran out of memory are tried again with twice as much, as far as a node has that. */
 import { formatSize } from '../../base/units.ts'
-import type { FinishedAttempt } from '../../wire/work-messages.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Attempts } from './attempts.ts'
 import { isOutOfMemory, memoryThatWasShort } from '../state/learnt.ts'

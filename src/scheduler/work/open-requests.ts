@@ -1,7 +1,7 @@
 /** When an open request closes: with the last report of its client, or when the client has been silent. */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { formatDuration } from '../../base/units.ts'
-import { OPEN_IDLE_MS, OPEN_SILENT_MS, type ReportOrder } from '../../wire/build-report.ts'
+import { OPEN_IDLE_MS, OPEN_SILENT_MS, type ReportOrder } from '../../wire/jobs/build-report.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Request } from '../state/model.ts'
 import type { Requests } from './requests.ts'

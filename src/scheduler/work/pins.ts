@@ -1,5 +1,5 @@
 /** Results that are given to the steps that wait for them. */
-import type { ActionResult } from '../../wire/result.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import { builtBy } from '../state/built-by.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Stores } from '../nodes/stores.ts'

@@ -2,8 +2,8 @@
  * Poison: a job that nodes die of. After three of them it is given to no other, in whatever request it
  * comes back, until a person says that it is to be tried again or a day has passed.
  */
-import type { Digest } from '../../wire/digest.ts'
-import type { LostCause } from '../../wire/facts.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { LostCause } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Requests } from './requests.ts'
 import { failureOf, type Attempt, type Job } from '../state/model.ts'

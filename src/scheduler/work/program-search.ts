@@ -5,9 +5,9 @@
  * missing program.
  */
 import { listSome } from '../../base/units.ts'
-import { toolOf, type Environment } from '../../wire/environment.ts'
-import { ToolName } from '../../wire/names.ts'
-import type { AttemptOutcome, FinishedAttempt } from '../../wire/work-messages.ts'
+import { toolOf, type Environment } from '../../wire/jobs/environment.ts'
+import { ToolName } from '../../wire/core/names.ts'
+import type { AttemptOutcome, FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { isLive, runnerOf, type Attempt, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'

@@ -1,5 +1,5 @@
 /** How steps fail and requests end, and how many ended requests are kept. */
-import type { Failure } from '../../wire/api.ts'
+import type { Failure } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Stores } from '../nodes/stores.ts'
 import type { Request, Step } from '../state/model.ts'

@@ -1,5 +1,5 @@
 /** Results that are stored, or that other owners answered for: steps that wait for the same take them. */
-import type { ActionResult } from '../../wire/result.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import { madeUntilWall } from '../state/built-by.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Lookups } from '../queue/lookups.ts'

@@ -1,7 +1,7 @@
 /** The sessions of open requests, with their direct jobs and slots. Volatile: made anew from steps and grants. */
 import assert from 'node:assert/strict'
-import type { Derivation } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { ReportedJob } from '../state/events.ts'
 import { slotDerivation } from '../state/make-slot.ts'
 import { Marked } from '../state/marked.ts'

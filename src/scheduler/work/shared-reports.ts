@@ -1,6 +1,6 @@
 /** The endpoints that feed one open request, and the sum of their reports. */
 import { remember } from '../../base/oldest.ts'
-import { OPEN_IDLE_MS, REPORT_SLOWEST_MAX, type BuildReport } from '../../wire/build-report.ts'
+import { OPEN_IDLE_MS, REPORT_SLOWEST_MAX, type BuildReport } from '../../wire/jobs/build-report.ts'
 
 /** Nodes and reports of one request; beyond it the one that was heard longest ago is forgotten. */
 const SHARES_MAX = 256

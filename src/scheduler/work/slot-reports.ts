@@ -1,7 +1,7 @@
 /** Turns the jobs that workers report from their slots into attempts, whose outcomes are judged like any other. */
 import { remember } from '../../base/oldest.ts'
-import { actionDigest, makeAction } from '../../wire/action.ts'
-import type { SlotJob } from '../../wire/slot-leases.ts'
+import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
+import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import { fingerprintOfUserland, fitsStep } from '../match/userlands.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { ReportedJob } from '../state/events.ts'
@@ -13,7 +13,7 @@ import { mustRunOnce } from './clearing.ts'
 import { isResultOf, type Outcomes } from './outcomes.ts'
 import type { Demand, Sessions } from './sessions.ts'
 import type { SlotSupply } from './slot-supply.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
 
 /** Early reports of one session. Beyond that the oldest is dropped, and its job counts as not started. */

@@ -1,7 +1,7 @@
 /** Keeps as many slots queued or granted as each demand has jobs, and follows them to their end. */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { derivedId } from '../../base/random.ts'
-import type { FinishedAttempt } from '../../wire/work-messages.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import { fitOf } from '../match/match.ts'
 import { requirementOf } from '../match/requirements.ts'
 import type { Refusals } from '../nodes/refusals.ts'

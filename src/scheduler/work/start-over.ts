@@ -1,7 +1,7 @@
 /**
  * Steps of a request that run again although nothing of them was lost: a person says so, or what they have counts no more.
  */
-import type { Fact } from '../../wire/facts.ts'
+import type { Fact } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import type { Steps } from './steps.ts'

@@ -1,9 +1,9 @@
 /** The steps of requests: which job each waits at, what it is pinned to, and what is run again. */
 import { derivedId } from '../../base/random.ts'
-import { jobKey } from '../../wire/derivation.ts'
-import type { Digest } from '../../wire/digest.ts'
-import type { Userland } from '../../wire/environment.ts'
-import type { ActionResult } from '../../wire/result.ts'
+import { jobKey } from '../../wire/jobs/derivation.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Userland } from '../../wire/jobs/environment.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Lookups } from '../queue/lookups.ts'
 import type { Builders } from '../queue/builders.ts'

@@ -1,5 +1,5 @@
 /** Requests as they come, and what their clients say of them later. */
-import type { RequestWire } from '../../wire/facts.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { ProgramSearch } from './program-search.ts'
 import type { Steps } from './steps.ts'

@@ -6,9 +6,9 @@
  * one result is committed; the first vote that differs fails all steps that asked for a comparison. A step that waits
  * for the same job and asked for one build takes the first vote.
  */
-import type { VoteWire } from '../../wire/facts.ts'
-import type { ActionResult } from '../../wire/result.ts'
-import type { FinishedAttempt } from '../../wire/work-messages.ts'
+import type { VoteWire } from '../../wire/work/journal-records.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Builders } from '../queue/builders.ts'
 import type { Pins } from './pins.ts'

@@ -1,6 +1,6 @@
 /** The quota by which a node collects. One node's setting may be a mistake, so it alone never justifies a deletion. */
 import { formatSize } from '../../base/units.ts'
-import { QUOTA_BYTES_DEFAULT, type BucketWork } from '../../wire/bucket.ts'
+import { QUOTA_BYTES_DEFAULT, type BucketWork } from '../../wire/blobs/bucket.ts'
 
 /** Concurrent writers exceed a quota by less than this factor; a larger bucket was filled under another quota. */
 const OVERSHOOT_MAX = 1.1

@@ -1,6 +1,6 @@
 /** A bucket as a source of the fetcher, on a node that has its credentials. */
 import { hasCode, messageOf } from '../../base/errors.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
 import type { BucketReader } from './bucket-reader.ts'

@@ -14,8 +14,8 @@ import {
   packKey,
   parseKey,
   RECORD_BYTES_MAX,
-} from '../../wire/bucket-format.ts'
-import type { Digest } from '../../wire/digest.ts'
+} from '../../wire/caches/bucket-format.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { PACKS_MAX, type Contents } from './collect-plan.ts'
 import { ObjectFaults } from './object-faults.ts'
 import type { ObjectStore } from './object-store.ts'

@@ -20,9 +20,9 @@ import {
   pieceCountOf,
   type PackClass,
   type Piece,
-} from '../../wire/bucket-format.ts'
-import type { CacheEntry } from '../../wire/cache-messages.ts'
-import { cidOf, Hasher, type BlobRef, type Digest } from '../../wire/digest.ts'
+} from '../../wire/caches/bucket-format.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
+import { cidOf, Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { fullError, makeRoom, type CollectorDeps } from './bucket-collector.ts'
 import type { ListedHold } from './bucket-view.ts'

@@ -1,5 +1,5 @@
 /** The pure rules of a bucket's collector: which packs go first, and which ones a writer may rely on. */
-import { isHeldClass } from '../../wire/bucket-format.ts'
+import { isHeldClass } from '../../wire/caches/bucket-format.ts'
 
 /** Each node lists all objects, and keeps their names in memory. */
 export const PACKS_MAX = 100_000

@@ -12,10 +12,15 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { headBytesOf, isHeldClass, PackHead, pieceBytesOf } from '../../wire/bucket-format.ts'
-import type { CacheEntry } from '../../wire/cache-messages.ts'
+import {
+  headBytesOf,
+  isHeldClass,
+  PackHead,
+  pieceBytesOf,
+} from '../../wire/caches/bucket-format.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { RowStore, type Rows } from '../caches/row-store.ts'
 import { openCache } from '../open-level.ts'
 

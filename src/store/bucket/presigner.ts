@@ -1,7 +1,7 @@
 /** Sends readers to the bucket for blobs that this node has only there. */
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { PLACES_MAX, type Places } from '../../wire/bucket.ts'
-import type { Digest } from '../../wire/digest.ts'
+import { PLACES_MAX, type Places } from '../../wire/blobs/bucket.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
 import type { BucketReader } from './bucket-reader.ts'

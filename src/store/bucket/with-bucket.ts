@@ -1,7 +1,7 @@
 /** The store of a node as other nodes read it: a blob that is not on its disk is passed through from the bucket. */
 import { MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { cidOf, type Digest } from '../../wire/digest.ts'
+import { cidOf, type Digest } from '../../wire/core/digest.ts'
 import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
 import type { BucketReader } from './bucket-reader.ts'
 import { bytesInBucket } from './bucket-source.ts'

@@ -6,7 +6,7 @@ import { extname, join } from 'node:path'
 import { Worker, type Transferable } from 'node:worker_threads'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { isDigest, type Digest } from '../../wire/digest.ts'
+import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { Command, Event } from './messages.ts'
 
 const IDLE_MS = 15_000

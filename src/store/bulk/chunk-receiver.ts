@@ -2,7 +2,7 @@
 import { hash } from 'node:crypto'
 import { writeSync } from 'node:fs'
 import { messageOf } from '../../base/errors.ts'
-import type { Chunk } from '../../wire/chunk-list.ts'
+import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import type { ChunkRequest, ConnectionEvent, RequestEnd } from './messages.ts'
 
 /** Buffers that are kept for later requests, of all connections together. */

@@ -1,7 +1,7 @@
 /** The messages between the main thread and the bulk thread. Connections and requests are numbered by the main thread. */
 import type { Transferable } from 'node:worker_threads'
-import type { Chunk } from '../../wire/chunk-list.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Chunk } from '../../wire/blobs/chunk-list.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { Range } from './frames.ts'
 
 /** Adjacent chunks of a blob, and the open file that they belong in. */

@@ -4,13 +4,13 @@
  * entry nor put a replaced one ahead of its successor.
  */
 import { MeshError } from '../../base/errors.ts'
-import type { CatalogCache } from '../../wire/cache-catalog.ts'
-import type { CacheEntry } from '../../wire/cache-messages.ts'
+import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
-import { sha256, type BlobRef } from '../../wire/digest.ts'
-import { claimOf, decodeSignedResult } from '../../wire/result.ts'
-import { signBytes, signBytesAside, verifyBytes, type Signer } from '../../wire/signature.ts'
-import { IndexedPath } from '../../wire/store-objects.ts'
+import { sha256, type BlobRef } from '../../wire/core/digest.ts'
+import { claimOf, decodeSignedResult } from '../../wire/jobs/result.ts'
+import { signBytes, signBytesAside, verifyBytes, type Signer } from '../../wire/core/signature.ts'
+import { IndexedPath } from '../../wire/jobs/store-objects.ts'
 import { chargeOf } from './entry-rules.ts'
 
 export type BuiltInKind = 'results' | 'paths'

@@ -1,6 +1,6 @@
 /** Derives from the catalog which caches a node holds entries of. */
 import { withLastResult } from '../../base/last-result.ts'
-import type { CatalogCache, CatalogNode } from '../../wire/cache-catalog.ts'
+import type { CatalogCache, CatalogNode } from '../../wire/caches/cache-catalog.ts'
 import { builtInCachesOf, type BuiltInCaches } from './built-in.ts'
 
 type ById = ReadonlyMap<string, CatalogCache>

@@ -2,8 +2,8 @@
  * The pure rules for entries of named caches. `merged` is commutative, associative and idempotent, so replicas that see
  * the same entries in any order end with the same ones.
  */
-import type { CatalogCache } from '../../wire/cache-catalog.ts'
-import type { CacheEntry } from '../../wire/cache-messages.ts'
+import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 
 /** Each value is a file, which takes whole blocks of the disk. This also bounds the number of entries in a quota. */
 const BLOCK_BYTES = 4096

@@ -15,10 +15,10 @@
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import type { CatalogCache, Usage } from '../../wire/cache-catalog.ts'
-import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/cache-messages.ts'
+import type { CatalogCache, Usage } from '../../wire/caches/cache-catalog.ts'
+import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeBriefly } from '../../wire/codec/cbor.ts'
-import { digestFromBytes, type Digest } from '../../wire/digest.ts'
+import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { openCache } from '../open-level.ts'
 import { isBuiltIn, isSignedBy } from './built-in.ts'
 import { chargeOf, isLive, merged } from './entry-rules.ts'

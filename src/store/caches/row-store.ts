@@ -1,5 +1,5 @@
 /** Transactions on a Level database. They run one after the other, and those that wait together share one write. */
-import { digestFromBytes, type Digest } from '../../wire/digest.ts'
+import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { LevelHealer } from '../level-healer.ts'
 import { condemnCache, isDamage, syncLogs, type Database } from '../open-level.ts'
 

@@ -5,9 +5,9 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { oldestOf } from '../../base/oldest.ts'
-import type { CacheEntry, EntryQuery } from '../../wire/cache-messages.ts'
-import { EMPTY_DIGEST, sha256, type Digest } from '../../wire/digest.ts'
-import type { Signer } from '../../wire/signature.ts'
+import type { CacheEntry, EntryQuery } from '../../wire/caches/cache-messages.ts'
+import { EMPTY_DIGEST, sha256, type Digest } from '../../wire/core/digest.ts'
+import type { Signer } from '../../wire/core/signature.ts'
 import { isDamage } from '../open-level.ts'
 import {
   isSignedBy,

@@ -6,7 +6,7 @@
  * A big blob stays open between two parts, one per request at the most.
  */
 import type { Logger } from 'pino'
-import { batchPieces, type BatchBlob } from '../../wire/blob-batch.ts'
+import { batchPieces, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
 import {
   DATA_BYTES_MAX,
   encodeCasMessage,
@@ -14,8 +14,8 @@ import {
   encodePackedData,
   type CasMessage,
   type DataPiece,
-} from '../../wire/cas-messages.ts'
-import type { Digest } from '../../wire/digest.ts'
+} from '../../wire/blobs/cas-messages.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { Packer } from '../packing.ts'

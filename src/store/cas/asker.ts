@@ -14,10 +14,10 @@ import {
   LISTINGS_BYTES_MAX,
   type CasMessage,
   type DataPiece,
-} from '../../wire/cas-messages.ts'
-import type { BatchBlob } from '../../wire/blob-batch.ts'
-import type { ChunkList } from '../../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+} from '../../wire/blobs/cas-messages.ts'
+import type { BatchBlob } from '../../wire/blobs/blob-batch.ts'
+import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   LIST_MS,
   SourceError,

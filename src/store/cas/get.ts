@@ -1,7 +1,7 @@
 /** One GET of the asking half: what was asked, and what came of it until its reader takes it. */
 import { BoundedQueue } from '../../base/bounded-queue.ts'
-import { GET_ITEMS_MAX, type CasMessage, type DataPiece } from '../../wire/cas-messages.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import { GET_ITEMS_MAX, type CasMessage, type DataPiece } from '../../wire/blobs/cas-messages.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { SourceError } from '../blob-source.ts'
 
 /** Pieces of one request that wait for their reader. Honest peers cut an item at most in two. */

@@ -1,7 +1,7 @@
 /** Chunk lists as they come from others: anything but one of the blob is the sender's lie. */
 import { messageOf } from '../../base/errors.ts'
-import { decodeChunkList, type ChunkList } from '../../wire/chunk-list.ts'
-import type { Digest } from '../../wire/digest.ts'
+import { decodeChunkList, type ChunkList } from '../../wire/blobs/chunk-list.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { SourceError } from '../blob-source.ts'
 
 /** Throws SourceError for bytes that are no list of that blob. */

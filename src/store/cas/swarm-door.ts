@@ -1,6 +1,6 @@
 /** What a CAS link and the swarms of a node (store/swarm/swarms.ts) want of each other. */
-import type { CasMessage } from '../../wire/cas-messages.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { CasMessage } from '../../wire/blobs/cas-messages.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobSource } from '../blob-source.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
 

@@ -17,8 +17,8 @@ import {
   isChunked,
   type Chunk,
   type ChunkList,
-} from '../../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+} from '../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { ByteWindow } from '../byte-window.ts'
 import { openChunkTable, type ChunkPlace, type ChunkTable } from './chunk-table.ts'

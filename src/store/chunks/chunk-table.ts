@@ -7,8 +7,8 @@
 import assert from 'node:assert/strict'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
-import { decodeChunkList, type Chunk, type ChunkList } from '../../wire/chunk-list.ts'
-import { digestBytes, digestFromBytes, type Digest } from '../../wire/digest.ts'
+import { decodeChunkList, type Chunk, type ChunkList } from '../../wire/blobs/chunk-list.ts'
+import { digestBytes, digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { LevelHealer } from '../level-healer.ts'
 import { openCache, type Database } from '../open-level.ts'
 

@@ -1,5 +1,5 @@
 /** Stores the blobs of a batch several at a time, so that they share a write of the index. */
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 
 const AT_ONCE = 32

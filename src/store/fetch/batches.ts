@@ -1,5 +1,5 @@
 /** Small blobs in lists that are asked for at once. */
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { BATCH_ITEMS_MAX } from '../blob-source.ts'
 
 const BATCH_BYTES = 4 * 1024 * 1024

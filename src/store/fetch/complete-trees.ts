@@ -3,7 +3,7 @@
  * toolchain among their inputs, and looking up each of its blobs takes longer than a small job.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 /** Smaller trees are looked up in a tenth of a millisecond. */
 const BLOBS_MIN = 32

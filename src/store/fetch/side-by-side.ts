@@ -4,7 +4,7 @@
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { firstToBegin, type Begun } from './hedge.ts'

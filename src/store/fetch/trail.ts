@@ -3,7 +3,7 @@
  * The last is the text that a person reads when nobody had the blob.
  */
 import { MeshError } from '../../base/errors.ts'
-import { cidOf, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
 import type { SourceHealth } from './source-health.ts'
 

@@ -4,7 +4,7 @@
  */
 import { rmSync, statSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { copyWithMode, LINKS_MAX } from './copy-file.ts'
 import { FILE_TIME_SECONDS } from './file-writer.ts'

@@ -8,7 +8,7 @@ import {
   type RunningJob,
 } from '../../files/threads/file-workers.ts'
 import type { Step } from '../../files/threads/messages.ts'
-import { refOfBytes, type BlobRef } from '../../wire/digest.ts'
+import { refOfBytes, type BlobRef } from '../../wire/core/digest.ts'
 import { checkDigest, SizeGuard } from '../check-digest.ts'
 
 /** One time for all files: a build must not see when its inputs were fetched. */

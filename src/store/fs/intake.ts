@@ -21,8 +21,8 @@ import { changed } from '../../files/refusal.ts'
 import { fileEntry } from '../../files/walk.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import type { TakenFile, TakeOptions } from '../../files/threads/write-jobs.ts'
-import { EMPTY_DIGEST, type BlobRef } from '../../wire/digest.ts'
-import type { Entry } from '../../wire/tree.ts'
+import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import { BLOB_MODE, FILE_TIME_SECONDS, UNTHREADED_BYTES_MAX } from './file-writer.ts'
 
 /** The size of a directory with more files is not looked for. */

@@ -10,7 +10,7 @@ import { readdir } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { replaceFile, replaceFileLater } from '../../io/fs/replace-file.ts'
 
 const STORE_FORMAT = 1

@@ -2,7 +2,7 @@
 import { closeSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 import { readAt } from '../../io/fs/file-io.ts'
-import { Hasher, type BlobRef, type Digest } from '../../wire/digest.ts'
+import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { openToRead } from './file-reads.ts'
 
 /** The event loop hashes so many bytes at a time: a larger piece would keep everything else waiting. */

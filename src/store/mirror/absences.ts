@@ -1,6 +1,6 @@
 /** Blobs that nobody had a moment ago: not asked for again at once, and ever more seldom. Pure. */
 import { remember } from '../../base/oldest.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 /** How long a first "nobody has it" holds; doubled each time up to the longest. */
 const ABSENT_MS = 5_000

@@ -9,8 +9,8 @@ import * as z from 'zod'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import { CHUNKED_BYTES_MAX, CHUNKS_MAX } from '../../wire/chunk-list.ts'
-import { DigestBytes } from '../../wire/digest.ts'
+import { CHUNKED_BYTES_MAX, CHUNKS_MAX } from '../../wire/blobs/chunk-list.ts'
+import { DigestBytes } from '../../wire/core/digest.ts'
 
 /** A crash loses at most the chunks of the last second or 16 MiB, whichever is more. */
 const STALE_MS_MAX = 1_000

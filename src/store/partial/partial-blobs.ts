@@ -2,8 +2,8 @@
  * The interface of blobs that are being put together out of chunks, from any number of sources, over
  * restarts. Nothing of them is a blob before the sha256 of the whole is right.
  */
-import type { ChunkList } from '../../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
+import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
 import type { Progress, RequestEnd } from '../bulk/messages.ts'
 

@@ -9,7 +9,7 @@ import {
   type ContainerImage,
   type ContentSource,
 } from '../../files/oci/manifests.ts'
-import { IMAGE_BYTES_MAX } from '../../wire/images.ts'
+import { IMAGE_BYTES_MAX } from '../../wire/images/images.ts'
 import type { Repository } from './repository.ts'
 
 /** Manifests and configs that one pull reads; they stay in memory together. */

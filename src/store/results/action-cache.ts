@@ -5,10 +5,10 @@
 import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../base/errors.ts'
 import { madeUntilWall } from '../../scheduler/state/built-by.ts'
-import type { CacheEntry, EntryQuery } from '../../wire/cache-messages.ts'
+import type { CacheEntry, EntryQuery } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import { sha256, type Digest } from '../../wire/digest.ts'
-import type { Doubt } from '../../wire/doubt.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import type { Doubt } from '../../wire/jobs/invalidation.ts'
 import {
   claimOf,
   countersignResult,
@@ -17,7 +17,7 @@ import {
   openResult,
   type ActionResult,
   type SignedResult,
-} from '../../wire/result.ts'
+} from '../../wire/jobs/result.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
 import {
   SignedEntries,

@@ -1,7 +1,7 @@
 /** The action cache of version 0.1: row `a` + action has a countersigned result, and `j` + job key lists its actions. */
 import { MeshError } from '../../base/errors.ts'
-import type { Digest } from '../../wire/digest.ts'
-import { claimOf, decodeSignedResult } from '../../wire/result.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { claimOf, decodeSignedResult } from '../../wire/jobs/result.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
 import type { OldFormat } from '../caches/migration.ts'
 import { digestsIn, packed } from '../caches/row-store.ts'

@@ -3,10 +3,10 @@
  * keeper that is offline and in the bucket. Pure.
  */
 import * as z from 'zod'
-import { sha256 } from '../../wire/digest.ts'
-import { Doubt } from '../../wire/doubt.ts'
-import { text } from '../../wire/names.ts'
-import type { ActionResult } from '../../wire/result.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import { Doubt } from '../../wire/jobs/invalidation.ts'
+import { text } from '../../wire/core/names.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
 import { WallMs } from '../../wire/trust/certificate.ts'
 
 const WITHDRAWALS_MAX = 128

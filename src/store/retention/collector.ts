@@ -6,7 +6,7 @@
  * goes. Other work gets its turn between batches of a thousand.
  */
 import type { Logger } from 'pino'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import {

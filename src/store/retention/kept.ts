@@ -1,6 +1,6 @@
 /** What can be kept from eviction: a file, or a directory with everything in it. */
 import * as z from 'zod'
-import { DigestHex, Size } from '../../wire/digest.ts'
+import { DigestHex, Size } from '../../wire/core/digest.ts'
 
 export const KeptEntry = z.object({
   digest: DigestHex,

@@ -5,8 +5,8 @@
  * Leases save work, they do not promise anything: a blob that went is fetched or built again.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { Digest } from '../../wire/digest.ts'
-import { SetDigest } from '../../wire/set-digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { SetDigest } from '../../wire/core/set-digest.ts'
 import type { KeptEntry } from './kept.ts'
 
 const HOLDERS_MAX = 4_096

@@ -1,8 +1,8 @@
 /** Which blobs are reached from what is kept: compact sets of digests, and the walk through trees that fills them. */
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import type { Digest } from '../../wire/digest.ts'
-import { decodeTree, type Tree } from '../../wire/tree.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { decodeTree, type Tree } from '../../wire/core/tree.ts'
 import type { KeptEntry } from './kept.ts'
 
 const SLOTS_MIN = 1 << 12

@@ -1,7 +1,7 @@
 /** How much the blobs in the making take, as far as the store must know: their files are somebody else's. */
 import { lstatSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { namesIn } from '../fs/layout.ts'
 

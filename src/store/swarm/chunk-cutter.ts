@@ -1,6 +1,6 @@
 /** Cuts what comes from a source into the chunks of a blob, each in a buffer that is used again. */
 import type { Clock } from '../../base/clock.ts'
-import { CHUNK_BYTES_MAX, type Chunk } from '../../wire/chunk-list.ts'
+import { CHUNK_BYTES_MAX, type Chunk } from '../../wire/blobs/chunk-list.ts'
 import { SourceError } from '../blob-source.ts'
 
 export class ChunkCutter {

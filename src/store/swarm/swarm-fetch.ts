@@ -8,7 +8,7 @@
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { FEATURE_SWARM } from '../../wire/cas-messages.ts'
+import { FEATURE_SWARM } from '../../wire/blobs/cas-messages.ts'
 import { OnlyWhole, SourceError, STALL_MS, type BlobSource } from '../blob-source.ts'
 import { bytesFromAny } from '../fetch/side-by-side.ts'
 import type { SourceHealth } from '../fetch/source-health.ts'

@@ -1,5 +1,5 @@
 /** Somebody with whom a blob may be exchanged, as whoever knows the nodes tells it. */
-import type { BlobRef } from '../../wire/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import type { BlobSource } from '../blob-source.ts'
 import type { CasLink } from '../cas-link.ts'
 

@@ -4,8 +4,8 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
-import type { Chunk, ChunkList } from '../../wire/chunk-list.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Chunk, ChunkList } from '../../wire/blobs/chunk-list.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { SwarmLink, SwarmMessage } from '../cas/swarm-door.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { SwarmCore, type Bits, type SwarmEffect } from './swarm-core.ts'

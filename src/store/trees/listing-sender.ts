@@ -6,10 +6,10 @@
  */
 import { hasCode } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { BATCH_HEAD_BYTES, type BatchBlob } from '../../wire/blob-batch.ts'
-import { LISTINGS_BYTES_MAX } from '../../wire/cas-messages.ts'
+import { BATCH_HEAD_BYTES, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
+import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import type { Digest } from '../../wire/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { treeOrNone } from './tree-or-none.ts'
 

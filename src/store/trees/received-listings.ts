@@ -1,8 +1,8 @@
 /** The listings that peers send during one fetch of trees. A listing is accepted only if a verified parent names it. */
-import type { BatchBlob } from '../../wire/blob-batch.ts'
-import { LISTINGS_BYTES_MAX } from '../../wire/cas-messages.ts'
-import { sha256, type BlobRef, type Digest } from '../../wire/digest.ts'
-import type { Tree } from '../../wire/tree.ts'
+import type { BatchBlob } from '../../wire/blobs/blob-batch.ts'
+import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import type { Tree } from '../../wire/core/tree.ts'
 import { treeOrNone } from './tree-or-none.ts'
 
 export class ReceivedListings {

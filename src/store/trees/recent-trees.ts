@@ -1,7 +1,7 @@
 /** Trees whose listings this node had lately. A request names them as bases, and the sender omits their directories. */
 import { remember } from '../../base/oldest.ts'
-import { BASES_MAX } from '../../wire/cas-messages.ts'
-import type { Digest } from '../../wire/digest.ts'
+import { BASES_MAX } from '../../wire/blobs/cas-messages.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 const PER_LIST_MAX = BASES_MAX / 3
 const SENDERS_MAX = 256

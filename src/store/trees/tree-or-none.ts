@@ -1,6 +1,6 @@
 /** Decodes a blob that a peer calls a directory. */
 import { hasCode } from '../../base/errors.ts'
-import { decodeTree, type Tree } from '../../wire/tree.ts'
+import { decodeTree, type Tree } from '../../wire/core/tree.ts'
 
 /** Undefined for a malformed listing. The walk of the tree reports that error; a transfer has no need to. */
 export function treeOrNone(bytes: Uint8Array): Tree | undefined {

@@ -1,7 +1,7 @@
 /** Collects the distinct directories and files of some trees, in whatever order their listings become available. */
 import { MeshError } from '../../base/errors.ts'
-import type { BlobRef, Digest } from '../../wire/digest.ts'
-import { TREE_DEPTH_MAX, type Entry, type Tree } from '../../wire/tree.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { TREE_DEPTH_MAX, type Entry, type Tree } from '../../wire/core/tree.ts'
 import {
   LARGE_BLOBS_MIN,
   type CompleteTrees,

@@ -4,7 +4,7 @@
  */
 import { withoutEscapes } from './ansi.ts'
 
-/** As in wire/log-record.ts: u8 stream, u32 milliseconds, u32 length, bytes. */
+/** As in wire/logs/log-record.ts: u8 stream, u32 milliseconds, u32 length, bytes. */
 const HEAD_BYTES = 9
 const STREAMS = ['', 'stdout', 'stderr', 'mesh'] as const
 const BLOCK_BYTES = 1024 * 1024

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from 'preact'
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration, formatSize } from '../../base/units.ts'
-import type { Problem } from '../../wire/api.ts'
+import type { Problem } from '../../wire/api/api.ts'
 import { isLost, problemIn, problemOf, Refused } from '../api.ts'
 import { setQuery } from '../route.ts'
 import { later } from '../time.ts'

@@ -1,7 +1,7 @@
 /** Who did what, and builds that gave different outputs on different machines. */
 import { deedNote } from '../../views/deed-note.ts'
-import type { Audits } from '../../wire/comparisons.ts'
-import type { Deed } from '../../wire/deeds.ts'
+import type { Audits } from '../../wire/jobs/comparisons.ts'
+import type { Deed } from '../../wire/trust/audit-entries.ts'
 import { useLive } from '../live.ts'
 import { Ago, Card, Empty, Link, Loading, ProblemNote } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'

@@ -9,7 +9,7 @@ import {
   SPAN_TEXTS,
   urlsOf,
 } from '../../views/cache-traffic.ts'
-import type { CacheDetail, Series, Span } from '../../wire/caches.ts'
+import type { CacheDetail, Series, Span } from '../../wire/caches/caches.ts'
 import { useLive } from '../live.ts'
 import {
   Ago,
@@ -27,7 +27,7 @@ import { Chart } from '../parts/chart.tsx'
 import { Table } from '../parts/table.tsx'
 import { setQuery } from '../route.ts'
 
-/** The spans of wire/caches.ts, whose schemas a page does not load. */
+/** The spans of wire/caches/caches.ts, whose schemas a page does not load. */
 const SPANS = ['2h', '1d', '30d'] as const satisfies readonly Span[]
 /** The busiest tools or users get a line each; the table has all. */
 const COLOURS = ['--run', '--warn', '--good', '--kind-upload', '--bad', '--cached', '--dim']

@@ -1,6 +1,6 @@
 /** The named caches, with their sizes and hit rates. */
 import { formatLimit, formatSize } from '../../base/units.ts'
-import type { CacheView } from '../../wire/caches.ts'
+import type { CacheView } from '../../wire/caches/caches.ts'
 import { useLive } from '../live.ts'
 import { Card, Empty, Link, Meter, Name, ProblemNote, Unanswered } from '../parts/basics.tsx'
 import { FirstSteps, HitRate } from '../parts/cache-parts.tsx'

@@ -1,10 +1,10 @@
 /** One job: where it ran and how long, why it waits or failed, and its log. */
 import { formatDuration, formatSize } from '../../base/units.ts'
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { PHASES } from '../../views/spans.ts'
 import { whyTable } from '../../views/why-table.ts'
-import type { AttemptView, JobView, Why } from '../../wire/api.ts'
+import type { AttemptView, JobView, Why } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
 import { Log } from '../log/log-view.tsx'
 import { Button, useOrders } from '../parts/actions.tsx'

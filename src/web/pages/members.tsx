@@ -1,5 +1,5 @@
 /** Who belongs to the mesh, and the tokens by which others may join. */
-import type { MemberView, TokenView } from '../../wire/trust/members.ts'
+import type { MemberView, TokenView } from '../../wire/api/members.ts'
 import { useLive } from '../live.ts'
 import { Ago, Card, Empty, ProblemNote, StateBadge, Unanswered } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'

@@ -1,8 +1,8 @@
 /** One machine: what it offers, what it runs, and how much of it builds may have. */
 import { useMemo, useState } from 'preact/hooks'
 import { formatSize, plural } from '../../base/units.ts'
-import type { JobView, NodeView, RequestView, Top } from '../../wire/api.ts'
-import type { Timeline } from '../../wire/timeline.ts'
+import type { JobView, NodeView, RequestView, Top } from '../../wire/api/api.ts'
+import type { Timeline } from '../../wire/work/timeline.ts'
 import { useLive } from '../live.ts'
 import { Button, useOrders } from '../parts/actions.tsx'
 import {

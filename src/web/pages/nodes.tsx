@@ -1,6 +1,6 @@
 /** All machines: who is there, what they offer, and how busy they are. */
 import { formatSize, plural } from '../../base/units.ts'
-import type { NodeView, Top } from '../../wire/api.ts'
+import type { NodeView, Top } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
 import { Ago, Card, Link, Meter, ProblemNote, StateBadge, Unanswered } from '../parts/basics.tsx'
 import { Table, type Column } from '../parts/table.tsx'

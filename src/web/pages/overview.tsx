@@ -2,8 +2,8 @@
 import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
 import { SEE_LOST, SEE_SPACE, SEE_WAITING } from '../../views/problems.ts'
-import type { NodeView, RequestView, Status, Top } from '../../wire/api.ts'
-import type { History, Sample, Timeline } from '../../wire/timeline.ts'
+import type { NodeView, RequestView, Status, Top } from '../../wire/api/api.ts'
+import type { History, Sample, Timeline } from '../../wire/work/timeline.ts'
 import { useLive } from '../live.ts'
 import { now } from '../time.ts'
 import {

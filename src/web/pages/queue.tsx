@@ -1,5 +1,5 @@
 /** What waits, why, and whose turn it is. */
-import type { JobView, RequestView, Top } from '../../wire/api.ts'
+import type { JobView, RequestView, Top } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
 import { Card, Empty, ProblemNote, Unanswered } from '../parts/basics.tsx'
 import { ACTIVE_REQUESTS, SharedJobTable } from '../parts/job-table.tsx'

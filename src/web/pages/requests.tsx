@@ -1,5 +1,5 @@
 /** All requests that the mesh remembers, by state and user. */
-import type { RequestView } from '../../wire/api.ts'
+import type { RequestView } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
 import { Card, Empty, Loading, ProblemNote } from '../parts/basics.tsx'
 import { useDraft } from '../parts/draft.ts'

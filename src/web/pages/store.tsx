@@ -1,8 +1,8 @@
 /** The store of the node that this page comes from, its pins and its mirrors. */
 import { formatSize, plural } from '../../base/units.ts'
-import type { NodeView } from '../../wire/api.ts'
-import type { MirrorView } from '../../wire/mirrors.ts'
-import type { Pin, Storage } from '../../wire/storage.ts'
+import type { NodeView } from '../../wire/api/api.ts'
+import type { MirrorView } from '../../wire/blobs/mirrors.ts'
+import type { Pin, Storage } from '../../wire/blobs/storage.ts'
 import { useLive } from '../live.ts'
 import {
   Ago,

@@ -1,7 +1,7 @@
 /** Buttons that give orders: the same as the command line gives, with the same rules. */
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
-import type { Problem } from '../../wire/api.ts'
+import type { Problem } from '../../wire/api/api.ts'
 import { order, problemOf } from '../api.ts'
 import { later } from '../time.ts'
 

@@ -2,7 +2,7 @@
 import { createContext, Fragment, type ComponentChildren } from 'preact'
 import { useContext, useEffect, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
-import type { Problem, RequestView } from '../../wire/api.ts'
+import type { Problem, RequestView } from '../../wire/api/api.ts'
 import { every, now } from '../time.ts'
 
 interface With {

@@ -3,8 +3,8 @@ import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
 import { reportOutcomes, jobOutcomes, percentOf, sumOf, unitOf } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
-import type { JobView, RequestView } from '../../wire/api.ts'
-import type { BuildReport, Reasons } from '../../wire/build-report.ts'
+import type { JobView, RequestView } from '../../wire/api/api.ts'
+import type { BuildReport, Reasons } from '../../wire/jobs/build-report.ts'
 import { Card, Empty, Link, Name } from './basics.tsx'
 
 const REASONS_SHOWN = 6

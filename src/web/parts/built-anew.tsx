@@ -1,6 +1,6 @@
 /** What of a request was taken from the cache, and why the rest was not. */
 import { plural } from '../../base/units.ts'
-import type { RequestView } from '../../wire/api.ts'
+import type { RequestView } from '../../wire/api/api.ts'
 import { Card } from './basics.tsx'
 
 const REASONS_SHOWN = 30

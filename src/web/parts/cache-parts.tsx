@@ -1,6 +1,6 @@
 /** Parts that the list of caches and the page of a cache share. */
 import { hitPercent } from '../../views/cache-traffic.ts'
-import type { Traffic } from '../../wire/caches.ts'
+import type { Traffic } from '../../wire/caches/caches.ts'
 import { Meter } from './basics.tsx'
 
 export function HitRate({ traffic, of }: { readonly traffic: Traffic; readonly of: string }) {

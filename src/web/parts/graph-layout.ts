@@ -1,6 +1,6 @@
 /** The graph of a request in columns: what a job needs is left of it. Jobs that say little share a box in big graphs. Pure. */
 import type { Needs } from '../../views/spans.ts'
-import type { JobView } from '../../wire/api.ts'
+import type { JobView } from '../../wire/api/api.ts'
 
 const COLUMN_PX = 214
 const ROW_PX = 34

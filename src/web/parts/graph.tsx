@@ -2,7 +2,7 @@
 import { useContext, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import { plural } from '../../base/units.ts'
 import type { Needs } from '../../views/spans.ts'
-import type { JobView } from '../../wire/api.ts'
+import type { JobView } from '../../wire/api/api.ts'
 import { Offline } from './basics.tsx'
 import { BOX, focusOf, layOutGraph, type Box } from './graph-layout.ts'
 

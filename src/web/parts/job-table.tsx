@@ -1,8 +1,8 @@
 /** Jobs in a list, each with its log and its reason. */
-import { decisiveAttempt } from '../../wire/decisive-attempt.ts'
+import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
-import type { AttemptView, JobView, RequestView } from '../../wire/api.ts'
+import type { AttemptView, JobView, RequestView } from '../../wire/api/api.ts'
 import { Link, Name, StateBadge, Took } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
 

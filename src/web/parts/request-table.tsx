@@ -1,6 +1,6 @@
 /** Requests in a list: how each went, first of all. */
 import { failureNote } from '../../views/build.ts'
-import type { RequestView } from '../../wire/api.ts'
+import type { RequestView } from '../../wire/api/api.ts'
 import { Ago, countsText, Link, Name, Progress, StateBadge, Took } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
 

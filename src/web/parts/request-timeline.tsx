@@ -1,6 +1,6 @@
 /** The attempts of one request, by machine. */
 import { useMemo } from 'preact/hooks'
-import type { JobView, RequestView } from '../../wire/api.ts'
+import type { JobView, RequestView } from '../../wire/api/api.ts'
 import { Card } from './basics.tsx'
 import type { StreamBar } from './stream-layout.ts'
 import { Stream } from './stream.tsx'

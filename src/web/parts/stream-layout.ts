@@ -1,6 +1,6 @@
 /** Where each bar of a task stream is: groups are machines, a row of a group is what it did at a time. Pure. */
 import { rowsInTime } from '../../views/spans.ts'
-import type { Phases } from '../../wire/facts.ts'
+import type { Phases } from '../../wire/work/journal-records.ts'
 
 export interface StreamBar {
   readonly id: string

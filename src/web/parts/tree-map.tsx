@@ -1,6 +1,6 @@
 /** The tree of the mesh: each node that others are below is a box with them in it. */
 import { plural } from '../../base/units.ts'
-import type { NodeView, Top } from '../../wire/api.ts'
+import type { NodeView, Top } from '../../wire/api/api.ts'
 import { Link } from './basics.tsx'
 
 /** Of more nodes in one box only the tiles are shown, without names. */

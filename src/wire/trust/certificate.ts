@@ -5,10 +5,10 @@
  * under what it asks (proof.ts).
  */
 import * as z from 'zod'
-import { NodeName, PeerId } from '../names.ts'
-import type { Signer } from '../signature.ts'
+import { NodeName, PeerId } from '../core/names.ts'
+import type { Signer } from '../core/signature.ts'
 import { formatLimit, parseDuration } from '../../base/units.ts'
-import { openObject, readObject, signObject, type StatementKind } from '../signed-object.ts'
+import { openObject, readObject, signObject, type StatementKind } from '../core/signed-object.ts'
 import { ROLES, Role } from './roles.ts'
 
 export const TAGS_MAX = 16

@@ -6,8 +6,8 @@
  */
 import * as z from 'zod'
 import { isErrorCode, MeshError } from '../../base/errors.ts'
-import { NodeName, text } from '../names.ts'
-import { RootList, StandbyGrant } from '../roots.ts'
+import { NodeName, text } from '../core/names.ts'
+import { RootList, StandbyGrant } from './roots.ts'
 import { CertificateBytes, WallMs } from './certificate.ts'
 import { TrustFactBytes } from './trust-fact.ts'
 

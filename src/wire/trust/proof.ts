@@ -6,10 +6,10 @@
  * show instead of a key of their own.
  */
 import * as z from 'zod'
-import { DigestBytes, sha256, type Digest } from '../digest.ts'
-import { PeerId, text } from '../names.ts'
-import type { Signer } from '../signature.ts'
-import { openObject, signObject, type StatementKind } from '../signed-object.ts'
+import { DigestBytes, sha256, type Digest } from '../core/digest.ts'
+import { PeerId, text } from '../core/names.ts'
+import type { Signer } from '../core/signature.ts'
+import { openObject, signObject, type StatementKind } from '../core/signed-object.ts'
 import { CERTIFICATE_BYTES_MAX, CertificateBytes, WallMs } from './certificate.ts'
 import { ROLES, Role } from './roles.ts'
 

@@ -9,8 +9,8 @@
  * | POST /api/releases | ReleaseOrder → Released: what a worker asks before a build begins |
  */
 import * as z from 'zod'
-import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../derivation.ts'
-import { AttemptId, CredentialName, text } from '../names.ts'
+import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../jobs/derivation.ts'
+import { AttemptId, CredentialName, text } from '../core/names.ts'
 import { Tag, WallMs } from './certificate.ts'
 import { decodeObject, encodeObject } from '../codec/cbor.ts'
 import { BOX_KEY_BYTES, seal, unseal, type BoxKeys } from './sealed-box.ts'

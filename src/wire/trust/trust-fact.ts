@@ -3,17 +3,17 @@
  * count. Signed, so that it may travel through anybody; rare, so that everybody may know all of it.
  */
 import * as z from 'zod'
-import { NodeName, PeerId, text } from '../names.ts'
-import type { Signer } from '../signature.ts'
+import { NodeName, PeerId, text } from '../core/names.ts'
+import type { Signer } from '../core/signature.ts'
 import {
   isSigned,
   openObject,
   readObject,
   signObject,
   type StatementKind,
-} from '../signed-object.ts'
+} from '../core/signed-object.ts'
 import { Tag, TAGS_MAX, WallMs } from './certificate.ts'
-import { VERIFY_MAX } from '../derivation.ts'
+import { VERIFY_MAX } from '../jobs/derivation.ts'
 
 /** Members that are revoked; revoking one more is refused. */
 export const REVOCATIONS_MAX = 10_000

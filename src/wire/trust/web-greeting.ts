@@ -8,9 +8,9 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../codec/cbor.ts'
-import { digestBytes, sha256, type Digest } from '../digest.ts'
-import { PeerId } from '../names.ts'
-import { SIGNATURE_BYTES, signBytes, verifyBytes, type Signer } from '../signature.ts'
+import { digestBytes, sha256, type Digest } from '../core/digest.ts'
+import { PeerId } from '../core/names.ts'
+import { SIGNATURE_BYTES, signBytes, verifyBytes, type Signer } from '../core/signature.ts'
 import { ANSWER_BYTES_MAX, GREETING_BYTES_MAX } from './greeting.ts'
 
 export const GREETING_PATH = '/greeting'

@@ -7,8 +7,8 @@ import { after, before, describe, test, type TestContext } from 'node:test'
 import type { BuildSpec } from '../../../src/build/executor/executor.ts'
 import { CREDENTIALS_DIRECTORY } from '../../../src/build/executor/executor-protocol.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
-import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../../../src/wire/derivation.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../../../src/wire/jobs/derivation.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { filesWith } from '../../support/files-with.ts'
 import {
   Builds,

@@ -5,8 +5,12 @@ import { imageEnvironments } from '../../../src/build/inputs/image-root.ts'
 import { NO_CUSTOM_FACTS, parseFacts } from '../../../src/build/probe/custom-facts.ts'
 import type { OfferFacts } from '../../../src/build/probe/machine-facts.ts'
 import { offeredOf, type Declared, type Offered } from '../../../src/build/probe/offered.ts'
-import { EMPTY_DIGEST } from '../../../src/wire/digest.ts'
-import { EnvironmentJson, type Environment, type Isolation } from '../../../src/wire/environment.ts'
+import { EMPTY_DIGEST } from '../../../src/wire/core/digest.ts'
+import {
+  EnvironmentJson,
+  type Environment,
+  type Isolation,
+} from '../../../src/wire/jobs/environment.ts'
 import { FACTS } from './sample-facts.ts'
 
 const own = (system: string, isolation: Isolation): Environment => ({

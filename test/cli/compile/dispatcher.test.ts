@@ -1,13 +1,9 @@
 /** Where the cache misses of a build run, and how their races end. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { CompileTimes } from '../../../src/cli/compile/build/compile-times.ts'
-import {
-  Dispatcher,
-  type MeshState,
-  type Remote,
-} from '../../../src/cli/compile/build/dispatcher.ts'
-import { LocalCpus } from '../../../src/cli/compile/build/local-cpus.ts'
+import { CompileTimes } from '../../../src/compile/build/compile-times.ts'
+import { Dispatcher, type MeshState, type Remote } from '../../../src/compile/build/dispatcher.ts'
+import { LocalCpus } from '../../../src/compile/build/local-cpus.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { SimClock } from '../../sim/sim-clock.ts'
 

@@ -1,7 +1,7 @@
 /** Builds that work without mesh work with it, also where they depend on their surroundings. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { readCommand } from '../../../src/cli/compile/command/compile-command.ts'
+import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { lastBuild, outcomesOf, succeeds } from '../../e2e/compiles.ts'
 import { lacks, NEWER_COMPILERS } from '../../support/needs.ts'
 import { PROGRAMS } from '../../support/programs.ts'

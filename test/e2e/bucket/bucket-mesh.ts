@@ -1,9 +1,9 @@
 /** Helpers for meshes whose store nodes have a bucket. */
 import assert from 'node:assert/strict'
 import { rmSync } from 'node:fs'
-import { Status } from '../../../src/wire/api.ts'
-import type { BucketState } from '../../../src/wire/bucket.ts'
-import { Storage } from '../../../src/wire/storage.ts'
+import { Status } from '../../../src/wire/api/api.ts'
+import type { BucketState } from '../../../src/wire/blobs/bucket.ts'
+import { Storage } from '../../../src/wire/blobs/storage.ts'
 import { until, type Daemon, type Desk } from '../meshes.ts'
 
 /** Waits until the node's own view of its bucket is as told. */

@@ -4,8 +4,12 @@ import { randomBytes } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { request as httpRequest, type IncomingHttpHeaders } from 'node:http'
 import { request as httpsRequest, type RequestOptions } from 'node:https'
-import { CACHE_TOKEN_PREFIX, CacheDetail, CacheTokenChanged } from '../../../src/wire/caches.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import {
+  CACHE_TOKEN_PREFIX,
+  CacheDetail,
+  CacheTokenChanged,
+} from '../../../src/wire/caches/caches.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { until, type Daemon } from '../meshes.ts'
 
 export interface Answer {

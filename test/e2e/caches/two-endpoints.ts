@@ -1,8 +1,8 @@
 /** A root, the cache `main`, and the endpoints `a` and `b` behind nginx. */
 import { readFileSync } from 'node:fs'
 import type { TestContext } from 'node:test'
-import { CacheStamp, RequestView } from '../../../src/wire/api.ts'
-import { PassMade } from '../../../src/wire/trust/members.ts'
+import { CacheStamp, RequestView } from '../../../src/wire/api/api.ts'
+import { PassMade } from '../../../src/wire/api/members.ts'
 import { invocationHeaders, RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { certify } from '../../support/test-authority.ts'
 import { joinRoot } from '../join-root.ts'

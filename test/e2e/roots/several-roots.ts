@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { run } from '../../../scripts/cluster.ts'
-import { RootsView } from '../../../src/wire/roots.ts'
+import { RootsView } from '../../../src/wire/trust/roots.ts'
 import { MESH_NODE } from '../../support/programs.ts'
 import { freePort, tcp, until, type Daemon, type Desk, type Mesh } from '../meshes.ts'
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { copyFileSync, mkdirSync, readdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
-import { NodeView } from '../../../src/wire/api.ts'
+import { NodeView } from '../../../src/wire/api/api.ts'
 import { GUEST_KERNEL, lacks } from '../../support/needs.ts'
 import { submitted, until, type Desk } from '../meshes.ts'
 

@@ -10,9 +10,9 @@ import {
   encodeCasMessage,
   encodeData,
   type CasMessage,
-} from '../../../src/wire/cas-messages.ts'
-import { CHUNKED_BYTES_MIN, encodeChunkList } from '../../../src/wire/chunk-list.ts'
-import { sha256, type BlobRef } from '../../../src/wire/digest.ts'
+} from '../../../src/wire/blobs/cas-messages.ts'
+import { CHUNKED_BYTES_MIN, encodeChunkList } from '../../../src/wire/blobs/chunk-list.ts'
+import { sha256, type BlobRef } from '../../../src/wire/core/digest.ts'
 import { bytesOf, refOf } from '../../contract/blob-store.ts'
 import type { Dice } from '../../sim/dice.ts'
 import { chunkListOf } from '../../store/chunk-support.ts'

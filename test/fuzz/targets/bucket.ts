@@ -1,8 +1,8 @@
 /** Packs and holds of a bucket: a bad object never gives wrong bytes, and never hides the other objects. */
 import assert from 'node:assert/strict'
 import { hasCode } from '../../../src/base/errors.ts'
-import { headBytesOf, objectId, packKey, packName } from '../../../src/wire/bucket-format.ts'
-import { digestBytes, refOfBytes, sha256 } from '../../../src/wire/digest.ts'
+import { headBytesOf, objectId, packKey, packName } from '../../../src/wire/caches/bucket-format.ts'
+import { digestBytes, refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { Dice } from '../../sim/dice.ts'
 import { memoryObjects, openNode } from '../../store/bucket/memory-objects.ts'
 import { never } from '../../store/support.ts'

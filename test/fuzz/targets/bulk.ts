@@ -6,7 +6,7 @@ import {
   frameOf,
   FrameReader,
 } from '../../../src/store/bulk/frames.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { BYTES, type Decoder } from '../target.ts'
 
 const GET = encodeGet({ digest: sha256('blob'), offset: 1, length: 5, bytesPerS: 1e6 })

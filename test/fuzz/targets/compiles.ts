@@ -1,10 +1,10 @@
 /** The readers of `mesh cc`: the include scanner, command lines, and the results and traces that workers send. */
-import { readCommand } from '../../../src/cli/compile/command/compile-command.ts'
-import { Directives } from '../../../src/cli/compile/inputs/directives.ts'
-import { namesOf, testedNames } from '../../../src/cli/compile/inputs/macro-names.ts'
-import { moveDependencies } from '../../../src/cli/compile/job/dependency-file.ts'
-import { decodeResult, encodeResult } from '../../../src/cli/compile/job/result.ts'
-import { parseTrace } from '../../../src/cli/compile/trace/trace.ts'
+import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
+import { Directives } from '../../../src/compile/cc/inputs/directives.ts'
+import { namesOf, testedNames } from '../../../src/compile/cc/inputs/macro-names.ts'
+import { moveDependencies } from '../../../src/compile/cc/job/dependency-file.ts'
+import { decodeResult, encodeResult } from '../../../src/compile/job/result.ts'
+import { parseTrace } from '../../../src/compile/trace/trace.ts'
 import { TEXT, type Decoder } from '../target.ts'
 
 const SOURCE = String.raw`#pragma once

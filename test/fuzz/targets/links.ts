@@ -14,7 +14,7 @@ import {
   BlobLocations,
   WorkMessage,
   type Call,
-} from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/work/work-messages.ts'
 import { hello } from '../../node/hosts.ts'
 import type { Dice } from '../../sim/dice.ts'
 import { log, StepClock, turnOver } from '../../store/support.ts'

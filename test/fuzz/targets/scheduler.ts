@@ -8,17 +8,17 @@ import { isLive } from '../../../src/scheduler/state/model.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { desiredMessage } from '../../../src/node/coordinator/children/desired-message.ts'
 import { UplinkSession } from '../../../src/node/coordinator/uplink/uplink-session.ts'
-import { WAIT_MS_DEFAULT } from '../../../src/wire/api.ts'
+import { WAIT_MS_DEFAULT } from '../../../src/wire/api/api.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { Fact } from '../../../src/wire/facts.ts'
-import type { ActionResult } from '../../../src/wire/result.ts'
+import { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import {
   Call,
   WorkMessage,
   type AttemptOutcome,
   type DesiredMessage,
   type SyncMessage,
-} from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/work/work-messages.ts'
 import { derivation, environment, fileEntry, LINUX, peerOf } from '../../scheduler/samples.ts'
 import { World, WorldNode } from '../../scheduler/world.ts'
 import type { Dice } from '../../sim/dice.ts'

@@ -1,8 +1,8 @@
 /** What is signed, and what a stranger may say first. */
 import assert from 'node:assert/strict'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { SIGNATURE_BYTES } from '../../../src/wire/signature.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { SIGNATURE_BYTES } from '../../../src/wire/core/signature.ts'
 import { openCertificate } from '../../../src/wire/trust/certificate.ts'
 import { Greeting, GreetingAnswer } from '../../../src/wire/trust/greeting.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/trust/join-token.ts'

@@ -1,34 +1,42 @@
 /** Decoders of what nodes send each other and keep. */
 import assert from 'node:assert/strict'
 import type { z } from 'zod'
-import { LogRequest } from '../../../src/wire/log-messages.ts'
+import { LogRequest } from '../../../src/wire/logs/log-messages.ts'
 import { checkGraph } from '../../../src/scheduler/state/check-request.ts'
-import { mintToken, openToken } from '../../../src/wire/access-token.ts'
-import { decodeAction, encodeAction } from '../../../src/wire/action.ts'
-import { Announced, Announcement } from '../../../src/wire/announcement.ts'
+import { mintToken, openToken } from '../../../src/wire/trust/access-token.ts'
+import { decodeAction, encodeAction } from '../../../src/wire/jobs/action.ts'
+import { Announced, Announcement } from '../../../src/wire/core/announcement.ts'
 import {
   decodeBatchRequest,
   decodeCasFrame,
   encodeBatchRequest,
   encodeCasMessage,
   encodeData,
-} from '../../../src/wire/cas-messages.ts'
+} from '../../../src/wire/blobs/cas-messages.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { CHUNK_BYTES_MIN, decodeChunkList, encodeChunkList } from '../../../src/wire/chunk-list.ts'
-import { GraphWire } from '../../../src/wire/derivation.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { Fact } from '../../../src/wire/facts.ts'
-import { encodeLogPosition, encodeLogRecord, LogDecoder } from '../../../src/wire/log-record.ts'
-import { isSignedByItself, PeerRecord } from '../../../src/wire/peer-record.ts'
+import {
+  CHUNK_BYTES_MIN,
+  decodeChunkList,
+  encodeChunkList,
+} from '../../../src/wire/blobs/chunk-list.ts'
+import { GraphWire } from '../../../src/wire/jobs/derivation.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { Fact } from '../../../src/wire/work/journal-records.ts'
+import {
+  encodeLogPosition,
+  encodeLogRecord,
+  LogDecoder,
+} from '../../../src/wire/logs/log-record.ts'
+import { isSignedByItself, PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import {
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
   openResult,
   signResult,
-} from '../../../src/wire/result.ts'
-import { SIGNATURE_BYTES } from '../../../src/wire/signature.ts'
-import { decodeTree, encodeTree } from '../../../src/wire/tree.ts'
+} from '../../../src/wire/jobs/result.ts'
+import { SIGNATURE_BYTES } from '../../../src/wire/core/signature.ts'
+import { decodeTree, encodeTree } from '../../../src/wire/core/tree.ts'
 import {
   ApiAnswer,
   Call,
@@ -37,7 +45,7 @@ import {
   BlobLocations,
   Results,
   WorkMessage,
-} from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/work/work-messages.ts'
 import { ACTION, BUILDER, OWNER, RESULT, TREE } from '../../wire/samples.ts'
 import { CALLS, CAS_MESSAGES, FACTS, MESSAGES, RECORD, REQUEST } from '../samples.ts'
 import { BYTES, cbor, type Decoder } from '../target.ts'

@@ -36,7 +36,12 @@ import {
 } from '../../../src/gateway/reapi/messages.ts'
 import type { FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { Uploads } from '../../../src/store/uploads.ts'
-import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../../src/wire/digest.ts'
+import {
+  EMPTY_DIGEST,
+  refOfBytes,
+  type BlobRef,
+  type Digest,
+} from '../../../src/wire/core/digest.ts'
 import { framed, openClient, type GrpcClient } from './grpc-client.ts'
 import { openStore } from './real-store.ts'
 import { ManualClock } from '../../node/manual-clock.ts'

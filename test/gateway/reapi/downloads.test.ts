@@ -14,8 +14,8 @@ import {
 } from '../../../src/gateway/reapi/downloads.ts'
 import { PAIR, refOf } from '../../../src/gateway/reapi/messages.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
-import { Submission } from '../../../src/wire/api.ts'
-import { refOfBytes, sha256, type Digest } from '../../../src/wire/digest.ts'
+import { Submission } from '../../../src/wire/api/api.ts'
+import { refOfBytes, sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import { openClient } from './grpc-client.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 

@@ -4,8 +4,8 @@ import { test } from 'node:test'
 import { Message } from '../../../src/gateway/grpc/protobuf.ts'
 import { metadataOf } from '../../../src/gateway/reapi/executed-metadata.ts'
 import { DURATION, EXECUTED } from '../../../src/gateway/reapi/messages.ts'
-import type { AttemptView } from '../../../src/wire/api.ts'
-import { EMPTY_DIGEST } from '../../../src/wire/digest.ts'
+import type { AttemptView } from '../../../src/wire/api/api.ts'
+import { EMPTY_DIGEST } from '../../../src/wire/core/digest.ts'
 
 const at = (ms: number): string => new Date(ms).toISOString()
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { BYTES_AS_LATIN, UNICODE } from '../../../src/gateway/reapi/client-text.ts'
 import { KnownResults } from '../../../src/gateway/reapi/known-results.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { openStore } from './real-store.ts'
 

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import { PAIR, PLATFORM } from '../../../src/gateway/reapi/messages.ts'
 import { wantedBy } from '../../../src/gateway/reapi/platform.ts'
-import { DEFAULT_NEEDS } from '../../../src/wire/derivation.ts'
+import { DEFAULT_NEEDS } from '../../../src/wire/jobs/derivation.ts'
 
 const wanted = (properties: Readonly<Record<string, string>>): ReturnType<typeof wantedBy> => {
   const pairs = Object.entries(properties).map(([name, value]) =>

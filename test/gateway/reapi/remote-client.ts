@@ -11,7 +11,7 @@ import {
   type Pair,
 } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
-import { refOfBytes } from '../../../src/wire/digest.ts'
+import { refOfBytes } from '../../../src/wire/core/digest.ts'
 import { connectTo, framed, type Answer, type GrpcClient } from './grpc-client.ts'
 
 export const CAS = `/${m.API}.ContentAddressableStorage`

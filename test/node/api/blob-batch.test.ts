@@ -4,8 +4,8 @@ import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { storeBatch } from '../../../src/node/api/blob-batch.ts'
 import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
-import { BATCH_BYTES_MAX } from '../../../src/wire/api.ts'
-import { digestBytes, sha256, type Digest } from '../../../src/wire/digest.ts'
+import { BATCH_BYTES_MAX } from '../../../src/wire/api/api.ts'
+import { digestBytes, sha256, type Digest } from '../../../src/wire/core/digest.ts'
 
 const BLOBS = [0, 1, 39, 40, 700, 3000].map((size, at) => Buffer.alloc(size, at))
 

@@ -1,6 +1,7 @@
 /** The API on its socket: what it answers by itself, before anybody is asked. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
+import { connect } from 'node:net'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
@@ -10,8 +11,8 @@ import type { ApiBackend } from '../../../src/node/api/http-server.ts'
 import { lateApi } from '../../../src/node/api/late-api.ts'
 import { listenOnSocket } from '../../../src/node/api/unix-socket.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import { BATCH_CONTENT_TYPE, Problem } from '../../../src/wire/api.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { BATCH_CONTENT_TYPE, Problem } from '../../../src/wire/api/api.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { log, temporaryDirectory } from '../../store/support.ts'
 
 const unasked = (): never => assert.fail('nobody is to be asked')
@@ -60,8 +61,28 @@ async function openNode(parts: Partial<ApiBackend> = {}) {
   const dispatcher = new Agent({ connect: { socketPath: path } })
   stack.defer(() => dispatcher.close())
   const opened = stack.move()
-  return { dispatcher, [Symbol.asyncDispose]: () => opened.disposeAsync() }
+  return { dispatcher, path, [Symbol.asyncDispose]: () => opened.disposeAsync() }
 }
+
+test('http-server: a client that leaves during an upload causes no error in the log', async () => {
+  const errors: string[] = []
+  const [admitted, closed] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()]
+  await using node = await openNode({
+    log: pino({ level: 'error' }, { write: (line) => void errors.push(line) }),
+    async admit({ request: incoming }) {
+      incoming.once('close', closed.resolve)
+      admitted.resolve()
+    },
+  })
+  const socket = connect(node.path)
+  const headers = `host: mesh\r\ncontent-type: ${BATCH_CONTENT_TYPE}\r\ncontent-length: 99`
+  socket.write(`POST /api/blobs HTTP/1.1\r\n${headers}\r\n\r\nx`)
+  await admitted.promise
+  socket.destroy()
+  await closed.promise
+  await (await request('http://mesh/api/pins', { dispatcher: node.dispatcher })).body.dump()
+  assert.deepEqual(errors, [])
+})
 
 test('http-server: what is no JSON is refused where JSON is taken', async () => {
   await using node = await openNode()

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { JobTally } from '../../../src/node/coordinator/driver/job-tally.ts'
-import type { Fact } from '../../../src/wire/facts.ts'
+import type { Fact } from '../../../src/wire/work/journal-records.ts'
 import { openMetrics, type MetricsSource } from '../../../src/node/api/metrics.ts'
 import { rootMetrics } from '../../../src/node/roots/root-metrics.ts'
 

@@ -14,9 +14,13 @@ import { PeerBook } from '../../../src/node/blobs/peer-book.ts'
 import { openTlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { Tokens } from '../../../src/node/blobs/tokens.ts'
 import { loopbackId } from '../../../src/node/process/loopback-id.ts'
-import { mintToken, TOKEN_MS } from '../../../src/wire/access-token.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { isSignedByItself, signRecord, type PeerFacts } from '../../../src/wire/peer-record.ts'
+import { mintToken, TOKEN_MS } from '../../../src/wire/trust/access-token.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import {
+  isSignedByItself,
+  signRecord,
+  type PeerFacts,
+} from '../../../src/wire/trust/peer-record.ts'
 import { lacks } from '../../support/needs.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { never } from '../hosts.ts'

@@ -4,8 +4,8 @@ import { chmodSync, rmSync, writeFileSync } from 'node:fs'
 import { test, type TestContext } from 'node:test'
 import { checkBlobs } from '../../../src/node/blobs/look-after-blobs.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import { sha256, type Digest } from '../../../src/wire/digest.ts'
-import { encodeTree, type Entry } from '../../../src/wire/tree.ts'
+import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
+import { encodeTree, type Entry } from '../../../src/wire/core/tree.ts'
 import { StepClock, log, never, temporaryDirectory } from '../../store/support.ts'
 
 interface Place {

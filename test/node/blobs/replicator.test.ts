@@ -9,8 +9,8 @@ import {
   type Missing,
   type Route,
 } from '../../../src/node/blobs/copy-routes.ts'
-import type { CopyReason } from '../../../src/wire/copies.ts'
-import type { Entry } from '../../../src/wire/tree.ts'
+import type { CopyReason } from '../../../src/wire/blobs/copies.ts'
+import type { Entry } from '../../../src/wire/core/tree.ts'
 import { fileEntry } from '../../scheduler/samples.ts'
 import { never, StepClock, turnOver } from '../../store/support.ts'
 import { replicatorOn } from '../../support/replicator.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { BucketQueue } from '../../../src/node/coordinator/blobs/bucket-queue.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 
 const output = (at: number) => ({ kind: 'dir', digest: sha256(String(at)), size: 1 }) as const
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { KeeperGoal } from '../../../src/node/caches/keeper-goal.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { StepClock, turnOver } from '../../store/support.ts'
 import { replicatorOn } from '../../support/replicator.ts'
 

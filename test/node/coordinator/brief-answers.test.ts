@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { eventsOf } from '../../../src/node/coordinator/driver/event-feed.ts'
-import { DryRun } from '../../../src/wire/api.ts'
+import { DryRun } from '../../../src/wire/api/api.ts'
 import { derivation } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
 

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { requestView } from '../../../src/scheduler/explain/views.ts'
 import { coordinatorAnswer } from '../../../src/node/coordinator/calls/coordinator-answer.ts'
 import { encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { Owner, REQUEST_TEXT_MAX } from '../../../src/wire/work-messages.ts'
+import { Owner, REQUEST_TEXT_MAX } from '../../../src/wire/work/work-messages.ts'
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
 

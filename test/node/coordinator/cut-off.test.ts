@@ -4,7 +4,7 @@ import { test, type TestContext } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { CUT_OFF_MS } from '../../../src/node/coordinator/uplink/uplink-session.ts'
-import { Status } from '../../../src/wire/api.ts'
+import { Status } from '../../../src/wire/api/api.ts'
 import { mesh, ownClient, startNode, type NodeHere } from '../nodes-here.ts'
 import { signerOf } from '../../wire/samples.ts'
 

@@ -1,7 +1,7 @@
 /** What a node does for others is not for its own account, so it is counted: once, and only what it was given. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work-messages.ts'
+import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import { derivation, peerOf } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
 

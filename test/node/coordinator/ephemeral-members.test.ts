@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EphemeralMembers } from '../../../src/node/coordinator/fleet/ephemeral-members.ts'
-import { DrainView } from '../../../src/wire/api.ts'
+import { DrainView } from '../../../src/wire/api/api.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
 import { registrarOf, rootOf, tokenOf } from '../trust/meshes.ts'

@@ -7,7 +7,7 @@ import { Level } from 'level'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
 import { CACHE, openLevel } from '../../../src/store/open-level.ts'
 import { encodeCbor } from '../../../src/wire/codec/cbor.ts'
-import type { Fact } from '../../../src/wire/facts.ts'
+import type { Fact } from '../../../src/wire/work/journal-records.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 
 /** Facts that can be told apart, of some size that does not compress. */

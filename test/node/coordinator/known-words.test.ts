@@ -7,7 +7,7 @@ import {
   FEATURE_TREE,
   FEATURE_VM,
   type SyncMessage,
-} from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/work/work-messages.ts'
 import { environment } from '../../scheduler/samples.ts'
 
 const told = (outcome: SyncMessage['finished'][number]['outcome']): SyncMessage => ({

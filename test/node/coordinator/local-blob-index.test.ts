@@ -10,12 +10,21 @@ import { BlobLookups } from '../../../src/gossip/blob-lookups.ts'
 import { PARTIAL_MS, SWARM_PEERS_MAX } from '../../../src/gossip/swarm-tracker.ts'
 import { openPeerLink, type PeerLink } from '../../../src/node/links/peer-link.ts'
 import { LocalBlobIndex } from '../../../src/node/coordinator/blobs/local-blob-index.ts'
-import { Announced, ANNOUNCED_MS, ANNOUNCEMENT_ITEMS_MAX } from '../../../src/wire/announcement.ts'
+import {
+  Announced,
+  ANNOUNCED_MS,
+  ANNOUNCEMENT_ITEMS_MAX,
+} from '../../../src/wire/core/announcement.ts'
 import { encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { sha256, type BlobRef } from '../../../src/wire/digest.ts'
-import type { PeerRecord } from '../../../src/wire/peer-record.ts'
-import type { Entry } from '../../../src/wire/tree.ts'
-import { Done, BlobLocations, type Call, type Question } from '../../../src/wire/work-messages.ts'
+import { sha256, type BlobRef } from '../../../src/wire/core/digest.ts'
+import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
+import type { Entry } from '../../../src/wire/core/tree.ts'
+import {
+  Done,
+  BlobLocations,
+  type Call,
+  type Question,
+} from '../../../src/wire/work/work-messages.ts'
 import { log, random, StepClock, turnOver } from '../../store/support.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
 import { hello, never } from '../hosts.ts'

@@ -2,8 +2,15 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { DrainView, JobView, NodeView, RequestView, Top, Undrained } from '../../../src/wire/api.ts'
-import { SlotsView } from '../../../src/wire/slots.ts'
+import {
+  DrainView,
+  JobView,
+  NodeView,
+  RequestView,
+  Top,
+  Undrained,
+} from '../../../src/wire/api/api.ts'
+import { SlotsView } from '../../../src/wire/machines/slots.ts'
 import { forgetNodes } from '../../../src/node/coordinator/fleet/forget-nodes.ts'
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'

@@ -5,7 +5,7 @@ import { pino } from 'pino'
 import { sleep } from '../../../src/base/clock.ts'
 import { RootFinder } from '../../../src/node/coordinator/uplink/root-finder.ts'
 import type { PeerLink } from '../../../src/node/links/peer-link.ts'
-import type { RootList } from '../../../src/wire/roots.ts'
+import type { RootList } from '../../../src/wire/trust/roots.ts'
 import { PEER_ID } from '../../cli/fake-daemon.ts'
 import { StepClock, temporaryDirectory } from '../../store/support.ts'
 

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Unshared } from '../../../src/node/coordinator/uplink/unshared.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { countersignResult, signResult, type SignedResult } from '../../../src/wire/result.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { countersignResult, signResult, type SignedResult } from '../../../src/wire/jobs/result.ts'
 import { OWNER, RESULT, signerOf } from '../../wire/samples.ts'
 
 function resultOf(builder: string): SignedResult {

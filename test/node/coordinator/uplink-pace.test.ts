@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { UplinkSession } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
-import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work-messages.ts'
+import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work/work-messages.ts'
 
 const outcomeOf = (attempt: string): FinishedAttempt => ({
   attempt,

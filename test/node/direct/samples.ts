@@ -1,17 +1,17 @@
 /** A direct job, and the lease of a slot for it. */
 import assert from 'node:assert/strict'
 import type { OutgoingJob } from '../../../src/node/direct/worker-link.ts'
-import { encodeAction, makeAction } from '../../../src/wire/action.ts'
+import { encodeAction, makeAction } from '../../../src/wire/jobs/action.ts'
 import {
   DEFAULT_LIMITS,
   jobKey,
   resolveDerivation,
   type Derivation,
-} from '../../../src/wire/derivation.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { shapeOf } from '../../../src/wire/direct.ts'
-import { SLOT_VARIABLE } from '../../../src/wire/slot-leases.ts'
-import type { Lease } from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/jobs/derivation.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { shapeOf } from '../../../src/wire/jobs/direct.ts'
+import { SLOT_VARIABLE } from '../../../src/wire/work/slot-leases.ts'
+import type { Lease } from '../../../src/wire/work/work-messages.ts'
 import { derivation, LINUX } from '../../scheduler/samples.ts'
 import { OWNER } from '../../wire/samples.ts'
 

@@ -7,10 +7,10 @@ import {
   DEFAULT_NEEDS,
   jobKey,
   type Derivation,
-} from '../../../src/wire/derivation.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { openResult } from '../../../src/wire/result.ts'
-import { LEASE_MS } from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/jobs/derivation.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { openResult } from '../../../src/wire/jobs/result.ts'
+import { LEASE_MS } from '../../../src/wire/work/work-messages.ts'
 import { until } from '../../build/builds.ts'
 import { never } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'

@@ -8,8 +8,8 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { ImageApi } from '../../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
 import { Images, type ImageFact } from '../../../src/scheduler/state/images.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { IMAGES_MAX, type ImageOrder } from '../../../src/wire/images.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { IMAGES_MAX, type ImageOrder } from '../../../src/wire/images/images.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 
 const order = (content: string, more: Partial<ImageOrder> = {}): ImageOrder => ({

@@ -13,10 +13,14 @@ import {
 import type { WantedPull } from '../../../src/node/coordinator/pulls/puller.ts'
 import { accessTo } from '../../../src/node/coordinator/pulls/registry-access.ts'
 import { Images, type ImageFact } from '../../../src/scheduler/state/images.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { obtainImage, type ImageCalls, type PullState } from '../../../src/wire/image-pull.ts'
-import { registryReferenceOf } from '../../../src/wire/image-reference.ts'
-import type { ImageOrder } from '../../../src/wire/images.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import {
+  obtainImage,
+  type ImageCalls,
+  type PullState,
+} from '../../../src/wire/images/image-pull.ts'
+import { registryReferenceOf } from '../../../src/wire/images/image-reference.ts'
+import type { ImageOrder } from '../../../src/wire/images/images.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 import { log, StepClock } from '../../store/support.ts'
 

@@ -17,7 +17,7 @@ import {
   type DesiredMessage,
   type HelloMessage,
   type SyncMessage,
-} from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/work/work-messages.ts'
 import { log, StepClock, turnOver } from '../../store/support.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
 import { hello, never, until } from '../hosts.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { firstCertainRecord, tailStart } from '../../../src/node/logs/tail-start.ts'
-import { encodeLogRecord, type LogStream } from '../../../src/wire/log-record.ts'
+import { encodeLogRecord, type LogStream } from '../../../src/wire/logs/log-record.ts'
 
 const record = (text: string | Uint8Array, stream: LogStream = 'stdout'): Buffer =>
   Buffer.from(encodeLogRecord({ stream, atMs: 0, bytes: Buffer.from(text) }))

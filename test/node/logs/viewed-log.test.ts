@@ -10,8 +10,8 @@ import {
   LogDecoder,
   type LogRecord,
   type LogStream,
-} from '../../../src/wire/log-record.ts'
-import type { LogView } from '../../../src/wire/log-view.ts'
+} from '../../../src/wire/logs/log-record.ts'
+import type { LogView } from '../../../src/wire/logs/log-view.ts'
 import { ManualClock } from '../manual-clock.ts'
 
 const clock = systemClock()

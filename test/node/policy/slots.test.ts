@@ -1,7 +1,7 @@
 /** One machine between the builds of the mesh, those beside it, and its owner. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { PolicyWire } from '../../../src/wire/policy.ts'
+import type { PolicyWire } from '../../../src/wire/machines/policy.ts'
 import type { Decision } from '../../../src/node/config/policy.ts'
 import { TakerPool } from '../../../src/node/worker/local-takers.ts'
 import { Slots } from '../../../src/node/worker/slots.ts'

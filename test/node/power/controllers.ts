@@ -7,7 +7,7 @@ import { createServer, type Server } from 'node:https'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
 import { until } from '../../../scripts/cluster.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { freePort } from '../../e2e/meshes.ts'
 
 export interface Bmc {

@@ -2,10 +2,15 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { DrainView } from '../../../src/wire/api.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import { ImageView } from '../../../src/wire/images.ts'
-import { MachineView, PowerView, PowerWork, ScaleView } from '../../../src/wire/machines.ts'
+import { DrainView } from '../../../src/wire/api/api.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { ImageView } from '../../../src/wire/images/images.ts'
+import {
+  MachineView,
+  PowerView,
+  PowerWork,
+  ScaleView,
+} from '../../../src/wire/machines/machines.ts'
 import { makeBoxKeys } from '../../../src/wire/trust/sealed-box.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
 import { derivation, peerOf } from '../../scheduler/samples.ts'

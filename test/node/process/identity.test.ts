@@ -8,8 +8,8 @@ import { generateKeyPairFromSeed } from '@libp2p/crypto/keys'
 import { peerIdFromPrivateKey } from '@libp2p/peer-id'
 import { systemRandom } from '../../../src/base/random.ts'
 import { identityOf, openIdentity } from '../../../src/node/process/identity.ts'
-import { PeerId } from '../../../src/wire/names.ts'
-import { publicKeyOf } from '../../../src/wire/signature.ts'
+import { PeerId } from '../../../src/wire/core/names.ts'
+import { publicKeyOf } from '../../../src/wire/core/signature.ts'
 
 const random = systemRandom()
 

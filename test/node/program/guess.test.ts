@@ -8,7 +8,7 @@ import { systemClock } from '../../../src/base/clock.ts'
 import type { ConfigIo } from '../../../src/node/config/config-io.ts'
 import { resolveConfig } from '../../../src/node/config/resolve-config.ts'
 import { guessEnv } from '../../../src/node/program/guess/guess-env.ts'
-import { EnvironmentJson } from '../../../src/wire/environment.ts'
+import { EnvironmentJson } from '../../../src/wire/jobs/environment.ts'
 import { makeRoot } from '../../build/probe/roots.ts'
 
 const IO: ConfigIo = {

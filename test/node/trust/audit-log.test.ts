@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { z } from 'zod'
 import { AuditLog } from '../../../src/node/trust/audit-log.ts'
 import type { Principal } from '../../../src/node/trust/principals.ts'
-import { Deed, DeedQuery } from '../../../src/wire/deeds.ts'
+import { Deed, DeedQuery } from '../../../src/wire/trust/audit-entries.ts'
 import { log, StepClock, temporaryDirectory } from '../../store/support.ts'
 import { Bench } from '../owner-bench.ts'
 

@@ -8,11 +8,11 @@ import {
   withTags,
 } from '../../../src/node/trust/link-rules.ts'
 import { standingOf, TRUSTED, type Standing } from '../../../src/node/trust/standing.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
-import type { PeerRecord } from '../../../src/wire/peer-record.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
 import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
-import { Call, type SyncMessage } from '../../../src/wire/work-messages.ts'
+import { Call, type SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import { derivation, environment, peerOf, requestWire } from '../../scheduler/samples.ts'
 import { rolesFor } from '../../wire/trust/role-table.ts'
 import {

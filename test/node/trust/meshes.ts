@@ -12,9 +12,9 @@ import { writeMembership, type Membership } from '../../../src/node/trust/member
 import type { Registrar } from '../../../src/node/trust/registrar.ts'
 import { localState } from '../../../src/node/roots/local-state.ts'
 import { openTrust, type Trust } from '../../../src/node/trust/trust.ts'
-import type { Signer } from '../../../src/wire/signature.ts'
+import type { Signer } from '../../../src/wire/core/signature.ts'
 import { openCertificate } from '../../../src/wire/trust/certificate.ts'
-import type { TokenOrder } from '../../../src/wire/trust/members.ts'
+import type { TokenOrder } from '../../../src/wire/api/members.ts'
 
 const HOUR_MS = 3600_000
 export const log = pino({ level: 'silent' })

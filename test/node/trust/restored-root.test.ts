@@ -6,7 +6,7 @@ import { z } from 'zod'
 import { until } from '../../../scripts/cluster.ts'
 import { identityDirectory } from '../../../src/node/process/identity.ts'
 import { exportAuthority } from '../../../src/node/trust/authority-key.ts'
-import { MemberView } from '../../../src/wire/trust/members.ts'
+import { MemberView } from '../../../src/wire/api/members.ts'
 import { machine } from '../machine-here.ts'
 import { mesh, ownClient, startNode, tokenFrom } from '../nodes-here.ts'
 

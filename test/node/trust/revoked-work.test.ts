@@ -10,11 +10,11 @@ import { followRevocations } from '../../../src/node/coordinator/driver/follow-r
 import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
 import type { Trust } from '../../../src/node/trust/trust.ts'
 import { isTrusted } from '../../../src/store/results/action-cache.ts'
-import { countersignResult, signResult, type SignedResult } from '../../../src/wire/result.ts'
-import type { Signer } from '../../../src/wire/signature.ts'
-import { Revoked } from '../../../src/wire/trust/members.ts'
+import { countersignResult, signResult, type SignedResult } from '../../../src/wire/jobs/result.ts'
+import type { Signer } from '../../../src/wire/core/signature.ts'
+import { Revoked } from '../../../src/wire/api/members.ts'
 import { ROLES } from '../../../src/wire/trust/roles.ts'
-import type { FinishedAttempt } from '../../../src/wire/work-messages.ts'
+import type { FinishedAttempt } from '../../../src/wire/work/work-messages.ts'
 import {
   derivation,
   environment,

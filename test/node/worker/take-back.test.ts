@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
 import { TakeBack } from '../../../src/node/worker/take-back.ts'
-import type { Doubt } from '../../../src/wire/doubt.ts'
+import type { Doubt } from '../../../src/wire/jobs/invalidation.ts'
 import { log, StepClock, turnOver } from '../../store/support.ts'
 
 interface Scene {

@@ -4,10 +4,10 @@
  * is not there yet; a write under way may or may not have made it.
  */
 import type { Timer } from '../../../src/base/clock.ts'
-import type { Digest } from '../../../src/wire/digest.ts'
-import type { Fact } from '../../../src/wire/facts.ts'
-import type { ActionResult } from '../../../src/wire/result.ts'
-import type { SyncMessage } from '../../../src/wire/work-messages.ts'
+import type { Digest } from '../../../src/wire/core/digest.ts'
+import type { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { ActionResult } from '../../../src/wire/jobs/result.ts'
+import type { SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import type { Effect, Event, Moment } from '../../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { seenBy } from '../../scheduler/samples.ts'

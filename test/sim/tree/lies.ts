@@ -1,5 +1,5 @@
 /** What a lying node says to its parent: old messages again, and outcomes of attempts that it never had. */
-import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work-messages.ts'
+import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import { sha } from '../../scheduler/samples.ts'
 import type { Machine } from './machine.ts'
 import type { TreeWorld } from './world.ts'

@@ -1,9 +1,9 @@
 /** What travels between the nodes of a simulated tree: the messages of `/mesh/work/1`, with the few calls that matter here. */
 import type { Below } from '../../../src/scheduler/state/members.ts'
-import type { Digest } from '../../../src/wire/digest.ts'
-import type { RequestWire } from '../../../src/wire/facts.ts'
-import type { SignedResult } from '../../../src/wire/result.ts'
-import type { DesiredMessage, SyncMessage } from '../../../src/wire/work-messages.ts'
+import type { Digest } from '../../../src/wire/core/digest.ts'
+import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
+import type { SignedResult } from '../../../src/wire/jobs/result.ts'
+import type { DesiredMessage, SyncMessage } from '../../../src/wire/work/work-messages.ts'
 
 /** What a child asks. */
 export type Question =

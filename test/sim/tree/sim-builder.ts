@@ -3,11 +3,11 @@
  * until they are acknowledged. It takes and says what `src/build/worker.ts` does, and dies with its daemon.
  */
 import type { Timer } from '../../../src/base/clock.ts'
-import { decodeAction, type Action } from '../../../src/wire/action.ts'
-import { sha256, type Digest } from '../../../src/wire/digest.ts'
-import type { Environment } from '../../../src/wire/environment.ts'
-import type { ActionResult } from '../../../src/wire/result.ts'
-import type { Entry } from '../../../src/wire/tree.ts'
+import { decodeAction, type Action } from '../../../src/wire/jobs/action.ts'
+import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
+import type { Environment } from '../../../src/wire/jobs/environment.ts'
+import type { ActionResult } from '../../../src/wire/jobs/result.ts'
+import type { Entry } from '../../../src/wire/core/tree.ts'
 import type {
   AttemptOutcome,
   DesiredMessage,
@@ -16,7 +16,7 @@ import type {
   Limits,
   RunningAttempt,
   SyncMessage,
-} from '../../../src/wire/work-messages.ts'
+} from '../../../src/wire/work/work-messages.ts'
 import { fileEntry, sha, sourceOf } from '../../scheduler/samples.ts'
 import { behaviourOf, SLOW_MS, type Behaviour } from '../sim-worker.ts'
 import type { Building, Machine } from './machine.ts'

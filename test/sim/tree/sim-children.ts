@@ -1,6 +1,6 @@
 /** The children of a simulated node, and its own worker: what `src/node/coordinator/children/children.ts` does, in virtual time. */
 import { desiredMessage } from '../../../src/node/coordinator/children/desired-message.ts'
-import { FEATURE_REFUSE, FEATURE_TREE } from '../../../src/wire/work-messages.ts'
+import { FEATURE_REFUSE, FEATURE_TREE } from '../../../src/wire/work/work-messages.ts'
 import type { Driver } from './driver.ts'
 import type { Machine } from './machine.ts'
 import type { Answer, Message, Question } from './messages.ts'

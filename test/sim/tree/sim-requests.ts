@@ -1,6 +1,6 @@
 /** Who answers for a request: what `src/node/coordinator/tree-coordinator.ts` decides, in virtual time. */
 import { programsIn } from '../../../src/node/coordinator/queries/dry-run.ts'
-import type { RequestWire } from '../../../src/wire/facts.ts'
+import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { Driver } from './driver.ts'
 import type { Machine } from './machine.ts'
 import type { Answer, Question } from './messages.ts'

@@ -8,7 +8,7 @@ import {
   objection,
   UplinkSession,
 } from '../../../src/node/coordinator/uplink/uplink-session.ts'
-import { WorkMessage, type DesiredMessage } from '../../../src/wire/work-messages.ts'
+import { WorkMessage, type DesiredMessage } from '../../../src/wire/work/work-messages.ts'
 import { Calls } from './calls.ts'
 import type { Driver } from './driver.ts'
 import { Liar } from './lies.ts'

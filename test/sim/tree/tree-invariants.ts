@@ -1,7 +1,7 @@
 /** What must hold in a simulated tree: after every event at the node that it happened at, in every message, and at the end. */
-import type { Digest } from '../../../src/wire/digest.ts'
-import type { ActionResult } from '../../../src/wire/result.ts'
-import type { DesiredMessage, Lease } from '../../../src/wire/work-messages.ts'
+import type { Digest } from '../../../src/wire/core/digest.ts'
+import type { ActionResult } from '../../../src/wire/jobs/result.ts'
+import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import { isLive, type Request, type Step } from '../../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../../src/scheduler/state/node-entry.ts'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'

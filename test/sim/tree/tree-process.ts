@@ -1,7 +1,7 @@
 /** One life of the daemon of a simulated machine: scheduler and journal, children, own worker, way up. */
-import type { Digest } from '../../../src/wire/digest.ts'
+import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { Effect } from '../../../src/scheduler/state/events.ts'
-import { HEARTBEAT_MS } from '../../../src/wire/work-messages.ts'
+import { HEARTBEAT_MS } from '../../../src/wire/work/work-messages.ts'
 import { Driver, type Outward } from './driver.ts'
 import type { Machine } from './machine.ts'
 import type { Answer, Question } from './messages.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { derivedId } from '../../../src/base/random.ts'
-import type { Derivation } from '../../../src/wire/derivation.ts'
+import type { Derivation } from '../../../src/wire/jobs/derivation.ts'
 import { derivation, requestId, requestWire } from '../../scheduler/samples.ts'
 import type { Plan } from '../workload.ts'
 import { runFarm } from './farm.ts'

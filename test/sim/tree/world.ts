@@ -1,9 +1,9 @@
 /** What the parts of a simulated tree see of the whole. */
 import type { z } from 'zod'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
-import type { Fact } from '../../../src/wire/facts.ts'
-import type { ActionResult, SignedResult } from '../../../src/wire/result.ts'
-import type { DesiredMessage, Lease } from '../../../src/wire/work-messages.ts'
+import type { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
+import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import type { Random } from '../../../src/base/random.ts'
 import type { Dice } from '../dice.ts'
 import type { SimClock } from '../sim-clock.ts'

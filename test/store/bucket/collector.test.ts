@@ -5,7 +5,7 @@ import { test } from 'node:test'
 import { hasCode } from '../../../src/base/errors.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { usedBytesOf } from '../../../src/store/bucket/collect-plan.ts'
-import { sha256, type BlobRef } from '../../../src/wire/digest.ts'
+import { sha256, type BlobRef } from '../../../src/wire/core/digest.ts'
 import { never } from '../support.ts'
 import { memoryObjects, openNode, type BucketNode } from './memory-objects.ts'
 

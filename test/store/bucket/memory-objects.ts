@@ -11,7 +11,7 @@ import { BucketWriter } from '../../../src/store/bucket/bucket-writer.ts'
 import type { ObjectStore } from '../../../src/store/bucket/object-store.ts'
 import { openPackIndex } from '../../../src/store/bucket/pack-index.ts'
 import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
-import type { BlobRef } from '../../../src/wire/digest.ts'
+import type { BlobRef } from '../../../src/wire/core/digest.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { log, never, temporaryDirectory } from '../support.ts'
 

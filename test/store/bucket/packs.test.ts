@@ -3,8 +3,13 @@ import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
-import { encodeRecord, Hold, PackHead, PIECE_BYTES } from '../../../src/wire/bucket-format.ts'
-import { refOfBytes, sha256 } from '../../../src/wire/digest.ts'
+import {
+  encodeRecord,
+  Hold,
+  PackHead,
+  PIECE_BYTES,
+} from '../../../src/wire/caches/bucket-format.ts'
+import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { memoryObjects, openNode } from './memory-objects.ts'
 
 const QUOTA = 2 ** 30

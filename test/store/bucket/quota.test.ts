@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { BucketQuota } from '../../../src/store/bucket/bucket-quota.ts'
-import { QUOTA_BYTES_DEFAULT } from '../../../src/wire/bucket.ts'
+import { QUOTA_BYTES_DEFAULT } from '../../../src/wire/blobs/bucket.ts'
 
 test('bucket quota: a root that has just started can raise it, but not lower or confirm it', () => {
   const quota = new BucketQuota(3)

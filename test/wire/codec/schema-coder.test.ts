@@ -12,9 +12,9 @@ import {
   encodeObject,
   parseWith,
 } from '../../../src/wire/codec/cbor.ts'
-import { Fact } from '../../../src/wire/facts.ts'
+import { Fact } from '../../../src/wire/work/journal-records.ts'
 import { coderOf } from '../../../src/wire/codec/schema-coder.ts'
-import { WorkMessage } from '../../../src/wire/work-messages.ts'
+import { WorkMessage } from '../../../src/wire/work/work-messages.ts'
 import { mutateCbor } from '../../fuzz/mutate-cbor.ts'
 import { FACTS, MESSAGES } from '../../fuzz/samples.ts'
 import { Dice } from '../../sim/dice.ts'

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict'
 import { createPrivateKey } from 'node:crypto'
 import { test } from 'node:test'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { openCertificate, signCertificate } from '../../../src/wire/trust/certificate.ts'
 import { Greeting, GreetingAnswer } from '../../../src/wire/trust/greeting.ts'
 import {

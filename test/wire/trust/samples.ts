@@ -1,9 +1,9 @@
 /** A mesh on paper: its authorities, a member, and one statement of each kind. */
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { signCertificate, type Certificate } from '../../../src/wire/trust/certificate.ts'
 import type { Proof } from '../../../src/wire/trust/proof.ts'
 import { signTrustFact, type TrustFact } from '../../../src/wire/trust/trust-fact.ts'
-import type { Signer } from '../../../src/wire/signature.ts'
+import type { Signer } from '../../../src/wire/core/signature.ts'
 import { signerOf } from '../samples.ts'
 
 export const HOUR_MS = 3600_000

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import type { Signer } from '../../../src/wire/signature.ts'
-import { signObject } from '../../../src/wire/signed-object.ts'
+import type { Signer } from '../../../src/wire/core/signature.ts'
+import { signObject } from '../../../src/wire/core/signed-object.ts'
 import {
   Certificate,
   CERTIFICATE_BYTES_MAX,

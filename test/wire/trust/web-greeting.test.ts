@@ -1,7 +1,7 @@
 /** The first words over HTTPS hold for one server and one question. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { sha256 } from '../../../src/wire/digest.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import {
   answerGreeting,
   hearAnswer,

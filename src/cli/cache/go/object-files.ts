@@ -5,7 +5,7 @@ import { dirname, join } from 'node:path'
 import { MeshError } from '../../../base/errors.ts'
 import { diskSpaceNow } from '../../../io/fs/disk-space.ts'
 import { ifThere } from '../../../io/fs/if-there.ts'
-import { Hasher, isDigest, sha256, type Digest } from '../../../wire/digest.ts'
+import { Hasher, isDigest, sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { Run } from './generations.ts'
 
 /** Beside an object: for its entry, and for what others write meanwhile. */

@@ -3,9 +3,9 @@
  * waits as long as it does. So whatever is wrong with settings, disk or network is only a line on stderr.
  */
 import { MeshError, messageOf } from '../../../base/errors.ts'
-import type { Arguments } from '../../invocation/command.ts'
-import { printJson, printLines, type Context } from '../../invocation/context.ts'
-import { printableLine } from '../../text/style.ts'
+import type { Arguments } from '../../../client/invocation/command.ts'
+import { printJson, printLines, type Context } from '../../../client/invocation/context.ts'
+import { printableLine } from '../../../client/text/style.ts'
 import { givenUrl, openEndpoint } from './endpoint.ts'
 import { openLocalCache, type LocalCache } from './local-cache.ts'
 import type { GoObject } from './object-files.ts'

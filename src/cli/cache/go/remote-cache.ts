@@ -9,7 +9,7 @@ import { orAborted } from '../../../base/or-aborted.ts'
 import { shortened } from '../../../base/shortened.ts'
 import { formatSize, plural } from '../../../base/units.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
-import { VALUE_BYTES_MAX } from '../../../wire/caches.ts'
+import { VALUE_BYTES_MAX } from '../../../wire/caches/caches.ts'
 import type { Endpoint } from './endpoint.ts'
 import type { GoObject, Incoming } from './object-files.ts'
 

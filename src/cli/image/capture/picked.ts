@@ -5,7 +5,7 @@
 import { lstatSync, readdirSync, readlinkSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode, MeshError } from '../../../base/errors.ts'
-import { IMAGE_ENTRIES_MAX } from '../../../wire/images.ts'
+import { IMAGE_ENTRIES_MAX } from '../../../wire/images/images.ts'
 
 /** As the kernel does. */
 const LINKS_MAX = 40

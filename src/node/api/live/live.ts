@@ -7,7 +7,7 @@
  */
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { sha256 } from '../../../wire/digest.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
 import type { Caller } from '../../trust/principals.ts'
 import { Feed, type Questions } from './feed.ts'
 

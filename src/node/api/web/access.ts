@@ -9,7 +9,7 @@ import * as z from 'zod'
 import { MeshError } from '../../../base/errors.ts'
 import type { Random } from '../../../base/random.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { sha256, type Digest } from '../../../wire/digest.ts'
+import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import {
   ANY_QUESTION,
   PASS_PREFIX,

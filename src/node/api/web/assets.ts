@@ -2,7 +2,7 @@
 import { promisify } from 'node:util'
 import { brotliCompress, constants, gzip } from 'node:zlib'
 import { readDashboard } from '../../../install/dashboard-files.ts'
-import { sha256 } from '../../../wire/digest.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
 
 const QUALITY = { [constants.BROTLI_PARAM_QUALITY]: 9 }
 

@@ -1,6 +1,6 @@
 /** Renders a log as plain text for browsers, without terminal control sequences. */
 import { stripVTControlCharacters } from 'node:util'
-import { LogDecoder } from '../../../wire/log-record.ts'
+import { LogDecoder } from '../../../wire/logs/log-record.ts'
 
 export async function* logText(log: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const records = new LogDecoder()

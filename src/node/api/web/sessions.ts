@@ -10,7 +10,7 @@ import { MeshError } from '../../../base/errors.ts'
 import { forgetOldest } from '../../../base/oldest.ts'
 import type { Random } from '../../../base/random.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
-import { DigestHex, sha256, type Digest } from '../../../wire/digest.ts'
+import { DigestHex, sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { Caller, Principals } from '../../trust/principals.ts'
 import type { SharedLogins } from './shared-logins.ts'
 

@@ -11,8 +11,12 @@ import type { Clock } from '../../../base/clock.ts'
 import type { Random } from '../../../base/random.ts'
 import { Alarm } from '../../../io/async/alarm.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
-import { sha256, type Digest } from '../../../wire/digest.ts'
-import { Login, LOGINS_PER_CALL_MAX, type EndpointCall } from '../../../wire/endpoint-messages.ts'
+import { sha256, type Digest } from '../../../wire/core/digest.ts'
+import {
+  Login,
+  LOGINS_PER_CALL_MAX,
+  type EndpointCall,
+} from '../../../wire/caches/endpoint-messages.ts'
 import type { EndpointLinks } from '../../caches/endpoint-links.ts'
 
 /** Beyond this number, the logins that expire first are dropped. */

@@ -16,11 +16,11 @@ import {
   type BucketState,
   type BucketTurn,
   type BucketWork,
-} from '../../../wire/bucket.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { ActionResult } from '../../../wire/result.ts'
+} from '../../../wire/blobs/bucket.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { ActionResult } from '../../../wire/jobs/result.ts'
 import { asEntry } from '../../../store/whole-entries.ts'
-import type { Entry } from '../../../wire/tree.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { Restoration } from '../../state/restoration.ts'
 import { checkSpeaksFor } from '../../trust/speaks-for.ts'

@@ -4,9 +4,9 @@
  */
 import { COPY_TRIES_MAX, copyRetryMs } from '../../../base/copy-retry.ts'
 import { remember } from '../../../base/oldest.ts'
-import { BATCH_ENTRIES_MAX, type Saved } from '../../../wire/bucket.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import type { Entry } from '../../../wire/tree.ts'
+import { BATCH_ENTRIES_MAX, type Saved } from '../../../wire/blobs/bucket.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
 
 const WAITING_MAX = 100_000
 const RECENT_MAX = 100_000

@@ -1,9 +1,9 @@
 /** Looks up the outputs and logs of Nix and Guix builds by the store paths that their derivations name. */
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
-import { BUILTIN_STORE } from '../../../wire/derivation.ts'
-import type { BlobRef } from '../../../wire/digest.ts'
-import type { ActionResult } from '../../../wire/result.ts'
-import type { ObjectPlaces } from '../../../wire/store-objects.ts'
+import { BUILTIN_STORE } from '../../../wire/jobs/derivation.ts'
+import type { BlobRef } from '../../../wire/core/digest.ts'
+import type { ActionResult } from '../../../wire/jobs/result.ts'
+import type { ObjectPlaces } from '../../../wire/jobs/store-objects.ts'
 import type { Driver } from '../driver/driver.ts'
 import { isDerivation } from '../../../nix/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'

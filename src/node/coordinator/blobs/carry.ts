@@ -1,9 +1,9 @@
 /** The coordinator's route for copies between other nodes: the store node pulls them, or a holder pushes them. */
 import { messageOf } from '../../../base/errors.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import { blobOf, type Entry } from '../../../wire/tree.ts'
-import type { Call, Done } from '../../../wire/work-messages.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import { blobOf, type Entry } from '../../../wire/core/tree.ts'
+import type { Call, Done } from '../../../wire/work/work-messages.ts'
 import { allMissing, NO_STORE, type Route } from '../../blobs/copy-routes.ts'
 
 /** Providers that a store node is told of at once. */

@@ -2,7 +2,7 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { Pins } from '../../../store/retention/pins.ts'
-import type { Call, Done } from '../../../wire/work-messages.ts'
+import type { Call, Done } from '../../../wire/work/work-messages.ts'
 
 /**
  * Images that `owner` named before and does not name now are let go; pins of people stay as they are. The

@@ -10,11 +10,11 @@ import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { State } from '../../../scheduler/state/state.ts'
-import { entriesOf } from '../../../wire/derivation.ts'
-import { SetDigest } from '../../../wire/set-digest.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import { blobOf, type Entry } from '../../../wire/tree.ts'
-import { KEEP_CHANGES_MAX, type Call, type Done } from '../../../wire/work-messages.ts'
+import { entriesOf } from '../../../wire/jobs/derivation.ts'
+import { SetDigest } from '../../../wire/core/set-digest.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import { blobOf, type Entry } from '../../../wire/core/tree.ts'
+import { KEEP_CHANGES_MAX, type Call, type Done } from '../../../wire/work/work-messages.ts'
 
 /** How often the sets are made anew: what was used in the last hour is kept anyway. */
 const REFRESH_MS = 20_000

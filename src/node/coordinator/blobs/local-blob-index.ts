@@ -11,18 +11,22 @@ import { ProviderTable } from '../../../gossip/provider-table.ts'
 import { SwarmTracker } from '../../../gossip/swarm-tracker.ts'
 import { Watches } from '../../../gossip/watches.ts'
 import type { Step } from '../../../scheduler/state/model.ts'
-import { inputsOf } from '../../../wire/derivation-inputs.ts'
-import { entriesOfAction, type Action } from '../../../wire/action.ts'
-import { ANNOUNCED_MS, type Announced, type Announcement } from '../../../wire/announcement.ts'
-import { isChunked } from '../../../wire/chunk-list.ts'
-import type { BlobRef, Digest } from '../../../wire/digest.ts'
-import type { ActionResult } from '../../../wire/result.ts'
-import { blobOf, type Entry } from '../../../wire/tree.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import { LOCATE_ITEMS_MAX, type BlobLocations, type Question } from '../../../wire/work-messages.ts'
+import { inputsOf } from '../../../wire/jobs/derivation-inputs.ts'
+import { entriesOfAction, type Action } from '../../../wire/jobs/action.ts'
+import { ANNOUNCED_MS, type Announced, type Announcement } from '../../../wire/core/announcement.ts'
+import { isChunked } from '../../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
+import type { ActionResult } from '../../../wire/jobs/result.ts'
+import { blobOf, type Entry } from '../../../wire/core/tree.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import {
+  LOCATE_ITEMS_MAX,
+  type BlobLocations,
+  type Question,
+} from '../../../wire/work/work-messages.ts'
 import { carry, type CallCarrier, type Carry } from './carry.ts'
-import type { Event } from '../../../wire/api.ts'
-import type { RequestWire } from '../../../wire/facts.ts'
+import type { Event } from '../../../wire/api/api.ts'
+import type { RequestWire } from '../../../wire/work/journal-records.ts'
 
 /** Store nodes that are named for a blob nobody is known to have. */
 const GUESSES_MAX = 8

@@ -1,8 +1,8 @@
 /** Shares action cache entries between a coordinator and the nodes above and below it. */
 import type { ActionCache } from '../../../store/results/action-cache.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import type { SignedResult } from '../../../wire/result.ts'
-import { RESULT_KEYS_MAX } from '../../../wire/work-messages.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import type { SignedResult } from '../../../wire/jobs/result.ts'
+import { RESULT_KEYS_MAX } from '../../../wire/work/work-messages.ts'
 import type { Driver } from '../driver/driver.ts'
 
 /** Results of one job that are told: one for each environment that it was built in. */

@@ -12,12 +12,12 @@ import {
   CLEARED_WRITERS_MAX,
   EndpointUrls,
   type Catalog,
-} from '../../../wire/cache-catalog.ts'
-import { CacheName, CACHES_MAX, CacheTokenId, WriterName } from '../../../wire/caches.ts'
+} from '../../../wire/caches/cache-catalog.ts'
+import { CacheName, CACHES_MAX, CacheTokenId, WriterName } from '../../../wire/caches/caches.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
-import { DigestBytes } from '../../../wire/digest.ts'
-import { text } from '../../../wire/names.ts'
-import { isLost, type LostTime } from '../../../wire/roots.ts'
+import { DigestBytes } from '../../../wire/core/digest.ts'
+import { text } from '../../../wire/core/names.ts'
+import { isLost, type LostTime } from '../../../wire/trust/roots.ts'
 import { WallMs } from '../../../wire/trust/certificate.ts'
 import type { Document } from '../../state/documents.ts'
 

@@ -1,15 +1,15 @@
-/** The root's API for the tokens of named caches: see wire/caches.ts. */
+/** The root's API for the tokens of named caches: see wire/caches/caches.ts. */
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'
-import { CACHE_TOKENS_MAX } from '../../../wire/cache-catalog.ts'
+import { CACHE_TOKENS_MAX } from '../../../wire/caches/cache-catalog.ts'
 import {
   BINARY_CACHE,
   CacheTokenOrder,
   type CacheTokenChanged,
   type CacheTokenView,
-} from '../../../wire/caches.ts'
+} from '../../../wire/caches/caches.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import type { Revocation } from '../../../wire/trust/trust-fact.ts'

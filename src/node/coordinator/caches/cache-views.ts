@@ -1,7 +1,7 @@
 /** Builds the views of named caches from the root's book, its history and the reports of the nodes. */
 import { listSome } from '../../../base/units.ts'
-import type { Holding } from '../../../wire/cache-catalog.ts'
-import type { CacheDetail, CacheNodeView, CacheView, Span } from '../../../wire/caches.ts'
+import type { Holding } from '../../../wire/caches/cache-catalog.ts'
+import type { CacheDetail, CacheNodeView, CacheView, Span } from '../../../wire/caches/caches.ts'
 import type { CacheBook, StoredCache, StoredNode } from './cache-book.ts'
 import type { CatalogFeed } from './catalog-feed.ts'
 import { KEEPERS } from './placement.ts'

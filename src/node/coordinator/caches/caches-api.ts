@@ -1,4 +1,4 @@
-/** The root's API for named caches: see wire/caches.ts for users, and wire/cache-catalog.ts for nodes. */
+/** The root's API for named caches: see wire/caches/caches.ts for users, and wire/caches/cache-catalog.ts for nodes. */
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import { deadline } from '../../../base/clock.ts'
@@ -16,7 +16,7 @@ import {
   GrantOrder,
   SyncOrder,
   type Synced,
-} from '../../../wire/cache-catalog.ts'
+} from '../../../wire/caches/cache-catalog.ts'
 import {
   AGE_MS_DEFAULT,
   BINARY_CACHE,
@@ -30,11 +30,11 @@ import {
   type CacheChanged,
   type CacheDetail,
   type CacheView,
-} from '../../../wire/caches.ts'
-import type { CopiesState } from '../../../wire/copies.ts'
+} from '../../../wire/caches/caches.ts'
+import type { CopiesState } from '../../../wire/blobs/copies.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { may } from '../../../wire/trust/roles.ts'
-import { openObject, signObject } from '../../../wire/signed-object.ts'
+import { openObject, signObject } from '../../../wire/core/signed-object.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { Documents } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'

@@ -15,10 +15,10 @@ import {
   type SignedByRoot,
   type Synced,
   type SyncOrder,
-} from '../../../wire/cache-catalog.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { Signer } from '../../../wire/signature.ts'
-import { signObject } from '../../../wire/signed-object.ts'
+} from '../../../wire/caches/cache-catalog.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { Signer } from '../../../wire/core/signature.ts'
+import { signObject } from '../../../wire/core/signed-object.ts'
 import { ephemeralMsOf } from '../../../wire/trust/certificate.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import { isLoopback } from '../../config/config-values.ts'

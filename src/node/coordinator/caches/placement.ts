@@ -2,8 +2,8 @@
  * Chooses the nodes that serve the caches. Pure. Every endpoint that may hold caches has a replica of the index. Two
  * keepers also store all values. A keeper that is replaced stays one until its successors have copied its entries.
  */
-import { CACHE_NODES_MAX, type EndpointUrls } from '../../../wire/cache-catalog.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
+import { CACHE_NODES_MAX, type EndpointUrls } from '../../../wire/caches/cache-catalog.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { StoredNode } from './cache-book.ts'
 
 export const KEEPERS = 2

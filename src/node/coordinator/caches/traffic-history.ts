@@ -8,7 +8,7 @@ import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode } from '../../../base/errors.ts'
 import { replaceFileLater } from '../../../io/fs/replace-file.ts'
-import type { Counted } from '../../../wire/cache-catalog.ts'
+import type { Counted } from '../../../wire/caches/cache-catalog.ts'
 import {
   addTraffic,
   noTraffic,
@@ -18,7 +18,7 @@ import {
   Traffic,
   type CacheDetail,
   type Series,
-} from '../../../wire/caches.ts'
+} from '../../../wire/caches/caches.ts'
 
 const MINUTE_MS = 60_000
 const STEPS: Readonly<Record<Span, { readonly stepMs: number; readonly count: number }>> = {

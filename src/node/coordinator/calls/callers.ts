@@ -6,7 +6,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { bytesOf, memberOf } from '../../../scheduler/state/crowding.ts'
-import type { Graph } from '../../../wire/derivation.ts'
+import type { Graph } from '../../../wire/jobs/derivation.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { TimeShares, type TimeSharesDeps } from '../../links/time-shares.ts'
 

@@ -1,7 +1,7 @@
 /** The response to a submission: which node coordinates the request from now on, and the request's API view. */
-import type { RequestView } from '../../../wire/api.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import { REQUEST_TEXT_MAX, type Owner } from '../../../wire/work-messages.ts'
+import type { RequestView } from '../../../wire/api/api.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import { REQUEST_TEXT_MAX, type Owner } from '../../../wire/work/work-messages.ts'
 
 /** A request that is submitted once more may have thousands of outputs or failures by then: it is asked for instead. */
 export function coordinatorAnswer(

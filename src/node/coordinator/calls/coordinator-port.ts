@@ -3,9 +3,9 @@
  * before it. Calls before `connect` fail with MESH0108.
  */
 import { MeshError } from '../../../base/errors.ts'
-import type { Announced, Announcement } from '../../../wire/announcement.ts'
-import type { TokenHolder } from '../../../wire/access-token.ts'
-import type { ApiAnswer, BlobLocations, Question } from '../../../wire/work-messages.ts'
+import type { Announced, Announcement } from '../../../wire/core/announcement.ts'
+import type { TokenHolder } from '../../../wire/trust/access-token.ts'
+import type { ApiAnswer, BlobLocations, Question } from '../../../wire/work/work-messages.ts'
 import type { BlobIndex } from '../../blobs/blob-index-client.ts'
 import { problemAnswer } from '../../process/problem.ts'
 import type { Principals } from '../../trust/principals.ts'

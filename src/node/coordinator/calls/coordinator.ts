@@ -6,12 +6,12 @@ import {
   Announced as AnnouncedSchema,
   type Announced,
   type Announcement,
-} from '../../../wire/announcement.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import type { RequestWire } from '../../../wire/facts.ts'
-import type { SignedResult } from '../../../wire/result.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { ApiAnswer, BlobLocations, Owner, Question } from '../../../wire/work-messages.ts'
+} from '../../../wire/core/announcement.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import type { RequestWire } from '../../../wire/work/journal-records.ts'
+import type { SignedResult } from '../../../wire/jobs/result.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { ApiAnswer, BlobLocations, Owner, Question } from '../../../wire/work/work-messages.ts'
 import {
   ApiAnswer as ApiAnswerSchema,
   Certified as CertifiedSchema,
@@ -20,9 +20,9 @@ import {
   Owner as OwnerSchema,
   Results as ResultsSchema,
   Token as TokenSchema,
-} from '../../../wire/work-messages.ts'
+} from '../../../wire/work/work-messages.ts'
 import { MeshError } from '../../../base/errors.ts'
-import type { TokenHolder } from '../../../wire/access-token.ts'
+import type { TokenHolder } from '../../../wire/trust/access-token.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import type { ParentStatus } from '../../links/parents.ts'

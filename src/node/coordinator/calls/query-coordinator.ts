@@ -1,5 +1,5 @@
 /** Sends an API call to the coordinator on behalf of a user of this node. */
-import { answered } from '../../../wire/answered.ts'
+import { answered } from '../../../wire/work/api-answer.ts'
 import type { Coordinator } from './coordinator.ts'
 import type { Caller } from '../../trust/principals.ts'
 

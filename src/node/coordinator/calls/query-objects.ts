@@ -1,7 +1,7 @@
 /** Asks the coordinator where Nix and Guix store objects are. */
 import { MeshError } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { ObjectPlaces, type ObjectsQuery } from '../../../wire/store-objects.ts'
+import { ObjectPlaces, type ObjectsQuery } from '../../../wire/jobs/store-objects.ts'
 
 export function askObjects(
   ask: (path: string, body: string) => Promise<unknown>,

@@ -1,9 +1,9 @@
 /** Builds the desired-state message for a node. Pure; the simulator uses it too. */
-import type { Action } from '../../../wire/action.ts'
-import type { NodeRef } from '../../../wire/facts.ts'
+import type { Action } from '../../../wire/jobs/action.ts'
+import type { NodeRef } from '../../../wire/work/journal-records.ts'
 import { WORK_FRAME_BYTES_MAX } from '../../../wire/codec/frame-channel.ts'
-import { traceparentOf } from '../../../wire/traceparent.ts'
-import { ANCESTORS_MAX, type DesiredMessage, type Lease } from '../../../wire/work-messages.ts'
+import { traceparentOf } from '../../../wire/core/traceparent.ts'
+import { ANCESTORS_MAX, type DesiredMessage, type Lease } from '../../../wire/work/work-messages.ts'
 import type { Desired, Grant } from '../../../scheduler/state/events.ts'
 import { memoryLimitOf } from '../../../scheduler/state/learnt.ts'
 

@@ -4,11 +4,17 @@ import * as z from 'zod'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { decodeObject, encodeCbor } from '../../../wire/codec/cbor.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import { HandOverAnswer, type HandOverCall } from '../../../wire/hand-over.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { Entry } from '../../../wire/tree.ts'
-import { Call, Checked, Done, FEATURE_IMAGES, FEATURE_KEEP } from '../../../wire/work-messages.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import { HandOverAnswer, type HandOverCall } from '../../../wire/caches/hand-over.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
+import {
+  Call,
+  Checked,
+  Done,
+  FEATURE_IMAGES,
+  FEATURE_KEEP,
+} from '../../../wire/work/work-messages.ts'
 import type { Blobs } from '../../blobs/blobs.ts'
 import { checkBlobs, keepBlobs, type CaredStore } from '../../blobs/look-after-blobs.ts'
 import { moveBlobs } from '../../blobs/move-blobs.ts'

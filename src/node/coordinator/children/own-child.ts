@@ -1,7 +1,7 @@
 /** Attaches this node to its own scheduler as a child; messages arrive on the next turn of the event loop. */
 import { OncePerTurn } from '../../../io/async/once-per-turn.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { DesiredMessage } from '../../../wire/work-messages.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { DesiredMessage } from '../../../wire/work/work-messages.ts'
 import { withTags } from '../../trust/link-rules.ts'
 import type { OwnNode } from '../../worker/own-node.ts'
 import type { Driver } from '../driver/driver.ts'

@@ -14,10 +14,10 @@ import {
 } from '../../../scheduler/match/requirement-wire.ts'
 import { standingView } from '../../../scheduler/explain/standing-view.ts'
 import { nodeView, whyView } from '../../../scheduler/explain/views.ts'
-import { NodeView, WhyPart, type Why } from '../../../wire/api.ts'
+import { NodeView, WhyPart, type Why } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import { ApiAnswer, type Call, type RequirementWire } from '../../../wire/work-messages.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import { ApiAnswer, type Call, type RequirementWire } from '../../../wire/work/work-messages.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
 import type { Driver } from '../driver/driver.ts'
 

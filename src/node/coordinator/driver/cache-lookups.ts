@@ -3,9 +3,9 @@ import type { Logger } from 'pino'
 import { nextTurn } from '../../../io/async/map-limited.ts'
 import type { Effect, Event } from '../../../scheduler/state/events.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import type { ActionResult } from '../../../wire/result.ts'
-import { RESULT_KEYS_MAX } from '../../../wire/work-messages.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import type { ActionResult } from '../../../wire/jobs/result.ts'
+import { RESULT_KEYS_MAX } from '../../../wire/work/work-messages.ts'
 
 /** Verifying this many hits takes about 0.1 s. Other work gets a turn between two batches. */
 const BATCH = 512

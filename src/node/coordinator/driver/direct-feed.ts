@@ -3,8 +3,8 @@ import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { runnerOf, unfinishedOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import type { Session } from '../../../scheduler/work/sessions.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
-import type { DirectUpdate, Pool } from '../../../wire/direct.ts'
-import { PeerRecord } from '../../../wire/peer-record.ts'
+import type { DirectUpdate, Pool } from '../../../wire/jobs/direct.ts'
+import { PeerRecord } from '../../../wire/trust/peer-record.ts'
 
 /** Pools are sent whole, so a long list is sent less often: this long after the last one for each pool in it. */
 const MS_PER_POOL = 5

@@ -3,7 +3,7 @@ import { hash } from 'node:crypto'
 import type { Clock } from '../../../base/clock.ts'
 import { unfinishedOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import { jobView, outputsOf, requestView } from '../../../scheduler/explain/views.ts'
-import type { Event, JobView, RequestView } from '../../../wire/api.ts'
+import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
 import type { Driver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 

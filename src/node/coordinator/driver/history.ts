@@ -4,7 +4,7 @@ import {
   HISTORY_MINUTES_MAX,
   type History as HistoryView,
   type Sample,
-} from '../../../wire/timeline.ts'
+} from '../../../wire/work/timeline.ts'
 
 const SAMPLES_MAX = 360
 const FINE_MS = 10_000

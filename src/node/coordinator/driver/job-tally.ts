@@ -1,6 +1,6 @@
 /** Counts job outcomes and durations since this coordinator started, for its metrics. */
 import type { Attempt } from '../../../scheduler/state/model.ts'
-import type { Fact } from '../../../wire/facts.ts'
+import type { Fact } from '../../../wire/work/journal-records.ts'
 
 /** Upper ends, in seconds: from a job that does nothing to one that takes hours. */
 const PHASE_ENDS_S = [0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, Infinity] as const

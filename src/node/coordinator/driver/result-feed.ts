@@ -8,8 +8,8 @@ import {
   type Request,
   type Step,
 } from '../../../scheduler/state/model.ts'
-import type { Event, JobResult } from '../../../wire/api.ts'
-import { decisiveAttempt } from '../../../wire/decisive-attempt.ts'
+import type { Event, JobResult } from '../../../wire/api/api.ts'
+import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
 import { iso } from '../../../scheduler/explain/slots-mark.ts'
 import type { FeedDeps } from './event-feed.ts'
 import { DirectFeed } from './direct-feed.ts'

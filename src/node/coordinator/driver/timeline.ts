@@ -8,7 +8,7 @@ import {
   type Job,
   type Step,
 } from '../../../scheduler/state/model.ts'
-import type { Bar, Timeline as TimelineView } from '../../../wire/timeline.ts'
+import type { Bar, Timeline as TimelineView } from '../../../wire/work/timeline.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 
 /** The oldest are forgotten. */

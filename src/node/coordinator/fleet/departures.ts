@@ -2,9 +2,9 @@
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
-import type { BucketState, Saved } from '../../../wire/bucket.ts'
+import type { BucketState, Saved } from '../../../wire/blobs/bucket.ts'
 import { decodeObject, encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
-import type { Digest } from '../../../wire/digest.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
 import {
   CheckOrder,
   HandOverPlan,
@@ -16,9 +16,9 @@ import {
   WANTED_ENTRIES_MAX,
   type CheckProgress,
   type PackedAnswer,
-} from '../../../wire/hand-over.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { Entry } from '../../../wire/tree.ts'
+} from '../../../wire/caches/hand-over.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
 import { checkSpeaksFor } from '../../trust/speaks-for.ts'
 import { jobEntries, wantedEntries } from '../blobs/last-copies.ts'
 import { bodyOf, type UserCall } from '../calls/user-call.ts'

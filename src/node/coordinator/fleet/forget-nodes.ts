@@ -1,7 +1,7 @@
 /** `mesh nodes forget`: removes retired nodes from the list, and frees the names of revoked ones. */
 import { MeshError } from '../../../base/errors.ts'
 import { nearest } from '../../../base/nearest.ts'
-import { ForgetOrder, type Forgotten } from '../../../wire/api.ts'
+import { ForgetOrder, type Forgotten } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { MembersApi } from './members-api.ts'
 import type { Driver } from '../driver/driver.ts'

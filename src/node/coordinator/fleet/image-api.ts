@@ -1,18 +1,23 @@
-/** The coordinator's API for image names: `/api/images`, see wire/images.ts. */
+/** The coordinator's API for image names: `/api/images`, see wire/images/images.ts. */
 import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../../base/errors.ts'
 import { nearestOf } from '../../../base/nearest.ts'
 import type { ImageFact, Images } from '../../../scheduler/state/images.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { cidOf } from '../../../wire/digest.ts'
+import { cidOf } from '../../../wire/core/digest.ts'
 import {
   DOCKER_HUB_HOST,
   imageNameOf,
   ImageReference,
   namesRegistry,
   parseReference,
-} from '../../../wire/image-reference.ts'
-import { ImageOrder, IMAGES_MAX, type ImageView, type NamedImage } from '../../../wire/images.ts'
+} from '../../../wire/images/image-reference.ts'
+import {
+  ImageOrder,
+  IMAGES_MAX,
+  type ImageView,
+  type NamedImage,
+} from '../../../wire/images/images.ts'
 import { may } from '../../../wire/trust/roles.ts'
 import { denied, isOf } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'

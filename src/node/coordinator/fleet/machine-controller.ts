@@ -5,7 +5,7 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
-import type { NodeState } from '../../../wire/api.ts'
+import type { NodeState } from '../../../wire/api/api.ts'
 import type {
   PowerAction,
   PowerOrder,
@@ -13,7 +13,7 @@ import type {
   ScaleView,
   StoredCommand,
   StoredMachine,
-} from '../../../wire/machines.ts'
+} from '../../../wire/machines/machines.ts'
 import type { MachineBook } from '../../power/machine-book.ts'
 import { isStarting, nodesOnMachines, stateOfAwayNode } from '../../power/machine-state.ts'
 import { Autoscale, type AutoscaleDeps } from './autoscale.ts'

@@ -1,4 +1,4 @@
-/** The coordinator's API for members and join tokens: see wire/trust/members.ts. */
+/** The coordinator's API for members and join tokens: see wire/api/members.ts. */
 import { isIP } from 'node:net'
 import { MeshError } from '../../../base/errors.ts'
 import { encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
@@ -21,7 +21,7 @@ import {
   type TokenMade,
   type TokenView,
   type WhoAmI,
-} from '../../../wire/trust/members.ts'
+} from '../../../wire/api/members.ts'
 import { operationsOf, type Role } from '../../../wire/trust/roles.ts'
 import { seal } from '../../../wire/trust/sealed-box.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'

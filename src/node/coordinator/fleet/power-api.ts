@@ -1,4 +1,4 @@
-/** The coordinator's API for power-managed machines: see wire/machines.ts. */
+/** The coordinator's API for power-managed machines: see wire/machines/machines.ts. */
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import {
@@ -16,8 +16,8 @@ import {
   type ScaleView,
   type StoredCommand,
   type StoredMachine,
-} from '../../../wire/machines.ts'
-import { NodeName } from '../../../wire/names.ts'
+} from '../../../wire/machines/machines.ts'
+import { NodeName } from '../../../wire/core/names.ts'
 import { sealReleased } from '../../../wire/trust/secrets.ts'
 import { stateOfMachine } from '../../power/machine-state.ts'
 import type { Due, MachineBook } from '../../power/machine-book.ts'

@@ -1,10 +1,10 @@
-/** The roots of a mesh, as its API and its members see them. See wire/roots.ts. */
+/** The roots of a mesh, as its API and its members see them. See wire/trust/roots.ts. */
 import { MeshError } from '../../../base/errors.ts'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
-import type { RootList, RootsView, StandbyGrant } from '../../../wire/roots.ts'
-import { Call, Done } from '../../../wire/work-messages.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { RootList, RootsView, StandbyGrant } from '../../../wire/trust/roots.ts'
+import { Call, Done } from '../../../wire/work/work-messages.ts'
 import { parseListenAddress } from '../../config/config-values.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
 import type { RootSettings } from '../../trust/mesh-settings.ts'

@@ -15,7 +15,7 @@ import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { isDamage, openLevel, type Database } from '../../../store/open-level.ts'
 import { LevelHealer } from '../../../store/level-healer.ts'
 import { decodeObject, encodeEach, encodeObject } from '../../../wire/codec/cbor.ts'
-import { Fact, unknownFactType } from '../../../wire/facts.ts'
+import { Fact, unknownFactType } from '../../../wire/work/journal-records.ts'
 import type { Journal } from '../../state/durable-state.ts'
 import { Evidence } from './evidence.ts'
 import {

@@ -1,6 +1,6 @@
 /** Selects the journal records that compaction must keep to restore the same state. */
 import type { State } from '../../../scheduler/state/state.ts'
-import type { Fact } from '../../../wire/facts.ts'
+import type { Fact } from '../../../wire/work/journal-records.ts'
 
 /** Of requests, jobs and attempts the ids at one moment: later facts tell what became of them. */
 interface Known extends Pick<State, 'epoch' | 'comparisons' | 'nodeFacts' | 'images'> {

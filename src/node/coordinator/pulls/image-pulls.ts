@@ -1,5 +1,5 @@
 /**
- * The coordinator's API for images of registries: see wire/image-pull.ts. It decides when a registry is asked, lets all
+ * The coordinator's API for images of registries: see wire/images/image-pull.ts. It decides when a registry is asked, lets all
  * who want one image share one pull, and answers with the image that the mesh has while the registry fails.
  */
 import type { Logger } from 'pino'
@@ -8,8 +8,8 @@ import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { remember } from '../../../base/oldest.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { PullOrder, type PullProgress, type PullState } from '../../../wire/image-pull.ts'
-import { pulledNameOf, registryReferenceOf } from '../../../wire/image-reference.ts'
+import { PullOrder, type PullProgress, type PullState } from '../../../wire/images/image-pull.ts'
+import { pulledNameOf, registryReferenceOf } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageApi } from '../fleet/image-api.ts'

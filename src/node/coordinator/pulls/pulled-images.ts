@@ -7,9 +7,9 @@ import { hasCode, MeshError } from '../../../base/errors.ts'
 import type { ImageFact, Images } from '../../../scheduler/state/images.ts'
 import { blobsBelow } from '../../../store/blobs-below.ts'
 import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
-import type { Digest } from '../../../wire/digest.ts'
-import { parseReference } from '../../../wire/image-reference.ts'
-import { IMAGES_MAX, type NamedImage } from '../../../wire/images.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import { parseReference } from '../../../wire/images/image-reference.ts'
+import { IMAGES_MAX, type NamedImage } from '../../../wire/images/images.ts'
 import type { ImageGoal } from '../blobs/image-goal.ts'
 
 export const PULLED_IMAGES_MAX = 100

@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import { listSome } from '../../../base/units.ts'
 import type { RepositoryPlace } from '../../../store/registry/repository.ts'
-import { DOCKER_HUB_HOST, type RegistryReference } from '../../../wire/image-reference.ts'
+import { DOCKER_HUB_HOST, type RegistryReference } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 

@@ -5,8 +5,8 @@ import { runsOf, type Step } from '../../../scheduler/state/model.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { attemptsOf } from '../../../scheduler/explain/views.ts'
 import { differingOutputs, dissenterOf, type Divergence } from '../../../scheduler/state/votes.ts'
-import type { VoteWire } from '../../../wire/facts.ts'
-import { DIVERGED_LISTED_MAX, type Audits, type JobDiff } from '../../../wire/comparisons.ts'
+import type { VoteWire } from '../../../wire/work/journal-records.ts'
+import { DIVERGED_LISTED_MAX, type Audits, type JobDiff } from '../../../wire/jobs/comparisons.ts'
 import type { NameResolver } from './name-resolver.ts'
 
 /**

@@ -6,15 +6,15 @@ import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { cpusOf } from '../../../scheduler/tree/subtree-offer.ts'
 import { makeRequest, topological } from '../../../scheduler/state/make-request.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
-import { PRIORITY_DEFAULT, type DryRun } from '../../../wire/api.ts'
+import { PRIORITY_DEFAULT, type DryRun } from '../../../wire/api/api.ts'
 import {
   entriesOf,
   jobKey,
   resolveDerivation,
   type ResolvedDerivation,
   type Graph,
-} from '../../../wire/derivation.ts'
-import type { Entry } from '../../../wire/tree.ts'
+} from '../../../wire/jobs/derivation.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
 

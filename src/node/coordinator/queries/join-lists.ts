@@ -1,6 +1,6 @@
 /** Merges lists of requests or jobs from two coordinators. */
 import * as z from 'zod'
-import type { ApiAnswer } from '../../../wire/work-messages.ts'
+import type { ApiAnswer } from '../../../wire/work/work-messages.ts'
 import { urlOfPath } from '../calls/api-path.ts'
 import { limitOf } from './lists.ts'
 

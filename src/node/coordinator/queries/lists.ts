@@ -12,7 +12,7 @@ import {
   RequestState,
   type JobView,
   type RequestView,
-} from '../../../wire/api.ts'
+} from '../../../wire/api/api.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 

@@ -2,8 +2,8 @@
 import { MeshError } from '../../../base/errors.ts'
 import { attemptsOf, logOf } from '../../../scheduler/explain/views.ts'
 import { runnerOf, type Step } from '../../../scheduler/state/model.ts'
-import { decisiveAttempt } from '../../../wire/decisive-attempt.ts'
-import type { LogTarget } from '../../../wire/log-messages.ts'
+import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
+import type { LogTarget } from '../../../wire/logs/log-messages.ts'
 
 /**
  * `which` is the id or the number of an attempt, or "0" for the last one. `mint` makes the ticket. Throws MESH0601 where

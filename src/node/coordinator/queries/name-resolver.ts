@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
-import { isInvocationId } from '../../../wire/names.ts'
+import { isInvocationId } from '../../../wire/core/names.ts'
 
 /** Candidates that an ambiguous name lists. */
 const CANDIDATES_MAX = 10

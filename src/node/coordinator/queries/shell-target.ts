@@ -3,10 +3,10 @@ import { MeshError } from '../../../base/errors.ts'
 import { runnerOf, type Step } from '../../../scheduler/state/model.ts'
 import { resolveStep } from '../../../scheduler/state/resolved.ts'
 import { attemptsOf } from '../../../scheduler/explain/views.ts'
-import { decisiveAttempt } from '../../../wire/decisive-attempt.ts'
-import { encodeAction, makeAction } from '../../../wire/action.ts'
-import type { ShellTarget } from '../../../wire/api.ts'
-import { EMPTY_DIGEST } from '../../../wire/digest.ts'
+import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
+import { encodeAction, makeAction } from '../../../wire/jobs/action.ts'
+import type { ShellTarget } from '../../../wire/api/api.ts'
+import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
 
 /** Of the `n`-th attempt, of the last one for 0. Throws MESH0601, and MESH0604 while inputs are not built. */
 export function shellTarget(step: Step, n: number): ShellTarget {

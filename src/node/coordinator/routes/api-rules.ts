@@ -1,11 +1,11 @@
 /** Authorization for the coordinator's API: who may make a call, and which parts of a response they may see. */
 import { MeshError } from '../../../base/errors.ts'
-import type { JobView, RequestView } from '../../../wire/api.ts'
+import type { JobView, RequestView } from '../../../wire/api/api.ts'
 import { may, type OperationName } from '../../../wire/trust/roles.ts'
 import { denied, isSubmitter, type Submitter } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
-import { EMPTY_DIGEST } from '../../../wire/digest.ts'
+import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
 
 /** `read` and `steer` are about one request or job: those of other users need more. */
 export type Rule = OperationName | 'read' | 'steer' | 'nothing'

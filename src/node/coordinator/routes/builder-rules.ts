@@ -1,6 +1,6 @@
 /** Applies the mesh's trust policy to the workers that build for a coordinator. */
 import type { Clock } from '../../../base/clock.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { Members } from '../../trust/open-members.ts'
 import { countsUnder, rootTagsUnder, tagsUnder } from '../../trust/policy.ts'

@@ -1,8 +1,8 @@
 /** The part of the API that only the coordinator can serve. Any node may call it on behalf of its users. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
-import type { Top } from '../../../wire/api.ts'
-import type { ApiAnswer } from '../../../wire/work-messages.ts'
+import type { Top } from '../../../wire/api/api.ts'
+import type { ApiAnswer } from '../../../wire/work/work-messages.ts'
 import { problemAnswer } from '../../process/problem.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { decodeWord, urlOfPath } from '../calls/api-path.ts'

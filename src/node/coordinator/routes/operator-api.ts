@@ -16,9 +16,9 @@ import {
   type JobView,
   type RequestView,
   type Undrained,
-} from '../../../wire/api.ts'
+} from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { DRAINS_MAX } from '../../../wire/work-messages.ts'
+import { DRAINS_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'

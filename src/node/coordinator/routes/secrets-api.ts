@@ -3,7 +3,7 @@ import { MeshError } from '../../../base/errors.ts'
 import { isLive } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { CredentialName } from '../../../wire/names.ts'
+import { CredentialName } from '../../../wire/core/names.ts'
 import {
   ReleaseOrder,
   SecretOrder,

@@ -1,6 +1,6 @@
 /** `GET /api/top`. Clients poll it every second, and all of them share one response. */
 import { topView } from '../../../scheduler/explain/top.ts'
-import type { Top } from '../../../wire/api.ts'
+import type { Top } from '../../../wire/api/api.ts'
 import type { Driver } from '../driver/driver.ts'
 
 /** How old an answer may be. */

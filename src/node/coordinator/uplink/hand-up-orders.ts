@@ -4,9 +4,9 @@
  */
 import type { Logger } from 'pino'
 import { leftMsOf } from '../../../scheduler/nodes/standing-orders.ts'
-import type { DrainOrder, UndrainOrder } from '../../../wire/api.ts'
-import type { SlotsOrder } from '../../../wire/slots.ts'
-import type { ApiAnswer } from '../../../wire/work-messages.ts'
+import type { DrainOrder, UndrainOrder } from '../../../wire/api/api.ts'
+import type { SlotsOrder } from '../../../wire/machines/slots.ts'
+import type { ApiAnswer } from '../../../wire/work/work-messages.ts'
 import type { Driver } from '../driver/driver.ts'
 
 interface Word {

@@ -5,7 +5,7 @@ import {
   FEATURE_VM,
   type AttemptOutcome,
   type SyncMessage,
-} from '../../../wire/work-messages.ts'
+} from '../../../wire/work/work-messages.ts'
 
 /** `features` are those of the parent's hello. */
 export function inKnownWords(whole: SyncMessage, features: readonly string[]): SyncMessage {

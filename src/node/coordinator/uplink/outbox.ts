@@ -6,7 +6,7 @@ import { MeshError } from '../../../base/errors.ts'
 import { LevelHealer } from '../../../store/level-healer.ts'
 import { openLevel, readAll } from '../../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
-import { RequestWire, subjectOfRequest } from '../../../wire/facts.ts'
+import { RequestWire, subjectOfRequest } from '../../../wire/work/journal-records.ts'
 
 /** Requests that wait to be forwarded; over it a submit answers "try later". */
 export const OUTBOX_MAX = 1_000

@@ -1,7 +1,7 @@
 /** Notices for clients that follow a request while its coordinator, the root, is unreachable. */
 import type { Clock, Timer } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import type { Event } from '../../../wire/api.ts'
+import type { Event } from '../../../wire/api/api.ts'
 
 /** A link that breaks is often replaced sooner than this. */
 const UNTOLD_MS = 3_000

@@ -1,6 +1,6 @@
 /** Tracks results that this node coordinated and has not yet reported to the nodes above. */
-import type { SignedResult } from '../../../wire/result.ts'
-import { OFFERED_RESULTS_MAX } from '../../../wire/work-messages.ts'
+import type { SignedResult } from '../../../wire/jobs/result.ts'
+import { OFFERED_RESULTS_MAX } from '../../../wire/work/work-messages.ts'
 
 /** Of more the oldest are not offered: whoever needs one above builds it again. */
 const UNSHARED_MAX = 10_000

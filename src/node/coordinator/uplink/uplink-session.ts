@@ -8,13 +8,13 @@ import type { Event } from '../../../scheduler/state/events.ts'
 import type { Below } from '../../../scheduler/state/members.ts'
 import { sameEnvironments } from '../../../scheduler/match/same-environments.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
-import type { PeerRecord } from '../../../wire/peer-record.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
   BELOW_ITEMS_MAX,
   LEASE_MS,
   type DesiredMessage,
   type SyncMessage,
-} from '../../../wire/work-messages.ts'
+} from '../../../wire/work/work-messages.ts'
 
 /** A subtree says what it could take at most this often. */
 export const BUNDLE_PACE_MS = 20

@@ -1,8 +1,8 @@
 /** API views of requests that wait for a coordinator above, and the error for unreachable parents. */
 import { withoutAddress } from '../../../base/connect-reason.ts'
 import { EXIT, MeshError } from '../../../base/errors.ts'
-import type { RequestView } from '../../../wire/api.ts'
-import type { RequestWire } from '../../../wire/facts.ts'
+import type { RequestView } from '../../../wire/api/api.ts'
+import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type { ParentStatus } from '../../links/parents.ts'
 
 /** Of what the parents advise. */

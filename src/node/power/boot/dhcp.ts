@@ -2,7 +2,7 @@
  * What a machine that starts from the network asks, and what a proxy answers: the name of a file alone. Addresses come
  * from the DHCP server of the network (RFC 2131; PXE 2.1, section 2.2).
  */
-import { macOf } from '../../../wire/machines.ts'
+import { macOf } from '../../../wire/machines/machines.ts'
 
 const HEAD_BYTES = 236
 const MAGIC = Buffer.from([0x63, 0x82, 0x53, 0x63])

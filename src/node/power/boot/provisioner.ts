@@ -6,7 +6,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { hashFile } from '../../../files/ingest.ts'
 import type { BlobStore } from '../../../store/blob-store.ts'
-import type { Entry } from '../../../wire/tree.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
 import { BootImages, type StoredFile } from './boot-files.ts'
 import { BootServer, type BootServerOptions } from './boot-server.ts'
 

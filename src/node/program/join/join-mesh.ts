@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { openJoined } from '../../../wire/trust/trust-book.ts'
-import type { StandbyGrant } from '../../../wire/roots.ts'
+import type { StandbyGrant } from '../../../wire/trust/roots.ts'
 import type { Certificate } from '../../../wire/trust/certificate.ts'
 import {
   refusalError,
@@ -16,7 +16,7 @@ import {
 } from '../../../wire/trust/greeting.ts'
 import { multiaddrOf, type JoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
-import { WORK_PROTOCOL, WORK_VERSION } from '../../../wire/work-messages.ts'
+import { WORK_PROTOCOL, WORK_VERSION } from '../../../wire/work/work-messages.ts'
 import type { Greeter, OtherEnd } from '../../links/greeting-noise.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import { openHost } from '../../links/libp2p-host.ts'

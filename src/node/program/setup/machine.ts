@@ -3,7 +3,7 @@
  *
  * Data only. machine-here.ts fills it in for this machine, tests for others.
  */
-import type { Isolation } from '../../../wire/environment.ts'
+import type { Isolation } from '../../../wire/jobs/environment.ts'
 import type { Role } from '../../../wire/trust/roles.ts'
 import type { JobKindName } from './job-kinds.ts'
 

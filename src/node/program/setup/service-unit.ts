@@ -1,7 +1,7 @@
 /** The systemd unit that starts a node at boot: of the machine for root, else of the user. */
 import { join } from 'node:path'
 import { EXIT } from '../../../base/errors.ts'
-import { SOCKET_FILE } from '../../../wire/node-file.ts'
+import { SOCKET_FILE } from '../../../wire/machines/node-file.ts'
 
 export interface ServiceUnit {
   readonly text: string

@@ -1,0 +1,449 @@
+/**
+ * The client of the daemon's HTTP API (wire/api/api.ts): parses responses and turns problem documents into errors.
+ *
+ * Every call of this API is safe to repeat. When the connection is lost because the daemon was killed or restarts, the
+ * client retries for a while, since accepted requests survive a restart.
+ */
+import { request as httpRequest, type IncomingMessage } from 'node:http'
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import type { z } from 'zod'
+import { backoffMs } from '../../base/backoff.ts'
+import { silenceLimit, sleep } from '../../base/clock.ts'
+import { EXIT, hasCode, isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
+import { VERIFIES_HEADER, type Digest } from '../../wire/core/digest.ts'
+import { Event, PART_HEADER, PREFER_BRIEF, Problem } from '../../wire/api/api.ts'
+import type { Arguments } from '../invocation/command.ts'
+import { printLines, type Context } from '../invocation/context.ts'
+import { findRoute } from '../remote/find-route.ts'
+import { ForeignError } from '../invocation/report-error.ts'
+import type { Asked, Route } from '../remote/route.ts'
+
+const ANSWER_BYTES_MAX = 256 * 1024 * 1024
+/** A daemon that neither accepts nor sends a byte for this long counts as hung. */
+const SILENCE_MS_MAX = 120_000
+/** A body in memory is sent in pieces of this size, so that the client notices progress after each. */
+const PIECE_BYTES = 64 * 1024
+/** How long a lost daemon is waited for: by a command that only asks, and by one that follows a request. */
+const PATIENCE_MS = 3000
+export const FOLLOW_PATIENCE_MS = 120_000
+const RECONNECT = { firstMs: 100, maxMs: 3000 } as const
+const LOST = [
+  'ECONNREFUSED',
+  'ECONNRESET',
+  'ENOENT',
+  'EPIPE',
+  // These codes occur with a node on another machine.
+  'EHOSTUNREACH',
+  'ENETUNREACH',
+  'ETIMEDOUT',
+] as const
+
+export interface RequestOptions {
+  readonly method?: 'GET' | 'POST' | 'PUT'
+  /** Bytes, or a function that opens them, again at each try. */
+  readonly body?: Uint8Array | (() => AsyncIterable<Uint8Array>)
+  readonly contentType?: string
+  /** Of a body that is opened. */
+  readonly contentLength?: number
+  /** The `content-range` header of a body that is the rest of a blob: RFC 9110, 14.4. */
+  readonly contentRange?: string
+  /** A lost connection is an error at once, without a retry: the caller resumes by itself. */
+  readonly isTriedOnce?: boolean
+  /** The answer may take any time, without a byte before it. */
+  readonly isLong?: boolean
+  /** The answer is what the command shows: where it is about a part of the mesh alone, a note on stderr says so. */
+  readonly isShown?: boolean
+  /** What is asked, where whoever signs it has to know more than path and body. */
+  readonly subject?: Asked['subject']
+  /** Asks the daemon to hash its copy of the blob before it answers (`cache-control: no-cache`). */
+  readonly isFresh?: boolean
+  /** Asks for the events of a request without those of its jobs. */
+  readonly isBrief?: boolean
+  readonly signal?: AbortSignal | undefined
+}
+
+export class Client implements Disposable {
+  readonly context: Context
+  readonly #route: Route
+  readonly #patienceMs: number
+
+  /** Disposes of the route. */
+  constructor(context: Context, route: Route, { patienceMs }: { readonly patienceMs: number }) {
+    this.context = context
+    this.#route = route
+    this.#patienceMs = patienceMs
+  }
+
+  [Symbol.dispose](): void {
+    this.#route[Symbol.dispose]()
+  }
+
+  get isHere(): boolean {
+    return this.#route.isHere
+  }
+
+  /** A bearer token that asks in this user's name: `subject`, or anything; undefined where the daemon makes it. */
+  async pass(lifeMs: number, subject: Digest | null = null): Promise<string | undefined> {
+    await this.#route.renew?.(lifeMs)
+    return this.#route.pass(lifeMs, subject)
+  }
+
+  /** A JSON answer of a GET, or of the method given. */
+  async json<T>(schema: z.ZodType<T>, path: string, options: RequestOptions = {}): Promise<T> {
+    const ask = async (): Promise<Buffer> => {
+      using limit = silenceLimit(
+        this.context.clock,
+        options.isLong === true ? Infinity : SILENCE_MS_MAX,
+        () =>
+          new MeshError(
+            'MESH0101',
+            `the daemon was silent for ${SILENCE_MS_MAX / 1000} s at ${path}`,
+          ),
+        options.signal,
+      )
+      const { signal, heard } = limit
+      const response = await this.#open(path, { ...options, signal }, heard)
+      const part = response.headers[PART_HEADER]
+      if (options.isShown === true && part !== undefined)
+        await printLines(this.context.stderr, [
+          `note: the root is unreachable: this covers only ${String(part)}`,
+        ])
+      return await readWhole(response, heard)
+    }
+    const patienceMs = options.isTriedOnce === true ? 0 : this.#patienceMs
+    return parseAnswer(schema, await this.#patiently(options.signal, ask, patienceMs), path)
+  }
+
+  /** Sends a value as JSON. */
+  send<T>(
+    schema: z.ZodType<T>,
+    method: 'POST' | 'PUT',
+    path: string,
+    value?: unknown,
+    options: Pick<RequestOptions, 'subject' | 'isLong' | 'isShown'> = {},
+  ): Promise<T> {
+    return this.json(schema, path, {
+      ...options,
+      method,
+      ...(value === undefined
+        ? {}
+        : { body: Buffer.from(JSON.stringify(value)), contentType: 'application/json' }),
+    })
+  }
+
+  /** The size of a blob, fetched into the daemon's store if need be. Throws MESH0501 or MESH0601 where nobody has it. */
+  async sizeOf(digest: Digest): Promise<number> {
+    // Not HEAD: its refusals have no body that would tell the reason.
+    const response = await this.#patiently(undefined, () =>
+      this.#open(`/cas/${digest}?fetch=1`, {}),
+    )
+    response.destroy()
+    const length = response.headers['content-length']
+    if (length === undefined)
+      throw new MeshError('MESH0001', `GET /cas/${digest} has no content-length`)
+    return Number(length)
+  }
+
+  /** The bytes of a blob, wherever in the mesh they are. The reader checks them. */
+  readonly blob = (
+    {
+      digest,
+      size,
+      isTree = false,
+      within,
+    }: {
+      readonly digest: Digest
+      readonly size?: number
+      readonly isTree?: boolean
+      /** A tree that it is a part of: small files are found where that is. */
+      readonly within?: Digest | undefined
+    },
+    signal?: AbortSignal,
+  ): AsyncIterable<Uint8Array> => {
+    const query = [
+      'fetch=1',
+      ...(size === undefined ? [] : [`size=${size}`]),
+      ...(isTree ? ['tree=1'] : []),
+      ...(within === undefined ? [] : [`within=${within}`]),
+    ]
+    return this.stream(`/cas/${digest}?${query.join('&')}`, signal)
+  }
+
+  /**
+   * Reports that the bytes received for a digest were wrong: the daemon hashes its copy, and drops it if it is damaged.
+   */
+  async complain(digest: Digest): Promise<void> {
+    const response = await this.#open(`/cas/${digest}`, { isFresh: true })
+    response.destroy()
+  }
+
+  /** The body of a GET, piece by piece. Throws ECONNRESET where it ends early. */
+  async *stream(
+    path: string,
+    signal?: AbortSignal,
+    options: Pick<RequestOptions, 'isBrief' | 'method'> = {},
+  ): AsyncIterable<Uint8Array> {
+    const response = await this.#patiently(signal, () => this.#open(path, { ...options, signal }))
+    for await (const piece of response) if (piece instanceof Uint8Array) yield piece
+  }
+
+  /**
+   * What happens to a request, from its beginning, up to `end`. After a lost connection the stream starts
+   * over, so that facts may come twice. Ends early without an error when `signal` aborts.
+   */
+  async *events(
+    requestId: string,
+    signal: AbortSignal,
+    onLost: () => void,
+    options: Pick<RequestOptions, 'isBrief'> = {},
+  ): AsyncIterable<Event> {
+    while (!signal.aborted) {
+      try {
+        for await (const line of linesOf(
+          this.stream(`/api/requests/${requestId}/events`, signal, options),
+        )) {
+          const event = parseEvent(line)
+          if (event === undefined) continue
+          yield event
+          if (event.type === 'end') return
+        }
+      } catch (error) {
+        if (signal.aborted) return
+        if (!isLost(error)) throw error
+      }
+      if (signal.aborted) return
+      onLost()
+      await sleep(this.context.clock, backoffMs(this.context.random, 1, RECONNECT), signal).catch(
+        () => undefined,
+      )
+    }
+  }
+
+  /**
+   * Repeats `work` while the daemon cannot be reached, for up to `patienceMs` from the first lost connection on,
+   * however long `work` ran before.
+   */
+  async #patiently<T>(
+    signal: AbortSignal | undefined,
+    work: () => Promise<T>,
+    patienceMs = this.#patienceMs,
+  ): Promise<T> {
+    const { clock, random } = this.context
+    let giveUpAtMs: number | undefined
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return await work()
+      } catch (error) {
+        signal?.throwIfAborted()
+        giveUpAtMs ??= clock.nowMs() + patienceMs
+        if (!isLost(error) || clock.nowMs() >= giveUpAtMs) throw unavailable(error, patienceMs)
+        await sleep(clock, backoffMs(random, attempt, RECONNECT), signal)
+        await this.#route.lookAgain()
+      }
+    }
+  }
+
+  /** The answer with its head; its status is below 400. */
+  async #open(
+    path: string,
+    options: RequestOptions,
+    onSent: () => void = () => undefined,
+  ): Promise<IncomingMessage> {
+    const { body, contentType, contentRange, method = 'GET' } = options
+    // The daemon would answer a path without a name with the list of all.
+    if (NAMELESS.test(path))
+      throw new MeshError('MESH0601', 'the name or id is empty', {
+        hints: ['a variable of the shell may have no value'],
+      })
+    const { gone } = this.context
+    gone?.throwIfAborted()
+    const signal = AbortSignal.any([options.signal, gone].filter((one) => one !== undefined))
+    const length = body instanceof Uint8Array ? body.byteLength : options.contentLength
+    const text =
+      contentType === 'application/json' && body instanceof Uint8Array
+        ? Buffer.from(body).toString()
+        : ''
+    const { subject, isLong } = options
+    const aim = await this.#route.aim({ method, path, text, subject, isLong })
+    const { promise, resolve, reject } = Promise.withResolvers<IncomingMessage>()
+    const request = httpRequest({
+      ...aim,
+      method,
+      path,
+      headers: {
+        ...aim.headers,
+        ...(contentType === undefined ? {} : { 'content-type': contentType }),
+        ...(contentRange === undefined ? {} : { 'content-range': contentRange }),
+        ...(length === undefined ? {} : { 'content-length': length }),
+        ...(options.isBrief === true ? { prefer: PREFER_BRIEF } : {}),
+        ...(path.startsWith('/cas/') ? { [VERIFIES_HEADER]: '1' } : {}),
+        ...(options.isFresh === true ? { 'cache-control': 'no-cache' } : {}),
+      },
+      signal,
+    })
+    request.once('response', resolve)
+    request.on('error', (error) => reject(signal.aborted ? signal.reason : error))
+    if (typeof body === 'function' || (body?.byteLength ?? 0) > PIECE_BYTES) {
+      // An answer that comes before the end of the body (a refusal) wins over the broken pipe that follows it.
+      pipeline(Readable.from(told(piecesOf(body), onSent)), request).catch((error: unknown) => {
+        if (!hasCode(error, ...LOST, 'ERR_STREAM_PREMATURE_CLOSE')) reject(error)
+      })
+    } else request.end(body)
+    const response = await promise
+    if ((response.statusCode ?? 0) >= 400) throw await problemOf(response, `${method} ${path}`)
+    return response
+  }
+}
+
+/** The path of one thing, without its name. */
+const NAMELESS = /^\/api\/\w+\/(?:[/?]|$)/
+
+/** A client of the node that the arguments and the environment name. Throws what `findRoute` does. */
+export async function openClient(
+  context: Context,
+  args: Arguments,
+  options: { readonly patienceMs: number } = { patienceMs: PATIENCE_MS },
+): Promise<Client> {
+  return new Client(context, await findRoute(context, args), options)
+}
+
+/** A connection that broke, a daemon that is on its way down, or one that is asked too much at the moment. */
+function isLost(error: unknown): boolean {
+  if (hasCode(error, ...LOST)) return true
+  return error instanceof MeshError && (error.code === 'MESH0108' || error.code === 'MESH0605')
+}
+
+function unavailable(error: unknown, patienceMs: number): unknown {
+  return hasCode(error, ...LOST)
+    ? new MeshError(
+        'MESH0101',
+        `the connection to the daemon was lost and not restored within ${patienceMs / 1000} s: ${messageOf(error)}`,
+        { cause: error },
+      )
+    : error
+}
+
+async function* piecesOf(body: RequestOptions['body']): AsyncGenerator<Uint8Array> {
+  if (typeof body === 'function') yield* body()
+  else if (body !== undefined)
+    for (let at = 0; at < body.byteLength; at += PIECE_BYTES)
+      yield body.subarray(at, at + PIECE_BYTES)
+}
+
+/** Calls `onSent` for each piece when the next one is requested: the piece is then being sent. */
+async function* told(
+  pieces: AsyncIterable<Uint8Array>,
+  onSent: () => void,
+): AsyncGenerator<Uint8Array> {
+  for await (const piece of pieces) {
+    yield piece
+    onSent()
+  }
+}
+
+async function readWhole(
+  response: IncomingMessage,
+  onPiece: () => void = () => undefined,
+): Promise<Buffer> {
+  const pieces: Uint8Array[] = []
+  let length = 0
+  for await (const piece of response) {
+    if (!(piece instanceof Uint8Array)) continue
+    onPiece()
+    length += piece.byteLength
+    if (length > ANSWER_BYTES_MAX)
+      throw new MeshError('MESH0211', `the answer of the daemon is over ${ANSWER_BYTES_MAX} bytes`)
+    pieces.push(piece)
+  }
+  return Buffer.concat(pieces)
+}
+
+function parseAnswer<T>(schema: z.ZodType<T>, bytes: Buffer, path: string): T {
+  const parsed = schema.safeParse(parseJson(bytes))
+  if (parsed.success) return parsed.data
+  const [issue] = parsed.error.issues
+  throw new MeshError(
+    'MESH0121',
+    `the daemon's answer to ${path} is not what this version of mesh expects: ${issue?.path.join('.')}: ${issue?.message}`,
+  )
+}
+
+function parseJson(bytes: Buffer): unknown {
+  try {
+    return JSON.parse(bytes.toString('utf8'))
+  } catch {
+    return undefined // every schema refuses it, with a message that names the request
+  }
+}
+
+/** Undefined for a kind of event that only newer daemons send. */
+function parseEvent(line: string): Event | undefined {
+  const value = parseJson(Buffer.from(line))
+  const parsed = Event.safeParse(value)
+  if (parsed.success) return parsed.data
+  const type =
+    typeof value === 'object' && value !== null && 'type' in value ? value.type : undefined
+  if (typeof type === 'string' && !KNOWN_EVENTS.has(type)) return undefined
+  throw new MeshError(
+    'MESH0121',
+    `an event of the daemon is not what this version of mesh expects: ${parsed.error.issues[0]?.message}`,
+  )
+}
+
+const KNOWN_EVENTS: ReadonlySet<string> = new Set(
+  Event.options.map((option) => option.shape.type.value),
+)
+
+/** Whole lines of text, as they come. */
+export async function* linesOf(pieces: AsyncIterable<Uint8Array>): AsyncIterable<string> {
+  let rest: Buffer = Buffer.alloc(0)
+  for await (const piece of pieces) {
+    rest = rest.byteLength === 0 ? Buffer.from(piece) : Buffer.concat([rest, piece])
+    if (rest.byteLength > ANSWER_BYTES_MAX)
+      throw new MeshError('MESH0211', 'an event of the daemon is too long')
+    let start = 0
+    for (let end = rest.indexOf(10); end !== -1; end = rest.indexOf(10, start)) {
+      if (end > start) yield rest.toString('utf8', start, end)
+      start = end + 1
+    }
+    rest = rest.subarray(start)
+  }
+}
+
+async function problemOf(response: IncomingMessage, what: string): Promise<Error> {
+  const bytes = await readWhole(response)
+  const status = response.statusCode ?? 0
+  const parsed = Problem.safeParse(parseJson(bytes))
+  if (!parsed.success) {
+    if (status === 404) return new MeshError('MESH0601', `${what}: not found`)
+    return new MeshError(
+      'MESH0001',
+      `${what}: the daemon answered ${status}: ${bytes.toString('utf8', 0, 500)}`,
+    )
+  }
+  const { code, detail, where, hints } = parsed.data
+  if (isErrorCode(code))
+    return new MeshError(code, detail, { ...(where === undefined ? {} : { where }), hints })
+  return new ForeignError(code, detail, { where, hints, exit: exitOf(status) })
+}
+
+/** For codes that this version does not know. */
+function exitOf(status: number): number {
+  switch (status) {
+    case 401:
+    case 403:
+      return EXIT.denied
+    case 404:
+      return EXIT.notFound
+    case 429:
+    case 502:
+    case 503:
+    case 504:
+      return EXIT.temporary
+    case 507:
+      return EXIT.noSpace
+    default:
+      return status < 500 ? EXIT.usage : EXIT.internal
+  }
+}

@@ -1,0 +1,94 @@
+/** Reads the log of a job as records, and resumes at the same offset after a lost connection. */
+import { sleep } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { LOG_RECORD_HEAD_BYTES, LogDecoder, type LogRecord } from '../../wire/logs/log-record.ts'
+import { LogProgress } from '../../wire/logs/log-progress.ts'
+import type { LogView } from '../../wire/logs/log-view.ts'
+import type { Client } from './client.ts'
+import type { Context } from '../invocation/context.ts'
+
+const RETRY_MS = 250
+/** Lost connections without a byte in between after which reading gives up. A root is back within seconds. */
+const RETRIES_MAX = 40
+/** The connection to the daemon, and that of the daemon to the root, which knows where the log is. */
+const LOST = ['ECONNRESET', 'EPIPE', 'MESH0505']
+
+export interface LogRequest {
+  readonly job: string
+  /** Number or id; absent for the latest attempt. */
+  readonly attempt?: number | string
+  readonly offsetBytes?: number
+  /** Absent for the whole log. */
+  readonly view?: LogView
+  readonly follow: boolean
+  readonly signal: AbortSignal
+}
+
+export interface ReadRecord extends LogRecord {
+  /** Where the log goes on after this record; null where only a part of the log is read. */
+  readonly endBytes: number | null
+}
+
+export async function* readLog(
+  client: Pick<Client, 'stream'>,
+  context: Pick<Context, 'clock'>,
+  { job, attempt, offsetBytes = 0, view, follow, signal }: LogRequest,
+): AsyncIterable<ReadRecord> {
+  const progress = new LogProgress({ offsetBytes, view: view ?? {} })
+  const decoder = new LogDecoder()
+  let endBytes = offsetBytes
+  let lost: unknown
+  for (let failures = 0; ;) {
+    const path = logPath(job, { attempt, follow, ...progress.next() })
+    try {
+      for await (const piece of client.stream(path, signal)) {
+        failures = 0
+        lost = undefined
+        for (const record of decoder.push(progress.take(piece) ?? new Uint8Array())) {
+          endBytes += LOG_RECORD_HEAD_BYTES + record.bytes.byteLength
+          yield { ...record, endBytes: view === undefined ? endBytes : null }
+        }
+      }
+      if (!progress.isWithinRecord) return
+    } catch (error) {
+      if (signal.aborted) return
+      // A root that was not there from the beginning is told of at once.
+      if (!hasCode(error, ...LOST) && !(lost !== undefined && hasCode(error, 'MESH0120')))
+        throw error
+      lost = error
+    }
+    if (++failures > RETRIES_MAX)
+      throw lost instanceof MeshError
+        ? lost
+        : new MeshError('MESH0501', `the log of ${job} breaks off at byte ${progress.offsetBytes}`)
+    await sleep(context.clock, RETRY_MS, signal)
+  }
+}
+
+function logPath(
+  job: string,
+  {
+    attempt,
+    offsetBytes,
+    view,
+    follow,
+  }: {
+    readonly attempt: number | string | undefined
+    readonly offsetBytes: number
+    readonly view: LogView
+    readonly follow: boolean
+  },
+): string {
+  const { streams, sinceMs, grep, ignoreCase, tail } = view
+  const query = new URLSearchParams({
+    offset: String(offsetBytes),
+    ...(follow ? { follow: '1' } : {}),
+    ...(attempt === undefined ? {} : { attempt: String(attempt) }),
+    ...(streams === undefined ? {} : { stream: streams.join(',') }),
+    ...(sinceMs === undefined ? {} : { since: String(sinceMs) }),
+    ...(grep === undefined ? {} : { grep }),
+    ...(ignoreCase === true ? { ignoreCase: '1' } : {}),
+    ...(tail === undefined ? {} : { tail: String(tail) }),
+  })
+  return `/api/jobs/${encodeURIComponent(job)}/log?${query.toString()}`
+}

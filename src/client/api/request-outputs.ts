@@ -1,0 +1,16 @@
+/** Gets a request in order to download its outputs; fails if it has none or the user may not see them. */
+import { MeshError } from '../../base/errors.ts'
+import { RequestView } from '../../wire/api/api.ts'
+import type { Client } from './client.ts'
+
+/** Throws MESH0601 where it has none, MESH0603 where the user may not see them. */
+export async function requestWithOutputs(client: Client, name: string): Promise<RequestView> {
+  const path = `/api/requests/${encodeURIComponent(name)}?outputs=1`
+  const request = await client.json(RequestView, path)
+  if (Object.keys(request.outputs).length === 0)
+    throw new MeshError(
+      'MESH0601',
+      `the request ${request.id} has no outputs: its state is ${request.state}`,
+    )
+  return request
+}

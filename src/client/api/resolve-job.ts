@@ -1,0 +1,102 @@
+/** Resolves a user's reference to jobs: an id or id prefix, an attempt, a request, REQUEST/NAME, or a name. */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import { listSome } from '../../base/units.ts'
+import { hashedNames, shortName } from '../../views/short-name.ts'
+import { JobView, LIST_MAX } from '../../wire/api/api.ts'
+import type { Client } from './client.ts'
+import { orNothing } from './or-nothing.ts'
+
+const Jobs = z.array(JobView)
+const NAMED_MAX = 10
+
+/** Jobs, the newest first: all of one request, or the first 10,000 of one name or of all. */
+export async function fetchJobs(
+  client: Pick<Client, 'json'>,
+  only: { readonly request?: string | undefined; readonly name?: string | undefined } = {},
+): Promise<JobView[]> {
+  const query = new URLSearchParams()
+  if (only.request !== undefined) query.set('request', only.request)
+  if (only.name !== undefined) query.set('name', only.name)
+  const ask = (): Promise<JobView[]> =>
+    client.json(Jobs, `/api/jobs${query.size === 0 ? '' : `?${query.toString()}`}`)
+  const jobs = await ask()
+  if (only.request === undefined) return jobs
+  let page = jobs
+  for (let last = page[LIST_MAX - 1]; last !== undefined; last = page[LIST_MAX - 1]) {
+    // A name may mean a newer request by now.
+    query.set('request', last.request)
+    query.set('after', last.id)
+    page = await ask()
+    // An older root ignores `after`.
+    if (page[0]?.id === jobs[0]?.id) break
+    for (const job of page) jobs.push(job)
+  }
+  return jobs
+}
+
+/** The jobs that `text` may mean, at least one, the newest first. Throws MESH0601 for none. */
+export async function resolveJobs(client: Client, text: string): Promise<[JobView, ...JobView[]]> {
+  if (text.startsWith('j-') || text.startsWith('a-'))
+    return [await client.json(JobView, `/api/jobs/${encodeURIComponent(text)}`)]
+  const slash = text.indexOf('/')
+  const request = slash !== -1 ? text.slice(0, slash) : text.startsWith('r-') ? text : undefined
+  const name = slash !== -1 ? text.slice(slash + 1) : request === undefined ? text : undefined
+  const named = (await fetchJobs(client, { request, name })).filter(
+    (job) => name === undefined || job.name === name,
+  )
+  const isName = request === undefined && named.length === 0
+  const ofRequest = isName
+    ? await orNothing(fetchJobs(client, { request: text }), 'MESH0602')
+    : undefined
+  const exact = ofRequest ?? named
+  const [first, ...rest] =
+    exact.length > 0 || name === undefined ? exact : await byShortName(client, request, name)
+  if (first === undefined)
+    throw new MeshError('MESH0601', `there is no job ${JSON.stringify(text)}`, {
+      hints: ['see them all: mesh jobs'],
+    })
+  return [first, ...rest]
+}
+
+/** The compile of this object in the newest request that has one. Throws MESH0602 if that has several. */
+async function byShortName(
+  client: Client,
+  request: string | undefined,
+  name: string,
+): Promise<JobView[]> {
+  const all = (await fetchJobs(client, { request, name: hashedNames(name) })).filter(
+    (job) => shortName(job.name) === name,
+  )
+  const newest = all.filter((job) => job.request === all[0]?.request)
+  if (newest.length <= 1) return newest
+  const ids = newest.map(({ id, state }) => `${id} (${state})`)
+  throw new MeshError('MESH0602', `"${name}" may be any of ${listSome(ids, NAMED_MAX)}`)
+}
+
+/** Whether `text` means a request, whose jobs these are. */
+export const isRequest = (text: string, [job]: readonly [JobView, ...JobView[]]): boolean =>
+  !/^[ja]-|\//.test(text) && job.name !== text && shortName(job.name) !== text
+
+/** The job that `text` means: the newest of that name, or the only one of a request. Throws MESH0602. */
+export async function resolveJob(client: Client, text: string): Promise<JobView> {
+  const jobs = await resolveJobs(client, text)
+  const [first, ...rest] = jobs
+  if (isRequest(text, jobs) && rest.length > 0)
+    throw new MeshError(
+      'MESH0602',
+      `the request ${text} has ${rest.length + 1} jobs: ${[first, ...rest]
+        .slice(0, NAMED_MAX)
+        .map(({ id, name }) => `${shortName(name)} (${id})`)
+        .join(', ')}${rest.length >= NAMED_MAX ? ' …' : ''}`,
+      {
+        hints: [
+          `name one: ${text}/${first.name}`,
+          ...(jobs.some(({ state }) => state === 'failed')
+            ? [`the logs of all that failed: mesh logs ${first.request} --failed`]
+            : []),
+        ],
+      },
+    )
+  return first
+}

@@ -1,0 +1,77 @@
+/** Turns the filter options of list commands into an API query. The coordinator applies the filters. */
+import { MeshError } from '../../base/errors.ts'
+import { nearestOf } from '../../base/nearest.ts'
+import { LIST_MAX } from '../../wire/api/api.ts'
+import type { Arguments } from '../invocation/command.ts'
+
+/** Words for several states at once. */
+const GROUPS: Readonly<Record<string, readonly string[]>> = {
+  active: ['waiting', 'leased', 'running'],
+  ended: ['done', 'failed', 'cancelled'],
+}
+
+/** States that tables show and the owner does not know, with those that it has for them. */
+const SHOWN: Readonly<Record<string, readonly string[]>> = {
+  held: ['waiting', 'running'],
+  cached: ['done'],
+}
+
+/** `?…` for the filters that were given; throws MESH0002 for a state that there is not. */
+export function filterQuery(args: Arguments, states: readonly string[]): string {
+  const query = new URLSearchParams()
+  const asked = statesOf(args, states)
+  if (asked !== undefined)
+    query.set('state', [...new Set(asked.flatMap((state) => SHOWN[state] ?? state))].join(','))
+  for (const name of ['request', 'user', 'node', 'name']) {
+    const value = name === 'node' ? nodeFilterOf(args) : args.text(name)
+    if (value !== undefined) query.set(name, value)
+  }
+  const limit = limitOf(args)
+  // What is counted is what `askedRows` leaves.
+  if (limit !== undefined && !asked?.some((state) => Object.hasOwn(SHOWN, state)))
+    query.set('limit', String(limit))
+  return query.size === 0 ? '' : `?${query.toString()}`
+}
+
+/** Of the rows that the owner gave for `filterQuery` those that were asked for, by the word that the table has for each. */
+export function askedRows<R extends { readonly state: string }>(
+  args: Arguments,
+  states: readonly string[],
+  { rows, wordOf }: { readonly rows: readonly R[]; readonly wordOf: (row: R) => string },
+): readonly R[] {
+  const asked = statesOf(args, states)
+  return rows
+    .filter((row) => asked?.some((state) => state === row.state || state === wordOf(row)) ?? true)
+    .slice(0, limitOf(args))
+}
+
+/** The node that `mesh jobs --node NAME` is about. A URL is the place that is asked, as for commands without the filter. */
+export function nodeFilterOf(args: Arguments): string | undefined {
+  const text = args.hasOwn('node') ? args.text('node') : undefined
+  return text?.includes('://') === true ? undefined : text
+}
+
+/** How many rows were asked for. */
+function limitOf(args: Arguments): number | undefined {
+  return args.parsed('limit', parseLimit, `a number from 1 to ${LIST_MAX}`)
+}
+
+function statesOf(args: Arguments, states: readonly string[]): string[] | undefined {
+  const text = args.text('state')
+  const found = text?.split(',').flatMap((word) => {
+    if (Object.hasOwn(GROUPS, word))
+      return GROUPS[word]?.filter((state) => states.includes(state)) ?? []
+    if (states.includes(word)) return [word]
+    throw new MeshError(
+      'MESH0002',
+      `--state ${text}: there is no state ${JSON.stringify(word)}; the nearest are ${nearestOf(word, [...states, ...Object.keys(GROUPS)], 2).join(' and ')}`,
+      { hints: [`all: ${[...states, ...Object.keys(GROUPS)].join(', ')}`] },
+    )
+  })
+  return found && [...new Set(found)]
+}
+
+function parseLimit(text: string): number | undefined {
+  const limit = /^\d{1,5}$/.test(text) ? Number(text) : 0
+  return limit >= 1 && limit <= LIST_MAX ? limit : undefined
+}

@@ -1,0 +1,49 @@
+/** Picks two builds of one job whose outputs differ, and compares those outputs through the daemon. */
+import type { JobDiff } from '../../wire/jobs/comparisons.ts'
+import { Hasher } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { Client } from '../api/client.ts'
+import { readTree } from '../api/read-tree.ts'
+import { wrongBytes } from '../api/wrong-bytes.ts'
+import { compareOutputs, type Comparison, type Outputs, type Reader } from './compare-outputs.ts'
+
+type Vote = JobDiff['votes'][number] & { readonly outputs: Outputs }
+export interface VotePair {
+  readonly first: Vote
+  readonly second: Vote
+}
+
+/** The first build, and the first that is not like it; undefined when one of the two failed. */
+export function differingPair({ votes }: JobDiff): VotePair | undefined {
+  const [first, ...others] = votes
+  if (first === undefined || !isBuilt(first)) return undefined
+  if (others.some((vote) => !isBuilt(vote))) return undefined
+  const second = others
+    .filter(isBuilt)
+    .find((vote) => JSON.stringify(sorted(vote.outputs)) !== JSON.stringify(sorted(first.outputs)))
+  return second === undefined ? undefined : { first, second }
+}
+
+const isBuilt = (vote: JobDiff['votes'][number]): vote is Vote => vote.outputs !== null
+const sorted = (outputs: Outputs): [string, Entry][] =>
+  Object.entries(outputs).toSorted(([a], [b]) => (a < b ? -1 : 1))
+
+/** Reads what it takes by way of the daemon. */
+export function compareDiff(client: Client, { first, second }: VotePair): Promise<Comparison> {
+  const roots = new Set<Entry>([...Object.values(first.outputs), ...Object.values(second.outputs)])
+  const reader: Reader = {
+    // Who has a tree is known, and not who has what is in it: that comes along with it.
+    tree: (entry) => readTree(client.blob, { ...entry, isTree: roots.has(entry) }),
+    async bytes(entry) {
+      const pieces: Uint8Array[] = []
+      const hasher = new Hasher()
+      for await (const piece of client.blob(entry)) {
+        hasher.update(piece)
+        pieces.push(piece)
+      }
+      if (hasher.digest() !== entry.digest) throw wrongBytes(entry.digest)
+      return Buffer.concat(pieces)
+    },
+  }
+  return compareOutputs(reader, first.outputs, second.outputs)
+}

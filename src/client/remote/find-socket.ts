@@ -1,0 +1,234 @@
+/**
+ * Finds the local daemon's socket: from the command line, else the environment, else the default paths. An explicit
+ * choice never falls back to another daemon, and no daemon is ever started.
+ */
+import { readFile } from 'node:fs/promises'
+import { connect, Socket } from 'node:net'
+import { userInfo } from 'node:os'
+import { isAbsolute, join, resolve } from 'node:path'
+import * as z from 'zod'
+import { sleep } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { homePath } from '../../base/home-path.ts'
+import { isAlive } from '../../io/process/is-alive.ts'
+import { LOCK_FILE, NODE_FILE, NodeFile } from '../../wire/machines/node-file.ts'
+import type { Arguments } from '../invocation/command.ts'
+import type { Context } from '../invocation/context.ts'
+import { userName } from '../invocation/user-name.ts'
+
+const NODE_FILE_BYTES_MAX = 64 * 1024
+/** The data directory of a daemon of the system. */
+const SYSTEM_DATA = '/var/lib/mesh'
+/** Where such a daemon usually shares a socket with a group. */
+const SHARED_SOCKET = '/run/mesh/node.sock'
+
+/** A daemon takes some seconds to start, on a slow machine. */
+const START_MS = 15_000
+const LOOK_MS = 100
+
+type Place = Pick<Context, 'clock' | 'env' | 'cwd'>
+
+/** One place, and why no daemon was found there. */
+interface Attempt {
+  readonly place: string
+  readonly problem: string
+  readonly denied: boolean
+  readonly isStarting?: boolean
+}
+
+/** The socket of a daemon, and the connection that showed it to listen. */
+export interface Reached {
+  readonly path: string
+  readonly connection: Socket
+}
+
+/** The path of a socket that accepts connections. Throws what `reachSocket` does. */
+export async function findSocket(...where: Parameters<typeof reachSocket>): Promise<string> {
+  const { path, connection } = await reachSocket(...where)
+  connection.destroy()
+  return path
+}
+
+/**
+ * A daemon that is starting is waited for. Throws MESH0101, or MESH0102 where one may not be used. `shared` is another
+ * place for tests.
+ */
+export async function reachSocket(
+  context: Place,
+  args: Pick<Arguments, 'text'>,
+  shared = SHARED_SOCKET,
+): Promise<Reached> {
+  const { clock } = context
+  const endMs = clock.nowMs() + START_MS
+  for (;;) {
+    const isLast = clock.nowMs() >= endMs
+    const found = await lookForSocket(candidates(context, args, shared), { isLast })
+    if ('path' in found) return found
+    if (isLast || !found.some(({ isStarting }) => isStarting)) throw notFound(found)
+    await sleep(clock, LOOK_MS)
+  }
+}
+
+async function lookForSocket(
+  places: readonly Candidate[],
+  { isLast }: { readonly isLast: boolean },
+): Promise<Reached | readonly Attempt[]> {
+  const attempts: Attempt[] = []
+  for (const candidate of places) {
+    // A shared socket gives fewer rights than the one that a daemon of this user is about to have, and may be open sooner.
+    if (candidate.kind === 'socket' && !isLast && attempts.some(({ isStarting }) => isStarting))
+      break
+    const socket =
+      candidate.kind === 'socket' ? candidate.path : await socketOf(candidate.path, attempts)
+    if (socket === undefined) continue
+    const probed = await probe(socket)
+    if (probed instanceof Socket) return { path: socket, connection: probed }
+    attempts.push({ place: socket, ...describe(probed) })
+  }
+  return attempts
+}
+
+interface Candidate {
+  readonly kind: 'socket' | 'data'
+  readonly path: string
+}
+
+function candidates(
+  { env, cwd }: Place,
+  args: Pick<Arguments, 'text'>,
+  shared: string,
+): Candidate[] {
+  const home = env['HOME'] || userInfo().homedir
+  for (const [kind, path] of [
+    ['socket', args.text('socket')],
+    ['data', args.text('data')],
+    ['socket', env['MESH_SOCKET'] || undefined],
+    ['data', env['MESH_DATA'] || undefined],
+  ] as const)
+    if (path !== undefined) return [{ kind, path: resolve(cwd, homePath(path, home)) }]
+  // The XDG specification says that a relative path is to be ignored.
+  const xdg = env['XDG_DATA_HOME']
+  const dataHome = xdg && isAbsolute(xdg) ? xdg : join(home, '.local/share')
+  return [
+    { kind: 'data', path: join(dataHome, 'mesh') },
+    { kind: 'data', path: SYSTEM_DATA },
+    { kind: 'socket', path: shared },
+  ]
+}
+
+/** The socket that node.json of a data directory names; undefined with a further attempt where there is none. */
+async function socketOf(directory: string, attempts: Attempt[]): Promise<string | undefined> {
+  const place = join(directory, NODE_FILE)
+  let bytes: Buffer
+  try {
+    bytes = await readFile(place)
+  } catch (error) {
+    const starting = hasCode(error, 'ENOENT') ? await lockHolder(directory) : undefined
+    attempts.push({
+      place,
+      ...describe(error),
+      ...(starting === undefined ? {} : { problem: `its daemon (pid ${starting}) is starting` }),
+      isStarting: starting !== undefined,
+    })
+    return undefined
+  }
+  const file = parseNodeFile(bytes)
+  if (file === undefined) {
+    attempts.push({
+      place,
+      problem: 'is not the node.json of a daemon of this version',
+      denied: false,
+    })
+    return undefined
+  }
+  const { pid, socket } = file
+  if (!isAlive(pid)) {
+    attempts.push({
+      place,
+      problem: `its daemon (pid ${pid}) is not running any more`,
+      denied: false,
+    })
+    return undefined
+  }
+  return socket
+}
+
+/** Undefined where the directory has no node.json that this user can read. */
+export async function findNodeFile(directory: string): Promise<NodeFile | undefined> {
+  return readFile(join(directory, NODE_FILE)).then(parseNodeFile, () => undefined)
+}
+
+const parseNodeFile = (bytes: Buffer): NodeFile | undefined =>
+  NodeFile.safeParse(bytes.length > NODE_FILE_BYTES_MAX ? undefined : parseJson(bytes)).data
+
+/** The process that has taken the data directory, and has not written node.json yet. */
+async function lockHolder(directory: string): Promise<number | undefined> {
+  const text = await readFile(join(directory, LOCK_FILE)).catch(() => undefined)
+  const holder = z.object({ pid: z.int().min(1) }).safeParse(text && parseJson(text)).data
+  return holder !== undefined && isAlive(holder.pid) ? holder.pid : undefined
+}
+
+function parseJson(bytes: Buffer): unknown {
+  try {
+    return JSON.parse(bytes.toString('utf8'))
+  } catch {
+    return undefined // the caller says what is wrong with anything that is no node.json
+  }
+}
+
+/** A connection, or why there is none. */
+function probe(path: string): Promise<Socket | Error> {
+  return new Promise((done) => {
+    const socket = connect(path, () => done(socket))
+    socket.on('error', done)
+  })
+}
+
+const EXPLAINED: Readonly<Record<string, string>> = {
+  ENOENT: 'no such file',
+  ECONNREFUSED: 'nothing listens there',
+  EACCES: 'permission denied',
+  EPERM: 'permission denied',
+  ENOTSOCK: 'not a socket',
+  ENOTDIR: 'not a directory',
+}
+
+function describe(error: unknown): { problem: string; denied: boolean } {
+  const code = error instanceof Error && 'code' in error ? String(error.code) : ''
+  const words = EXPLAINED[code]
+  return {
+    problem: words === undefined ? messageOf(error) : `${words} (${code})`,
+    denied: code === 'EACCES' || code === 'EPERM',
+  }
+}
+
+function notFound(attempts: readonly Attempt[]): MeshError {
+  const tried = attempts.map(({ place, problem }) => `tried ${place}: ${problem}`).join('\n')
+  if (attempts.some(({ denied }) => denied))
+    return new MeshError(
+      'MESH0102',
+      `the user ${userName()} may not use the socket of the daemon\n${tried}`,
+      {
+        hints: [
+          `a node that systemd starts lets the group mesh in: sudo groupadd -f mesh; sudo usermod -aG mesh ${userName()}`,
+          'then: sudo systemctl restart mesh-node, and log in again',
+          `any other needs a socket for a group: mesh-node --shared-socket ${SHARED_SOCKET}`,
+        ],
+      },
+    )
+  if (attempts.some(({ isStarting }) => isStarting))
+    return new MeshError(
+      'MESH0101',
+      `the mesh daemon has been starting for ${START_MS / 1000} s\n${tried}`,
+      {
+        hints: ['its log says what it waits for'],
+      },
+    )
+  return new MeshError('MESH0101', `the mesh daemon is not running on this machine\n${tried}`, {
+    hints: [
+      'start it: mesh-node',
+      'or name another one: --data DIR, --socket PATH or MESH_SOCKET',
+      'or one elsewhere: mesh login TOKEN',
+    ],
+  })
+}

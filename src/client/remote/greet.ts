@@ -1,0 +1,136 @@
+/** The first words with a node over HTTPS: they prove whose certificate the server shows, and make a member. */
+import { request as httpRequest, type IncomingMessage } from 'node:http'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import type { RootList } from '../../wire/trust/roots.ts'
+import type { Signer } from '../../wire/core/signature.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { Clock } from '../../base/clock.ts'
+import {
+  ANSWER_BYTES_MAX,
+  Greeting,
+  GreetingAnswer,
+  refusalError,
+  type Joined,
+} from '../../wire/trust/greeting.ts'
+import type { JoinToken } from '../../wire/trust/join-token.ts'
+import { shortId } from '../../wire/trust/short-id.ts'
+import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import { may } from '../../wire/trust/roles.ts'
+import { GREETING_PATH, hearAnswer, sayGreeting } from '../../wire/trust/web-greeting.ts'
+import { WORK_VERSION } from '../../wire/work/work-messages.ts'
+import { packageVersion } from '../invocation/version.ts'
+import type { TlsAgent } from './tls-agent.ts'
+
+/** How a person gets in. */
+export const TOKEN_HINTS = [
+  'an operator makes a token: mesh token create --role client',
+  'then here: mesh login TOKEN   (or set MESH_TOKEN)',
+]
+
+/** A reverse proxy with a certificate of its own, as for the dashboard, is somebody in between. */
+export const THROUGH_PROXIES =
+  'a reverse proxy has to pass TLS on as it is; take the address of the node itself'
+
+interface Talk {
+  readonly clock: Clock
+  readonly agent: TlsAgent
+  readonly url: URL
+  readonly signer: Signer
+}
+
+/**
+ * A certificate for the secret of a token. The server proves that it is the root of the token before it gets that.
+ * Throws MESH0112 for another one, and what the root refuses with.
+ */
+export async function join(talk: Talk, token: JoinToken, name: string): Promise<Joined> {
+  const { host } = talk.url
+  // Nobody is refused for saying nothing of itself, but the refusal is signed.
+  const { speaker } = await greet(talk, {})
+  if (speaker !== token.root)
+    throw new MeshError(
+      'MESH0112',
+      `the machine at ${host} is not the root of the token: expected ${shortId(token.root)}, got ${shortId(speaker)}`,
+      {
+        where: talk.url.href,
+        hints: ['nothing secret was sent', 'make a new token: mesh token create'],
+      },
+    )
+  const { answer } = await greet(talk, { join: { secret: new Uint8Array(token.secret), name } })
+  if (answer.type === 'joined') return answer.joined
+  if (answer.type === 'refused') throw refused(answer, host, 'the root refuses this token')
+  throw new MeshError('MESH0210', `${host} accepts the token without admitting this machine`)
+}
+
+/**
+ * Returns the roots if the server is the leader of several. Throws MESH0112 where it is no node of this mesh, and what it
+ * refuses with.
+ */
+export async function meet(
+  talk: Talk,
+  { book, certificate }: { readonly book: TrustBook; readonly certificate: Joined['certificate'] },
+): Promise<RootList | undefined> {
+  const { host } = talk.url
+  const { answer, speaker } = await greet(talk, { certificate })
+  if (answer.type === 'refused') throw refused(answer, host, 'the node there does not admit you')
+  if (answer.type === 'welcome') book.take(answer.successions)
+  const roles =
+    answer.type === 'welcome' && answer.certificate !== undefined
+      ? book.admit(answer.certificate, speaker, talk.clock.wallMs()).roles
+      : []
+  if (!may(roles, 'answer'))
+    throw new MeshError('MESH0112', `${shortId(speaker)} at ${host} is no node of your mesh`, {
+      where: talk.url.href,
+    })
+  return answer.type === 'welcome' ? answer.roots : undefined
+}
+
+/** To whom it has revoked a node names the command by which machines join again, which is not for members without a daemon. */
+function refused(
+  answer: Extract<GreetingAnswer, { readonly type: 'refused' }>,
+  host: string,
+  message: string,
+): MeshError {
+  const said = answer.code === 'MESH0113' ? { ...answer, hints: [] } : answer
+  return refusalError(said, host, { message, hints: TOKEN_HINTS })
+}
+
+async function greet(
+  { clock, agent, url, signer }: Talk,
+  more: Pick<Greeting, 'join' | 'certificate'>,
+): Promise<{ readonly answer: GreetingAnswer; readonly speaker: string }> {
+  const server = await agent.certificate()
+  const words: Greeting = {
+    v: 1,
+    versions: WORK_VERSION,
+    program: packageVersion(),
+    wallMs: clock.wallMs(),
+    successions: [],
+    ...more,
+  }
+  const question = sayGreeting(encodeObject(Greeting, words), server, signer)
+  const { promise, resolve, reject } = Promise.withResolvers<IncomingMessage>()
+  httpRequest({
+    agent,
+    host: url.hostname,
+    method: 'POST',
+    path: GREETING_PATH,
+    headers: { host: url.host, 'content-length': question.byteLength },
+  })
+    .once('response', resolve)
+    .on('error', reject)
+    .end(question)
+  const response = await promise
+  const bytes = await collectBytes(response, ANSWER_BYTES_MAX + 1024)
+  if (response.statusCode !== 200)
+    throw new MeshError(
+      'MESH0120',
+      `${url.host} is no node of a mesh: it answers ${response.statusCode}`,
+      { hints: [THROUGH_PROXIES] },
+    )
+  const heard = hearAnswer(bytes, question, server)
+  return {
+    answer: decodeObject(GreetingAnswer, heard.words, 'handshake response'),
+    speaker: heard.speaker,
+  }
+}

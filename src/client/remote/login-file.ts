@@ -1,0 +1,55 @@
+/**
+ * What a member without a daemon keeps: the key that it signs with, its certificate, and where it asks. One file
+ * that only its user can read.
+ */
+import { rm } from 'node:fs/promises'
+import { homedir } from 'node:os'
+import { isAbsolute, join } from 'node:path'
+import * as z from 'zod'
+import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import { ROOTS_MAX } from '../../wire/trust/roots.ts'
+import { SEED_BYTES } from '../../wire/core/signature.ts'
+import { Joined } from '../../wire/trust/greeting.ts'
+import type { Context } from '../invocation/context.ts'
+
+const FILE = 'login'
+
+export const Login = z.object({
+  v: z.literal(1),
+  /** Base URL of the node that is asked. */
+  url: z.url({ protocol: /^https$/ }),
+  /** Base URLs of all roots, where that node is one of several. */
+  roots: z
+    .array(z.url({ protocol: /^https$/ }))
+    .max(4 * ROOTS_MAX)
+    .optional(),
+  seed: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
+  certificate: Joined.shape.certificate,
+  successions: Joined.shape.successions,
+})
+export type Login = z.infer<typeof Login>
+
+/** Throws MESH0104 where others may read it, MESH0210 for a damaged one. */
+export async function readLogin(env: Context['env']): Promise<Login | undefined> {
+  const bytes = readPrivate(loginPath(env))
+  return bytes && decodeObject(Login, bytes, `the login in ${loginPath(env)}`)
+}
+
+export async function writeLogin(env: Context['env'], login: Login): Promise<void> {
+  await openPrivateDirectory(directoryOf(env))
+  await writePrivate(directoryOf(env), FILE, encodeObject(Login, login))
+}
+
+export async function removeLogin(env: Context['env']): Promise<void> {
+  await rm(loginPath(env), { force: true })
+}
+
+export const loginPath = (env: Context['env']): string => join(directoryOf(env), FILE)
+
+function directoryOf(env: Context['env']): string {
+  const xdg = env['XDG_CONFIG_HOME']
+  const config = xdg && isAbsolute(xdg) ? xdg : join(env['HOME'] || homedir(), '.config')
+  // Not the directory of a daemon's configuration, which others may read.
+  return join(config, 'mesh', 'private')
+}

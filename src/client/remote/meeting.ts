@@ -1,0 +1,87 @@
+/** Opens a member's connections to a node over HTTPS, or to the leader of several roots. */
+import type { Clock } from '../../base/clock.ts'
+import { connectReason } from '../../base/connect-reason.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import type { RootList } from '../../wire/trust/roots.ts'
+import type { Signer } from '../../wire/core/signature.ts'
+import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import { meet, THROUGH_PROXIES } from './greet.ts'
+import type { Login } from './login-file.ts'
+import { TlsAgent } from './tls-agent.ts'
+
+export interface Visitor {
+  readonly clock: Clock
+  readonly signer: Signer
+  readonly book: TrustBook
+  readonly certificate: Login['certificate']
+}
+
+export interface Meeting {
+  readonly url: URL
+  readonly agent: TlsAgent
+  /** Present if the node leads several roots. */
+  readonly roots: RootList | undefined
+}
+
+/**
+ * Greets all of these nodes at once, and keeps the first one whose answer `fits`. Throws the refusal of one that answers,
+ * else the error of the first one.
+ */
+export async function meetFirst(
+  visitor: Visitor,
+  urls: readonly URL[],
+  {
+    fits = () => true,
+    signal,
+  }: { readonly fits?: (roots: RootList | undefined) => boolean; readonly signal: AbortSignal },
+): Promise<Meeting> {
+  const { clock, signer } = visitor
+  const tries = urls.map((url) => ({ url, agent: new TlsAgent(visitor, url) }))
+  let met: Meeting | undefined
+  try {
+    const meetings = tries.map(async ({ url, agent }): Promise<Meeting> => {
+      const roots = await meet({ clock, agent, url, signer }, visitor).catch((error: unknown) => {
+        throw unreachable(error, url)
+      })
+      if (fits(roots)) return { url, agent, roots }
+      throw new MeshError('MESH0120', `${url.host} is not the leader`)
+    })
+    return (met = await orAborted(Promise.any(meetings), signal))
+  } catch (error) {
+    if (!(error instanceof AggregateError)) throw error
+    throw error.errors.find((one) => !hasCode(one, 'MESH0120', 'MESH0112')) ?? error.errors[0]
+  } finally {
+    for (const { agent } of tries) if (agent !== met?.agent) agent.destroy()
+  }
+}
+
+/** Says where nobody answered, or somebody who is no node. */
+export function unreachable(error: unknown, url: URL): unknown {
+  const refusal = error instanceof Error && 'code' in error ? String(error.code) : ''
+  if (refusal.startsWith('ERR_SSL_'))
+    return new MeshError(
+      'MESH0120',
+      `${url.host} is no node of a mesh: it does not speak TLS as nodes do (${refusal})`,
+      { hints: [THROUGH_PROXIES], cause: error },
+    )
+  const isUnreachable = hasCode(
+    error,
+    'ECONNREFUSED',
+    'ECONNRESET',
+    'EHOSTUNREACH',
+    'ENETUNREACH',
+    'ENOTFOUND',
+    'EAI_AGAIN',
+    'ETIMEDOUT',
+    'EPROTO',
+  )
+  if (!isUnreachable) return error
+  return new MeshError('MESH0120', `no node answers: ${connectReason(error, url.href)}`, {
+    where: url.origin,
+    hints: [
+      'its port is that of mesh-node --http, which has to listen for other machines: --http :7420',
+    ],
+    cause: error,
+  })
+}

@@ -1,0 +1,211 @@
+/** A node of the mesh over HTTPS, asked by a member that signs each question. */
+import { deadline, sleep } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { RootList } from '../../wire/trust/roots.ts'
+import { signerOfSeed, type Signer } from '../../wire/core/signature.ts'
+import { isRenewalDue, openCertificate, type Certificate } from '../../wire/trust/certificate.ts'
+import {
+  ANY_QUESTION,
+  CALL_MS,
+  PASS_PREFIX,
+  PROOF_SCHEME,
+  QUESTION_HEADER,
+  signProof,
+  subjectOfCall,
+  type Proof,
+} from '../../wire/trust/proof.ts'
+import { httpsUrlOf } from '../../wire/trust/join-token.ts'
+import { openJoined } from '../../wire/trust/trust-book.ts'
+import { printLines, type Context } from '../invocation/context.ts'
+import type { Aim, Asked, Route } from './route.ts'
+import { TOKEN_HINTS } from './greet.ts'
+import { writeLogin, type Login } from './login-file.ts'
+import { meetFirst, type Meeting, type Visitor } from './meeting.ts'
+import { fetchRenewal, storeRenewal } from './renew-login.ts'
+
+const NONCE_BYTES = 8
+
+/** Who signs, and with what right. */
+interface Member {
+  readonly login: Login
+  readonly signer: Signer
+  readonly says: Certificate
+}
+
+/** A command that runs for long asks the other roots this often whether one of them leads now. */
+const LOOK_MS = 1_000
+const LOOK_MS_MAX = 3_000
+/** One command tries to renew its certificate at most this often. */
+const RENEW_GAP_MS = 60_000
+/** A failed renewal is reported if the certificate ends within this time. */
+const WARNING_MS = 7 * 24 * 3600_000
+
+export class MemberRoute implements Route {
+  readonly isHere = false
+  readonly #context: Context
+  readonly #lifetime = new AbortController()
+  #member: Member
+  #visitor: Visitor
+  #met: Meeting
+  #renewal: { readonly done: Promise<void>; readonly atMs: number } | undefined
+  /** For all that only reads. */
+  #question: { readonly proof: string; readonly madeAtMs: number } | undefined
+
+  private constructor(context: Context, member: Member, visitor: Visitor, met: Meeting) {
+    this.#context = context
+    this.#member = member
+    this.#visitor = visitor
+    this.#met = met
+    // The loop ends by the abort.
+    this.#followLeader().catch(() => undefined)
+  }
+
+  /**
+   * Without a URL it asks the node of the login, or whichever of its roots leads. Throws MESH0120 where nobody answers,
+   * MESH0112 for a server that is no node of the mesh, and what the node refuses with.
+   */
+  static async open(context: Context, login: Login, url: URL | undefined): Promise<MemberRoute> {
+    const { clock, env } = context
+    const signer = signerOfSeed(login.seed)
+    const { book, says } = openLogin(login, signer.peerId, clock.wallMs())
+    const visitor = { clock, signer, book, certificate: login.certificate }
+    const urls = url
+      ? [url]
+      : [...new Set([login.url, ...(login.roots ?? [])])].map((one) => new URL(one))
+    const met = await meetFirst(visitor, urls, { signal: new AbortController().signal })
+    const roots = urlsOf(met.roots)
+    const areNew = roots.some((one) => login.roots?.includes(one) !== true)
+    if (areNew && url === undefined && !env['MESH_TOKEN'])
+      // A login that cannot be written works as long as its node does.
+      await writeLogin(env, { ...login, url: met.url.origin, roots }).catch(() => undefined)
+    return new MemberRoute(context, { login, signer, says }, visitor, met)
+  }
+
+  /** The connections to a dead leader would stay silent, so they are ended once another root leads. */
+  async #followLeader(): Promise<void> {
+    const { clock } = this.#context
+    const { signal } = this.#lifetime
+    while (this.#met.roots !== undefined) {
+      const { roots, leader, term } = this.#met.roots
+      await sleep(clock, LOOK_MS, signal)
+      const others = urlsOf({ roots: roots.filter(({ name }) => name !== leader) }).map(
+        (one) => new URL(one),
+      )
+      using limit = deadline(clock, LOOK_MS_MAX, () => new Error('no other root leads'), signal)
+      const fits = (theirs: RootList | undefined): boolean => (theirs?.term ?? 0) > term
+      const next = await meetFirst(this.#visitor, others, { fits, signal: limit.signal }).catch(
+        () => undefined,
+      )
+      if (next === undefined) continue
+      this.#met.agent.destroy()
+      this.#met = next
+    }
+  }
+
+  async renew(neededMs: number): Promise<void> {
+    const { clock } = this.#context
+    const now = { authority: this.#visitor.book.authority, wallMs: clock.wallMs(), neededMs }
+    if (!isRenewalDue(this.#member.says, now)) return
+    if (this.#renewal === undefined || clock.nowMs() - this.#renewal.atMs > RENEW_GAP_MS)
+      this.#renewal = { done: this.#renew(), atMs: clock.nowMs() }
+    await this.#renewal.done
+  }
+
+  /** The old certificate stays in use if this fails. */
+  async #renew(): Promise<void> {
+    const { clock, stderr } = this.#context
+    const { signer, says: before } = this.#member
+    try {
+      const login = await fetchRenewal(this.#context, this.#member.login, (asked) =>
+        this.#aim(asked),
+      )
+      const { book } = this.#visitor
+      book.take(login.successions)
+      this.#member = {
+        login,
+        signer,
+        says: book.judge(login.certificate, signer.peerId, clock.wallMs()),
+      }
+      this.#visitor = { ...this.#visitor, certificate: login.certificate }
+      this.#question = undefined
+      await storeRenewal(this.#context, login)
+    } catch (error) {
+      if (before.notAfterWallMs - clock.wallMs() > WARNING_MS) return
+      const end = new Date(before.notAfterWallMs).toISOString()
+      await printLines(stderr, [
+        `warning: your login ends at ${end}, and was not renewed: ${messageOf(error)}`,
+      ])
+    }
+  }
+
+  async aim(asked: Asked): Promise<Aim> {
+    await this.renew(0)
+    return this.#aim(asked)
+  }
+
+  #aim({ method, path, text, subject }: Asked): Aim {
+    const { agent, url } = this.#met
+    const isOrder = method !== 'GET'
+    const proof = isOrder
+      ? this.#prove(subject?.() ?? subjectOfCall({ verb: method, path, body: text }), CALL_MS)
+      : this.#questionProof()
+    return {
+      agent,
+      host: url.hostname,
+      headers: {
+        host: url.host,
+        authorization: `${PROOF_SCHEME} ${proof}`,
+        ...(isOrder ? { [QUESTION_HEADER]: this.#questionProof() } : {}),
+      },
+    }
+  }
+
+  /** The server keeps its certificate over a restart. */
+  async lookAgain(): Promise<void> {}
+
+  pass(lifeMs: number, subject: Proof['subject']): string {
+    return `${PASS_PREFIX}${this.#prove(subject, lifeMs)}`
+  }
+
+  /** What whoever shows it may ask in this member's name: `subject`, or anything where that is null. */
+  #prove(subject: Proof['subject'], lifeMs: number): string {
+    const { clock, random } = this.#context
+    const { login, signer, says } = this.#member
+    const proof: Proof = {
+      v: 1,
+      holder: signer.peerId,
+      certificate: login.certificate,
+      user: says.name,
+      subject,
+      nonce: new Uint8Array(random.bytes(NONCE_BYTES)),
+      notAfterWallMs: clock.wallMs() + lifeMs,
+    }
+    return Buffer.from(signProof(proof, signer)).toString('base64url')
+  }
+
+  #questionProof(): string {
+    const nowMs = this.#context.clock.nowMs()
+    if (this.#question === undefined || nowMs - this.#question.madeAtMs > CALL_MS / 2)
+      this.#question = { proof: this.#prove(ANY_QUESTION, CALL_MS), madeAtMs: nowMs }
+    return this.#question.proof
+  }
+
+  [Symbol.dispose](): void {
+    this.#lifetime.abort()
+    this.#met.agent.destroy()
+  }
+}
+
+function openLogin(login: Login, holder: string, wallMs: number): ReturnType<typeof openJoined> {
+  try {
+    return openJoined(login, holder, wallMs, 'kept')
+  } catch (error) {
+    if (!hasCode(error, 'MESH0114')) throw error
+    const { name } = openCertificate(login.certificate)
+    const freeing = `to keep your name, an operator frees it first: mesh nodes revoke ${name}, then mesh nodes forget ${name}`
+    throw new MeshError('MESH0114', messageOf(error), { hints: [...TOKEN_HINTS, freeing] })
+  }
+}
+
+const urlsOf = (list: Pick<RootList, 'roots'> | undefined): string[] =>
+  list?.roots.flatMap(({ places }) => places.flatMap(httpsUrlOf)) ?? []

@@ -1,0 +1,55 @@
+/** Gets a new certificate for a member without a daemon, which keeps its key and its name. */
+import { request, type IncomingMessage } from 'node:http'
+import { deadline } from '../../base/clock.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { answered } from '../../wire/work/api-answer.ts'
+import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import { ANSWER_BYTES_MAX, Joined } from '../../wire/trust/greeting.ts'
+import { Renewed } from '../../wire/api/members.ts'
+import type { Context } from '../invocation/context.ts'
+import { readLogin, writeLogin, type Login } from './login-file.ts'
+import type { Aim, Asked } from './route.ts'
+
+const PATH = '/api/renewals'
+/** The user's command waits for the renewal. */
+const ANSWER_MS = 5_000
+
+/** Throws the root's refusal, which is MESH0601 if it is too old, and errors of the connection. */
+export async function fetchRenewal(
+  { clock }: Context,
+  login: Login,
+  aim: (asked: Asked) => Aim,
+): Promise<Login> {
+  const text = JSON.stringify({ certificate: Buffer.from(login.certificate).toString('base64') })
+  const call = { method: 'POST', path: PATH } as const
+  const to = aim({ ...call, text })
+  const headers = { ...to.headers, 'content-type': 'application/json' }
+  using limit = deadline(clock, ANSWER_MS, () => new Error('the root is slow'))
+  const response = await new Promise<IncomingMessage>((resolve, reject) => {
+    request({ ...to, ...call, headers, signal: limit.signal }, resolve)
+      .on('error', reject)
+      .end(text)
+  })
+  const body = Buffer.from(await collectBytes(response, ANSWER_BYTES_MAX)).toString()
+  const { joined } = parseWith(
+    Renewed,
+    answered({ status: response.statusCode ?? 0, body }),
+    'renewal',
+  )
+  const { certificate, successions } = decodeObject(
+    Joined,
+    Buffer.from(joined, 'base64'),
+    'renewal',
+  )
+  return { ...login, certificate, successions }
+}
+
+/** Writes nothing if the member comes from MESH_TOKEN, or the user has logged out or in again meanwhile. */
+export async function storeRenewal(
+  { env }: Context,
+  { seed, certificate, successions }: Login,
+): Promise<void> {
+  const stored = await readLogin(env)
+  if (stored !== undefined && Buffer.compare(stored.seed, seed) === 0)
+    await writeLogin(env, { ...stored, certificate, successions })
+}

@@ -1,0 +1,119 @@
+/**
+ * Connections to one server over TLS. Its certificate proves nothing by itself: whoever greets the server learns
+ * whose it is, and from then on nothing is sent where another one is shown.
+ */
+import { Agent, type ClientRequestArgs } from 'node:http'
+import { Duplex } from 'node:stream'
+import { connect, type TLSSocket } from 'node:tls'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import { SOCKETS_MAX } from './route.ts'
+
+const CONNECT_MS = 10_000
+
+export class TlsAgent extends Agent {
+  readonly #clock: Clock
+  readonly #url: URL
+  #certificate: Digest | undefined
+  /** Opened to look at its certificate, and good for the first request. */
+  #first: TLSSocket | undefined
+  /** Sockets whose handshake has not ended. */
+  readonly #opening = new Set<TLSSocket>()
+
+  constructor(deps: { readonly clock: Clock }, url: URL) {
+    super({ keepAlive: true, maxSockets: SOCKETS_MAX })
+    this.#clock = deps.clock
+    this.#url = url
+  }
+
+  /** sha256 of the certificate that the server shows on all connections. Throws what connecting does. */
+  async certificate(): Promise<Digest> {
+    if (this.#certificate !== undefined) return this.#certificate
+    const { socket, certificate } = await this.#open()
+    this.#first = socket
+    this.#certificate = certificate
+    return certificate
+  }
+
+  override createConnection(
+    _options: ClientRequestArgs,
+    callback?: (error: Error | null, stream: Duplex) => void,
+  ): undefined {
+    void this.#give(callback ?? (() => undefined))
+    return undefined
+  }
+
+  async #give(callback: (error: Error | null, stream: Duplex) => void): Promise<void> {
+    const first = this.#first
+    this.#first = undefined
+    let socket: TLSSocket
+    try {
+      socket = first !== undefined && !first.destroyed ? first : await this.#openKnown()
+    } catch (error) {
+      // Whoever gets an error does not look at the stream.
+      callback(error instanceof Error ? error : new Error(messageOf(error)), new Duplex())
+      return
+    }
+    callback(null, socket)
+  }
+
+  override destroy(): void {
+    this.#first?.destroy()
+    for (const socket of this.#opening)
+      socket.destroy(
+        Object.assign(new Error('the connection was given up'), { code: 'ECONNRESET' }),
+      )
+    super.destroy()
+  }
+
+  async #openKnown(): Promise<TLSSocket> {
+    const expected = await this.certificate()
+    const { socket, certificate } = await this.#open()
+    if (certificate === expected) return socket
+    socket.destroy()
+    throw new MeshError('MESH0112', `${this.#url.host} shows another certificate than before`, {
+      where: this.#url.href,
+      hints: ['was it restarted with a new key? try again'],
+    })
+  }
+
+  #open(): Promise<{ readonly socket: TLSSocket; readonly certificate: Digest }> {
+    const { promise, resolve, reject } = Promise.withResolvers<{
+      readonly socket: TLSSocket
+      readonly certificate: Digest
+    }>()
+    const { hostname, port } = this.#url
+    const socket = connect({
+      host: hostname.replace(/^\[|\]$/g, ''),
+      port: Number(port || 443),
+      minVersion: 'TLSv1.3',
+      ALPNProtocols: ['http/1.1'],
+      // No authority has a say here: see above.
+      rejectUnauthorized: false,
+    })
+    const timer = this.#clock.setTimer(CONNECT_MS, () =>
+      socket.destroy(
+        new MeshError(
+          'MESH0120',
+          `${this.#url.host} does not answer within ${CONNECT_MS / 1000} s`,
+        ),
+      ),
+    )
+    // For good: what goes wrong later is also told to whoever uses the connection.
+    socket.on('error', reject)
+    this.#opening.add(socket)
+    const end = (): void => {
+      timer.cancel()
+      this.#opening.delete(socket)
+    }
+    socket.once('close', end)
+    socket.once('secureConnect', () => {
+      end()
+      const shown = socket.getPeerX509Certificate()
+      if (shown === undefined) socket.destroy(new Error('the server shows no certificate'))
+      else resolve({ socket, certificate: sha256(shown.raw) })
+    })
+    return promise
+  }
+}

@@ -1,0 +1,58 @@
+/** Gets images from the mesh, and shows the progress of those that the root has to pull first. */
+import { formatSize, plural } from '../../base/units.ts'
+import {
+  obtainImage,
+  pullImage,
+  type ImageCalls,
+  type ObtainedImage,
+  type PullOrder,
+  type PullProgress,
+} from '../../wire/images/image-pull.ts'
+import type { ImageView } from '../../wire/images/images.ts'
+import type { Client } from '../api/client.ts'
+import { printableLine } from '../text/style.ts'
+import { ProgressLine } from './image-progress.ts'
+
+/** The image that a build means by a name. Throws MESH0601 with the nearest names, and the errors of a pull. */
+export async function imageOf(client: Client, name: string, order: PullOrder): Promise<ImageView> {
+  return (await shown(client, name, (calls) => obtainImage(calls, name, order))).image
+}
+
+/** Asks the registry, even if the mesh has the image. */
+export function pullNow(client: Client, reference: string, system: string): Promise<ObtainedImage> {
+  const { clock } = client.context
+  let beganAtMs: number | undefined
+  const order = (): PullOrder => {
+    const nowMs = clock.nowMs()
+    return { system, maxAgeMs: nowMs - (beganAtMs ??= nowMs) }
+  }
+  return shown(client, reference, (calls) => pullImage(calls, reference, order))
+}
+
+async function shown(
+  client: Client,
+  name: string,
+  obtain: (calls: ImageCalls) => Promise<ObtainedImage>,
+): Promise<ObtainedImage> {
+  const line = new ProgressLine(client.context)
+  let obtained: ObtainedImage
+  try {
+    obtained = await obtain({
+      ask: (schema, path, body) =>
+        body === undefined ? client.json(schema, path) : client.send(schema, 'POST', path, body),
+      onProgress: (progress) => line.show(() => `${progressText(progress)}: ${name}`),
+    })
+  } finally {
+    await line.end()
+  }
+  for (const warning of obtained.warnings)
+    await client.context.stderr.write(`warning: ${printableLine(warning)}\n`)
+  return obtained
+}
+
+function progressText({ step, receivedBytes, totalBytes, fileCount }: PullProgress): string {
+  if (step === 'downloading')
+    return `pulled ${formatSize(receivedBytes)} of ${formatSize(totalBytes)}, ${plural(fileCount, 'file')}`
+  if (step === 'storing') return `storing ${plural(fileCount, 'file')}`
+  return step === 'waiting' ? 'waiting for other pulls' : 'asking the registry'
+}

@@ -1,0 +1,121 @@
+/** The steps that `submit` and `run` share: upload the inputs, submit the graph, follow the request, cancel it. */
+import { endianness } from 'node:os'
+import { arch, platform } from 'node:process'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import { randomId } from '../../base/random.ts'
+import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
+import { RequestView, type Event, type Submission } from '../../wire/api/api.ts'
+import { subjectOfRequest } from '../../wire/work/journal-records.ts'
+import { systemNamed } from '../../wire/core/systems.ts'
+import { Traceparent } from '../../wire/core/traceparent.ts'
+import { API_BODY_BYTES_MAX } from '../../wire/work/work-messages.ts'
+import type { Client } from '../api/client.ts'
+import type { Context } from '../invocation/context.ts'
+import type { Upload } from '../upload/upload.ts'
+
+const UNANSWERED_MS = 3_000
+
+/** `x86_64-linux`: what a derivation is built for when it says nothing. */
+export function thisSystem(): string {
+  const machine = arch === 'ppc64' && endianness() === 'LE' ? 'ppc64le' : arch
+  return (systemNamed(machine) ?? `${machine}-linux`).replace(/linux$/, platform)
+}
+
+/** Uploads what is missing and submits. The same id again is the same request, so that each step may be repeated. */
+export async function submitGraph(
+  {
+    client,
+    context,
+    upload,
+  }: { readonly client: Client; readonly context: Context; readonly upload: Upload },
+  submission: Submission,
+  onNotice: (text: string) => void,
+): Promise<RequestView> {
+  checkSize(submission.graph)
+  await upload.send(client, onNotice)
+  const id = randomId(context.random, 'r')
+  const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
+  const traced = traceparent === undefined ? submission : { ...submission, traceparent }
+  // Such as a root whose disk is full: it accepts nothing that it cannot keep.
+  using _ = tellUnanswered(context.clock, onNotice, 'the request is not accepted yet')
+  return await client.send(RequestView, 'PUT', `/api/requests/${id}`, traced, {
+    subject: () => subjectOfRequest({ id, ...submission }),
+  })
+}
+
+/** Refuses what the daemon would refuse after the upload. Throws MESH0211. */
+export function checkSize(graph: Submission['graph']): void {
+  let bytes = 0
+  for (const derivation of graph.derivations) {
+    checkActionLimits(derivation)
+    bytes += Buffer.byteLength(JSON.stringify(derivation))
+  }
+  if (bytes <= API_BODY_BYTES_MAX) return
+  throw new MeshError(
+    'MESH0211',
+    `the ${graph.derivations.length} derivations of ${graph.name} take ${bytes} bytes as JSON, the limit is ${API_BODY_BYTES_MAX}`,
+    { hints: ['submit a part of them with -A NAME, or move long arguments into input files'] },
+  )
+}
+
+/** Says why nothing happens, unless it is disposed of soon: a daemon waits for a lost root before it answers itself. */
+export function tellUnanswered(
+  clock: Clock,
+  say: (text: string) => void,
+  what = 'the request waits on this machine: it has no coordinator yet',
+): Disposable {
+  const timer = clock.setTimer(UNANSWERED_MS, () => say(`${what}; see mesh status`))
+  return { [Symbol.dispose]: () => timer.cancel() }
+}
+
+export interface FollowOptions {
+  readonly onEvent: (event: Event) => void | Promise<void>
+  readonly onNotice: (text: string) => void
+  /** `onEvent` needs no events of jobs. */
+  readonly isBrief?: boolean
+  /** Ends the following, not the request. */
+  readonly signal: AbortSignal
+}
+
+/** The request at its end; undefined when the signal came first. */
+export async function followRequest(
+  client: Client,
+  id: string,
+  { onEvent, onNotice, signal, isBrief = false }: FollowOptions,
+): Promise<RequestView | undefined> {
+  const onLost = (): void =>
+    onNotice('the connection to the daemon was lost; the request goes on; connecting again')
+  for await (const event of client.events(id, signal, onLost, { isBrief })) {
+    await onEvent(event)
+    if (event.type === 'end') return event.request
+  }
+  if (signal.aborted) return undefined
+  throw new MeshError('MESH0001', `the event stream of ${id} ended early`)
+}
+
+/** ^C: once cancels, and what is followed ends in its own time; twice leaves at once. */
+export function cancelOnInterrupt(
+  { client, context }: { readonly client: Client; readonly context: Context },
+  id: string,
+  options: { readonly onNotice: (text: string) => void; readonly exit: number },
+): Disposable & { interrupt(): void; readonly count: number } {
+  let count = 0
+  const interrupt = (): void => {
+    if (++count > 1) context.leave(options.exit)
+    options.onNotice(`cancelling ${id}; jobs that others need go on; ^C again leaves at once`)
+    client.send(RequestView, 'POST', `/api/requests/${id}/cancel`).catch((error: unknown) => {
+      options.onNotice(
+        `${id} could not be cancelled: ${error instanceof Error ? error.message : String(error)}`,
+      )
+    })
+  }
+  const handler = context.onInterrupt(interrupt)
+  return {
+    interrupt,
+    get count() {
+      return count
+    },
+    [Symbol.dispose]: () => handler[Symbol.dispose](),
+  }
+}

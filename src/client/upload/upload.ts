@@ -1,0 +1,128 @@
+/**
+ * Uploads the user's files to the store: asks in batches which blobs the daemon lacks, then sends small blobs in
+ * batches and big ones as streams.
+ */
+import { existsSync, realpathSync } from 'node:fs'
+import { MeshError } from '../../base/errors.ts'
+import { hashingSink, type IngestedBlob, type IngestSink } from '../../files/ingest.ts'
+import { Digests } from '../../wire/api/api.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { blobOf, type Entry } from '../../wire/core/tree.ts'
+import type { Client } from '../api/client.ts'
+import { orNothing } from '../api/or-nothing.ts'
+import { uploadBatches } from './upload-batch.ts'
+import { uploadBlob } from './upload-blob.ts'
+import { formatSize, plural } from '../../base/units.ts'
+
+/** Blobs over this size go one by one, as a stream. */
+const SMALL_BLOB_BYTES = 1024 * 1024
+/** How many blobs one question names; the API takes 20,000. */
+const QUESTION_BLOBS_MAX = 10_000
+/** Different blobs of one submission: each is a small object in memory here. */
+const UPLOAD_BLOBS_MAX = 2_000_000
+/** Less than this is sent without a word. */
+const NOTICED_BYTES = 16 * 1024 * 1024
+
+interface Candidate {
+  readonly path: string
+  readonly stat: { isSocket(): boolean }
+}
+
+/** Collects the blobs of everything that is ingested through `sink`, each once. */
+export class Upload {
+  readonly #blobs = new Map<Digest, IngestedBlob>()
+  readonly sink: IngestSink = hashingSink((blob) => this.add(blob))
+  readonly #sockets = new Set<string>()
+  /** Without symbolic links; undefined where it is not there yet. */
+  readonly #outputs: string | undefined
+  #hasOutputs = false
+
+  /** `outputs` is the directory that this submission fills. */
+  constructor({ outputs }: { readonly outputs?: string } = {}) {
+    if (outputs !== undefined && existsSync(outputs)) this.#outputs = realpathSync(outputs)
+  }
+
+  /**
+   * Called for each path below a source. Leaves out sockets, which tools leave in a source tree while they run, and the
+   * outputs of this submission: with them in its own input each run would be another one.
+   */
+  readonly leaveOut = ({ path, stat }: Candidate): boolean => {
+    if (stat.isSocket()) this.#sockets.add(path)
+    const isOutputs = path === this.#outputs
+    if (isOutputs) this.#hasOutputs = true
+    return isOutputs || stat.isSocket()
+  }
+
+  /** Messages about what was left out. */
+  get leftOut(): readonly string[] {
+    const [first, ...others] = this.#sockets
+    const more = others.length === 0 ? '' : ` and ${others.length} more`
+    return [
+      ...(first === undefined ? [] : [`left out, since it is a socket: ${first}${more}`]),
+      ...(this.#hasOutputs
+        ? [`left out, since the outputs of this submission go there: ${this.#outputs}`]
+        : []),
+    ]
+  }
+
+  add(blob: IngestedBlob): void {
+    if (this.#blobs.size >= UPLOAD_BLOBS_MAX)
+      throw new MeshError(
+        'MESH0211',
+        `the inputs have more than ${UPLOAD_BLOBS_MAX} different files and directories`,
+      )
+    if (!this.#blobs.has(blob.ref.digest)) this.#blobs.set(blob.ref.digest, blob)
+  }
+
+  /** Adds bytes that are in memory. */
+  addBytes(digest: Digest, bytes: Uint8Array): void {
+    this.add({
+      ref: { digest, size: bytes.byteLength },
+      async *open() {
+        yield bytes
+      },
+    })
+  }
+
+  get blobs(): readonly IngestedBlob[] {
+    return [...this.#blobs.values()]
+  }
+
+  /** A blob that was ingested here, for reading it back. */
+  find(digest: Digest): IngestedBlob | undefined {
+    return this.#blobs.get(digest)
+  }
+
+  /** Sends what the daemon lacks; says so when it may last. */
+  async send(client: Client, onNotice: (text: string) => void = () => undefined): Promise<void> {
+    const { blobs } = this
+    for (let at = 0; at < blobs.length; at += QUESTION_BLOBS_MAX) {
+      const asked = blobs.slice(at, at + QUESTION_BLOBS_MAX).map(({ ref }) => ref)
+      const missing = await client.send(Digests, 'POST', '/api/blobs/missing', asked)
+      const bytes = missing.reduce(
+        (sum, digest) => sum + (this.#blobs.get(digest)?.ref.size ?? 0),
+        0,
+      )
+      if (bytes > NOTICED_BYTES)
+        onNotice(`uploading ${formatSize(bytes)} in ${plural(missing.length, 'blob')} to the store`)
+      const small: IngestedBlob[] = []
+      for (const digest of missing) {
+        const blob = this.#blobs.get(digest)
+        if (blob === undefined) continue
+        if (blob.ref.size > SMALL_BLOB_BYTES) await uploadBlob(client, blob.ref, () => blob.open())
+        else small.push(blob)
+      }
+      await uploadBatches(client, small)
+    }
+  }
+}
+
+/**
+ * Lets other nodes find what was stored by its CID: they are told of large files alone otherwise. A daemon of an earlier
+ * version does not know the question.
+ */
+export async function announce(client: Client, entry: Entry): Promise<void> {
+  const root = blobOf(entry)
+  if (root !== undefined)
+    await orNothing(client.send(Digests, 'POST', '/api/blobs/announce', [root]))
+}

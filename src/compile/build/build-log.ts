@@ -1,0 +1,190 @@
+/**
+ * The record of one build on this machine: a file with a line for each compile. Any number of processes may append to it,
+ * and the statistics are computed from it alone.
+ */
+import { appendFileSync, mkdirSync, readSync, rmSync, statSync, watch } from 'node:fs'
+import { dirname, join } from 'node:path'
+import * as z from 'zod'
+import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
+import { namesIn } from '../../io/fs/names-in.ts'
+import {
+  REPORT_FILES_MAX,
+  REPORT_REASONS_MAX,
+  REPORT_SLOWEST_MAX,
+  REPORT_TEXT_MAX,
+  type BuildReport,
+  type Reasons,
+} from '../../wire/jobs/build-report.ts'
+
+/** The logs of older builds are removed. */
+const BUILDS_KEPT = 20
+const OTHER_REASONS = 'other reasons'
+
+const Compile = z.object({
+  file: z.string(),
+  outcome: z.enum(['localHit', 'remoteHit', 'remote', 'local', 'failed']),
+  /** How long the compiler ran, and on which node. */
+  ms: z.number().optional(),
+  node: z.string().optional(),
+  miss: z.string().optional(),
+  /** Why it ran on this machine. */
+  local: z.string().optional(),
+})
+export type Compile = z.infer<typeof Compile>
+const Line = z.union([
+  Compile,
+  z.object({ name: z.string() }),
+  /** `mesh with` writes the first, and the resident process answers with the second. */
+  z.object({ ended: z.enum(['command', 'request']) }),
+  z.object({ request: z.string(), isResident: z.boolean().optional() }),
+])
+
+export interface BuildStats extends BuildReport {
+  readonly name: string
+  /** The requests that the mesh has for it: one, unless it was very large or paused for long. */
+  readonly requests: readonly string[]
+}
+
+const logsIn = (directory: string): string[] =>
+  namesIn(directory)
+    .map((name) => ({ name, atMs: ifThere(() => statSync(join(directory, name)))?.mtimeMs ?? 0 }))
+    .toSorted((a, b) => b.atMs - a.atMs)
+    .map(({ name }) => name)
+
+/** The id of the build that compiled last. */
+export const latestBuild = (cacheDirectory: string): string | undefined =>
+  logsIn(join(cacheDirectory, 'builds'))[0]
+
+export class BuildLog {
+  readonly #path: string
+  readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
+  readonly #misses = new ReasonTally()
+  readonly #local = new ReasonTally()
+  readonly #requests = new Set<string>()
+  readonly #failed: string[] = []
+  #slowest: BuildReport['slowest'] = []
+  #name = ''
+  #piece: Buffer | undefined
+  #hasCommandEnded = false
+  #residentRequest: 'open' | 'closed' | undefined
+  #readBytes = 0
+
+  constructor(cacheDirectory: string, id: string) {
+    this.#path = join(cacheDirectory, 'builds', id)
+  }
+
+  begin(name: string): void {
+    const directory = dirname(this.#path)
+    quietly(() => {
+      mkdirSync(directory, { recursive: true, mode: 0o700 })
+      for (const old of logsIn(directory).slice(BUILDS_KEPT)) rmSync(join(directory, old))
+    })
+    this.add({ name })
+  }
+
+  add(line: z.infer<typeof Line>): void {
+    quietly(() => appendFileSync(this.#path, `${JSON.stringify(line)}\n`))
+  }
+
+  /** The state of the request that a resident process has for this build. Only that process knows when all jobs are sent. */
+  residentRequest(): 'open' | 'closed' | undefined {
+    quietly(() => this.#readNew())
+    return this.#residentRequest
+  }
+
+  /** Calls back when `mesh with` reports the end of its command. Does nothing where the file cannot be watched. */
+  onCommandEnd(listener: () => void, signal: AbortSignal): void {
+    const check = (): void => {
+      quietly(() => this.#readNew())
+      if (this.#hasCommandEnded && !signal.aborted) listener()
+    }
+    quietly(
+      () =>
+        void watch(this.#path, { persistent: false, signal }, check).on('error', () => undefined),
+    )
+  }
+
+  /** Reads only what was appended since the last call. */
+  stats(): BuildStats {
+    quietly(() => this.#readNew())
+    return {
+      name: this.#name,
+      requests: [...this.#requests],
+      counts: { ...this.#counts },
+      misses: this.#misses.list(),
+      local: this.#local.list(),
+      slowest: this.#slowest,
+      failed: [...this.#failed],
+    }
+  }
+
+  #readNew(): void {
+    using file = openFile(this.#path, 'r')
+    const piece = (this.#piece ??= Buffer.allocUnsafe(PIECE_BYTES))
+    for (;;) {
+      const size = readSync(file.fd, piece, 0, piece.byteLength, this.#readBytes)
+      const end = piece.subarray(0, size).lastIndexOf('\n')
+      if (end < 0) return
+      this.#readBytes += end + 1
+      for (const text of piece.toString('utf8', 0, end).split('\n'))
+        quietly(() => this.#count(Line.parse(JSON.parse(text))))
+    }
+  }
+
+  #count(line: z.infer<typeof Line>): void {
+    if ('name' in line) this.#name = line.name
+    else if ('request' in line) {
+      this.#requests.add(line.request)
+      if (line.isResident === true) this.#residentRequest = 'open'
+    } else if ('ended' in line) {
+      if (line.ended === 'command') this.#hasCommandEnded = true
+      else this.#residentRequest = 'closed'
+    } else {
+      const { outcome, ms, node, miss, local } = line
+      const file = bounded(line.file)
+      this.#counts[outcome] += 1
+      if (miss !== undefined) this.#misses.add(bounded(miss), file)
+      if (local !== undefined) this.#local.add(bounded(local), file)
+      if (outcome === 'failed' && this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(file)
+      if (ms !== undefined)
+        this.#slowest = [...this.#slowest, { file, ms: Math.round(ms), node: node ?? null }]
+          .toSorted((a, b) => b.ms - a.ms)
+          .slice(0, REPORT_SLOWEST_MAX)
+    }
+  }
+}
+
+class ReasonTally {
+  readonly #reasons = new Map<string, Reasons[number]>()
+  #fileCount = 0
+
+  add(given: string, file: string): void {
+    const hasRoom = this.#reasons.has(given) || this.#reasons.size < REPORT_REASONS_MAX - 1
+    const reason = hasRoom ? given : OTHER_REASONS
+    const entry = this.#reasons.get(reason) ?? { reason, count: 0, files: [] }
+    this.#reasons.set(reason, entry)
+    entry.count += 1
+    // The last places are kept for the first file of each further reason.
+    const filesMax = REPORT_FILES_MAX - (entry.count === 1 ? 0 : REPORT_REASONS_MAX)
+    if (this.#fileCount >= filesMax) return
+    entry.files.push(file)
+    this.#fileCount += 1
+  }
+
+  list(): Reasons {
+    return [...this.#reasons.values()].toSorted((a, b) => b.count - a.count)
+  }
+}
+
+const bounded = (text: string): string =>
+  (text.length > REPORT_TEXT_MAX ? `${text.slice(0, REPORT_TEXT_MAX - 1)}…` : text).toWellFormed()
+
+/** Statistics are never a reason for a compile to fail: the disk may be full, or a line cut short. */
+function quietly(work: () => void): void {
+  try {
+    work()
+  } catch {
+    // The statistics lack this line.
+  }
+}

@@ -1,0 +1,358 @@
+/** One build as this process serves it: its connection, its open request, and the report that it sends. */
+import type { Timer } from '../../base/clock.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { onDemand } from '../../base/on-demand.ts'
+import { checkedBytes } from '../../files/checked-bytes.ts'
+import { batched } from '../../io/async/batcher.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import type { Ending } from '../../jobs/port.ts'
+import { Status } from '../../wire/api/api.ts'
+import { HIT_JOBS_MAX, Hits } from '../../wire/jobs/cache-hits.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import { openClient, type Client } from '../../client/api/client.ts'
+import { imageOf } from '../../client/submit/obtain-image.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { thisSystem } from '../../client/submit/submission.ts'
+import type { Derivations, Submittable, Job } from '../job/derivation.ts'
+import { LocalCache } from '../job/local-cache.ts'
+import { decodeResult } from '../job/result.ts'
+import type { Settings } from '../local/settings.ts'
+import type { Traced } from '../trace/tracer.ts'
+import { BuildLog } from './build-log.ts'
+import { CompileTimes } from './compile-times.ts'
+import { Dispatcher, type MeshState, type Placement } from './dispatcher.ts'
+import { isOver, type Identity } from './identity.ts'
+import { InvalidationStamp } from './invalidation-stamp.ts'
+import type { LocalCpus } from './local-cpus.ts'
+import { MeshJobs } from './mesh-jobs.ts'
+import { NewCompilers } from './new-compilers.ts'
+import type { PlannedCompile } from '../job/planned-compile.ts'
+
+const TICK_MS = 500
+const STATUS_MS = 30_000
+/** Compiles that no build tool started count as one build until they pause for this long. */
+const LOOSE_IDLE_MS = 10_000
+/** A build tool that compiles nothing for this long, such as `make run`, has its request closed. */
+const TOOL_IDLE_MS = 4 * 60_000
+/** After an error of the mesh as a whole, compiles do not try it for this long. */
+const DOWN_MS = 5_000
+/** A check of a compiler that takes longer is waiting for the compiler's upload, and so are the compiles. */
+const CHECK_MS = 1_000
+/** Errors of the daemon, the root, the membership and the pool of workers. */
+const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
+/** A longer time would waste more jobs on files that are edited during a build. */
+const PRESUMED_MS_MAX = 2_000
+const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
+
+export const concernsAll = (error: unknown): boolean =>
+  error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
+
+const compilerKeyOf = ({ words, cwd, layers }: Job): string =>
+  JSON.stringify([words, cwd, layers.at(-1)?.text])
+
+/** A job that the mesh has ended; `bytes` is its result unless it failed. */
+export interface Ended extends Ending {
+  readonly bytes: Buffer | undefined
+}
+
+/** A run of the local compiler. */
+export interface Compiled extends Traced {
+  readonly code: number
+  readonly ms: number
+  readonly startWallMs: number
+}
+
+interface Deps {
+  readonly context: Context
+  readonly args: Arguments
+  readonly settings: Settings
+  readonly cpus: LocalCpus
+  readonly derivations: Derivations
+  readonly isResident: boolean
+  readonly onEnd: () => void
+}
+
+interface Connection {
+  readonly client: Client
+  readonly request: MeshJobs
+  readonly lookUp: (derivation: Derivation) => Promise<Hits['outputs'][number] | undefined>
+  /** Like `lookUp`, but fetches no outputs. */
+  readonly peek: Connection['lookUp']
+}
+
+export class Build {
+  readonly log: BuildLog
+  readonly stamp: InvalidationStamp
+  readonly #deps: Deps
+  readonly #identity: Identity
+  readonly #dispatcher: Dispatcher<Ended, Compiled>
+  readonly #times: CompileTimes
+  /** By command line and compiler: the jobs that compare the compiler of a worker with the local one. */
+  readonly #checks = new Map<string, Promise<void>>()
+  /** When each unfinished check began. */
+  readonly #checking = new Map<string, number>()
+  readonly #newCompilers = new NewCompilers()
+  readonly #images = new Map<string, Promise<Entry>>()
+  readonly #connected = onDemand(() => this.#connect())
+  #connection: Connection | undefined
+  #status: Status | undefined
+  #down: { readonly error: unknown; readonly untilMs: number } | undefined
+  readonly #ended = new AbortController()
+  readonly #startMs: number
+  #timer: Timer
+  #activeCount = 0
+  #activeAtMs: number
+  #statusAtMs = Number.NEGATIVE_INFINITY
+
+  constructor(deps: Deps, identity: Identity) {
+    const { context, settings, cpus } = deps
+    this.#deps = deps
+    this.#identity = identity
+    this.log = new BuildLog(settings.directory, identity.id)
+    this.log.begin(identity.name)
+    const cache = new LocalCache(context, settings)
+    this.#times = new CompileTimes(cache)
+    this.stamp = new InvalidationStamp({
+      clock: context.clock,
+      cache,
+      connect: settings.isLocal
+        ? undefined
+        : () => openClient(context, deps.args, { patienceMs: 0 }),
+    })
+    this.#dispatcher = new Dispatcher({
+      clock: context.clock,
+      cpus,
+      times: this.#times,
+      state: () => this.#meshState(),
+      onAbandoned: () =>
+        void this.#connection?.request.queue.cancel(new Error('the compile was interrupted')),
+    })
+    this.#startMs = context.clock.nowMs()
+    this.#activeAtMs = this.#startMs
+    this.#timer = context.clock.setTimer(TICK_MS, () => this.#tick())
+  }
+
+  /** Keeps the build open while one compile runs. */
+  enter(): Disposable {
+    this.#activeCount += 1
+    return {
+      [Symbol.dispose]: () => {
+        this.#activeCount -= 1
+        this.#activeAtMs = this.#deps.context.clock.nowMs()
+      },
+    }
+  }
+
+  /** Files that were checked after this time have hardly changed: people edit between builds. */
+  get presumedSinceMs(): number {
+    if (!this.#identity.isBuildTool) return Infinity
+    return Math.max(this.#startMs, this.#deps.context.clock.nowMs() - PRESUMED_MS_MAX)
+  }
+
+  /** A name means one image for the whole build. */
+  image(name: string): Promise<Entry> {
+    const image =
+      this.#images.get(name) ??
+      this.#connected.get().then(async ({ client }): Promise<Entry> => {
+        const { digest, size } = await imageOf(client, name, { system: thisSystem() })
+        return { kind: 'dir', digest, size }
+      })
+    this.#images.set(name, image)
+    return image
+  }
+
+  /** Throws MESH0304 once the build is cancelled, and whatever keeps the mesh from running the job. */
+  place(
+    plan: PlannedCompile,
+    runHere: (stop: AbortSignal) => Promise<Compiled>,
+    signal: AbortSignal,
+  ): Promise<Placement<Ended, Compiled>> {
+    const { job, object } = plan
+    const send = async (stop: AbortSignal): Promise<Ended> => {
+      // The stamp must not be newer than the result.
+      void this.stamp.first()
+      const [, ended] = await Promise.all([this.#check(plan), this.#run(job, object, stop)])
+      return ended
+    }
+    const isCached = (): Promise<boolean> => this.#isCached(job).catch(() => false)
+    void this.#findCompiler(plan)
+    return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
+  }
+
+  /** A mesh that has the result of a compiler's check has received that compiler. */
+  async #findCompiler({ checkJob }: PlannedCompile): Promise<void> {
+    // Only the resident process can count the local compiles of a build.
+    if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
+    const key = compilerKeyOf(checkJob)
+    if (!this.#newCompilers.add(key) || !(await this.#isCached(checkJob).catch(() => false))) return
+    this.#newCompilers.markKnown(key)
+    this.#dispatcher.dispatch()
+  }
+
+  async #isCached(job: Job): Promise<boolean> {
+    const { peek } = await this.#connected.get()
+    return Boolean(await peek(this.#deps.derivations.of(job, 'lookup').derivation))
+  }
+
+  #meshState(): MeshState {
+    const { context, settings } = this.#deps
+    const [checkedAtMs = Infinity] = this.#checking.values()
+    // A local daemon that is a worker already gives the mesh this machine's CPUs.
+    const isWorker =
+      this.#connection?.client.isHere === true && this.#status?.roles.includes('worker') === true
+    const isCancelled = hasCode(this.#down?.error, 'MESH0304')
+    const isCold = this.#newCompilers.size > 0
+    return {
+      isCold,
+      cpus: this.#status?.cpus.total,
+      idleCpusMax: isCancelled
+        ? 0
+        : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
+      isStalled:
+        this.#connection?.request.isCrowded === true ||
+        context.clock.nowMs() - checkedAtMs > CHECK_MS,
+    }
+  }
+
+  /** Ends this process's part in the build. The request is closed unless other processes may still add to it. */
+  async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
+    this.#timer.cancel()
+    this.#ended.abort()
+    this.stamp[Symbol.dispose]()
+    this.#times.save()
+    this.#deps.onEnd()
+    const connection = await this.#connected.ifOpen()
+    if (connection === undefined) return
+    await connection.request.close({ isLast })
+    if (this.#deps.isResident) this.log.add({ ended: 'request' })
+    connection.client[Symbol.dispose]()
+  }
+
+  /** While the mesh runs no jobs, its keepers may still have the result. */
+  async #run(job: Job, name: string, signal?: AbortSignal): Promise<Ended> {
+    const { clock } = this.#deps.context
+    const submittable = this.#deps.derivations.of(job, name)
+    if (this.#down === undefined || clock.nowMs() >= this.#down.untilMs)
+      try {
+        return await this.#submit(submittable, signal)
+      } catch (error) {
+        if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
+          this.#down = { error, untilMs: Infinity }
+        else if (concernsAll(error)) this.#down = { error, untilMs: clock.nowMs() + DOWN_MS }
+        else throw error
+      }
+    const { error } = this.#down
+    const connection = hasCode(error, 'MESH0120') ? this.#connection : undefined
+    const outputs = await connection?.lookUp(submittable.derivation).catch(() => undefined)
+    if (!connection || !outputs) throw error
+    return this.#download(connection.client, {
+      cached: true,
+      node: null,
+      outputs,
+    })
+  }
+
+  async #submit(submittable: Submittable, signal = new AbortController().signal): Promise<Ended> {
+    const { client, request } = await this.#connected.get()
+    signal.throwIfAborted()
+    const result = await request.run(submittable, signal)
+    try {
+      return await this.#download(client, result)
+    } catch (error) {
+      if (!hasCode(error, 'MESH0501')) throw error
+      return this.#download(client, await request.rebuild(submittable, result.name, signal))
+    }
+  }
+
+  async #download(client: Client, { blobs, ...result }: Ending): Promise<Ended> {
+    const { failure } = result
+    if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
+      throw new MeshError('MESH0301', failure.message)
+    const out = result.outputs?.['out']
+    if (out?.kind !== 'file') return { ...result, bytes: undefined }
+    const [, inline] = blobs?.find(([digest]) => digest === out.digest) ?? []
+    const given = Buffer.from(inline ?? '', 'base64')
+    if (sha256(given) === out.digest) return { ...result, bytes: given }
+    const bytes = await collectBytes(checkedBytes(client.blob(out), out), RESULT_BYTES_MAX)
+    return { ...result, bytes: Buffer.from(bytes.buffer) }
+  }
+
+  /** A driver looks at the machine in ways that it does not report. So once it has to plan the same commands on a worker. */
+  #check({ checkJob, toolchain, command }: PlannedCompile): Promise<void> {
+    const key = compilerKeyOf(checkJob)
+    let check = this.#checks.get(key)
+    if (check === undefined) {
+      check = this.#run(checkJob, `check-${command.program.split('/').at(-1)}`).then(
+        ({ bytes, failure }) => {
+          this.#newCompilers.markKnown(key)
+          const printed = bytes && decodeResult(bytes)?.stderr.toString()
+          if (printed !== undefined && toolchain.check.accepts(printed)) return
+          const why =
+            failure === undefined ? '' : `: ${failure.message}; see mesh logs ${failure.job}`
+          throw new MeshError(
+            'MESH0406',
+            `${command.program} does not work on a worker as it does here${why}`,
+          )
+        },
+        (error: unknown) => {
+          this.#checks.delete(key)
+          throw error
+        },
+      )
+      this.#checking.set(key, this.#deps.context.clock.nowMs())
+      check = check.finally(() => this.#checking.delete(key))
+      this.#checks.set(key, check)
+    }
+    return check
+  }
+
+  async #connect(): Promise<Connection> {
+    const client = await openClient(this.#deps.context, this.#deps.args)
+    const request = new MeshJobs(client, {
+      ...this.#identity,
+      isResident: this.#deps.isResident,
+      report: () => this.log.stats(),
+      onRequest: (id) => this.log.add({ request: id, isResident: this.#deps.isResident }),
+    })
+    const lookUp = (indexOnly: boolean): Connection['lookUp'] =>
+      batched(
+        HIT_JOBS_MAX,
+        async (derivations: readonly Derivation[]) =>
+          (await client.send(Hits, 'POST', '/api/cache-hits', { derivations, indexOnly })).outputs,
+      )
+    this.#connection = { client, request, lookUp: lookUp(false), peek: lookUp(true) }
+    const endIfIdle = (): void => {
+      if (this.#activeCount === 0) void this.end({ isLast: true })
+    }
+    if (this.#deps.isResident) this.log.onCommandEnd(endIfIdle, this.#ended.signal)
+    return this.#connection
+  }
+
+  #tick(): void {
+    const { clock } = this.#deps.context
+    const nowMs = clock.nowMs()
+    const idleMsMax = this.#identity.isBuildTool ? TOOL_IDLE_MS : LOOSE_IDLE_MS
+    if (
+      this.#activeCount === 0 &&
+      (isOver(this.#identity) || nowMs - this.#activeAtMs > idleMsMax)
+    ) {
+      void this.end({ isLast: true })
+      return
+    }
+    this.#timer = clock.setTimer(TICK_MS, () => this.#tick())
+    if (this.#connection === undefined) return
+    const { client } = this.#connection
+    if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
+      this.#statusAtMs = nowMs
+      client.json(Status, '/api/status').then(
+        (status) => (this.#status = status),
+        // The jobs report what is wrong with the daemon.
+        () => undefined,
+      )
+    }
+    this.#dispatcher.dispatch()
+  }
+}

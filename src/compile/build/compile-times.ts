@@ -1,0 +1,87 @@
+/** Predicts how long a compile takes here and on the mesh, from earlier compiles. The times are kept in the local cache. */
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import type { LocalCache } from '../job/local-cache.ts'
+
+const AVERAGES = sha256('averages')
+/** The weight of a new sample in an average. */
+const WEIGHT = 0.25
+/** A sample counts as at most this multiple of its average, so that one upload of a compiler is soon forgotten. */
+const OUTLIER = 4
+
+export interface Estimate {
+  readonly localMs: number
+  /** The run time on a worker, without transfers and queueing. */
+  readonly workerMs: number
+  readonly isLocalMeasured: boolean
+  readonly isWorkerMeasured: boolean
+}
+
+type Store = Pick<LocalCache, 'get' | 'set'>
+
+const averaged = (average: number, sample: number): number =>
+  average + WEIGHT * (Math.min(sample, average * OUTLIER) - average)
+
+export class CompileTimes {
+  readonly #store: Store
+  #overheadMs: number
+  #typicalMs: number
+  /** The run time on a worker ÷ the run time here. */
+  #ratio: number
+  #hasChanged = false
+
+  constructor(store: Store) {
+    this.#store = store
+    const [overheadMs = 100, typicalMs = 500, ratio = 1] = this.#read(AVERAGES)
+    this.#overheadMs = overheadMs
+    this.#typicalMs = typicalMs
+    this.#ratio = ratio
+  }
+
+  /** The time that a mesh with a free CPU adds to a compile. */
+  get overheadMs(): number {
+    return this.#overheadMs
+  }
+
+  of(object: string): Estimate {
+    const [local, worker] = this.#read(sha256(object))
+    const localMs = local ?? (worker === undefined ? this.#typicalMs : worker / this.#ratio)
+    return {
+      localMs,
+      workerMs: worker ?? localMs * this.#ratio,
+      isLocalMeasured: local !== undefined,
+      isWorkerMeasured: worker !== undefined,
+    }
+  }
+
+  add(object: string, where: 'local' | 'worker', ms: number): void {
+    const key = sha256(object)
+    const times = this.#read(key)
+    const sample = Math.max(1, Math.round(ms))
+    times[where === 'local' ? 0 : 1] = sample
+    const [local, worker] = times
+    if (local !== undefined && worker !== undefined)
+      this.#ratio = averaged(this.#ratio, worker / local)
+    this.#typicalMs = averaged(this.#typicalMs, where === 'local' ? sample : sample / this.#ratio)
+    this.#hasChanged = true
+    this.#write(key, times)
+  }
+
+  addOverhead(ms: number): void {
+    this.#overheadMs = averaged(this.#overheadMs, Math.max(1, ms))
+    this.#hasChanged = true
+  }
+
+  /** Stores the averages for later builds. */
+  save(): void {
+    if (this.#hasChanged) this.#write(AVERAGES, [this.#overheadMs, this.#typicalMs, this.#ratio])
+  }
+
+  #read(key: Digest): (number | undefined)[] {
+    const words = this.#store.get('time', key)?.toString().split(' ') ?? []
+    return words.map((word) => (Number(word) > 0 ? Number(word) : undefined))
+  }
+
+  #write(key: Digest, values: readonly (number | undefined)[]): void {
+    this.#store.set('time', key, Buffer.from(values.join(' ')))
+  }
+}

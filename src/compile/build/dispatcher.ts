@@ -1,0 +1,275 @@
+/**
+ * Runs each cache miss of one build where it is expected to end first: on the mesh or on an idle CPU of this machine.
+ * Compiles for which neither has capacity wait here. When none waits, the free side races the other for a compile, and the
+ * loser is stopped. No compile has a time limit: a busy mesh is waited for.
+ */
+import type { Clock } from '../../base/clock.ts'
+import type { CompileTimes, Estimate } from './compile-times.ts'
+import type { LocalCpus } from './local-cpus.ts'
+
+/** Jobs at the mesh at once: enough that no worker waits for the next, and that cache hits come in large batches. */
+const WINDOW_MIN = 64
+const WINDOW_PER_CPU = 3
+/** A build tool that has more compiles starts the next one within this time, which uses a CPU better than a race. */
+const QUIET_MS = 50
+/** A compile is overdue after this multiple of its expected time. */
+const OVERDUE = 1.5
+/** A local compile, or a run of cache hits, is raced only after this long without a result. */
+const HEAD_START_MS = 1_000
+/** Under some policies only the root finds hits. So after this many local compiles in a row, one is sent as well. */
+const UNSENT_MAX = 16
+/** The upload of a compiler takes about this long and uses local CPUs, so it would only slow a shorter build down. */
+const UPLOAD_MS = 3_000
+const LOST = new Error('the compile has ended elsewhere')
+
+export interface Remote {
+  readonly cached: boolean
+  readonly buildMs?: number | undefined
+  /** Undefined if the job failed. */
+  readonly bytes: Buffer | undefined
+}
+
+interface Local {
+  readonly code: number | null
+}
+
+export interface Candidate<R, L> {
+  /** The path of the object, which identifies the compile across builds. */
+  readonly object: string
+  /** Keeps the result in memory, since the local compiler may be writing the outputs. */
+  readonly send: (signal: AbortSignal) => Promise<R>
+  /** Settles only after all processes of the compiler have ended. */
+  readonly runHere: (signal: AbortSignal) => Promise<L>
+  /** Whether the mesh has a cached result. Never rejects. */
+  readonly isCached: () => Promise<boolean>
+}
+
+export type Placement<R, L> =
+  | { readonly where: 'mesh'; readonly result: R }
+  | { readonly where: 'here'; readonly result: L; readonly wasSent: boolean }
+
+interface Ticket<R, L> extends Candidate<R, L>, PromiseWithResolvers<Placement<R, L>> {
+  readonly stop: AbortController
+  estimate?: Estimate
+  sent?: { readonly atMs: number; readonly expectedMs: number }
+  local?: { readonly atMs: number; readonly ended: Promise<void> }
+}
+
+export interface MeshState {
+  /** Undefined until the mesh has reported it. */
+  readonly cpus: number | undefined
+  /** The most CPUs of this machine that may take part now. */
+  readonly idleCpusMax: number
+  /** The workers are busy with other builds, or are still fetching the compiler. */
+  readonly isStalled: boolean
+  /** The mesh is not known to have the compiler. */
+  readonly isCold: boolean
+}
+
+interface Deps {
+  readonly clock: Clock
+  readonly cpus: LocalCpus
+  readonly times: CompileTimes
+  readonly state: () => MeshState
+  /** Called when the last compile is interrupted. */
+  readonly onAbandoned: () => void
+}
+
+export class Dispatcher<R extends Remote, L extends Local> {
+  readonly #deps: Deps
+  readonly #startMs: number
+  readonly #waiting = new Set<Ticket<R, L>>()
+  /** A compile in a race is in both of these sets. */
+  readonly #sent = new Set<Ticket<R, L>>()
+  readonly #here = new Set<Ticket<R, L>>()
+  /** The time of the mesh's last answer, if that was a cache hit. Hits come in runs. */
+  #hitAtMs: number | undefined
+  /** When a compile last arrived or ended here. */
+  #activeAtMs = 0
+  #unsentCount = 0
+  #hasTimer = false
+
+  constructor(deps: Deps) {
+    this.#deps = deps
+    this.#startMs = deps.clock.nowMs()
+  }
+
+  async place(candidate: Candidate<R, L>, signal: AbortSignal): Promise<Placement<R, L>> {
+    signal.throwIfAborted()
+    const ticket: Ticket<R, L> = {
+      ...candidate,
+      ...Promise.withResolvers<Placement<R, L>>(),
+      stop: new AbortController(),
+    }
+    const leave = (): void => {
+      this.#remove(ticket, signal.reason)
+      ticket.reject(signal.reason)
+      if (this.#openCount === 0) this.#deps.onAbandoned()
+    }
+    signal.addEventListener('abort', leave, { once: true })
+    this.#activeAtMs = this.#deps.clock.nowMs()
+    this.#waiting.add(ticket)
+    this.dispatch()
+    try {
+      return await ticket.promise
+    } finally {
+      signal.removeEventListener('abort', leave)
+      // A compiler that is being stopped may still write or remove its outputs.
+      await ticket.local?.ended
+    }
+  }
+
+  /** To be called whenever the mesh or this machine may have more capacity. */
+  dispatch(): void {
+    const state = this.#deps.state()
+    const window = Math.max(WINDOW_MIN, (state.cpus ?? 0) * WINDOW_PER_CPU)
+    const mayRunHere = state.idleCpusMax > 0
+    for (const ticket of this.#waiting) {
+      if (mayRunHere && this.#isSoonerHere(ticket, state) && this.#startHere(ticket, state))
+        void this.#lookUp(ticket)
+      else if (this.#sent.size < window && !this.#endsBeforeUpload(state)) this.#send(ticket, state)
+      else break
+      this.#waiting.delete(ticket)
+    }
+    if (!mayRunHere || this.#openCount === 0) return
+    if (this.#waiting.size === 0) this.#race(state)
+    if (this.#hasTimer) return
+    this.#hasTimer = true
+    this.#deps.clock.setTimer(QUIET_MS, () => {
+      this.#hasTimer = false
+      this.dispatch()
+    })
+  }
+
+  get #openCount(): number {
+    return this.#waiting.size + this.#sent.size + this.#here.size
+  }
+
+  #expectsHits(): boolean {
+    return this.#deps.clock.nowMs() - (this.#hitAtMs ?? -Infinity) < HEAD_START_MS
+  }
+
+  /** Whether the local CPUs are expected to start all waiting compiles before a mesh that lacks the compiler could. */
+  #endsBeforeUpload({ isCold, idleCpusMax }: MeshState): boolean {
+    if (!isCold || idleCpusMax === 0 || this.#sent.size > 0 || this.#expectsHits()) return false
+    let ms = this.#deps.clock.nowMs() - this.#startMs
+    for (const ticket of this.#waiting) ms += this.#estimateOf(ticket).localMs / idleCpusMax
+    return ms < UPLOAD_MS
+  }
+
+  #estimateOf(ticket: Ticket<R, L>): Estimate {
+    return (ticket.estimate ??= this.#deps.times.of(ticket.object))
+  }
+
+  /** The expected time until the mesh has compiled a job that is sent now. */
+  #remoteMs(ticket: Ticket<R, L>, { cpus = Infinity }: MeshState): number {
+    const rounds = Math.max(1, (this.#sent.size + 1) / Math.max(1, cpus))
+    return this.#deps.times.overheadMs + rounds * this.#estimateOf(ticket).workerMs
+  }
+
+  #isSoonerHere(ticket: Ticket<R, L>, state: MeshState): boolean {
+    const { localMs, isLocalMeasured } = this.#estimateOf(ticket)
+    if (this.#expectsHits()) return isLocalMeasured && localMs < this.#deps.times.overheadMs
+    return state.isStalled || state.isCold || localMs < this.#remoteMs(ticket, state)
+  }
+
+  #race(state: MeshState): void {
+    const nowMs = this.#deps.clock.nowMs()
+    const isQuiet = nowMs - this.#activeAtMs >= QUIET_MS
+    const mayStart = this.#here.size < state.idleCpusMax && !this.#expectsHits()
+    // The job that was sent last is the least likely to have started.
+    for (const ticket of mayStart ? [...this.#sent].toReversed() : []) {
+      if (ticket.local !== undefined || ticket.sent === undefined) continue
+      const { atMs, expectedMs } = ticket.sent
+      const mayWin = isWorthRacing(nowMs - atMs, expectedMs, this.#estimateOf(ticket).localMs)
+      const isDue = state.isStalled || state.isCold || (isQuiet && mayWin)
+      if (isDue && !this.#startHere(ticket, state)) break
+    }
+    if (this.#endsBeforeUpload(state)) return
+    for (const ticket of this.#here) {
+      if (!isQuiet || state.isStalled || this.#sent.size >= (state.cpus ?? 1)) return
+      const ranMs = nowMs - (ticket.local?.atMs ?? nowMs)
+      if (ticket.sent !== undefined || ranMs < HEAD_START_MS) continue
+      const { localMs, isWorkerMeasured } = this.#estimateOf(ticket)
+      if (!isWorkerMeasured || isWorthRacing(ranMs, localMs, this.#remoteMs(ticket, state)))
+        this.#send(ticket, state)
+    }
+  }
+
+  /** Without this lookup, a build that fits on this machine would never find the results of others. */
+  async #lookUp(ticket: Ticket<R, L>): Promise<void> {
+    this.#unsentCount += 1
+    if (this.#unsentCount <= UNSENT_MAX || this.#endsBeforeUpload(this.#deps.state())) {
+      if (!(await ticket.isCached())) return
+      this.#hitAtMs = this.#deps.clock.nowMs()
+    }
+    if (this.#here.has(ticket) && ticket.sent === undefined) this.#send(ticket, this.#deps.state())
+  }
+
+  #startHere(ticket: Ticket<R, L>, { idleCpusMax, isCold }: MeshState): boolean {
+    const { clock, cpus, times } = this.#deps
+    // At a cold start, mesh's own processes make the machine look busy.
+    const cpu = isCold ? cpus.acquireFree(idleCpusMax) : cpus.acquireIdle(idleCpusMax)
+    if (cpu === undefined) return false
+    const atMs = clock.nowMs()
+    const { signal } = ticket.stop
+    this.#here.add(ticket)
+    const ended = ticket
+      .runHere(signal)
+      .then((result) => {
+        ticket.resolve({ where: 'here', result, wasSent: ticket.sent !== undefined })
+        return result.code === 0
+      }, ticket.reject)
+      .then((hasSucceeded) => {
+        const ms = (this.#activeAtMs = clock.nowMs()) - atMs
+        // A compile that lost would have taken at least this long.
+        const wasSlow = signal.reason === LOST && ms > this.#estimateOf(ticket).localMs
+        if (hasSucceeded === true || wasSlow) times.add(ticket.object, 'local', ms)
+        this.#remove(ticket, LOST)
+        cpu[Symbol.dispose]()
+        this.dispatch()
+      })
+    ticket.local = { atMs, ended }
+    return true
+  }
+
+  #send(ticket: Ticket<R, L>, state: MeshState): void {
+    const { clock, times } = this.#deps
+    const atMs = clock.nowMs()
+    const isTimed = state.idleCpusMax > 0
+    const hasFreeCpu = this.#sent.size < (state.cpus ?? 1)
+    ticket.sent = { atMs, expectedMs: isTimed ? this.#remoteMs(ticket, state) : Infinity }
+    this.#unsentCount = 0
+    this.#sent.add(ticket)
+    const take = (result: R): void => {
+      const { cached, bytes, buildMs = 0 } = result
+      this.#hitAtMs = cached ? clock.nowMs() : undefined
+      // A failure on the mesh leaves the outcome of a race to the local compiler.
+      if (bytes === undefined && ticket.local !== undefined) return
+      ticket.resolve({ where: 'mesh', result })
+      if (ticket.local !== undefined) this.#remove(ticket, LOST)
+      if (!isTimed || cached || bytes === undefined || buildMs === 0) return
+      times.add(ticket.object, 'worker', buildMs)
+      if (hasFreeCpu) times.addOverhead(clock.nowMs() - atMs - buildMs)
+    }
+    const end = (settle: () => void): void => {
+      this.#sent.delete(ticket)
+      settle()
+      this.dispatch()
+    }
+    ticket.send(ticket.stop.signal).then(
+      (result) => end(() => take(result)),
+      (error: unknown) => end(() => ticket.local === undefined && ticket.reject(error)),
+    )
+  }
+
+  /** Stops the compile wherever it still runs. */
+  #remove(ticket: Ticket<R, L>, reason: unknown): void {
+    for (const set of [this.#waiting, this.#sent, this.#here]) set.delete(ticket)
+    ticket.stop.abort(reason)
+  }
+}
+
+/** Whether a rival that starts now is expected to end first, or the expectation has proved wrong. */
+const isWorthRacing = (ranMs: number, expectedMs: number, rivalMs: number): boolean =>
+  rivalMs < expectedMs - ranMs || ranMs > expectedMs * OVERDUE

@@ -1,0 +1,98 @@
+/** Finds out which build a compile belongs to: that of `mesh with`, or else the outermost make or ninja above it. */
+import { readFileSync, readlinkSync } from 'node:fs'
+import { hostname } from 'node:os'
+import { basename } from 'node:path'
+import { remember } from '../../base/oldest.ts'
+import { derivedId } from '../../base/random.ts'
+import { bootId, liveStatOf, readProcess, type ProcessStat } from '../../proc/process-stat.ts'
+import type { Context } from '../../client/invocation/context.ts'
+
+/** `mesh with` sets it to its own process id. */
+export const BUILD_VARIABLE = 'MESH_BUILD'
+const BUILD_TOOL = /^(?:[bg]?make|ninja(?:-build)?|samu|scons|waf|cargo|b2)$/
+const MAY_TAKE_VALUE = /^-(?!j\d)[^=]*$/
+const DEPTH_MAX = 64
+const KNOWN_MAX = 1_024
+const NAME_CHARS_MAX = 100
+
+export interface Identity {
+  /** The id of the build's request. Each process derives the same one. */
+  readonly id: string
+  readonly name: string
+  /** The build is over when this process is. */
+  readonly leader: Pick<ProcessStat, 'pid' | 'startTicks'>
+  /** False where the leader only leads the process group of the compile. */
+  readonly isBuildTool: boolean
+}
+
+/** By process id and start time: the outermost build tool at or above that process. */
+const known = new Map<string, Identity | undefined>()
+let machine: string | undefined
+
+export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid'>): Identity {
+  const declared = Number(env[BUILD_VARIABLE])
+  const wrapper = declared > 0 ? liveStatOf(declared) : undefined
+  if (wrapper !== undefined) return wrapperIdentity(wrapper)
+  const self = liveStatOf(pid)
+  const tool = self && toolAbove(self.parent, 0)
+  if (tool !== undefined) return tool
+  // A process group outlives its leader.
+  const group = self?.group ?? pid
+  const leader = liveStatOf(group) ?? { pid: group, startTicks: 0 }
+  return { id: idOf(leader), name: `${basename(cwd)}: cc`, leader, isBuildTool: false }
+}
+
+export function identityOfLeader(leader: Identity['leader']): Identity {
+  const { pid } = leader
+  const words = readProcess(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))?.split('\0') ?? []
+  const start = words.findIndex((word) => word === '--' || BUILD_TOOL.test(basename(word)))
+  const [program = 'build', ...rest] = words.slice(
+    words[start] === '--' ? start + 1 : Math.max(0, start),
+  )
+  // Every member sees the name, and options, their values and variables may hold secrets.
+  const targets = rest.filter(
+    (word, at) => /^[A-Za-z][\w./-]*$/.test(word) && !MAY_TAKE_VALUE.test(rest[at - 1] ?? ''),
+  )
+  const directory = readProcess(() => readlinkSync(`/proc/${pid}/cwd`)) ?? ''
+  const name = `${basename(directory)}: ${[basename(program), ...targets].join(' ')}`
+  return {
+    id: idOf(leader),
+    name: name.slice(0, NAME_CHARS_MAX).toWellFormed(),
+    leader,
+    isBuildTool: true,
+  }
+}
+
+export const isOver = ({ leader }: Identity): boolean =>
+  leader.startTicks > 0 && liveStatOf(leader.pid)?.startTicks !== leader.startTicks
+
+/** Each compile of a build asks for the same wrapper. */
+function wrapperIdentity(wrapper: ProcessStat): Identity {
+  const key = `wrapper ${wrapper.pid} ${wrapper.startTicks}`
+  const identity = known.get(key) ?? identityOfLeader(wrapper)
+  remember(known, key, identity, KNOWN_MAX)
+  return identity
+}
+
+function toolAbove(pid: number, depth: number): Identity | undefined {
+  const stat = pid > 0 && depth < DEPTH_MAX ? liveStatOf(pid) : undefined
+  if (stat === undefined) return undefined
+  return remembered(stat, () => {
+    const outer = toolAbove(stat.parent, depth + 1)
+    if (outer !== undefined) return outer
+    return BUILD_TOOL.test(stat.name) ? identityOfLeader(stat) : undefined
+  })
+}
+
+function remembered(stat: ProcessStat, find: () => Identity | undefined): Identity | undefined {
+  // A shell that ends with `exec make` keeps its id and its start time.
+  const key = `${stat.pid} ${stat.startTicks} ${stat.name}`
+  const identity = known.has(key) ? known.get(key) : find()
+  remember(known, key, identity, KNOWN_MAX)
+  return identity
+}
+
+function idOf({ pid, startTicks }: Identity['leader']): string {
+  machine ??= `${hostname()} ${bootId()} ${readProcess(() => readlinkSync('/proc/self/ns/pid'))}`
+  return derivedId('r', `${machine} ${pid} ${startTicks}`)
+}

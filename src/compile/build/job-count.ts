@@ -1,0 +1,35 @@
+/** How many jobs a build runs at once under `mesh with`, and how each build tool is told. Pure. */
+import { availableParallelism } from 'node:os'
+import { basename } from 'node:path'
+import type { Context } from '../../client/invocation/context.ts'
+
+/** While one job of a worker's CPU runs, the next is on its way. */
+const JOBS_PER_MESH_CPU = 2
+/** Links and generators run here, and the build tool counts them like compiles. */
+const JOBS_PER_LOCAL_CPU_MAX = 32
+const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)/
+
+export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
+  Math.min(meshCpus * JOBS_PER_MESH_CPU + localCpus, localCpus * JOBS_PER_LOCAL_CPU_MAX)
+
+/** A job count that the user has given, in the command or in a variable, is kept. */
+export function withJobCount(
+  words: readonly string[],
+  env: Context['env'],
+  jobs: number,
+): { readonly words: readonly string[]; readonly env: Context['env'] } {
+  const [program = '', ...rest] = words
+  const flags = env['MAKEFLAGS'] ?? ''
+  const told = {
+    CMAKE_BUILD_PARALLEL_LEVEL: String(jobs),
+    ...env,
+    MAKEFLAGS: JOB_OPTION.test(flags) ? flags : `${flags} -j${jobs}`.trim(),
+  }
+  // These tools read no variable. The user's own option comes later and wins.
+  const name = basename(program)
+  if (/^(?:ninja(?:-build)?|samu|scons)$/.test(name))
+    return { words: [program, `-j${jobs}`, ...rest], env: told }
+  if (name === 'meson' && rest[0] === 'compile')
+    return { words: [program, 'compile', `-j${jobs}`, ...rest.slice(1)], env: told }
+  return { words, env: told }
+}

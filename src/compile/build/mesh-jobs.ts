@@ -1,0 +1,225 @@
+/** Runs the compiles of one build through the job queue: uploads their inputs, and gives up when the mesh cannot run them soon. */
+import * as z from 'zod'
+import { sleep } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import { randomId } from '../../base/random.ts'
+import { batched } from '../../io/async/batcher.ts'
+import { JobQueue } from '../../jobs/job-queue.ts'
+import type { DirectPort, Ending, Job, JobPort, Part } from '../../jobs/port.ts'
+import {
+  PRIORITY_DEFAULT,
+  RequestView,
+  Status,
+  type Event,
+  type WaitClass,
+} from '../../wire/api/api.ts'
+import type { BuildReport } from '../../wire/jobs/build-report.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { DirectOutcome } from '../../wire/api/direct-jobs.ts'
+import type { Client } from '../../client/api/client.ts'
+import { submitGraph } from '../../client/submit/submission.ts'
+import { uploadBatches } from '../../client/upload/upload-batch.ts'
+import { Upload } from '../../client/upload/upload.ts'
+import type { Submittable } from '../job/derivation.ts'
+
+const UPLOAD_JOBS_MAX = 256
+/** Sending this much to a local daemon is faster than asking what it lacks. */
+const UNASKED = { bytesMax: 256 * 1024, countMax: 32 }
+/** How often a part is asked about while a slow root has not accepted it. */
+const ASK_MS = 500
+/** A build that has slots waits this long for a new leader. Without slots it compiles locally at once. */
+const FAIL_OVER_MS = 15_000
+/** Digests that the daemon is known to have; beyond it the daemon is asked again. */
+const UPLOADED_MAX = 500_000
+/** Reasons to wait that no end of another job cures. A machine that sleeps may be woken by what waits for it. */
+const NOT_SOON: ReadonlySet<WaitClass> = new Set(['away', 'drain', 'quarantined', 'refused'])
+/** Reasons to wait because the workers are busy with other requests. */
+const CROWDED: ReadonlySet<WaitClass> = new Set(['busy', 'share', 'reserved', 'power'])
+
+const noRoot = (): MeshError => new MeshError('MESH0120', 'the root cannot be reached')
+
+interface Owner {
+  readonly id: string
+  readonly name: string
+  /** A process that serves one compile has no use for a slot. */
+  readonly isResident: boolean
+  report(): BuildReport
+  onRequest(id: string): void
+}
+
+export class MeshJobs {
+  readonly queue: JobQueue
+  /** None of the build's jobs runs, because the workers are busy with others. */
+  isCrowded = false
+  readonly #client: Client
+  readonly #owner: Owner
+  readonly #port: JobPort
+  readonly #uploaded = new Set<Digest>()
+  readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly Submittable[]) => this.#send(jobs))
+  #request: RequestView | undefined
+  #isClosed = false
+
+  constructor(client: Client, owner: Owner) {
+    this.#client = client
+    this.#owner = owner
+    const post = (path: string, body?: unknown): Promise<unknown> =>
+      client.send(z.unknown(), 'POST', path, body)
+    this.#port = {
+      submit: (_id, part) => this.#submit(part),
+      cancel: (id) => post(`/api/requests/${id}/cancel`),
+      get: (path) => client.json(z.unknown(), path),
+      post,
+      events: (id, signal) => this.#events(id, signal),
+      // Each direct job holds a connection, and a client has only a few to the daemon of another machine.
+      direct: owner.isResident && client.isHere ? directPortOf(client) : undefined,
+    }
+    this.queue = new JobQueue(client.context, this.#port, {
+      ...{ id: owner.id, priority: PRIORITY_DEFAULT, replacesCached: false, areJobsPure: true },
+      patience: { waitMs: () => this.#patienceMs, error: noRoot },
+      group: {
+        title: owner.name,
+        share: undefined,
+        report: () => owner.report(),
+        mayContinue: () => true,
+      },
+    })
+  }
+
+  get #patienceMs(): number {
+    return this.queue.slotCount > 0 || this.queue.hasUnreported ? FAIL_OVER_MS : 0
+  }
+
+  /** Throws MESH0304 if the request is cancelled, and whatever keeps the mesh from running the job. */
+  async run(
+    submittable: Submittable,
+    signal: AbortSignal,
+  ): Promise<Ending & { readonly name: string }> {
+    await this.#upload(submittable)
+    // Local CPUs may finish a build during the upload of its compiler. Nobody would close a request after that.
+    if (this.#isClosed) throw new Error('the build has ended')
+    const { derivation } = submittable
+    // A request runs a name once, and an equal compile may be cancelled.
+    const name = this.queue.has(derivation.name)
+      ? randomId(this.#client.context.random, derivation.name, 4)
+      : derivation.name
+    return this.#ended(name, this.queue.run(this.#jobOf(submittable, name, signal), this.#port))
+  }
+
+  /** Has a job built again whose output no node has. Throws like `run`, and MESH0501 at a root that cannot do that. */
+  async rebuild(submittable: Submittable, name: string, signal: AbortSignal): Promise<Ending> {
+    const request = this.#request
+    if (request?.isOpen === undefined || this.queue.has(name))
+      throw new MeshError('MESH0501', `no node has the output of ${name}`)
+    await this.#port.post(`/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`)
+    return this.#ended(
+      name,
+      this.queue.resume(this.#jobOf(submittable, name, signal), this.#port, request),
+    )
+  }
+
+  close(options: { readonly isLast: boolean }): Promise<void> {
+    this.#isClosed = true
+    return this.queue.close(options)
+  }
+
+  #jobOf({ derivation }: Submittable, name: string, signal: AbortSignal): Job {
+    return { derivation: { ...derivation, name }, title: this.#owner.name, signal }
+  }
+
+  async #ended(
+    name: string,
+    running: Promise<Ending>,
+  ): Promise<Ending & { readonly name: string }> {
+    const ending = await running
+    // The daemon may have evicted a blob.
+    if (ending.failure?.code === 'MESH0501') this.#uploaded.clear()
+    const { id, state } = this.#request ?? {}
+    if (ending.job === undefined && ending.outputs === undefined && ending.failure === undefined)
+      throw new MeshError(
+        state === 'cancelled' ? 'MESH0304' : 'MESH0001',
+        `the request ${id} is ${state}`,
+      )
+    return { ...ending, name }
+  }
+
+  async #send(jobs: readonly Submittable[]): Promise<never[]> {
+    const client = this.#client
+    const upload = new Upload()
+    for (const job of jobs)
+      for (const [layer, blobs] of job.blobs)
+        if (!this.#uploaded.has(layer))
+          for (const blob of blobs) if (!this.#uploaded.has(blob.ref.digest)) upload.add(blob)
+    const { blobs } = upload
+    const bytes = blobs.reduce((sum, { ref }) => sum + ref.size, 0)
+    if (client.isHere && blobs.length <= UNASKED.countMax && bytes <= UNASKED.bytesMax)
+      await uploadBatches(client, blobs)
+    else await upload.send(client)
+    if (this.#uploaded.size > UPLOADED_MAX) this.#uploaded.clear()
+    for (const { ref } of blobs) this.#uploaded.add(ref.digest)
+    return []
+  }
+
+  /** The daemon keeps a part that the root does not accept within seconds. A root that is merely slow is waited for. */
+  async #submit(part: Part): Promise<RequestView> {
+    const client = this.#client
+    const { context } = client
+    const sinceMs = context.clock.nowMs()
+    const first = await submitGraph(
+      { client, context, upload: new Upload() },
+      { ...part, noWait: true },
+      () => undefined,
+    )
+    let view = first
+    while (view.accepted === 'local') {
+      const isOverdue = context.clock.nowMs() - sinceMs >= this.#patienceMs
+      if (isOverdue && !(await client.json(Status, '/api/status')).root.connected) {
+        await this.#port.cancel(first.id).catch(() => undefined)
+        throw noRoot()
+      }
+      await sleep(context.clock, ASK_MS)
+      view = await client.json(RequestView, `/api/requests/${first.id}`).catch((error: unknown) => {
+        if (isOverdue) throw error
+        return first
+      })
+    }
+    if (view.isOpen === true && view.id !== this.#request?.id) this.#owner.onRequest(view.id)
+    return (this.#request = view)
+  }
+
+  async *#events(id: string, signal: AbortSignal): AsyncGenerator<Event> {
+    try {
+      for await (const event of this.#client.events(id, signal, () => undefined, {
+        isBrief: true,
+      })) {
+        if (event.type === 'end' && id === this.#request?.id) this.#request = event.request
+        if (event.type === 'request') {
+          const why = event.request.why?.class ?? 'other'
+          this.isCrowded = CROWDED.has(why) && this.queue.slotCount === 0
+          if (NOT_SOON.has(why))
+            void this.queue.cancel(
+              new MeshError('MESH0302', 'no worker takes jobs now; see mesh nodes'),
+            )
+        }
+        yield event
+      }
+    } finally {
+      this.isCrowded = false
+      if (this.#request?.isOpen !== undefined) this.#uploaded.clear()
+    }
+  }
+}
+
+const directPortOf = (client: Client): DirectPort => ({
+  run: (job, signal) =>
+    client.json(DirectOutcome, '/api/direct-jobs', {
+      ...{
+        method: 'POST',
+        contentType: 'application/json',
+        body: Buffer.from(JSON.stringify(job)),
+      },
+      ...{ isLong: true, isTriedOnce: true, signal },
+    }),
+  async release(session) {
+    await client.send(z.unknown(), 'POST', '/api/direct-jobs/release', { session })
+  },
+})

@@ -1,0 +1,80 @@
+/** The statistics of a build for a terminal: `mesh cc --stats`, and the summary of `mesh with`. Pure. */
+import { formatDuration, listSome, plural } from '../../base/units.ts'
+import { reportOutcomes, percentOf, unitOf } from '../../views/build.ts'
+import type { Reasons } from '../../wire/jobs/build-report.ts'
+import { bar } from '../../client/text/bars.ts'
+import { printableLine, type Style } from '../../client/text/style.ts'
+import { table, type TableOptions } from '../../client/text/table.ts'
+import type { BuildStats } from './build-log.ts'
+
+const LABEL_COLUMNS = 20
+const BAR_COLUMNS = 24
+const FILES_NAMED = 3
+
+export const totalOf = ({ counts }: BuildStats): number =>
+  Object.values(counts).reduce((sum, count) => sum + count, 0)
+
+/** `rowsMax` bounds each of the lists; `command` shows what they leave out. */
+export function statsLines(
+  stats: BuildStats,
+  options: TableOptions,
+  rowsMax: number,
+  command = 'mesh cc --stats --json',
+): string[] {
+  const { name, requests, misses, local, slowest, failed } = stats
+  const where = requests.length === 0 ? '' : ` (${requests.join(', ')})`
+  const sections = [
+    [
+      `${printableLine(name)}: ${plural(totalOf(stats), unitOf(stats))}${where}`,
+      ...chartOf(stats, options.style),
+    ],
+    reasonLines('CACHE MISS', misses, options, { rowsMax, command }),
+    reasonLines('COMPILED LOCALLY', local, options, { rowsMax, command }),
+    slowest.length === 0
+      ? []
+      : table(
+          [
+            { header: 'TIME', cell: ({ ms }) => formatDuration(ms), align: 'right' },
+            { header: 'NODE', cell: ({ node }) => node ?? '(local)' },
+            {
+              header: stats.unit === 'action' ? 'SLOWEST ACTIONS' : 'SLOWEST FILES',
+              cell: ({ file }) => file,
+            },
+          ],
+          slowest.slice(0, rowsMax),
+          options,
+        ),
+    failed.length === 0 ? [] : [`failed: ${printableLine(listSome(failed))}`],
+  ].filter((lines) => lines.length > 0)
+  return sections.flatMap((lines, at) => (at === 0 ? lines : ['', ...lines]))
+}
+
+function chartOf(stats: BuildStats, style: Style): string[] {
+  const total = totalOf(stats)
+  return reportOutcomes(stats).map(({ label, count }) => {
+    const figures = `${String(count).padStart(String(total).length)} ${percentOf(count, total).padStart(4)}`
+    return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
+  })
+}
+
+function reasonLines(
+  header: string,
+  reasons: Reasons,
+  options: TableOptions,
+  { rowsMax, command }: { readonly rowsMax: number; readonly command: string },
+): string[] {
+  if (reasons.length === 0) return []
+  const examplesOf = ({ files, count }: Reasons[number]): string =>
+    files.slice(0, FILES_NAMED).join(' ') + (count > FILES_NAMED ? ' ...' : '')
+  const lines = table(
+    [
+      { header: 'FILES', cell: ({ count }) => String(count), align: 'right' },
+      { header, cell: ({ reason }) => reason },
+      { header: 'FOR EXAMPLE', cell: examplesOf, spare: 1 },
+    ],
+    reasons.slice(0, rowsMax),
+    options,
+  )
+  const more = reasons.length - rowsMax
+  return more > 0 ? [...lines, `and ${plural(more, 'other reason')}: ${command}`] : lines
+}

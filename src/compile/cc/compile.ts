@@ -1,0 +1,321 @@
+/**
+ * One compile: from the local cache, else on the mesh or an idle local CPU, else with the local compiler as it was called.
+ * The state that compiles share lives as long as the process, which is usually the resident one.
+ */
+import { statSync } from 'node:fs'
+import { relative, resolve } from 'node:path'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { Build, concernsAll, type Compiled, type Ended } from '../build/build.ts'
+import type { Compile } from '../build/build-log.ts'
+import { identityOf, type Identity } from '../build/identity.ts'
+import { LocalCpus } from '../build/local-cpus.ts'
+import { LocalOnly } from '../local/local-only.ts'
+import { findResult, OWN_STAMP, storeResult } from '../job/cached-results.ts'
+import { deliver, NotRelocatable, print, resultOfLocal } from './job/deliver.ts'
+import { Derivations } from '../job/derivation.ts'
+import { LocalCache } from '../job/local-cache.ts'
+import { missReason } from './job/miss-reason.ts'
+import { Planner, type Asked, type Plan } from './job/plan.ts'
+import { decodeResult, encodeResult, type Result } from '../job/result.ts'
+import { mismatchOf } from './job/verify.ts'
+import { parseTrace } from '../trace/trace.ts'
+import { runTraced } from '../trace/tracer.ts'
+import { settingsOf, type Settings } from '../local/settings.ts'
+
+const EXIT_INTERRUPTED = 130
+/** Scripts try a compiler with sources of a few lines, and some take whatever it prints for a failure. */
+const TRIAL_BYTES_MAX = 1024
+/** A compile whose inputs change this often while it waits for the mesh runs locally. */
+const ATTEMPTS_MAX = 4
+/** A local cache hit that has waited longer checks its inputs again. The compiler itself would miss an edit for as long. */
+const UNCHECKED_MS_MAX = 20
+const IDLE_CPU = 'a CPU was idle'
+const WON_RACE = 'it ended here before the mesh answered'
+const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
+/** Variables and options that choose a daemon. */
+const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
+const ROUTE_OPTIONS = ['node', 'socket', 'data']
+
+const cpus = new LocalCpus()
+const derivations = new Derivations()
+const builds = new Map<string, Build>()
+let planner: Planner | undefined
+
+type Call = Pick<Asked, 'command' | 'words' | 'responseFiles'>
+
+/** Resolves to the compiler's exit status. */
+export async function compile(context: Context, args: Arguments, call: Call): Promise<number> {
+  const settings = settingsOf(context.env)
+  const identity = identityOf(context)
+  const build = buildOf(context, args, { settings, identity })
+  using _ = build.enter()
+  const isResident = context.gone !== undefined
+  const interrupted = new AbortController()
+  // The resident process learns of an interrupt from the end of its caller.
+  const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
+  const signal = context.gone ?? interrupted.signal
+  const run = new Run({ ...call, context, settings, build, signal })
+  try {
+    return await run.untilDone(args.all('image'))
+  } catch (error) {
+    if (interrupted.signal.aborted) return EXIT_INTERRUPTED
+    if (!signal.aborted && !hasCode(error, 'MESH0304')) run.record({ outcome: 'failed' })
+    throw error
+  } finally {
+    listening?.[Symbol.dispose]()
+    if (!isResident) await build.end({ isLast: !identity.isBuildTool })
+  }
+}
+
+function buildOf(
+  context: Context,
+  args: Arguments,
+  { settings, identity }: { readonly settings: Settings; readonly identity: Identity },
+): Build {
+  const route = [
+    ...ROUTE_VARIABLES.map((name) => context.env[name]),
+    ...ROUTE_OPTIONS.map((name) => args.text(name)),
+  ]
+  const key = JSON.stringify([identity.id, settings, route])
+  let build = builds.get(key)
+  if (build === undefined) {
+    // The build outlives the command that began it.
+    const lasting: Context = Object.create(context, { gone: { value: undefined } })
+    const onEnd = (): void => void builds.delete(key)
+    build = new Build(
+      {
+        context: lasting,
+        args,
+        settings,
+        cpus,
+        derivations,
+        onEnd,
+        isResident: context.gone !== undefined,
+      },
+      identity,
+    )
+    builds.set(key, build)
+  }
+  return build
+}
+
+interface RunDeps extends Call {
+  readonly context: Context
+  readonly settings: Settings
+  readonly build: Build
+  readonly signal: AbortSignal
+}
+
+/** An input differs from its version in the plan. */
+class InputsChanged extends Error {}
+
+class Run {
+  readonly #deps: RunDeps
+  readonly #cache: LocalCache
+  readonly #planner: Planner
+  #images: Asked['images'] = []
+  #mayRelocate = true
+  #miss: string | undefined
+
+  constructor(deps: RunDeps) {
+    this.#deps = deps
+    this.#cache = new LocalCache(deps.context, deps.settings)
+    this.#planner = planner ??= new Planner(deps.context.clock)
+  }
+
+  async untilDone(imageNames: readonly string[]): Promise<number> {
+    const { build, settings, signal } = this.#deps
+    try {
+      if (!settings.isLocal)
+        this.#images = await Promise.all(imageNames.map((name) => build.image(name)))
+      for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt += 1) {
+        try {
+          return await this.#run(await this.#plan(attempt === 0 ? build.presumedSinceMs : Infinity))
+        } catch (error) {
+          if (error instanceof NotRelocatable) this.#mayRelocate = false
+          else if (!(error instanceof InputsChanged)) throw error
+        }
+      }
+      throw new LocalOnly('its inputs keep changing')
+    } catch (error) {
+      signal.throwIfAborted()
+      if (!(error instanceof LocalOnly)) await this.#allowFallback(error)
+      return await this.#become(reasonOf(error))
+    }
+  }
+
+  #plan(presumedSinceMs = Infinity): Promise<Plan> {
+    const asked = { ...this.#deps, images: this.#images, cache: this.#cache }
+    return this.#planner.plan(asked, { mayRelocate: this.#mayRelocate, presumedSinceMs })
+  }
+
+  async #run(plan: Plan): Promise<number> {
+    const { context, build, settings, signal } = this.#deps
+    const plannedAtMs = context.clock.nowMs()
+    const hit = await findResult(this.#cache, plan.key, () => build.stamp.current())
+    if (hit !== undefined) {
+      await this.#checkToolchain(plan)
+      if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
+      if (this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
+      if ((await this.#deliverIfValid(plan, hit)) === undefined)
+        return this.record({ outcome: 'localHit' })
+    }
+    this.#miss ??= missReason(this.#cache, plan)
+    const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
+    if (reason !== undefined) return await this.#runHere(plan, reason)
+    let placement
+    try {
+      placement = await build.place(plan, (stop) => this.#compile(plan, IDLE_CPU, stop), signal)
+    } catch (error) {
+      signal.throwIfAborted()
+      if (error instanceof LocalOnly) throw error
+      // The daemon refuses the upload of a file that has changed.
+      if (!hasCode(error, 'MESH0304')) await this.#checkUnchanged(plan)
+      await this.#allowFallback(error)
+      return await this.#runHere(plan, reasonOf(error))
+    }
+    if (placement.where === 'mesh')
+      return await this.#take(plan, placement.result, await build.stamp.first())
+    const storing = this.#store(plan, placement.result).catch(() => undefined)
+    // The resident process fills the cache while the build tool goes on.
+    if (context.gone === undefined) await storing
+    return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
+  }
+
+  /** Throws InputsChanged. An object that is newer than an edit which it lacks would never be built again. */
+  async #checkUnchanged(plan: Plan): Promise<void> {
+    await this.#checkToolchain(plan)
+    await plan.index.refresh()
+    if (this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
+  }
+
+  /** Throws InputsChanged. A local compile needs no such check, so an edit after a pause does not wait for it. */
+  async #checkToolchain({ toolchain, key }: Plan): Promise<void> {
+    if (toolchain.isExpired && (await this.#plan()).key !== key) throw new InputsChanged()
+  }
+
+  /** Resolves to the reason why the result is not valid here, if there is one. */
+  async #deliverIfValid(plan: Plan, result: Result): Promise<string | undefined> {
+    const { context } = this.#deps
+    const trace = parseTrace(result.trace)
+    const mismatch = mismatchOf(
+      plan,
+      { trace, outputs: result.files, isHermetic: true },
+      context.env,
+    )
+    if (mismatch === undefined) await deliver(context, plan, result, trace)
+    return mismatch
+  }
+
+  async #take(plan: Plan, ended: Ended, stamp: string | undefined): Promise<number> {
+    const { context, settings } = this.#deps
+    const { bytes, failure, cached, node, buildMs = 0, job = failure?.job } = ended
+    const result = bytes && decodeResult(bytes)
+    if (bytes !== undefined && result !== undefined) {
+      if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)
+      await this.#checkUnchanged(plan)
+      const mismatch = await this.#deliverIfValid(plan, result)
+      // A header may have appeared meanwhile.
+      if (mismatch !== undefined)
+        throw (await this.#plan()).key === plan.key ? new LocalOnly(mismatch) : new InputsChanged()
+      if (cached) this.#miss = undefined
+      return this.record({
+        outcome: cached ? 'remoteHit' : 'remote',
+        ...(node === null ? {} : { ms: buildMs, node }),
+      })
+    }
+    if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
+    await this.#checkUnchanged(plan)
+    // A header that was not sent is an error too, so only the local compiler can tell that the source is at fault.
+    if (settings.hasFallback)
+      return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
+    await print(context, plan, { stdout: Buffer.alloc(0), stderr: Buffer.from(failure.logTail) })
+    await context.stderr.write(`mesh cc: ${failure.message}; the whole log: mesh logs ${job}\n`)
+    return this.record({ outcome: 'failed' }, Number(/^exit (\d+)/.exec(failure.message)?.[1] ?? 1))
+  }
+
+  async #runHere(plan: Plan, reason: string): Promise<number> {
+    const { signal } = this.#deps
+    using _ = await cpus.acquire(signal)
+    const compiled = await this.#compile(plan, reason, signal)
+    return await this.#finish(plan, compiled, (await this.#store(plan, compiled)) ?? reason)
+  }
+
+  /** Runs the local compiler and prints nothing. Throws LocalOnly. */
+  async #compile(plan: Plan, reason: string, signal: AbortSignal): Promise<Compiled> {
+    const { context } = this.#deps
+    if (plan.command.colour === 'recorded' && context.stderr.isTty) throw new LocalOnly(reason)
+    const startMs = context.clock.nowMs()
+    const startWallMs = context.clock.wallMs()
+    const printed = await runTraced(
+      { cwd: context.cwd, env: context.env, gone: signal },
+      plan.localWords,
+      { tracer: plan.toolchain.tracer, source: plan.command.source },
+    )
+    signal.throwIfAborted()
+    if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
+    const ms = context.clock.nowMs() - startMs
+    const trace = parseTrace(printed.trace)
+    // This compiler had neither the caller's standard input nor its other descriptors.
+    const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
+    if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
+    return { ...printed, code: printed.code, ms, startWallMs }
+  }
+
+  /**
+   * Caches a result if its trace matches the key and the inputs have not changed meanwhile; resolves to the mismatch, if
+   * any. The outputs are read before the call returns, so the build tool may then change them.
+   */
+  async #store(plan: Plan, compiled: Compiled): Promise<string | undefined> {
+    const result = compiled.code === 0 ? resultOfLocal(plan, compiled) : undefined
+    if (result === undefined) return undefined
+    const after = await this.#plan().catch(() => undefined)
+    if (after?.key !== plan.key || after.changedAtMs > compiled.startWallMs) return undefined
+    const observed = { trace: parseTrace(compiled.trace), outputs: result.files, isHermetic: false }
+    const mismatch = mismatchOf(after, observed, this.#deps.context.env)
+    if (mismatch === undefined) storeResult(this.#cache, plan.key, encodeResult(result), OWN_STAMP)
+    return mismatch
+  }
+
+  async #finish(plan: Plan, compiled: Compiled, reason: string): Promise<number> {
+    await print(this.#deps.context, plan, compiled)
+    if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
+    return this.record({ outcome: 'local', ms: compiled.ms, local: reason })
+  }
+
+  /** The compiler takes the place of the command, with its streams and descriptors. */
+  async #become(reason: string): Promise<number> {
+    const { context, words, signal } = this.#deps
+    const cpu = await cpus.acquire(signal)
+    this.record({ outcome: 'local', local: reason })
+    return await context.become(words, cpu)
+  }
+
+  /** Throws the error where no fallback is allowed. Otherwise tells the user. */
+  async #allowFallback(error: unknown): Promise<void> {
+    const { context, settings, command } = this.#deps
+    if (!settings.hasFallback || hasCode(error, 'MESH0304')) throw error
+    const size = statSync(resolve(context.cwd, command.source), { throwIfNoEntry: false })?.size
+    const isTrial = !context.stderr.isTty && (size ?? 0) < TRIAL_BYTES_MAX
+    const line = reasonOf(error)
+    const isShared = concernsAll(error) || hasCode(error, 'MESH0406')
+    if (!isTrial && (!isShared || context.isDue?.(line) !== false))
+      await context.stderr.write(`mesh cc: compiled here: ${line}\n`)
+  }
+
+  record(how: Omit<Compile, 'file' | 'miss'>, code = 0): number {
+    const { build, command, context } = this.#deps
+    const path = resolve(context.cwd, command.source)
+    const near = relative(context.cwd, path)
+    build.log.add({ file: near.length < path.length ? near : path, ...how, miss: this.#miss })
+    return code
+  }
+}
+
+function reasonOf(error: unknown): string {
+  const [reason = ''] = messageOf(error).split('\n')
+  const [hint] = error instanceof MeshError ? error.hints : []
+  return hint === undefined ? reason : `${reason} (${hint})`
+}

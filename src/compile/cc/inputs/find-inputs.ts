@@ -1,0 +1,243 @@
+/**
+ * Predicts what a compile can read, without running the preprocessor. job/verify.ts checks the prediction.
+ *
+ * Each header name is looked up in every directory of the search path, not only up to the first match. So the order of the
+ * directories, `#include_next` and the compiler's rules for duplicates need no model here: the other machine gets all
+ * candidates, and its compiler chooses among them as the local one would.
+ */
+import { namesIn } from '../../../io/fs/names-in.ts'
+import type { HeaderOptions } from '../command/compile-command.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import { Directives, type HeaderName } from './directives.ts'
+import type { FileIndex, FileNode, Reached } from '../../inputs/file-index.ts'
+import { namesOf, testedNames } from './macro-names.ts'
+import { SearchPath } from './search-path.ts'
+import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
+import { directivesOf, pathOfHeader } from './parsed-sources.ts'
+
+/** Files of one compile; one with more stays local. */
+const FILES_MAX = 20_000
+
+/** What the compiler adds by itself. */
+export interface BuiltIns {
+  readonly isClang: boolean
+  readonly searchDirectories: readonly string[]
+  readonly forced: readonly string[]
+  readonly defines: readonly string[]
+}
+
+/** The names that the preprocessor has reported for computed includes and for the assembler. */
+interface Reported {
+  readonly headers: readonly HeaderName[]
+  readonly assemblerInputs: readonly string[]
+}
+
+export interface Inputs {
+  /** Files, links and directories that must exist for the compile. Only files have their contents sent. */
+  readonly nodes: ReadonlySet<FileNode>
+  readonly cwd: FileNode
+  /** The system directories of the search path. */
+  readonly systemDirectories: readonly FileNode[]
+  /** Names that are absolute or have `..`, each with the directory that it was found from. */
+  readonly escapes: readonly (readonly [from: FileNode, path: string])[]
+  /** A source names a file by an absolute path. */
+  readonly hasAbsoluteName: boolean
+  /** Only the preprocessor knows some of the names. */
+  readonly isUnsure: boolean
+  /** The argument of a `__has_include` could not be worked out. */
+  readonly hasComputedTest: boolean
+  readonly mentionsClock: boolean
+  readonly dependsOnTimes: boolean
+  /** `#import` or a macro may mark any file as one that is included only once. */
+  readonly marksOthersOnce: boolean
+}
+
+export interface Search {
+  readonly command: HeaderOptions
+  readonly sources: readonly string[]
+  readonly builtIns: BuiltIns
+  /** The working directory as the compiler would name it. */
+  readonly cwd: string
+  /** Further files that are read if they exist, but not included. */
+  readonly data: readonly string[]
+  /** Directories that outputs go to. */
+  readonly outputDirectories: readonly string[]
+  readonly reported: Reported | undefined
+}
+
+/** Throws LocalOnly. */
+export function findInputs(index: FileIndex, search: Search): Inputs {
+  return new Finder(index, search).inputs()
+}
+
+class Finder {
+  readonly #index: FileIndex
+  readonly #search: Search
+  readonly #nodes = new Set<FileNode>()
+  readonly #escapes: [FileNode, string][] = []
+  readonly #cwd: FileNode
+  readonly #directories = new Set<FileNode>()
+  readonly #searched = new Set<SplitPath>()
+  readonly #passed: FileNode[] = []
+  /** Included files in the order of their discovery. A file that is reached through links may be here once for each directory. */
+  readonly #sources: { readonly directory: FileNode; readonly directives: Directives }[] = []
+  readonly #seen = new Map<FileNode, FileNode[]>()
+  #searchPath: SearchPath | undefined
+  #isUnsure = false
+  #hasComputedTest = false
+  #hasAbsoluteName = false
+
+  constructor(index: FileIndex, search: Search) {
+    this.#index = index
+    this.#search = search
+    const cwd = this.#take(index.root, search.cwd)?.node
+    if (cwd?.kind !== 'dir') throw new LocalOnly('the working directory is gone')
+    this.#cwd = cwd
+  }
+
+  inputs(): Inputs {
+    const { command, sources, builtIns, data, outputDirectories } = this.#search
+    const system = [...command.systemDirectories, ...builtIns.searchDirectories]
+    const systemDirectories = system.flatMap((path) => this.#addDirectory(path) ?? [])
+    for (const path of command.includeDirectories) this.#addDirectory(path)
+    for (const path of outputDirectories) this.#take(this.#cwd, path)
+    for (const path of data) this.#take(this.#cwd, path)
+    if (!sources.every((source) => this.#include(this.#cwd, splitPath(source))))
+      throw new LocalOnly('the source does not exist')
+    const definitions = [...builtIns.defines, ...command.defines].map(
+      (define) => `#define ${define.replace('=', ' ')}\n`,
+    )
+    const directives = new Directives(Buffer.from(definitions.join('')).toString('latin1'))
+    this.#sources.push({ directory: this.#cwd, directives })
+    for (const path of [...builtIns.forced, ...command.forced]) {
+      this.#include(this.#cwd, splitPath(path))
+      this.#includeFromSearchPath(splitPath(path))
+    }
+    // Macros of later files may give names to the directives of earlier ones, and those names bring further macros.
+    for (let done = 0; done < this.#sources.length;) {
+      for (; done < this.#sources.length; done += 1) this.#followLiterals(done)
+      this.#followMacros()
+    }
+    const all = this.#sources.map((source) => source.directives)
+    return {
+      nodes: this.#nodes,
+      cwd: this.#cwd,
+      systemDirectories,
+      escapes: this.#escapes,
+      hasAbsoluteName: this.#hasAbsoluteName,
+      isUnsure: this.#isUnsure || all.some(({ needsPreprocessor }) => needsPreprocessor),
+      hasComputedTest: this.#hasComputedTest,
+      dependsOnTimes: all.some(({ dependsOnTimes }) => dependsOnTimes),
+      marksOthersOnce: all.some(({ marksOthersOnce }) => marksOthersOnce),
+      mentionsClock: all.some(({ mentionsClock }) => mentionsClock),
+    }
+  }
+
+  #addDirectory(path: string): FileNode | undefined {
+    const node = this.#take(this.#cwd, path)?.node
+    if (node === undefined) return undefined
+    if (node.kind !== 'dir') throw new LocalOnly(`${path} is not a directory`)
+    this.#directories.add(node)
+    return node
+  }
+
+  #followLiterals(at: number): void {
+    const source = this.#sources[at]
+    if (source === undefined) return
+    for (const name of source.directives.includes) this.#follow(name, [source.directory])
+    for (const name of source.directives.assemblerInputs) this.#followForAssembler(name)
+    for (const path of source.directives.origins.map(pathOfHeader))
+      if (this.#take(this.#cwd, path) !== undefined) this.#hasAbsoluteName ||= path.isAbsolute
+  }
+
+  #followMacros(): void {
+    const sources = [...this.#sources]
+    const files = sources.map(({ directives }) => directives)
+    const everywhere = (): FileNode[] => [...new Set(sources.map(({ directory }) => directory))]
+    for (const { directory, directives } of sources)
+      for (const text of directives.computed) {
+        const names = namesOf(text, files)
+        this.#isUnsure ||= names === undefined
+        for (const name of names ?? []) this.#follow(name, [directory])
+      }
+    const { tested, isComplete } = testedNames(files)
+    this.#hasComputedTest = !isComplete
+    for (const { file, name } of tested) {
+      const directory = file === undefined ? undefined : sources[file]?.directory
+      this.#follow(name, directory === undefined ? everywhere() : [directory])
+    }
+    const { reported } = this.#search
+    if (reported === undefined) return
+    const includers = sources.flatMap(({ directory, directives }) =>
+      directives.computed.length > 0 || directives.needsPreprocessor ? [directory] : [],
+    )
+    for (const name of reported.headers) this.#follow(name, includers)
+    for (const name of reported.assemblerInputs) this.#followForAssembler(name)
+  }
+
+  /** `beside` are the directories of the files that may name it. */
+  #follow(name: HeaderName, beside: readonly FileNode[]): void {
+    const path = pathOfHeader(name)
+    this.#hasAbsoluteName ||= path.isAbsolute
+    if (name.startsWith('"')) for (const directory of beside) this.#include(directory, path)
+    this.#includeFromSearchPath(path)
+  }
+
+  /** The assembler looks in the working directory and in those of `-I`. What it includes may name further files. */
+  #followForAssembler(name: string): void {
+    this.#follow(`"${name}"`, [this.#cwd])
+  }
+
+  #includeFromSearchPath(path: SplitPath): void {
+    if (this.#searched.has(path)) return
+    this.#searched.add(path)
+    const look = (directory: FileNode): void => void this.#include(directory, path)
+    this.#searchPath ??= SearchPath.of(this.#index, [...this.#directories])
+    if (path.isAbsolute) look(this.#cwd)
+    else this.#searchPath.search(path, !this.#search.builtIns.isClang, look)
+  }
+
+  /** Returns whether there is such a file. */
+  #include(from: FileNode, path: SplitPath): boolean {
+    if (!this.#search.builtIns.isClang) this.#takePrecompiled(from, path.precompiled)
+    const reached = this.#take(from, path)
+    if (reached === undefined) this.#takeLastDirectory(from, path)
+    if (reached === undefined || reached.node.kind === 'dir') return false
+    const { node, directory } = reached
+    const seenIn = this.#seen.get(node)
+    if (seenIn?.includes(directory) === true) return true
+    if (seenIn === undefined) this.#seen.set(node, [directory])
+    else seenIn.push(directory)
+    if (this.#sources.push({ directory, directives: directivesOf(this.#index, node) }) > FILES_MAX)
+      throw new LocalOnly(`it may include more than ${FILES_MAX} files`)
+    return true
+  }
+
+  /** A trace names the first part of a path that is missing, so the job needs the directories before that part. */
+  #takeLastDirectory(from: FileNode, path: SplitPath): void {
+    let last: SplitPath | undefined
+    for (const directory of path.directories) {
+      if (this.#index.walk(from, directory)?.node.kind !== 'dir') break
+      last = directory
+    }
+    if (last !== undefined) this.#take(from, last)
+  }
+
+  /** gcc takes `NAME.gch` in place of a header, or any file of a directory of that name. */
+  #takePrecompiled(from: FileNode, path: SplitPath): void {
+    const node = this.#take(from, path)?.node
+    if (node?.kind === 'dir') for (const name of namesIn(node.path)) this.#take(node, name)
+  }
+
+  #take(from: FileNode, given: string | SplitPath): Reached | undefined {
+    const path = typeof given === 'string' ? splitPath(given) : given
+    const passed = this.#passed
+    if (passed.length > 0) passed.length = 0
+    const reached = this.#index.walk(from, path, passed)
+    if (reached === undefined) return undefined
+    for (const node of passed) this.#nodes.add(node)
+    this.#nodes.add(reached.node)
+    if (path.escapes) this.#escapes.push([from, path.text])
+    return reached
+  }
+}

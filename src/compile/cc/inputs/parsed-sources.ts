@@ -1,0 +1,42 @@
+/** Caches the directives of each source in the file index, and the paths of the headers that they name. */
+import { remember } from '../../../base/oldest.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
+import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import { Directives, type HeaderName } from './directives.ts'
+
+const HEADERS_MAX = 200_000
+
+interface ParsedSource {
+  readonly digest: Digest
+  readonly directives: Directives
+}
+
+const sources = new WeakMap<FileNode, ParsedSource>()
+const headers = new Map<HeaderName, SplitPath>()
+
+/** Returns the version of the file that was parsed last, without reading the disk. */
+export const lastParsed = (node: FileNode): ParsedSource | undefined => sources.get(node)
+
+/** Throws LocalOnly. */
+export function directivesOf(index: FileIndex, node: FileNode): Directives {
+  const parsed = sources.get(node)
+  if (parsed !== undefined && parsed.digest === node.digest) return parsed.directives
+  const { bytes, digest } = index.readSource(node)
+  if (parsed?.digest === digest) return parsed.directives
+  const directives = new Directives(bytes.toString('latin1'))
+  sources.set(node, { digest, directives })
+  return directives
+}
+
+/** Converts a header name, which was read as Latin-1, to a UTF-8 path. Throws LocalOnly. */
+export function pathOfHeader(name: HeaderName): SplitPath {
+  let path = headers.get(name)
+  if (path === undefined) {
+    const text = Buffer.from(name.slice(1, -1), 'latin1').toString()
+    if (text.includes('\uFFFD')) throw new LocalOnly('the name of a header is not UTF-8')
+    remember(headers, name, (path = splitPath(text)), HEADERS_MAX)
+  }
+  return path
+}

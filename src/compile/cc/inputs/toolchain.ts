@@ -1,0 +1,203 @@
+/**
+ * Asks a compiler what it consists of: the programs that its driver runs, their libraries, and where it looks for headers.
+ * A worker gets exactly these files, at the same paths.
+ */
+import { realpathSync } from 'node:fs'
+import { dirname, join, resolve } from 'node:path'
+import { readElf } from '../../../formats/elf.ts'
+import { findOnPath } from '../../../io/fs/find-program.ts'
+import { namesIn } from '../../../io/fs/names-in.ts'
+import type { Context } from '../../../client/invocation/context.ts'
+import type { CompileCommand } from '../command/compile-command.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import { runCompiler, type Printed } from '../../local/run-compiler.ts'
+import { parseTrace, steeringVariables } from '../../trace/trace.ts'
+import { runTraced } from '../../trace/tracer.ts'
+import type { BuiltIns } from './find-inputs.ts'
+import { programFiles } from '../../inputs/program-files.ts'
+
+/** What the script of a job runs besides the compiler. */
+const SCRIPT_PROGRAMS = ['cat', 'cp', 'sort', 'wc']
+const SCRIPT_PATH = '/usr/bin:/bin'
+const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
+/** Its error shows the language and the quotation marks of messages. */
+const FAULTY_SOURCE = 'int a = b;\n'
+
+export interface Toolchain extends BuiltIns {
+  /** Files and directories to send, as the programs name them. */
+  readonly paths: readonly string[]
+  /** Directories whose entries decide what the driver does. */
+  readonly watched: readonly string[]
+  /** The library that traces the compiler. */
+  readonly tracer: string
+  /** The names of the variables that the compiler reads. */
+  readonly variables: readonly string[]
+  /** The variables of a job. */
+  readonly env: Readonly<Record<string, string>>
+  /** The program or one of its passes runs another one, and may read files or variables that nobody knows of. */
+  readonly isWrapper: boolean
+  /** Whether a job prints the same words as the compiler here, which may be translated. */
+  readonly hasSameMessages: boolean
+  /** The compiler must be asked again before a result that rests on this answer is used. */
+  readonly isExpired?: true
+  readonly knowsSourceDateEpoch: boolean
+  /** A command that makes the driver print what it would run, and a comparison with its output here. */
+  readonly check: {
+    readonly words: readonly string[]
+    readonly expected: string
+    accepts(stderr: string): boolean
+  }
+}
+
+type Where = Pick<Context, 'cwd' | 'env'>
+
+/** `found` is the path of the command's program. Throws LocalOnly. */
+export async function askToolchain(
+  { cwd, env }: Where,
+  command: CompileCommand,
+  { found, tracer }: { readonly found: string; readonly tracer: string },
+): Promise<Toolchain> {
+  const { program, toolchainOptions, language } = command
+  const driver = [program, ...toolchainOptions]
+  // A job has no NO_COLOR, which changes the commands that clang plans.
+  const plain = { cwd, env: { ...env, LC_ALL: 'C', NO_COLOR: undefined } }
+  const textOf = (printed: Printed | undefined): string => {
+    if (printed?.code !== 0) throw new LocalOnly(`${program} does not say what it consists of`)
+    return `${printed.stdout.toString()}${printed.stderr.toString()}`
+  }
+  const ask = async (words: readonly string[]): Promise<string> =>
+    textOf(await runCompiler(plain, words))
+  const empty = ['-x', language, '/dev/null', '-o', '/dev/null']
+  const checkWords = [...driver, '-###', '-S', ...empty]
+  const [traced, planned, faulty] = await Promise.all([
+    runTraced(plain, [...driver, '-v', '-c', ...empty], { tracer, source: '/dev/null' }),
+    ask(checkWords),
+    runCompiler({ cwd, env }, [...driver, '-fsyntax-only', '-x', 'c', '-'], FAULTY_SOURCE),
+  ])
+  const verbose = textOf(traced)
+  const trace = parseTrace(traced?.trace ?? Buffer.alloc(0))
+  const variables = steeringVariables(trace).toSorted()
+  const isClang = /clang version \d/.test(verbose)
+  const major = Number(/^(?:gcc|.*clang) version (\d+)/m.exec(verbose)?.[1])
+  const [, searchList] =
+    /^#include "\.\.\." search starts here:$([^]*?)^End of search/m.exec(verbose) ?? []
+  if (searchList === undefined || Number.isNaN(major))
+    throw new LocalOnly(`${program} is neither gcc nor clang`)
+  const matches = (pattern: RegExp, text = verbose): string[] =>
+    [...text.matchAll(pattern)].map(([, match = '']) => match)
+
+  const path = env['PATH'] ?? SCRIPT_PATH
+  const locate = (name: string): string => {
+    const located = name.includes('/') ? resolve(cwd, name) : findOnPath(name, path)
+    if (located === undefined) throw new LocalOnly(`${program} runs ${name}, which is not in PATH`)
+    return located
+  }
+  const passes = matches(/^ "?([^\s"(]+)"? +-/gm, verbose.replace(searchList, ''))
+  if (!isClang && splitsDwarf(command))
+    passes.push((await ask([...driver, '-print-prog-name=objcopy'])).trim())
+  const [realDriver = program] = isClang ? passes : matches(/^COLLECT_GCC=(.*)$/gm)
+  const compilers = [found, ...[realDriver, ...passes].map(locate)]
+  const untraceable = trace.read.includes('/dev/null')
+    ? compilers.find((one) => !loads(one, tracer))
+    : program
+  if (untraceable !== undefined)
+    throw new LocalOnly(
+      `${untraceable} cannot be traced: it is linked statically, or for another system`,
+    )
+  const tools = SCRIPT_PROGRAMS.map((name) => findOnPath(name, SCRIPT_PATH) ?? `/bin/${name}`)
+  const programs = programFiles(
+    [...compilers, '/bin/sh', ...tools, ...pluginsOf(command, cwd)],
+    env,
+  )
+
+  const [installation] = matches(/^Selected GCC installation: (.*)$/gm)
+  const shared = matches(/ -resource-dir "?([^\s"]+)/g).map((one) => join(one, 'share'))
+  const quotation = /error: (?:use of undeclared identifier )?(['‘])b['’]/.exec(
+    faulty?.stderr.toString() ?? '',
+  )?.[1]
+  const isUtf8 = quotation === '‘'
+  const hasLocale = isUtf8 && namesIn(UTF8_LOCALE).length > 0
+  const directories = new Set(compilers.map((one) => dirname(one)))
+  const expected = commandLinesOf(planned)
+  return {
+    isClang,
+    searchDirectories: [
+      ...matches(/^ (.+)$/gm, searchList),
+      ...matches(/^ignoring (?:nonexistent|duplicate) directory "(.*)"$/gm),
+    ],
+    forced: ['stdc-predef.h', ...matches(/ "?-i(?:nclude|macros)"? "?([^\s"]+)/g, expected)],
+    // The predefined macros without underscores are the ones that can spoil a header name.
+    defines: ['linux=1', 'unix=1', 'i386=1', ...matches(/ "?-D"? ?"?([^\s"]+)/g, expected)],
+    paths: [
+      ...programs.paths,
+      // The tracer needs this part of the C library.
+      ...programs.paths.flatMap((one) =>
+        one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
+      ),
+      ...matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
+      // clang recognises an installation of gcc by this file, and has the ignore lists of its sanitizers in `share`.
+      ...(installation === undefined ? [] : [`${installation}/crtbegin.o`]),
+      ...matches(/^Candidate multilib: (.*);/gm).map((one) => `${installation}/${one}/crtbegin.o`),
+      ...shared.flatMap((one) => namesIn(one).map((name) => join(one, name))),
+      ...(hasLocale ? localeFiles() : []),
+    ],
+    watched: installation === undefined ? [] : [`${installation}/..`],
+    tracer,
+    variables,
+    env: {
+      PATH: [
+        ...new Set([
+          ...path.split(':').filter((one) => directories.has(resolve(cwd, one))),
+          ...SCRIPT_PATH.split(':'),
+        ]),
+      ].join(':'),
+      LC_ALL: hasLocale ? 'C.UTF-8' : 'C',
+      // With this value, gcc 14 and newer draw their diagrams in ASCII.
+      ...(env['LANG'] === 'C' && trace.variables.includes('LANG') ? { LANG: 'C' } : {}),
+      ...programs.env,
+      ...Object.fromEntries(
+        variables.flatMap((name) => (env[name] === undefined ? [] : [[name, env[name]]])),
+      ),
+    },
+    isWrapper:
+      compilers.some((one) => readElf(one) === undefined) ||
+      realpathSync(found) !== realpathSync(locate(realDriver)),
+    hasSameMessages: quotation !== undefined && isUtf8 === hasLocale,
+    knowsSourceDateEpoch: major >= (isClang ? 16 : 7),
+    check: {
+      words: checkWords,
+      expected,
+      accepts: (stderr) => commandLinesOf(stderr) === expected,
+    },
+  }
+}
+
+/** Whether a program, or the interpreter of a script, loads a preloaded library. */
+function loads(program: string, library: string): boolean {
+  const elf = readElf(program)
+  return (
+    elf === undefined || (elf.interpreter !== undefined && elf.system === readElf(library)?.system)
+  )
+}
+
+export const splitsDwarf = ({ options }: CompileCommand): boolean =>
+  options.some((option) => option.startsWith('-gsplit-dwarf'))
+
+export const pluginsOf = ({ options }: CompileCommand, cwd: string): string[] =>
+  options.flatMap((option) => {
+    const [, plugin] = /^-f(?:pass-)?plugin=(.+)$/s.exec(option) ?? []
+    if (plugin === undefined) return []
+    if (!plugin.includes('/')) throw new LocalOnly(`${option} names no path`)
+    return [resolve(cwd, plugin)]
+  })
+
+/** The commands in the output of `-###`, without the options that name the working directory. */
+const commandLinesOf = (printed: string): string =>
+  (printed.match(/^ .*/gm) ?? [])
+    .join('\n')
+    .replaceAll(/ "-f\w+-compilation-dir(?:=|" ")[^"]*"/g, '')
+
+const localeFiles = (): string[] =>
+  namesIn(UTF8_LOCALE).map((name) =>
+    join(UTF8_LOCALE, name, name === 'LC_MESSAGES' ? 'SYS_LC_MESSAGES' : ''),
+  )

@@ -1,0 +1,133 @@
+/** The toolchains that this process has asked about, each for as long as none of its files changes. */
+import { basename, dirname, resolve } from 'node:path'
+import type { Clock } from '../../../base/clock.ts'
+import { remember } from '../../../base/oldest.ts'
+import { findProgram } from '../../../io/fs/find-program.ts'
+import type { Context } from '../../../client/invocation/context.ts'
+import type { CompileCommand } from '../command/compile-command.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import { findTracer } from '../../trace/tracer.ts'
+import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
+import { askToolchain, pluginsOf, splitsDwarf, type Toolchain } from './toolchain.ts'
+
+const KNOWN_MAX = 64
+/** A driver also reacts to files that do not exist yet, such as a new `specs`, so it is asked again after this time. */
+const FRESH_MS = 60_000
+const VARIABLES = [
+  ...['PATH', 'LD_LIBRARY_PATH', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
+  ...['CPATH', 'C_INCLUDE_PATH', 'CPLUS_INCLUDE_PATH'],
+]
+
+interface Known {
+  /** `stamp` has the identities that the watched files had then. */
+  readonly asked: Promise<{ toolchain: Toolchain; watched: readonly string[]; stamp: string }>
+  readonly atMs: number
+  /** The compiler has answered, and is no wrapper. */
+  isUsable: boolean
+}
+
+export class Toolchains {
+  readonly #clock: Clock
+  readonly #index: FileIndex
+  readonly #known = new Map<string, Known>()
+
+  constructor(clock: Clock, index: FileIndex) {
+    this.#clock = clock
+    this.#index = index
+  }
+
+  /** With `mayBeExpired`, an old answer whose files are unchanged is returned without asking again. Throws LocalOnly. */
+  async of(
+    context: Pick<Context, 'cwd' | 'env'>,
+    command: CompileCommand,
+    { cacheDirectory, mayBeExpired }: { cacheDirectory: string; mayBeExpired: boolean },
+  ): Promise<Toolchain> {
+    const { cwd, env } = context
+    const { program, language, toolchainOptions } = command
+    const path = env['PATH'] ?? '/usr/bin:/bin'
+    const key = JSON.stringify([
+      [program, language, toolchainOptions, splitsDwarf(command), pluginsOf(command, cwd)],
+      [usesCwd(command, path) && cwd, VARIABLES.map((name) => env[name])],
+    ])
+    let known = this.#known.get(key)
+    const isExpired = this.#clock.nowMs() - (known?.atMs ?? 0) >= FRESH_MS
+    if (known !== undefined && (!isExpired || (mayBeExpired && known.isUsable))) {
+      const { toolchain, watched, stamp } = await known.asked
+      const hasSameVariables = toolchain.variables.every(
+        (name) => env[name] === toolchain.env[name],
+      )
+      if (hasSameVariables && this.#stampOf(watched) === stamp)
+        return isExpired ? { ...toolchain, isExpired } : toolchain
+    }
+    const found = locate(program, { path, cwd })
+    const asking = findTracer(cacheDirectory).then((tracer) =>
+      askToolchain({ cwd, env }, command, { found, tracer }),
+    )
+    const asked = asking.then((toolchain) => {
+      const watched = watchedPathsOf(toolchain, { cwd, path })
+      return { toolchain, watched, stamp: this.#stampOf(watched) }
+    })
+    known = { asked, atMs: this.#clock.nowMs(), isUsable: false }
+    remember(this.#known, key, known, KNOWN_MAX)
+    const { toolchain } = await asked
+    known.isUsable = !toolchain.isWrapper
+    return toolchain
+  }
+
+  /** The files of a toolchain, with the links and directories on the way to them. */
+  nodesOf({ paths, searchDirectories }: Toolchain, cwd: string): Set<FileNode> {
+    const passed: FileNode[] = []
+    for (const path of [...paths, ...searchDirectories.filter((one) => one.startsWith('/'))]) {
+      const way: FileNode[] = []
+      const node = this.#index.walk(this.#index.root, absolute(path, cwd), way)?.node
+      if (node !== undefined) passed.push(...way, node)
+    }
+    return new Set(passed)
+  }
+
+  #stampOf(paths: readonly string[]): string {
+    const identityOf = (path: string): string => {
+      try {
+        const node = this.#index.walk(this.#index.root, path)?.node
+        return node === undefined ? '' : `${node.inode}:${node.changedAtMs}`
+      } catch (error) {
+        // PATH may have directories that this user cannot enter.
+        if (error instanceof LocalOnly) return ''
+        throw error
+      }
+    }
+    return paths.map(identityOf).join()
+  }
+}
+
+const absolute = (path: string, cwd: string): string =>
+  path.startsWith('/') ? path : `${cwd}/${path}`
+
+/** Includes the programs of the same names in all directories of PATH: a new one may hide the one that was found. */
+function watchedPathsOf(
+  { paths, watched, tracer }: Toolchain,
+  { cwd, path }: { cwd: string; path: string },
+): string[] {
+  const directories = path.split(':').map((one) => resolve(cwd, one))
+  const names = paths.flatMap((one) => (directories.includes(dirname(one)) ? [basename(one)] : []))
+  const rivals = names.flatMap((name) => directories.map((directory) => `${directory}/${name}`))
+  return [...new Set([...paths, ...watched, tracer, ...rivals].map((one) => absolute(one, cwd)))]
+}
+
+function locate(program: string, where: { readonly path: string; readonly cwd: string }): string {
+  try {
+    return findProgram(program, where)
+  } catch (error) {
+    throw new LocalOnly(`${program} cannot be run`, { cause: error })
+  }
+}
+
+/** Whether the working directory decides which programs or which system headers a command gets. */
+export function usesCwd({ program, toolchainOptions }: CompileCommand, path: string): boolean {
+  const isRelative = (word: string, at: number): boolean =>
+    /^--(?:sysroot|gcc-[\w-]+)=(?!\/)|^-isysroot[^/]/.test(word) ||
+    ((toolchainOptions[at - 1] ?? '').endsWith('sysroot') && !word.startsWith('/'))
+  return (
+    /^(?!\/).*\//.test(program) || /(?:^|:)(?!\/)/.test(path) || toolchainOptions.some(isRelative)
+  )
+}

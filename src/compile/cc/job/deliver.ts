@@ -1,0 +1,136 @@
+/** Puts the result of a job where the local compiler would have put it, and turns a local compile into such a result. */
+import { existsSync, lstatSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { basename, dirname, resolve } from 'node:path'
+import { randomId } from '../../../base/random.ts'
+import type { Context } from '../../../client/invocation/context.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import type { Trace } from '../../trace/trace.ts'
+import type { Traced } from '../../trace/tracer.ts'
+import { moveDependencies } from './dependency-file.ts'
+import type { Plan } from './plan.ts'
+import { isInside, relocated, SHARED_BASE, unrelocated } from './relocation.ts'
+import type { Result } from '../../job/result.ts'
+
+/** Colours, and the "erase to the end of the line" with which gcc follows each. */
+// oxlint-disable-next-line no-control-regex
+const COLOURS = /\u001B\[[\d;]*m(?:\u001B\[K)?/g
+
+/** The result of a relocated job shows that it depends on its directory after all. */
+export class NotRelocatable extends Error {}
+
+/** Throws LocalOnly before anything is printed, and NotRelocatable before anything is written. */
+export async function deliver(
+  context: Context,
+  plan: Plan,
+  shared: Result,
+  trace: Trace,
+): Promise<void> {
+  const result = plan.relocation === undefined ? shared : moved(plan, shared, 'here')
+  if (result === undefined) throw new NotRelocatable()
+  const { stdout, stderr, files } = result
+  if (stderr.byteLength > 0 && !plan.toolchain.hasSameMessages)
+    throw new LocalOnly('its messages are translated')
+  if (stderr.byteLength > 0 && plan.command.colour === 'recorded' && showsColour(context))
+    throw new LocalOnly('its messages need colours, which cannot be added to this command')
+  const object = files.get(plan.object)
+  if (object === undefined) throw new LocalOnly('the mesh returned no object')
+  const others = [...files].filter(([path]) => path !== plan.object)
+  const removed = trace.removed
+    .map((path) => resolve(plan.cwd, unrelocated(path, plan.relocation)))
+    .filter((path) => !files.has(path) && existsSync(path))
+  const foreign = [...others.map(([path]) => path), ...removed].find(
+    (path) => !mayWrite(plan, path),
+  )
+  if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
+  for (const path of removed) rmSync(path, { force: true })
+  // The object comes last: make takes a compile whose object is there for complete.
+  for (const [path, bytes] of [...others, [plan.object, object] as const])
+    write(context, path, bytes)
+  await print(context, plan, { stdout, stderr })
+}
+
+export async function print(
+  context: Context,
+  { addsColour }: Plan,
+  { stdout, stderr }: Pick<Result, 'stdout' | 'stderr'>,
+): Promise<void> {
+  if (stdout.byteLength > 0) await context.stdout.write(stdout)
+  if (stderr.byteLength === 0) return
+  const isStripped = addsColour && !showsColour(context)
+  await context.stderr.write(isStripped ? replaced(stderr, COLOURS, '') : stderr)
+}
+
+/** The result of a successful local compile in the form of the job's; undefined where its outputs are not all known. */
+export function resultOfLocal(plan: Plan, { stdout, stderr, trace }: Traced): Result | undefined {
+  if (!plan.command.isPlain || !plan.toolchain.hasSameMessages) return undefined
+  const paths = [plan.object, ...(plan.dependencyFile === undefined ? [] : [plan.dependencyFile])]
+  const result = {
+    stdout,
+    stderr,
+    trace,
+    files: new Map(paths.map((path) => [path, readFileSync(path)])),
+  }
+  return plan.relocation === undefined ? result : moved(plan, result, 'shared')
+}
+
+const showsColour = ({ stderr, env }: Context): boolean =>
+  stderr.isTty && (env['TERM'] ?? 'dumb') !== 'dumb'
+
+const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer =>
+  Buffer.from(bytes.toString('latin1').replaceAll(from, to), 'latin1')
+
+/** Exchanges the base directory and the shared one. Undefined where that cannot give the bytes of a compile there. */
+function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | undefined {
+  const { base = '', isAbsolute = false } = plan.relocation ?? {}
+  const [from, to] = place === 'here' ? [SHARED_BASE, base] : [base, SHARED_BASE]
+  const files = new Map<string, Buffer>()
+  for (const [path, bytes] of result.files) {
+    const target = isInside(path, from) ? to + path.slice(from.length) : path
+    const isList = [path, target].includes(plan.dependencyFile ?? '')
+    if (!bytes.includes(from)) files.set(target, bytes)
+    else if (isList && isAbsolute) {
+      const { isClang } = plan.toolchain
+      const text = moveDependencies(bytes.toString('latin1'), { from, to, isClang })
+      if (text === undefined) return undefined
+      files.set(target, Buffer.from(text, 'latin1'))
+    } else return undefined
+  }
+  // The length of a path decides where a message wraps.
+  const isWrapped = plan.command.options.some((one) => /^-fmessage-length=0*[1-9]/.test(one))
+  if (result.stdout.includes(from) || ((isWrapped || !isAbsolute) && result.stderr.includes(from)))
+    return undefined
+  // Unless the command has absolute paths, a source has named an input that is read by one, and that input does not move.
+  const movable = new RegExp(
+    `(?<=^${isAbsolute ? '.' : '[^r]'})${from.replaceAll(/[.+]/g, '[$&]')}(?=/|$)`,
+    'gm',
+  )
+  const trace = place === 'shared' ? replaced(result.trace, movable, to) : result.trace
+  return { stdout: result.stdout, stderr: replaced(result.stderr, from, to), trace, files }
+}
+
+/** A worker names the files of a result, so only those are written that a compiler would name so. */
+function mayWrite({ command, job, relocation, cwd, dependencyFile }: Plan, path: string): boolean {
+  if (path === dependencyFile) return true
+  const there = relocated(path, relocation)
+  if (command.isPlain || path !== resolve(path) || !job.outputDirectories.includes(dirname(there)))
+    return false
+  if (lstatSync(path, { throwIfNoEntry: false })?.isFile() === false) return false
+  if (command.values.some((value) => resolve(cwd, value) === path)) return true
+  const isInput = job.layers.some(({ entries }) => entries.some((one) => one.path === there))
+  const stems = [command.object, command.source].map((one) => basename(one).replace(/\.[^.]*$/, ''))
+  return !isInput && stems.some((stem) => basename(path).startsWith(`${stem}.`))
+}
+
+function write({ random }: Context, path: string, bytes: Buffer): void {
+  const draft = `${dirname(path)}/.${randomId(random, 'mesh')}`
+  try {
+    writeFileSync(draft, bytes)
+    // The assembler removes the old object too. A rename over it would make ext4 flush the new one.
+    rmSync(path, { force: true })
+    renameSync(draft, path)
+  } catch (error) {
+    rmSync(draft, { force: true })
+    // The compiler can still write into a file of a closed directory, or reports the error in its own words.
+    throw new LocalOnly(`${path} cannot be replaced`, { cause: error })
+  }
+}

@@ -1,0 +1,67 @@
+/** Explains a cache miss by comparing a compile with the last miss for the same object. */
+import { relative } from 'node:path'
+import { listSome } from '../../../base/units.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
+import type { LocalCache } from '../../job/local-cache.ts'
+import type { Plan } from './plan.ts'
+import { isInside, SHARED_BASE } from './relocation.ts'
+
+/** Parts of a description. No path, word or variable has two NUL characters in a row. */
+const SEPARATOR = '\0\0\n'
+const NAMED_MAX = 3
+
+/** Also remembers this compile for the next miss. */
+export function missReason(cache: LocalCache, plan: Plan): string {
+  const { localWords, job, relocation } = plan
+  const [project, system, toolchain] = job.layers.map(({ text }) => text)
+  const real = (text = ''): string =>
+    relocation === undefined ? text : text.replaceAll(SHARED_BASE, relocation.base)
+  const now = [
+    JSON.stringify(localWords),
+    JSON.stringify(Object.entries(job.env).map((pair) => pair.join('='))),
+    sha256(`${toolchain}${plan.toolchain.check.expected}`),
+    `${real(project)}${system}`,
+  ]
+  const key = sha256(plan.object)
+  const before = cache.get('last', key)?.toString().split(SEPARATOR)
+  cache.set('last', key, Buffer.from(now.join(SEPARATOR)))
+  return before === undefined
+    ? 'first compile of this object here'
+    : differenceOf(before, now, plan)
+}
+
+function differenceOf(before: readonly string[], now: readonly string[], plan: Plan): string {
+  const changeOfList = (at: number): string => {
+    const [old, current] = [before, now].map((one) => new Set<string>(JSON.parse(one[at] ?? '[]')))
+    if (old === undefined || current === undefined) return ''
+    const named = (words: ReadonlySet<string>, verb: string): string[] =>
+      words.size === 0 ? [] : [`${listSome([...words], NAMED_MAX)} ${verb}`]
+    const parts = [
+      ...named(current.difference(old), 'added'),
+      ...named(old.difference(current), 'removed'),
+    ]
+    return parts.join(', ') || 'another order'
+  }
+  if (before[0] !== now[0]) return `options changed: ${changeOfList(0)}`
+  if (before[2] !== now[2]) return 'the compiler changed'
+  if (before[1] !== now[1]) return `variables changed: ${changeOfList(1)}`
+  const [old, current] = [filesOf(before[3]), filesOf(now[3])]
+  const shown = (path: string): string => {
+    const isNear = isInside(path, plan.relocation?.base ?? plan.cwd)
+    return isNear ? relative(plan.cwd, path) || '.' : path
+  }
+  const paths = [...current.keys()]
+  const changed = paths.filter((path) => old.has(path) && old.get(path) !== current.get(path))
+  const added = paths.filter((path) => !old.has(path))
+  const gone = [...old.keys()].filter((path) => !current.has(path))
+  for (const [some, verb] of [
+    [changed, 'changed'],
+    [added, 'appeared'],
+    [gone, 'disappeared'],
+  ] as const)
+    if (some.length > 0) return `${listSome(some.map(shown), NAMED_MAX)} ${verb}`
+  return 'no result was cached for the same inputs'
+}
+
+const filesOf = (text = ''): Map<string, string> =>
+  new Map([...text.matchAll(/^(.*)\0(.*)$/gm)].map(([, path = '', state = '']) => [path, state]))

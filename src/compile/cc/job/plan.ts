@@ -1,0 +1,344 @@
+/** Turns a command into a job: finds its toolchain and its inputs, and computes the key of its result. */
+import { lstatSync } from 'node:fs'
+import { dirname, resolve } from 'node:path'
+import type { Clock } from '../../../base/clock.ts'
+import { sha256, type Digest } from '../../../wire/core/digest.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
+import type { Context } from '../../../client/invocation/context.ts'
+import type { CompileCommand } from '../command/compile-command.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import { textOf } from '../command/response-files.ts'
+import type { Settings } from '../../local/settings.ts'
+import { Answer, askPreprocessor } from '../inputs/ask-preprocessor.ts'
+import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
+import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
+import type { Toolchain } from '../inputs/toolchain.ts'
+import { Toolchains, usesCwd } from '../inputs/toolchains.ts'
+import { traceVariables } from '../../trace/trace.ts'
+import { layerOf, TRACER_IN_IMAGE, type Job, type Placed } from '../../job/derivation.ts'
+import type { LocalCache } from '../../job/local-cache.ts'
+import { isInside, relocated, relocationOf, SHARED_BASE, type Relocation } from './relocation.ts'
+import { lastParsed } from '../inputs/parsed-sources.ts'
+import type { PlannedCompile } from '../../job/planned-compile.ts'
+
+/** Variables by which gcc and clang run other programs, take further options or write further files. */
+const STEERING = [
+  ...['COMPILER_PATH', 'GCC_EXEC_PREFIX', 'GCC_COMPARE_DEBUG', 'GCC_EXTRA_DIAGNOSTIC_OUTPUT'],
+  ...['DEPENDENCIES_OUTPUT', 'SUNPRO_DEPENDENCIES', 'CCC_OVERRIDE_OPTIONS', 'CL', 'SDKROOT'],
+  ...['CC_PRINT_OPTIONS', 'CC_PRINT_HEADERS', 'CC_PRINT_PROC_STAT', 'CC_LOG_DIAGNOSTICS'],
+]
+/** A sandbox has directories of its own at these paths. */
+const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-\w+)(?:\/|$)/
+/** A module map of cmake for a source that neither makes nor imports a module. */
+const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
+
+export interface Asked {
+  readonly context: Pick<Context, 'cwd' | 'env' | 'gone'>
+  readonly command: CompileCommand
+  /** The command line as it was given, with its response files. */
+  readonly words: readonly string[]
+  readonly responseFiles: readonly string[]
+  readonly images: readonly Entry[]
+  readonly cache: LocalCache
+  readonly settings: Settings
+}
+
+export interface Plan extends PlannedCompile {
+  readonly command: CompileCommand
+  readonly toolchain: Toolchain
+  readonly index: FileIndex
+  readonly inputs: Inputs
+  /** All that the key covers, as it was when the key was computed. */
+  readonly placed: ReadonlyMap<FileNode, Placed>
+  /** The key has the date that the compiler will use. */
+  readonly usesDate: boolean
+  /** The command for this machine that prints what the job prints. */
+  readonly localWords: readonly string[]
+  /** The job prints colours that the command did not ask for. */
+  readonly addsColour: boolean
+  readonly relocation: Relocation | undefined
+  /** Real absolute paths. */
+  readonly cwd: string
+  readonly dependencyFile: string | undefined
+  /** Why only this machine can run it. Its result is cached all the same. */
+  readonly localReason: string | undefined
+  readonly key: Digest
+  /** When the input that changed last did so. */
+  readonly changedAtMs: number
+}
+
+export class Planner {
+  readonly #clock: Clock
+  readonly #index: FileIndex
+  readonly #toolchains: Toolchains
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+    this.#index = new FileIndex(clock)
+    this.#toolchains = new Toolchains(clock, this.#index)
+  }
+
+  /**
+   * With `presumedSinceMs`, the plan is a guess: it may have old versions of the files that were checked after that time,
+   * and an expired toolchain. The caller must check both before it uses a result. Throws LocalOnly.
+   */
+  async plan(asked: Asked, { mayRelocate = true, presumedSinceMs = Infinity } = {}): Promise<Plan> {
+    const { context, command, cache } = asked
+    checkCommand(asked)
+    await this.#index.refresh()
+    const toolchain = await this.#toolchains.of(context, command, {
+      cacheDirectory: asked.settings.directory,
+      mayBeExpired: presumedSinceMs < Infinity,
+    })
+    if (toolchain.isWrapper && asked.images.length === 0)
+      throw new LocalOnly(
+        `${command.program} is or runs a wrapper, which may add options: name the compiler itself`,
+      )
+    if (toolchain.isClang && command.language === 'assembler-with-cpp' && command.hasDebugInfo)
+      throw new LocalOnly('clang records its temporary directory in assembled debug information')
+    const planWith = (answer?: Answer): Plan =>
+      this.#planWith(asked, { toolchain, answer, mayRelocate })
+    const guessWith = (answer?: Answer): Plan =>
+      this.#index.presuming(presumedSinceMs, () => planWith(answer))
+    const plan = guessWith()
+    if (!plan.inputs.isUnsure && !plan.inputs.mentionsClock) return plan
+
+    // An earlier answer holds as long as it leads to the same files.
+    const answerKey = sha256(`${plan.key} ${context.cwd}`)
+    const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
+    const earlier = Answer.safeParse(JSON.parse(text)).data
+    const again = earlier && guessWith(earlier)
+    if (again !== undefined && again.key === keyThen) return again
+    const askedAtMs = this.#clock.wallMs()
+    const answer = await askPreprocessor(context, command)
+    await this.#index.refresh()
+    const sure = planWith(answer)
+    if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
+    cache.set('answer', answerKey, Buffer.from(`${sure.key}\n${JSON.stringify(answer)}`))
+    return sure
+  }
+
+  /** Whether a file or link in the key of a plan differs from the disk, as of the index's last refresh. Throws LocalOnly. */
+  isOutdated({ placed, index }: Plan, cache: LocalCache): boolean {
+    for (const [node, then] of placed) {
+      if (!index.stillExists(node) || node.kind !== then.kind) return true
+      if (then.kind === 'link' && index.targetOf(node) !== then.target) return true
+      if (then.kind === 'file' && index.digestOf(node, cache.digests) !== then.digest) return true
+    }
+    return false
+  }
+
+  #planWith(
+    asked: Asked,
+    how: { toolchain: Toolchain; answer: Answer | undefined; mayRelocate: boolean },
+  ): Plan {
+    const { context, command, words, responseFiles, images, cache } = asked
+    const { toolchain, answer } = how
+    const cwd = command.hasDebugInfo || !command.isPlain ? this.#spelledCwd(context) : context.cwd
+    const written = [command.object, command.dependencyFile ?? command.object]
+    const outputDirectories = [
+      ...written.map((path) => dirname(path)),
+      ...(command.isPlain ? [] : ['.', ...command.values.flatMap((path) => [dirname(path), path])]),
+    ]
+    const inputs = findInputs(this.#index, {
+      command,
+      sources: [command.source],
+      builtIns: toolchain,
+      cwd,
+      data: [...responseFiles, ...command.values],
+      outputDirectories,
+      reported: answer,
+    })
+    checkInputs(this.#index, inputs, { command, toolchain })
+    const realOf = (path: string): string | undefined => {
+      const node = this.#index.walk(inputs.cwd, path)?.node
+      return node?.kind === 'dir' ? node.path : undefined
+    }
+    const [object = '', dependencyFile] = written.map((path) => {
+      const directory = realOf(dirname(path))
+      if (directory === undefined) throw new LocalOnly(`the directory of ${path} does not exist`)
+      return `${directory}/${path.slice(path.lastIndexOf('/') + 1)}`
+    })
+    if (inputs.nodes.values().some(({ path }) => path === object || path === dependencyFile))
+      throw new LocalOnly('an output is also an input')
+
+    const toolchainNodes = this.#toolchains.nodesOf(toolchain, context.cwd)
+    const isTied = usesCwd(command, toolchain.env['PATH'] ?? '')
+    const relocation =
+      how.mayRelocate && !isTied && responseFiles.length === 0
+        ? relocationOf({ command, words, inputs, toolchainNodes, isClang: toolchain.isClang })
+        : undefined
+    const placed = new Map<FileNode, Placed>()
+    const place = (node: FileNode): Placed => {
+      const one = this.#place(node, { relocation, cache })
+      placed.set(node, one)
+      return one
+    }
+    const { system, project } = splitInputs(inputs, { relocation, isClang: toolchain.isClang })
+    const tracer = this.#index.walk(this.#index.root, toolchain.tracer)?.node
+    if (tracer === undefined) throw new LocalOnly(`${toolchain.tracer} is gone`)
+    const toolchainLayer = layerOf([
+      ...toolchainNodes.values().map(place),
+      { ...place(tracer), path: TRACER_IN_IMAGE },
+    ])
+    const addsColour = command.colour === 'addable'
+    const localWords = addsColour ? [...words, '-fdiagnostics-color=always'] : words
+    const clock = clockOf(context, toolchain, answer, this.#clock)
+    const colours = context.env['GCC_COLORS']
+    const inJob = (word: string): string =>
+      relocation === undefined ? word : word.replace(relocation.base, SHARED_BASE)
+    const job: Job = {
+      words: localWords.map(inJob),
+      cwd: relocated(cwd, relocation),
+      env: {
+        ...toolchain.env,
+        ...clock.env,
+        ...traceVariables(words, inJob(command.source)),
+        ...(colours === undefined ? {} : { GCC_COLORS: colours }),
+      },
+      outputDirectories: [...new Set(outputDirectories.flatMap((path) => realOf(path) ?? []))].map(
+        (path) => relocated(path, relocation) || '/',
+      ),
+      layers: [layerOf(project.map(place)), layerOf(system.map(place)), toolchainLayer],
+      images,
+    }
+    const described = JSON.stringify({ ...job, layers: [clock.date, toolchain.check.expected] })
+    return {
+      command,
+      toolchain,
+      job,
+      index: this.#index,
+      inputs,
+      placed,
+      usesDate: (clock.date ?? clock.env) !== undefined,
+      checkJob: {
+        words: toolchain.check.words,
+        cwd: isTied ? context.cwd : '/',
+        env: { ...toolchain.env, LC_ALL: 'C', MESH_TRACE_DRIVER: '-###', MESH_TRACE_SOURCE: '' },
+        outputDirectories: [],
+        layers: [layerOf(isTied ? [{ path: context.cwd, kind: 'dir' }] : []), toolchainLayer],
+        images,
+      },
+      localWords,
+      addsColour,
+      relocation,
+      cwd: inputs.cwd.path,
+      object,
+      dependencyFile: command.dependencyFile && dependencyFile,
+      localReason: clock.date === undefined ? sandboxClashOf(job) : 'it uses __DATE__',
+      changedAtMs: [...inputs.nodes].reduce(
+        (last, node) => (node.kind === 'dir' ? last : Math.max(last, node.changedAtMs)),
+        0,
+      ),
+      key: sha256([described, ...job.layers.map(({ text }) => text)].join('\n')),
+    }
+  }
+
+  /** A compiler records `$PWD` where that is a name of its working directory. */
+  #spelledCwd({ cwd, env }: Asked['context']): string {
+    const { PWD = cwd } = env
+    const isSame = PWD.startsWith('/') && this.#index.walk(this.#index.root, PWD)?.node.path === cwd
+    if (!isSame || PWD === cwd) return cwd
+    // The shell of the job would tidy such a name.
+    if (PWD !== resolve(PWD)) throw new LocalOnly(`PWD is ${PWD}, which is not a plain path`)
+    return PWD
+  }
+
+  #place(
+    node: FileNode,
+    { relocation, cache }: { relocation: Relocation | undefined; cache: LocalCache },
+  ): Placed {
+    const path = relocated(node.path, relocation)
+    if (node.kind === 'dir') return { path, kind: 'dir' }
+    if (node.kind === 'link') return { path, kind: 'link', target: this.#index.targetOf(node) }
+    const digest = this.#index.digestOf(node, cache.digests)
+    return {
+      path,
+      kind: 'file',
+      digest,
+      size: node.size,
+      executable: node.isExecutable,
+      from: node.path,
+    }
+  }
+}
+
+/** Throws LocalOnly. */
+function checkCommand({ context: { cwd, env }, command }: Asked): void {
+  const { localReason, options, object, dependencyFile = object } = command
+  if (localReason !== undefined) throw new LocalOnly(localReason)
+  const variable = STEERING.find((name) => (env[name] ?? '') !== '')
+  if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
+  if (options.includes('-fmodules-ts')) {
+    const map = options.findLast((option) => option.startsWith('-fmodule-mapper='))?.split('=')[1]
+    const text = map === undefined ? undefined : textOf(resolve(cwd, map))
+    if (text === undefined || !NO_MODULES.test(text)) throw new LocalOnly('it uses modules')
+  }
+  // A compiler writes through a link, and reports a directory as an error.
+  for (const path of [object, dependencyFile])
+    if (lstatSync(resolve(cwd, path), { throwIfNoEntry: false })?.isFile() === false)
+      throw new LocalOnly(`${path} is not a regular file`)
+  if (/[\n\uFFFD]/.test(cwd + object + dependencyFile))
+    throw new LocalOnly('a path has a line break or is not UTF-8')
+}
+
+/** Refuses inputs whose modification times the compiler compares. Throws LocalOnly. */
+function checkInputs(
+  index: FileIndex,
+  { cwd, dependsOnTimes }: Inputs,
+  { command, toolchain }: Pick<Plan, 'command' | 'toolchain'>,
+): void {
+  if (dependsOnTimes) throw new LocalOnly('#pragma GCC dependency compares modification times')
+  const forced = toolchain.isClang ? [...toolchain.forced, ...command.forced] : []
+  if (forced.some((path) => index.walk(cwd, `${path}.pch`) ?? index.walk(cwd, `${path}.gch`)))
+    throw new LocalOnly('clang checks the modification times of precompiled headers')
+}
+
+/**
+ * A worker gives equal files separate inodes only within one layer, and clang knows a file by its inode. So a system header
+ * that equals a file of the project joins the project's layer.
+ */
+function splitInputs(
+  { nodes, systemDirectories }: Inputs,
+  {
+    relocation,
+    isClang,
+  }: { readonly relocation: Relocation | undefined; readonly isClang: boolean },
+): { readonly system: FileNode[]; readonly project: FileNode[] } {
+  const isOfSystem = (path: string): boolean =>
+    (relocation === undefined || !isInside(path, relocation.base)) &&
+    systemDirectories.some((directory) => isInside(path, directory.path))
+  const { system = [], project = [] } = Object.groupBy(nodes, ({ path }) =>
+    isOfSystem(path) ? 'system' : 'project',
+  )
+  if (!isClang) return { system, project }
+  const digests = new Set(project.map((file) => lastParsed(file)?.digest))
+  const { equal = [], other = [] } = Object.groupBy(system, ({ parsed }) =>
+    parsed !== undefined && digests.has(parsed.digest) ? 'equal' : 'other',
+  )
+  return { system: other, project: [...project, ...equal] }
+}
+
+function sandboxClashOf({ layers }: Job): string | undefined {
+  for (const { entries } of layers) {
+    const clash = entries.find(({ path }) => OF_SANDBOX.test(path) && !isInside(path, SHARED_BASE))
+    if (clash !== undefined) return `a sandbox has its own ${OF_SANDBOX.exec(clash.path)?.[0]}`
+  }
+  return undefined
+}
+
+/** As ccache has it: a result with the date is valid for one day, and one with the time is never used again. */
+function clockOf(
+  { env }: Asked['context'],
+  { knowsSourceDateEpoch }: Toolchain,
+  answer: Answer | undefined,
+  clock: Clock,
+): { readonly env?: Readonly<Record<string, string>>; readonly date?: string } {
+  const macros = answer?.clockMacros ?? []
+  if (macros.length === 0) return {}
+  const epoch = env['SOURCE_DATE_EPOCH']
+  if (macros.includes('__TIMESTAMP__')) throw new LocalOnly('it uses __TIMESTAMP__')
+  if (epoch !== undefined && knowsSourceDateEpoch) return { env: { SOURCE_DATE_EPOCH: epoch } }
+  if (macros.includes('__TIME__')) throw new LocalOnly('it uses __TIME__')
+  return { date: `${new Date(clock.wallMs()).toDateString()} ${epoch}` }
+}

@@ -1,0 +1,114 @@
+/**
+ * Decides whether a result is what the compiler would give on this machine now. The scanner only predicts a compile's
+ * inputs. The trace has what the compile really read and looked for, and each line of it must hold here.
+ */
+import { basename, dirname } from 'node:path'
+import { areAllCopied } from '../../../files/equal-files.ts'
+import { namesIn } from '../../../io/fs/names-in.ts'
+import type { Context } from '../../../client/invocation/context.ts'
+import type { FileNode } from '../../inputs/file-index.ts'
+import { steeringVariables, type Trace } from '../../trace/trace.ts'
+import type { Plan } from './plan.ts'
+import { relocated, unrelocated } from './relocation.ts'
+import { lastParsed } from '../inputs/parsed-sources.ts'
+
+/** Compilers use these for random names, and to find themselves. */
+const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/self/exe'])
+
+export interface Observed {
+  readonly trace: Trace
+  /** The files that the compile wrote, by their paths in the job. */
+  readonly outputs: Pick<ReadonlySet<string>, 'has'>
+  /** The compile ran in a sandbox, or passed this check before. */
+  readonly isHermetic: boolean
+}
+
+/** Why the result must not be used or cached; undefined if it is valid. Throws LocalOnly. */
+export function mismatchOf(
+  plan: Plan,
+  observed: Observed,
+  env: Context['env'],
+): string | undefined {
+  const { trace } = observed
+  const [call] = trace.untraceable
+  if (call !== undefined) return `it uses ${call}, which cannot be traced`
+  if (trace.dates.length > 0 && !plan.usesDate) return 'it reads the clock'
+  const variable = steeringVariables(trace).find((name) => env[name] !== plan.job.env[name])
+  if (variable !== undefined) return `${variable} is set`
+  return fileMismatchOf(plan, observed)
+}
+
+function fileMismatchOf(plan: Plan, { trace, outputs, isHermetic }: Observed): string | undefined {
+  const { index, inputs, relocation, job, command } = plan
+  const here = (path: string): string => unrelocated(path, relocation)
+  const nodeAt = (path: string, passed?: FileNode[]): FileNode | undefined =>
+    index.walk(inputs.cwd, here(path), passed)?.node
+  const inJob = (node: FileNode): string => relocated(node.path, relocation)
+  const isInput = (path: string): boolean => {
+    const directory = nodeAt(dirname(path))
+    return directory === undefined || !outputs.has(`${inJob(directory)}/${basename(path)}`)
+  }
+  const unexpected = (path: string): string => `it uses ${here(path)}, which mesh did not foresee`
+
+  for (const path of trace.missing) {
+    const node = NO_INPUTS.has(path) ? undefined : nodeAt(path)
+    // A final slash stands for all paths below, and a file of that name has none.
+    const exists = path.endsWith('/') ? node?.kind === 'dir' : node !== undefined
+    if (exists && isInput(path)) return unexpected(path)
+  }
+
+  const listed = trace.listed.flatMap((path) => {
+    const directory = nodeAt(path)
+    return directory === undefined ? [] : namesIn(directory.path).map((name) => `${path}/${name}`)
+  })
+  const used = new Set<FileNode>()
+  // A named image is in the key as a whole.
+  const mayUseImage = isHermetic && job.images.length > 0
+  for (const paths of [trace.read, trace.found, listed])
+    for (const path of paths) {
+      if (NO_INPUTS.has(path)) continue
+      const way: FileNode[] = []
+      const node = nodeAt(path, way)
+      // A directory matters only by the lookups in it, and a sandbox has some of its own.
+      if (node === undefined ? paths === trace.found : node.kind === 'dir') continue
+      const isInKey = (one: FileNode): boolean => one.kind === 'dir' || plan.placed.has(one)
+      if (node !== undefined && isInKey(node) && way.every(isInKey)) used.add(node)
+      else if (!mayUseImage && isInput(path)) return unexpected(path)
+    }
+  const source = nodeAt(command.source)
+  if (source === undefined || !used.has(source)) return `${command.program} cannot be traced`
+
+  for (const path of trace.writtenDirectories) {
+    const directory = nodeAt(path)
+    if (directory === undefined || !job.outputDirectories.includes(inJob(directory) || '/'))
+      return `it writes to ${here(path)}`
+  }
+  return identityMismatchOf(plan, used)
+}
+
+/**
+ * Compilers take some equal files for one file: clang if they share an inode, and gcc, for `#pragma once` and `#import`,
+ * if their modification times are equal. In a job, equal files have separate inodes and equal times.
+ */
+function identityMismatchOf(plan: Plan, used: ReadonlySet<FileNode>): string | undefined {
+  const groups = [...Map.groupBy(used, ({ digest }) => digest).values()]
+  for (const files of groups.filter(({ length }) => length > 1)) {
+    const countOf = (valueOf: (file: FileNode) => unknown): number =>
+      new Set(files.map(valueOf)).size
+    const isAlike = plan.toolchain.isClang
+      ? countOf(({ device, inode }) => `${device} ${inode}`) === files.length &&
+        haveOwnInodes(plan, files)
+      : countOf(({ modifiedAtMs }) => Math.floor(modifiedAtMs / 1000)) === 1 ||
+        !mayBeIncludedOnce(plan, files)
+    if (!isAlike)
+      return `${files[0]?.path} and ${files[1]?.path} are equal, and a worker cannot tell them apart as this machine does`
+  }
+  return undefined
+}
+
+/** Empty files share an inode on a worker, which shows only in the dependency file. */
+const haveOwnInodes = ({ dependencyFile }: Plan, files: readonly FileNode[]): boolean =>
+  files[0]?.size === 0 ? dependencyFile === undefined : areAllCopied(files)
+
+const mayBeIncludedOnce = ({ inputs }: Plan, files: readonly FileNode[]): boolean =>
+  inputs.marksOthersOnce || files.some((file) => lastParsed(file)?.directives.mayBeOnce === true)

@@ -1,0 +1,131 @@
+/**
+ * The launchers that `mesh with` puts first in PATH: one script for each compiler, with the compiler's name. cmake records
+ * their paths, so they stay in the cache directory and also work outside of `mesh with`.
+ */
+import {
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
+import { basename, dirname, join } from 'node:path'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { quote } from '../../base/quote.ts'
+import { derivedId, randomId } from '../../base/random.ts'
+import { findOnPath } from '../../io/fs/find-program.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
+import { namesIn } from '../../io/fs/names-in.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { isCompiler } from './command/compile-command.ts'
+
+const MESH = join(import.meta.dirname, '../../../bin/mesh')
+const SOURCE_MAIN = join(import.meta.dirname, '../../cli/main.ts')
+/** The native client saves the start of a second shell. In a checkout, `npm ci` compiles it. */
+const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
+  ? [join(import.meta.dirname, '../../../node_modules/.cache/mesh-client'), SOURCE_MAIN]
+  : [
+      join(import.meta.dirname, `../../cli/warm/mesh-client-${process.arch}`),
+      join(import.meta.dirname, '../../cli/main.js'),
+    ]
+const LAUNCHERS = 'launchers'
+/** Programs that stand in for compilers under their names. */
+const STAND_IN = /^(?:s?ccache|distcc|icecc)/
+/** Tools find the standard library of these compilers wherever their launchers are. */
+const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
+/** The parts of an installation that clang's driver looks for beside `bin`; the last pattern is a target triple. */
+const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
+
+/** The variables of a build whose compilers are launchers. Throws MESH0503. */
+export function makeLaunchers(context: Context, cacheDirectory: string): Record<string, string> {
+  const { PATH = '/usr/bin:/bin' } = context.env
+  const home = join(cacheDirectory, LAUNCHERS)
+  const directories = PATH.split(':').filter((one) => one.startsWith('/') && !one.startsWith(home))
+  const compilers = new Map<string, string>()
+  for (const directory of directories)
+    for (const name of namesIn(directory).filter((one) => isCompiler(one) && !compilers.has(one))) {
+      const path = findOnPath(name, directory)
+      if (path !== undefined && !STAND_IN.test(basename(realpathSync(path))))
+        compilers.set(name, path)
+    }
+  // Builds with other compilers in PATH get another directory.
+  const directory = join(home, derivedId('path', JSON.stringify([...compilers.values()])))
+  const places = [directory]
+  try {
+    writeLaunchers(context, directory, compilers)
+    for (const [bin, own] of Map.groupBy(compilers, ([, path]) => dirname(path))) {
+      if (SYSTEM_DIRECTORIES.includes(bin)) continue
+      // cmake would look for packages beside a directory of PATH that is named `bin`.
+      const place = join(directory, derivedId('.prefix', bin), 'compilers')
+      writeLaunchers(context, place, own)
+      linkInstallation(bin, place)
+      places.unshift(place)
+    }
+  } catch (error) {
+    throw new MeshError('MESH0503', `the launchers cannot be written: ${messageOf(error)}`, {
+      where: directory,
+      hints: ['name another directory with MESH_CC_CACHE'],
+    })
+  }
+  // A ccache that the build calls would run the preprocessor here, and take a launcher for the compiler itself.
+  return { PATH: [...places, PATH].join(':'), CCACHE_DISABLE: '1' }
+}
+
+/** Whether a command's program is a launcher, which calls `mesh cc` itself. */
+export function isLauncher(program: string, { PATH = '' }: Context['env']): boolean {
+  const marker = `/${LAUNCHERS}/path-`
+  if (program.includes('/')) return program.includes(marker)
+  return PATH.includes(marker) && findOnPath(program, PATH)?.includes(marker) === true
+}
+
+function writeLaunchers(
+  context: Context,
+  directory: string,
+  compilers: Iterable<readonly [name: string, path: string]>,
+): void {
+  mkdirSync(directory, { recursive: true, mode: 0o700 })
+  for (const [name, path] of compilers) write(context, join(directory, name), scriptOf(path))
+}
+
+/**
+ * clang-scan-deps, clangd and clang-tidy do not run the compiler of a command. They look for its configuration files and
+ * its standard library around its path, so a launcher needs the same surroundings.
+ */
+function linkInstallation(bin: string, place: string): void {
+  for (const [from, to, pattern] of [
+    [bin, place, /\.cfg$/],
+    [dirname(realpathSync(bin)), dirname(place), OF_INSTALLATION],
+  ] as const)
+    for (const name of namesIn(from).filter((one) => pattern.test(one)))
+      try {
+        symlinkSync(join(from, name), join(to, name))
+      } catch (error) {
+        if (!hasCode(error, 'EEXIST')) throw error
+      }
+}
+
+function hasClient(): boolean {
+  if (!existsSync(CLIENT)) return false
+  const source = join(import.meta.dirname, '../../cli/warm/mesh-client.c')
+  return MAIN !== SOURCE_MAIN || statSync(source).mtimeMs <= statSync(CLIENT).mtimeMs
+}
+
+function scriptOf(compiler: string): string {
+  const mesh = hasClient() ? [CLIENT, process.execPath, MAIN] : [MESH]
+  // A build directory that has recorded the launcher keeps working after mesh has been removed.
+  return `#!/bin/sh
+[ -x ${quote(mesh[0] ?? '')} ] || exec ${quote(compiler)} "$@"
+exec ${[...mesh, 'cc', compiler].map(quote).join(' ')} "$@"
+`
+}
+
+/** An unchanged launcher keeps its modification time, which build tools may compare. */
+function write({ random }: Context, path: string, script: string): void {
+  if (ifThere(() => readFileSync(path, 'utf8')) === script) return
+  const draft = `${path}.${randomId(random, 'new')}`
+  writeFileSync(draft, script, { mode: 0o755 })
+  renameSync(draft, path)
+}

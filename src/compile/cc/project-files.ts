@@ -1,0 +1,169 @@
+/**
+ * The files of a project that a compiler may read, for `mesh run` and for generators of graphs. Their jobs use a worker's
+ * compiler, which cannot be asked here. So where macros compute a name, all headers of the search path are taken.
+ */
+import { realpathSync } from 'node:fs'
+import { join, relative, resolve } from 'node:path'
+import { systemClock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
+import { namesIn } from '../../io/fs/names-in.ts'
+import { readHeaderOptions } from './command/compile-command.ts'
+import { LocalOnly } from '../local/local-only.ts'
+import { isInside } from './job/relocation.ts'
+import { FileIndex, type FileNode } from '../inputs/file-index.ts'
+import { findInputs, type Inputs } from './inputs/find-inputs.ts'
+import { lastParsed } from './inputs/parsed-sources.ts'
+
+const C_SOURCE = /\.(?:[chmCHSM]|cc|hh|mm|cu|inl?|[ch]pp|[ch]xx|[ch]\+\+)$/
+const HEADER = /\.(?:[hH]|hh|[hit]pp|hxx|h\+\+|tcc|in[cl]|def)$/
+/** Directory entries that are searched for headers. */
+const LISTED_MAX = 100_000
+const SYSTEM_HEADERS = '/usr/include'
+
+/** Reads each file once, so an instance serves one submission. */
+export class ProjectFiles {
+  readonly #top: string
+  /** A job gets copies in the place of links. */
+  readonly #index = new FileIndex(systemClock(), { followsLinks: true })
+
+  /** Why a job may compile otherwise than this machine, for the commands so far. */
+  readonly warnings = new Set<string>()
+
+  constructor(top: string) {
+    this.#top = resolve(top)
+  }
+
+  /**
+   * The C sources among `words` and all that they include, relative to the top, for a command that runs in `directory`.
+   * Throws MESH0002.
+   */
+  of(words: readonly string[], directory = '.'): string[] {
+    try {
+      return this.#scan(words, resolve(this.#top, directory))
+    } catch (error) {
+      if (!(error instanceof LocalOnly)) throw error
+      throw new MeshError(
+        'MESH0002',
+        `the headers of the command cannot be found: ${error.message}`,
+        {
+          hints: ['give the job the whole directory, as in: mesh run -i . -- COMMAND'],
+        },
+      )
+    }
+  }
+
+  #scan(words: readonly string[], cwd: string): string[] {
+    const index = this.#index
+    const nodeAt = (path: string): FileNode | undefined =>
+      index.walk(index.root, resolve(cwd, path))?.node
+    const isRelative = (path: string): boolean => !path.startsWith('/')
+    const isDirectory = (path: string): boolean => nodeAt(path)?.kind === 'dir'
+    const sources = words.filter(
+      (word) => C_SOURCE.test(word) && isRelative(word) && nodeAt(word)?.kind === 'file',
+    )
+    if (sources.length === 0) return []
+    const options = readHeaderOptions(words)
+    const includeDirectories = [...options.includeDirectories, ...options.systemDirectories].filter(
+      isDirectory,
+    )
+    const own = includeDirectories.filter(isRelative)
+    // A system header can include a file of the project only through the project's part of the search path.
+    const searchDirectories = own.length === 0 ? [] : systemDirectories().filter(isDirectory)
+    const scan = (more: readonly string[]): Inputs =>
+      findInputs(index, {
+        command: { ...options, includeDirectories, systemDirectories: [] },
+        sources: [...sources, ...more],
+        // clang's rules leave precompiled headers out, which a worker's compiler could not use.
+        builtIns: { isClang: true, searchDirectories, forced: [], defines: [] },
+        cwd,
+        data: [],
+        outputDirectories: [],
+        reported: undefined,
+      })
+    let inputs = scan([])
+    if (inputs.isUnsure || inputs.hasComputedTest) {
+      const beside = inputs.nodes
+        .values()
+        .flatMap(({ kind, parent }) => (kind === 'file' ? [parent] : []))
+      inputs = scan(this.#headersBelow([...beside, ...own.flatMap((path) => nodeAt(path) ?? [])]))
+    }
+    this.#checkEscapes(inputs)
+    // A job finds absolute paths on its worker.
+    const absolute = inputs.escapes.flatMap(([, path]) =>
+      isRelative(path) || isInside(cwd, path) ? [] : [path],
+    )
+    const files = [...inputs.nodes].filter(
+      ({ kind, path }) =>
+        kind === 'file' && (this.#has(path) || !absolute.some((one) => isInside(path, one))),
+    )
+    this.#warn(
+      files,
+      includeDirectories.filter((path) => !isRelative(path) && this.#has(path)),
+    )
+    return files.map(({ path }) => relative(this.#top, path))
+  }
+
+  #warn(files: readonly FileNode[], absoluteDirectories: readonly string[]): void {
+    const outside = files.find(({ path }) => !this.#has(path))
+    if (outside !== undefined)
+      this.warnings.add(
+        `the job does not get ${relative(this.#top, outside.path)}, which is outside the working directory`,
+      )
+    for (const path of absoluteDirectories)
+      this.warnings.add(`the job does not have the absolute path ${path}`)
+    const once = files.filter((file) => lastParsed(file)?.directives.mayBeOnce === true)
+    for (const [first, second] of Map.groupBy(once, ({ digest }) => digest).values())
+      if (first !== undefined && second !== undefined && first.inode !== second.inode)
+        this.warnings.add(
+          `gcc in a job takes ${first.path} and ${second.path} for one file with #pragma once`,
+        )
+  }
+
+  #has(path: string): boolean {
+    return this.#top === '/' || isInside(path, this.#top)
+  }
+
+  #headersBelow(tops: readonly FileNode[]): string[] {
+    const headers: string[] = []
+    let count = 0
+    // The set grows while it is read.
+    const directories = new Set(tops.filter(({ path }) => this.#has(path)))
+    for (const directory of directories)
+      for (const name of namesIn(directory.path).filter((one) => !one.startsWith('.'))) {
+        if ((count += 1) > LISTED_MAX)
+          throw new LocalOnly(
+            `macros compute their names, and the search path has more than ${LISTED_MAX} files`,
+          )
+        const node = this.#index.walk(directory, name)?.node
+        if (node?.kind === 'dir' && !isLoop(directory)) directories.add(node)
+        else if (node?.kind === 'file' && HEADER.test(name)) headers.push(node.path)
+      }
+    return headers
+  }
+
+  /** `..` leaves a linked directory for another place than its copy. */
+  #checkEscapes({ escapes }: Inputs): void {
+    const realOf = (path: string): string | undefined => ifThere(() => realpathSync.native(path))
+    for (const [from, path] of escapes) {
+      if (path.startsWith('/') || !this.#has(from.path)) continue
+      const real = realOf(`${from.path}/${path}`)
+      if (real !== undefined && real !== realOf(join(from.path, path)))
+        throw new LocalOnly(`${path} leads out of a symbolic link from ${from.path}`)
+    }
+  }
+}
+
+/** Whether a link has led back to a directory above. */
+function isLoop({ parent, device, inode }: FileNode): boolean {
+  for (let above = parent; above.parent !== above; above = above.parent)
+    if (above.inode === inode && above.device === device) return true
+  return false
+}
+
+const systemDirectories = (): string[] => [
+  SYSTEM_HEADERS,
+  ...namesIn(SYSTEM_HEADERS).flatMap((name) =>
+    name.includes('-linux-') ? [join(SYSTEM_HEADERS, name)] : [],
+  ),
+]

@@ -1,0 +1,53 @@
+/** The files that the kernel and the dynamic loader open to start some programs. */
+import { realpathSync } from 'node:fs'
+import { dirname } from 'node:path'
+import { readElf } from '../../formats/elf.ts'
+import { Libraries } from '../../formats/libraries.ts'
+import { interpreterOf } from '../../io/fs/find-program.ts'
+import { LocalOnly } from '../local/local-only.ts'
+
+export interface ProgramFiles {
+  readonly paths: readonly string[]
+  /** `LD_LIBRARY_PATH`, where a library is outside the loader's own directories. The cache of ld.so is not sent. */
+  readonly env: Readonly<Record<string, string>>
+}
+
+/** Throws LocalOnly. */
+export function programFiles(
+  programs: readonly string[],
+  env: Readonly<Record<string, string | undefined>>,
+): ProgramFiles {
+  const libraries = new Libraries()
+  const preferred = (env['LD_LIBRARY_PATH'] ?? '').split(':').filter((one) => one.startsWith('/'))
+  const directories = new Set<string>()
+  // The map grows while it is read. Its values are the run paths that a library inherits.
+  const files = new Map(programs.map((path): [string, readonly string[]] => [path, []]))
+  for (const [path, rpaths] of files) {
+    const elf = readElf(path)
+    const interpreter = elf === undefined ? interpreterOf(path) : elf.interpreter
+    if (interpreter !== undefined && !files.has(interpreter)) files.set(interpreter, [])
+    if (elf === undefined) continue
+    // LD_LIBRARY_PATH comes after DT_RPATH and before DT_RUNPATH.
+    const searched =
+      elf.runpath.length > 0
+        ? { elf: { ...elf, runpath: [...preferred, ...elf.runpath] }, rpaths }
+        : { elf, rpaths: [...rpaths, ...preferred] }
+    for (const needed of libraries.neededBy({ ...searched, path })) {
+      if (needed.path === undefined)
+        throw new LocalOnly(`${needed.name}, which ${path} needs, was not found`)
+      const directory = dirname(needed.path)
+      if (preferred.includes(directory) || !libraries.isDefault(directory, elf))
+        directories.add(directory)
+      if (!files.has(needed.path)) files.set(needed.path, originOf(needed.rpaths, path))
+    }
+  }
+  const path = [...new Set([...preferred.filter((one) => directories.has(one)), ...directories])]
+  return {
+    paths: [...files.keys()],
+    env: path.length === 0 ? {} : { LD_LIBRARY_PATH: path.join(':') },
+  }
+}
+
+/** In an inherited run path, `$ORIGIN` means the directory of the file that has the run path. */
+const originOf = (rpaths: readonly string[], path: string): string[] =>
+  rpaths.map((one) => one.replaceAll(/\$(?:ORIGIN|\{ORIGIN\})/g, dirname(realpathSync(path))))

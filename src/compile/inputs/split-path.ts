@@ -1,0 +1,49 @@
+/**
+ * Paths that are split into their names once. A compile looks some hundred names up in a dozen directories each, and
+ * splitting and hashing new strings would take most of that time.
+ */
+import { remember } from '../../base/oldest.ts'
+
+const KNOWN_MAX = 200_000
+
+export class SplitPath {
+  readonly text: string
+  readonly names: readonly string[]
+  readonly isAbsolute: boolean
+  /** It is absolute or has `..`. */
+  readonly escapes: boolean
+  #precompiled: SplitPath | undefined
+  #directories: readonly SplitPath[] | undefined
+
+  constructor(text: string) {
+    this.text = text
+    this.names = text.split('/').filter((name) => name !== '' && name !== '.')
+    this.isAbsolute = text.startsWith('/')
+    this.escapes = this.isAbsolute || this.names.includes('..')
+  }
+
+  /** The directories that the path enters by name, the outermost first. */
+  get directories(): readonly SplitPath[] {
+    const { names, isAbsolute } = this
+    return (this.#directories ??= names
+      .slice(0, -1)
+      .flatMap((name, at) =>
+        name === '..'
+          ? []
+          : [splitPath((isAbsolute ? '/' : '') + names.slice(0, at + 1).join('/'))],
+      ))
+  }
+
+  /** Where gcc looks for the precompiled form of this header. */
+  get precompiled(): SplitPath {
+    return (this.#precompiled ??= new SplitPath(`${this.text}.gch`))
+  }
+}
+
+const paths = new Map<string, SplitPath>()
+
+export function splitPath(text: string): SplitPath {
+  let path = paths.get(text)
+  if (path === undefined) remember(paths, text, (path = new SplitPath(text)), KNOWN_MAX)
+  return path
+}

@@ -1,0 +1,27 @@
+/**
+ * Results in the local cache. A result from the mesh is stored with the mesh's invalidation stamp, which changes when a
+ * worker is revoked or withdraws results. An entry with another stamp is a miss, so the mesh decides again.
+ */
+import type { Digest } from '../../wire/core/digest.ts'
+import type { LocalCache } from './local-cache.ts'
+import { decodeResult, type Result } from './result.ts'
+
+/** The stamp of a result that this machine compiled. */
+export const OWN_STAMP = 'local'
+
+export function storeResult(cache: LocalCache, key: Digest, bytes: Buffer, stamp: string): void {
+  cache.set('result', key, Buffer.concat([Buffer.from(`${stamp}\n`), bytes]))
+}
+
+export async function findResult(
+  cache: LocalCache,
+  key: Digest,
+  currentStamp: () => Promise<string | undefined>,
+): Promise<Result | undefined> {
+  const entry = cache.get('result', key)
+  if (entry === undefined) return undefined
+  const end = entry.indexOf('\n')
+  const stamp = entry.toString('utf8', 0, end)
+  const isValid = stamp === OWN_STAMP || stamp === (await currentStamp())
+  return isValid ? decodeResult(entry.subarray(end + 1)) : undefined
+}

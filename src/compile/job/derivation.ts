@@ -1,0 +1,186 @@
+/**
+ * A compile as an ordinary derivation, which workers of any version can run. Its image has the files of the developer's
+ * machine at their own paths: one layer each for the project, the system headers and the toolchain, so that a worker
+ * materializes the last two once for many compiles.
+ */
+import { createReadStream, readFileSync } from 'node:fs'
+import { basename } from 'node:path'
+import { remember } from '../../base/oldest.ts'
+import { derivedId } from '../../base/random.ts'
+import { SMALL_FILE_BYTES, type IngestedBlob } from '../../files/ingest.ts'
+import { COMPILE_SCRIPT_NAME } from '../../wire/jobs/compile-action.ts'
+import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import { thisSystem } from '../../client/submit/submission.ts'
+import type { Folder } from '../../files/folder.ts'
+import { Upload } from '../../client/upload/upload.ts'
+import { Listings } from './listings.ts'
+import { STDERR, STDOUT, TRACE } from './result.ts'
+
+/** A sandbox mounts its own /tmp over that of the image, so the script copies these files there. */
+const TMP_IN_IMAGE = '/.mesh-tmp'
+export const TRACER_IN_IMAGE = '/.mesh-trace.so'
+const LAYERS_KNOWN_MAX = 256
+
+/**
+ * The arguments are the command. `$mesh_outputs` has a directory on each line. All files of an image have the same old
+ * modification time, so the newer files of those directories are what the compiler wrote. The trace is sorted, because
+ * passes that run at once must not make two results of one job differ.
+ */
+const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
+cd "$mesh_cwd" || exit 125
+: >${TRACE}.log
+LD_PRELOAD=${TRACER_IN_IMAGE} MESH_TRACE=${TRACE}.log "$@" >${STDOUT} 2>${STDERR} || { code=$?; cat ${STDOUT}; cat ${STDERR} >&2; exit $code; }
+LC_ALL=C sort -u ${TRACE}.log >${TRACE} || exit 125
+IFS='
+'
+set -f -- $mesh_outputs
+count=$#
+set +f -- "$@" ${STDOUT} ${STDERR} ${TRACE}
+for place; do
+  for file in "$place"/* "$place"/.*; do
+    [ -f "$file" ] && [ "$file" -nt /bin/sh ] && set -- "$@" "$file"
+  done
+done
+shift $count
+{ wc -c -- "$@" && echo && exec cat -- "$@"; } >"$out"`
+
+/** An entry of the file system as it was when the compile was planned. */
+export type Placed = { readonly path: string } & (
+  | { readonly kind: 'dir' }
+  | { readonly kind: 'link'; readonly target: string }
+  | {
+      readonly kind: 'file'
+      readonly digest: Digest
+      readonly size: number
+      readonly executable: boolean
+      /** Where it is on this machine. */
+      readonly from: string
+    }
+)
+
+export interface Layer {
+  /** One line for each entry: equal texts are equal layers. */
+  readonly text: string
+  readonly entries: readonly Placed[]
+}
+
+export function layerOf(entries: readonly Placed[]): Layer {
+  const lineOf = (one: Placed): string => {
+    if (one.kind === 'file') return `${one.path}\0${one.digest}${one.executable ? 'x' : ''}\n`
+    return `${one.path}\0${one.kind === 'link' ? `>${one.target}` : '/'}\n`
+  }
+  return { text: entries.map(lineOf).join(''), entries }
+}
+
+/** All that decides the result of a job. */
+export interface Job {
+  readonly words: readonly string[]
+  readonly cwd: string
+  readonly env: Readonly<Record<string, string>>
+  /** Real absolute paths. */
+  readonly outputDirectories: readonly string[]
+  /** The uppermost first. */
+  readonly layers: readonly Layer[]
+  /** Named images, which lie below the layers. */
+  readonly images: readonly Entry[]
+}
+
+export interface Submittable {
+  readonly derivation: Derivation
+  /** The blobs of each layer, by the digest of the layer. */
+  readonly blobs: ReadonlyMap<Digest, readonly IngestedBlob[]>
+}
+
+interface Tree {
+  readonly entry: Entry & { readonly digest: Digest }
+  readonly blobs: readonly IngestedBlob[]
+}
+
+export class Derivations {
+  /** By the digest of a layer's text. */
+  readonly #trees = new Map<Digest, Tree>()
+  readonly #listings = new Listings()
+
+  /** The name begins with that of `output`, and differs between any two different jobs. */
+  of(job: Job, output: string): Submittable {
+    const trees = job.layers.flatMap((layer, at) =>
+      // The files of the project differ from one compile to the next.
+      layer.entries.length === 0
+        ? []
+        : [at === 0 ? treeOf(layer, this.#listings) : this.#knownTreeOf(layer)],
+    )
+    const image = [...trees.map(({ entry }) => entry), ...job.images]
+    const env = { ...job.env, mesh_cwd: job.cwd, mesh_outputs: job.outputDirectories.join('\n') }
+    const stem = basename(output)
+      .replaceAll(/[^\w.+-]|^[.-]/g, '_')
+      .slice(0, 100)
+    return {
+      blobs: new Map(trees.map(({ entry, blobs }) => [entry.digest, blobs])),
+      derivation: {
+        name: derivedId(stem, JSON.stringify([job.words, env, image]), 10),
+        builder: '/bin/sh',
+        args: ['-c', SCRIPT, COMPILE_SCRIPT_NAME, ...job.words],
+        env,
+        inputs: {},
+        outputs: ['out'],
+        system: thisSystem(),
+        hosts: [],
+        image: image.map((entry) => ({ kind: 'entry', entry })),
+        variants: [],
+        network: false,
+        sealed: true,
+        tools: [],
+        needs: DEFAULT_NEEDS,
+        // The script collects what the compiler prints, so a long compile is silent.
+        run: { ...DEFAULT_LIMITS, maxSilentMs: DEFAULT_LIMITS.timeoutMs },
+      },
+    }
+  }
+
+  #knownTreeOf(layer: Layer): Tree {
+    const key = sha256(layer.text)
+    const tree = this.#trees.get(key) ?? treeOf(layer, this.#listings)
+    remember(this.#trees, key, tree, LAYERS_KNOWN_MAX)
+    return tree
+  }
+}
+
+function treeOf({ entries }: Layer, listings: Listings): Tree {
+  const upload = new Upload()
+  const root: Folder = new Map()
+  const folders = new Map([['', root]])
+  const folderAt = (path: string): Folder => {
+    let folder = folders.get(path)
+    if (folder === undefined) {
+      folders.set(path, (folder = new Map()))
+      put(path, folder)
+    }
+    return folder
+  }
+  const put = (path: string, value: Entry | Folder): void => {
+    const slash = path.lastIndexOf('/')
+    folderAt(path.slice(0, slash)).set(path.slice(slash + 1), value)
+  }
+  for (const one of entries) {
+    const path = one.path.replace(/^\/tmp(?=\/|$)/, TMP_IN_IMAGE)
+    if (one.kind === 'dir') folderAt(path)
+    else if (one.kind === 'link') put(path, { kind: 'symlink', target: one.target })
+    else {
+      const { digest, size, executable, from } = one
+      put(path, { kind: 'file', digest, size, executable })
+      upload.add(fileBlob(from, { digest, size }))
+    }
+  }
+  return { entry: listings.encode(upload, root), blobs: upload.blobs }
+}
+
+/** The daemon refuses the bytes of a file that has changed since it was hashed. */
+const fileBlob = (path: string, ref: IngestedBlob['ref']): IngestedBlob => ({
+  ref,
+  async *open() {
+    if (ref.size > SMALL_FILE_BYTES) yield* createReadStream(path, { end: ref.size - 1 })
+    else yield readFileSync(path).subarray(0, ref.size)
+  },
+})

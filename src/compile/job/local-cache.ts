@@ -1,0 +1,122 @@
+/**
+ * The compiler cache of one user on one machine: results, and the notes that save work on the way to them. Each entry is a
+ * file with a checksum. Any number of processes may use the directory, and any error of the disk is a cache miss.
+ */
+import {
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+  unlinkSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs'
+import { readdir, rm, stat } from 'node:fs/promises'
+import { dirname, join } from 'node:path'
+import { crc32 } from 'node:zlib'
+import type { Clock } from '../../base/clock.ts'
+import { randomFraction, type Random } from '../../base/random.ts'
+import { isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
+import type { DigestStore } from '../inputs/file-index.ts'
+
+type Kind = 'result' | 'answer' | 'digest' | 'last' | 'stamp' | 'time'
+
+const CHECKSUM_BYTES = 4
+/** A file takes a multiple of this on the disk. */
+const BLOCK_BYTES = 4096
+/** On average the directory is swept each time that this share of its size has been written. */
+const SWEEP_SHARE = 1 / 20
+/** A sweep leaves this share, so that the size stays below the limit until the next one. */
+const KEPT_SHARE = 0.85
+
+export class LocalCache {
+  readonly #deps: { readonly clock: Clock; readonly random: Random }
+  readonly #directory: string
+  readonly #bytesMax: number
+
+  constructor(
+    deps: { readonly clock: Clock; readonly random: Random },
+    { directory, bytesMax }: { readonly directory: string; readonly bytesMax: number },
+  ) {
+    this.#deps = deps
+    this.#directory = join(directory, 'v1')
+    this.#bytesMax = bytesMax
+  }
+
+  readonly digests: DigestStore = {
+    get: (identity) => {
+      const text = this.get('digest', sha256(identity))?.toString()
+      return text !== undefined && isDigest(text) ? text : undefined
+    },
+    set: (identity, digest) => this.set('digest', sha256(identity), Buffer.from(digest)),
+  }
+
+  get(kind: Kind, key: Digest): Buffer | undefined {
+    if (this.#bytesMax === 0) return undefined
+    const path = this.#pathOf(kind, key)
+    try {
+      const bytes = readFileSync(path)
+      const body = bytes.subarray(CHECKSUM_BYTES)
+      if (bytes.readUInt32LE(0) !== crc32(body, crc32(key))) return undefined
+      const nowSeconds = this.#deps.clock.wallMs() / 1000
+      utimesSync(path, nowSeconds, nowSeconds)
+      return body
+    } catch {
+      return undefined
+    }
+  }
+
+  set(kind: Kind, key: Digest, body: Buffer): void {
+    if (body.byteLength >= this.#bytesMax * (1 - KEPT_SHARE)) return
+    const { random } = this.#deps
+    const path = this.#pathOf(kind, key)
+    const checksum = Buffer.alloc(CHECKSUM_BYTES)
+    checksum.writeUInt32LE(crc32(body, crc32(key)))
+    try {
+      // ext4 flushes a file that replaces another one by rename or truncation, which takes longer than a cache hit.
+      if (existsSync(path)) unlinkSync(path)
+      else mkdirSync(dirname(path), { recursive: true, mode: 0o700 })
+      writeFileSync(path, Buffer.concat([checksum, body]), { flag: 'wx' })
+    } catch {
+      // The disk is full or read-only, or another process writes the entry. A partial entry fails its checksum.
+    }
+    if (randomFraction(random) * this.#bytesMax * SWEEP_SHARE < body.byteLength + BLOCK_BYTES)
+      void this.sweep().catch(() => undefined)
+  }
+
+  /** Removes the entries that were used longest ago, if the cache is nearly full. */
+  async sweep(): Promise<void> {
+    const entries = await this.#entries()
+    let bytes = entries.reduce((sum, entry) => sum + entry.bytes, 0)
+    for (const entry of entries.toSorted((a, b) => a.usedAtMs - b.usedAtMs)) {
+      if (bytes <= this.#bytesMax * KEPT_SHARE) return
+      await rm(entry.path, { force: true })
+      bytes -= entry.bytes
+    }
+  }
+
+  async usage(): Promise<{ readonly bytes: number; readonly bytesMax: number }> {
+    const bytes = (await this.#entries()).reduce((sum, entry) => sum + entry.bytes, 0)
+    return { bytes, bytesMax: this.#bytesMax }
+  }
+
+  clear(): void {
+    rmSync(this.#directory, { recursive: true, force: true })
+  }
+
+  async #entries(): Promise<{ path: string; bytes: number; usedAtMs: number }[]> {
+    const entries = []
+    for (const name of await readdir(this.#directory, { recursive: true }).catch(() => [])) {
+      const path = join(this.#directory, name)
+      const found = await stat(path).catch(() => undefined)
+      if (found?.isFile() !== true) continue
+      const bytes = Math.ceil(found.size / BLOCK_BYTES) * BLOCK_BYTES
+      entries.push({ path, bytes, usedAtMs: found.mtimeMs })
+    }
+    return entries
+  }
+
+  #pathOf(kind: Kind, key: Digest): string {
+    return `${this.#directory}/${key.slice(0, 2)}/${key.slice(2)}.${kind}`
+  }
+}

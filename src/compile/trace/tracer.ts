@@ -1,0 +1,60 @@
+/** Finds the compiled mesh-trace.c, and runs a compiler of this machine with it. */
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { join, resolve } from 'node:path'
+import { messageOf } from '../../base/errors.ts'
+import { findProgram, type CProgram } from '../../install/c-program.ts'
+import { ifThere } from '../../io/fs/if-there.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { LocalOnly } from '../local/local-only.ts'
+import { runCompiler, type Printed } from '../local/run-compiler.ts'
+import { traceVariables } from './trace.ts'
+
+export const TRACER: CProgram = {
+  name: 'mesh-trace.so',
+  sources: ['../compile/trace/mesh-trace.c'],
+  isPreloaded: true,
+}
+
+export interface Traced extends Printed {
+  /** Empty where the compiler could not be traced. */
+  readonly trace: Buffer
+}
+
+/** A checkout compiles the tracer into `cacheDirectory`. Throws LocalOnly. */
+export async function findTracer(cacheDirectory: string): Promise<string> {
+  try {
+    mkdirSync(cacheDirectory, { recursive: true, mode: 0o700 })
+    return await findProgram(TRACER, cacheDirectory)
+  } catch (error) {
+    throw new LocalOnly(`${TRACER.name} cannot be built: ${messageOf(error)}`, { cause: error })
+  }
+}
+
+/** Like `runCompiler`. Throws LocalOnly. */
+export async function runTraced(
+  where: Pick<Context, 'cwd' | 'env' | 'gone'>,
+  words: readonly string[],
+  { tracer, source }: { readonly tracer: string; readonly source: string },
+): Promise<Traced | undefined> {
+  using cleanup = new DisposableStack()
+  let directory: string
+  try {
+    directory = mkdtempSync(resolve(where.cwd, where.env['TMPDIR'] || '/tmp', 'mesh-cc-'))
+    cleanup.defer(() => rmSync(directory, { recursive: true, force: true }))
+    writeFileSync(join(directory, 'log'), '')
+    // LD_PRELOAD cannot name a path with a space, which that of an installation may have.
+    symlinkSync(tracer, join(directory, TRACER.name))
+  } catch (error) {
+    throw new LocalOnly('the temporary directory cannot be written', { cause: error })
+  }
+  const env = {
+    ...where.env,
+    ...traceVariables(words, source),
+    TMPDIR: directory,
+    MESH_TRACE: join(directory, 'log'),
+    LD_PRELOAD: `${join(directory, TRACER.name)} ${where.env['LD_PRELOAD'] ?? ''}`,
+  }
+  const printed = await runCompiler({ ...where, env }, words)
+  const lines = ifThere(() => readFileSync(env.MESH_TRACE, 'latin1'))?.split('\n')
+  return printed && { ...printed, trace: Buffer.from([...new Set(lines)].join('\n'), 'latin1') }
+}

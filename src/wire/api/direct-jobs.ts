@@ -1,0 +1,35 @@
+/** A direct job between a client and its node: `POST /api/direct-jobs`, and `POST /api/direct-jobs/release`. */
+import * as z from 'zod'
+import { JobResult } from './api.ts'
+import { DerivationJson } from '../jobs/derivation.ts'
+import { DigestHex } from '../core/digest.ts'
+import { Pool, SessionId } from '../jobs/direct.ts'
+
+/** Blobs that travel with the call or its answer, which saves further calls. */
+const InlineBlobs = z.array(z.tuple([DigestHex, z.base64()])).max(1_000)
+
+export const DirectJob = z.object({
+  session: SessionId,
+  worker: Pool.shape.record,
+  derivation: DerivationJson,
+})
+export type DirectJob = z.infer<typeof DirectJob>
+
+export const DirectOutcome = z.discriminatedUnion('kind', [
+  /** The authenticated worker built this job. The node has the outputs or knows where they are. */
+  z.object({
+    kind: z.literal('built'),
+    result: JobResult.omit({ job: true }),
+    blobs: InlineBlobs.optional(),
+  }),
+  /** The job did not start, because the worker has no slot for it. */
+  z.object({ kind: z.literal('bounced') }),
+  /** The job ran and gave no result. The root decides whether it has failed or runs again. */
+  z.object({ kind: z.literal('reported') }),
+  /** The worker was not reached, or the connection broke. */
+  z.object({ kind: z.literal('lost'), mayHaveStarted: z.boolean() }),
+])
+export type DirectOutcome = z.infer<typeof DirectOutcome>
+
+/** Ends the session's slots. It is answered when the workers have reported their jobs to the root, or after a short time. */
+export const Release = z.object({ session: SessionId })

@@ -1,0 +1,105 @@
+/** The messages about a bucket: its state, the calls of its store nodes to the root, and presigned places of blobs. */
+import * as z from 'zod'
+import { DigestBytes, DigestHex, Size } from '../core/digest.ts'
+import { IMAGES_MAX } from '../images/images.ts'
+import { ImageName, NodeName, PeerId, text } from '../core/names.ts'
+import { LostTime } from '../trust/roots.ts'
+
+/** Outputs in one batch from the root. */
+export const BATCH_ENTRIES_MAX = 4_096
+export const QUOTA_BYTES_DEFAULT = 100 * 1024 ** 3
+export const PROBLEMS_MAX = 8
+export const PROBLEM_CHARS_MAX = 1_000
+
+const count = z.int().min(0)
+
+/** A bucket as one store node sees it. */
+export const BucketState = z.object({
+  node: NodeName,
+  /** `s3://NAME/PREFIX`. */
+  url: text(1024),
+  /** False until the node has read the bucket's list of contents once. */
+  isLoaded: z.boolean(),
+  objects: count,
+  usedBytes: count,
+  quotaBytes: count,
+  /** The size of the packs that pins and images keep from collection. */
+  heldBytes: count,
+  pins: count,
+  images: count,
+  /** Outputs, pins and images that are not in the bucket yet; unsaved cache entries count as one. */
+  waiting: count,
+  /** Requests of this node to the bucket since its start. */
+  requests: count,
+  problems: z.array(text(PROBLEM_CHARS_MAX)).max(PROBLEMS_MAX),
+})
+export type BucketState = z.infer<typeof BucketState>
+
+/** A file, or a directory with its contents. */
+export const Saved = z.object({ digest: DigestHex, size: Size, kind: z.enum(['file', 'dir']) })
+export type Saved = z.infer<typeof Saved>
+
+/** `POST /api/bucket-turn`: a store node reports, and asks for work. The answer waits briefly for some. */
+export const BucketTurn = z.object({
+  node: PeerId,
+  state: BucketState,
+  /** The node has read the bucket, and its last try to write did not fail. */
+  isWell: z.boolean(),
+  /** The node can write now, and has no batch. */
+  wantsBatch: z.boolean(),
+  hasCacheIndex: z.boolean(),
+  /** The node understands `BucketWork.lost`. */
+  keepsLost: z.literal(true).optional(),
+  /** Bytes that the node has written since its start. Older nodes leave it out. */
+  writtenBytes: count.optional(),
+  /** Changes each time that the node finds packs lost, so that the root offers all outputs again. */
+  losses: count.optional(),
+  /** The batch that the node is saving. */
+  batch: text(64).optional(),
+  /** The last batch is in the bucket, except for `failed`. A batch that is not confirmed is given out again. */
+  done: z.object({ batch: text(64), failed: z.array(DigestHex).max(BATCH_ENTRIES_MAX) }).optional(),
+})
+export type BucketTurn = z.infer<typeof BucketTurn>
+
+export const BucketWork = z.object({
+  batch: z.object({ id: text(64), entries: z.array(Saved).max(BATCH_ENTRIES_MAX) }).optional(),
+  /** All named images, for the one node that saves them. */
+  images: z
+    .array(z.object({ name: ImageName, digest: DigestHex, size: Size }))
+    .max(IMAGES_MAX)
+    .optional(),
+  /** A restore has lost the names of images that were saved in this time. Their holds stay. */
+  lost: LostTime.optional(),
+  /** The root chooses a single node with an index of the named caches to save their entries. */
+  savesCaches: z.boolean(),
+  /** The largest quota of the nodes with this bucket; complete once all had time to report. Older roots leave it out. */
+  quota: z.object({ bytes: count, isComplete: z.boolean() }).optional(),
+})
+export type BucketWork = z.infer<typeof BucketWork>
+
+/** `POST /api/bucket-bring`: the root has these copied to the node. The node repeats the call until `isDone`. */
+export const BringOrder = z.object({ node: PeerId, entries: z.array(Saved).max(BATCH_ENTRIES_MAX) })
+export type BringOrder = z.infer<typeof BringOrder>
+export const Brought = z.object({ isDone: z.boolean() })
+export type Brought = z.infer<typeof Brought>
+
+/** A reader of blobs sends this header if it can follow `Places`. The answer then has the status below. */
+export const DIRECT_HEADER = 'mesh-bucket'
+export const PLACES_STATUS = 300
+export const PLACES_MAX = 1_024
+
+/** Presigned URLs. Each is valid only with the `Range` header for its bytes, since a pack has blobs of other users. */
+export const Places = z.object({
+  ranges: z
+    .array(
+      z.object({
+        url: text(4096),
+        offsetBytes: Size,
+        lengthBytes: Size.min(1),
+        /** In the answer to a batch: the blobs that make up the range, in order. */
+        blobs: z.array(DigestBytes).max(PLACES_MAX),
+      }),
+    )
+    .max(PLACES_MAX),
+})
+export type Places = z.infer<typeof Places>

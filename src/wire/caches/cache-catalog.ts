@@ -1,0 +1,175 @@
+/**
+ * The catalog that the root gives the nodes that serve named caches, and their reports. The root signs the catalog, so
+ * relays and other nodes can pass it on but cannot change it.
+ *
+ * | method and path | body → answer |
+ * |---|---|
+ * | POST /api/cache-sync | SyncOrder → Synced, once the catalog is newer than the caller's, or after some seconds |
+ * | POST /api/cache-report | CacheReport → {} |
+ * | POST /api/oidc-grants | GrantOrder → GrantMade |
+ */
+import * as z from 'zod'
+import { CopiesState } from '../blobs/copies.ts'
+import { AgeMs, CacheName, CACHES_MAX, CacheUser, QuotaBytes, Tool, Traffic } from './caches.ts'
+import { OBJECT_BYTES_MAX } from '../codec/cbor.ts'
+import { DigestBytes } from '../core/digest.ts'
+import { PeerId, text } from '../core/names.ts'
+import { PeerRecord } from '../trust/peer-record.ts'
+import type { StatementKind } from '../core/signed-object.ts'
+import { CertificateBytes, WallMs } from '../trust/certificate.ts'
+
+export const CACHE_TOKENS_MAX = 5_000
+/** Endpoints and keepers together. */
+export const CACHE_NODES_MAX = 64
+/** Writers of one cache whose entries were cleared. */
+export const CLEARED_WRITERS_MAX = 64
+export const WRITERS_REPORTED_MAX = 200
+export const COUNTS_REPORTED_MAX = 1_000
+export const OIDC_TOKEN_CHARS_MAX = 8_192
+
+/** A cache gets a new id when it is cleared, which makes all of its entries unreachable at once. */
+export const CacheId = z.string().regex(/^[a-z0-9]{12}$/)
+/** The version grows with each change of the catalog, and is at least the root's wall clock at that change. */
+export const CatalogVersion = z.int().min(0)
+
+export const CatalogCache = z.object({
+  id: CacheId,
+  name: CacheName,
+  quotaBytes: QuotaBytes,
+  ageMs: AgeMs,
+  /** An entry of `writer` is void if the node that took it had an older catalog than `version`. */
+  cleared: z
+    .array(z.object({ writer: CacheUser, version: CatalogVersion }))
+    .max(CLEARED_WRITERS_MAX),
+})
+export type CatalogCache = z.infer<typeof CatalogCache>
+
+const CatalogToken = z.object({
+  digest: DigestBytes,
+  user: CacheUser,
+  cache: CacheName,
+  mayWrite: z.boolean(),
+  notAfterWallMs: WallMs,
+})
+export type CatalogToken = z.infer<typeof CatalogToken>
+
+export const CatalogNode = z.object({
+  record: PeerRecord,
+  /** The node has a replica of the index of all caches. Other nodes ask one that has. */
+  hasIndex: z.boolean(),
+  /** The node also stores all values. */
+  isKeeper: z.boolean(),
+})
+export type CatalogNode = z.infer<typeof CatalogNode>
+
+const signedByRoot = {
+  v: z.literal(1),
+  root: PeerId,
+  certificate: CertificateBytes.nullable(),
+  version: CatalogVersion,
+}
+export type SignedByRoot = z.infer<z.ZodObject<typeof signedByRoot>>
+
+const Catalog = z.object({
+  ...signedByRoot,
+  caches: z.array(CatalogCache).max(CACHES_MAX),
+  /** Revoked tokens are left out. */
+  tokens: z.array(CatalogToken).max(CACHE_TOKENS_MAX),
+  nodes: z.array(CatalogNode).max(CACHE_NODES_MAX),
+  /** Grants of an earlier version were made by other OIDC rules. */
+  rulesVersion: CatalogVersion,
+})
+export type Catalog = z.infer<typeof Catalog>
+
+export const CATALOG: StatementKind<Catalog> = {
+  what: 'the catalog of caches',
+  context: 'mesh cache catalog v1',
+  schema: Catalog,
+  signerOf: ({ root }) => root,
+  bytesMax: OBJECT_BYTES_MAX,
+}
+
+/** The rights of the holder of one OIDC token. */
+const Grant = z.object({
+  ...signedByRoot,
+  /** sha256 of the token. */
+  token: DigestBytes,
+  user: CacheUser,
+  /** Names of caches; `write` is a part of `read`. */
+  read: z.array(CacheName).max(CACHES_MAX),
+  write: z.array(CacheName).max(CACHES_MAX),
+  /** A bearer token with the role client, if a rule allows it to submit. */
+  pass: text(8_192).nullable(),
+  notAfterWallMs: WallMs,
+})
+export type Grant = z.infer<typeof Grant>
+
+export const GRANT: StatementKind<Grant> = {
+  what: 'the grant for an OIDC token',
+  context: 'mesh oidc grant v1',
+  schema: Grant,
+  signerOf: ({ root }) => root,
+  bytesMax: 32 * 1024,
+}
+
+export const GrantOrder = z.object({ token: text(OIDC_TOKEN_CHARS_MAX) })
+export const GrantMade = z.object({ grant: z.base64() })
+
+export const EndpointUrls = z.object({ url: text(512).optional(), plainUrl: text(512).optional() })
+export type EndpointUrls = z.infer<typeof EndpointUrls>
+
+export const SyncOrder = z.object({
+  node: PeerId,
+  /** The catalog that the node applies; 0 for none. */
+  version: CatalogVersion,
+  /** Present if the node was started as an endpoint. */
+  endpoint: EndpointUrls.optional(),
+  /** False asks for an answer at once. */
+  mayWait: z.boolean(),
+  /** The signed catalog of the node, if the root has asked for it. */
+  own: z.base64().optional(),
+})
+export type SyncOrder = z.infer<typeof SyncOrder>
+
+export const Synced = z.object({
+  /** Absent if the caller has the current one. */
+  catalog: z.base64().optional(),
+  /** The root has lost the caller's catalog by a restore. The caller sends it before it applies another. */
+  wantsOwn: z.literal(true).optional(),
+  /** The caller asks again after this time. */
+  againMs: z.int().min(0).max(3600_000),
+})
+export type Synced = z.infer<typeof Synced>
+
+export const Usage = z.object({ entries: z.int().min(0), bytes: z.int().min(0) })
+export type Usage = z.infer<typeof Usage>
+
+const Holding = Usage.extend({
+  cache: CacheId,
+  writers: z.array(Usage.extend({ writer: CacheUser })).max(WRITERS_REPORTED_MAX),
+})
+export type Holding = z.infer<typeof Holding>
+
+const Counted = z.object({ cache: CacheName, tool: Tool, user: CacheUser, traffic: Traffic })
+export type Counted = z.infer<typeof Counted>
+
+export const ReplicaState = z.object({
+  holdings: z.array(Holding).max(CACHES_MAX),
+  /** Connected nodes whose entries this one has all copied. */
+  copiedFrom: z.array(PeerId).max(CACHE_NODES_MAX),
+  /** Nodes with an index to which this one has no connection. */
+  unreached: z.array(PeerId).max(CACHE_NODES_MAX),
+  /** The values and outputs that this node lacks as a keeper. */
+  copies: CopiesState.optional(),
+  /** Why this node cannot store entries or values now. */
+  problem: text(1024).optional(),
+})
+export type ReplicaState = z.infer<typeof ReplicaState>
+
+export const CacheReport = z.object({
+  node: PeerId,
+  /** The traffic of this node's clients since its last report. */
+  counts: z.array(Counted).max(COUNTS_REPORTED_MAX),
+  replica: ReplicaState.optional(),
+})
+export type CacheReport = z.infer<typeof CacheReport>

@@ -1,0 +1,134 @@
+/** Entries of named caches, and the calls of `/mesh/cache/1` by which nodes read, write and replicate them. */
+import * as z from 'zod'
+import { CacheId, CatalogVersion, OIDC_TOKEN_CHARS_MAX } from './cache-catalog.ts'
+import { CacheName, CacheUser } from './caches.ts'
+import { OBJECT_BYTES_MAX } from '../codec/cbor.ts'
+import { BlobRefWire, DigestBytes } from '../core/digest.ts'
+import { text } from '../core/names.ts'
+import { PeerRecord } from '../trust/peer-record.ts'
+import { Signature } from '../core/signature.ts'
+import { WallMs } from '../trust/certificate.ts'
+import { ProofBytes } from '../trust/proof.ts'
+import { EndpointCall } from './endpoint-messages.ts'
+
+/** A frame holds a catalog and a batch of entries. */
+export const CACHE_FRAME_BYTES_MAX = 2 * OBJECT_BYTES_MAX
+/** Keys, entries or digests in one call. */
+export const CACHE_ITEMS_MAX = 1_000
+export const KEPT_HEADER_CHARS_MAX = 256
+
+/** A batch of entries ends after this many bytes of inline values. */
+export const INLINE_BATCH_BYTES_MAX = OBJECT_BYTES_MAX / 2
+const INLINE_BYTES_MAX = 512 * 1024
+
+const Bytes = z.instanceof(Uint8Array)
+
+export const CacheValue = z.object({
+  blob: BlobRefWire,
+  /** HTTP headers that came with the value, and that its readers expect. */
+  headers: z
+    .array(z.tuple([text(64), text(KEPT_HEADER_CHARS_MAX)]))
+    .max(4)
+    .optional(),
+})
+export type CacheValue = z.infer<typeof CacheValue>
+
+/** `key` is the sha256 of the key that the client named. */
+export const KeyedValue = CacheValue.extend({ key: DigestBytes })
+export type KeyedValue = z.infer<typeof KeyedValue>
+
+export const CacheEntry = KeyedValue.extend({
+  cache: CacheId,
+  writer: CacheUser,
+  /** The version of the catalog at the node that took the entry. In a built-in cache, the writer's session. */
+  version: CatalogVersion,
+  writtenAtWallMs: WallMs,
+  usedAtWallMs: WallMs,
+  /** The value of an entry of a built-in cache, whose `blob` is empty. */
+  inline: Bytes.refine((bytes) => bytes.byteLength <= INLINE_BYTES_MAX).optional(),
+  signature: Signature.shape.signature.optional(),
+  /** A second key that a few entries share: the job key of a result. */
+  group: DigestBytes.optional(),
+})
+export type CacheEntry = z.infer<typeof CacheEntry>
+
+const Digests = z.array(DigestBytes).max(CACHE_ITEMS_MAX).readonly()
+const EntryQuery = z.object({ keys: Digests.optional(), groups: Digests.optional() })
+export type EntryQuery = z.infer<typeof EntryQuery>
+
+/** The credential that a client has shown. A node passes it on with each call, and the node with the index checks it again. */
+export const Credential = z.discriminatedUnion('kind', [
+  /** A cache token or an OIDC token. */
+  z.object({ kind: z.literal('token'), text: text(OIDC_TOKEN_CHARS_MAX) }),
+  /** A member's bearer token. */
+  z.object({ kind: z.literal('pass'), proof: ProofBytes }),
+  /** A user of the node's own socket, or of the one that it shares. */
+  z.object({ kind: z.literal('socket'), isShared: z.boolean() }),
+])
+export type Credential = z.infer<typeof Credential>
+
+/** A position in the change log of one node. */
+const Seq = z.int().min(0)
+const client = { cache: CacheName, credential: Credential, from: PeerRecord }
+
+export const CacheCall = z.discriminatedUnion('method', [
+  /** Asks for the changes after a position, and confirms those up to it. The answer waits for a change with `mayWait`. */
+  z.object({
+    method: z.literal('changes'),
+    after: Seq,
+    version: CatalogVersion,
+    mayWait: z.boolean(),
+    /** The id of the log that `after` is a position in. Version 0.1 sends none, and gets no built-in caches. */
+    log: z.int().optional(),
+    /** The caller's session. The entries that it has written are not sent back. */
+    session: z.int().optional(),
+    isBuiltInOnly: z.boolean().optional(),
+  }),
+  /** Looks up entries of a built-in cache. */
+  EntryQuery.extend({ method: z.literal('entries'), cache: CacheId }),
+  /** Looks up results by the encoded jobs. A key alone would give any member the outputs of other users' jobs. */
+  z.object({ method: z.literal('results'), jobs: z.array(Bytes).max(CACHE_ITEMS_MAX) }),
+  z.object({ method: z.literal('endpoint'), call: EndpointCall }),
+  z.object({ method: z.literal('has'), blobs: z.array(BlobRefWire).max(CACHE_ITEMS_MAX) }),
+  z.object({
+    method: z.literal('find'),
+    ...client,
+    keys: z.array(DigestBytes).max(CACHE_ITEMS_MAX),
+  }),
+  /** The called node fetches the values from the caller. */
+  z.object({
+    method: z.literal('put'),
+    ...client,
+    values: z.array(KeyedValue).max(CACHE_ITEMS_MAX),
+  }),
+])
+export type CacheCall = z.infer<typeof CacheCall>
+
+export const Changes = z.object({
+  entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX),
+  /** The position to ask after next. */
+  upTo: Seq,
+  hasMore: z.boolean(),
+  /** Roots share a peer id, and each has its own log. */
+  log: z.int().optional(),
+  /** The node has not read its bucket yet. */
+  isLoading: z.literal(true).optional(),
+  /** The signed catalog, if it is newer than the caller's. */
+  catalog: Bytes.optional(),
+})
+export type Changes = z.infer<typeof Changes>
+
+export const Entries = z.object({ entries: z.array(CacheEntry) })
+export const Held = z.object({ digests: z.array(DigestBytes).max(CACHE_ITEMS_MAX) })
+export const Found = z.object({ values: z.array(KeyedValue).max(CACHE_ITEMS_MAX) })
+export const Stored = z.object({})
+
+const id = z.int().min(0)
+
+/** `call` and `answer` are encoded by themselves, so that a call of a newer version gets an error and the link stays. */
+export const CacheFrame = z.discriminatedUnion('type', [
+  z.object({ type: z.literal('call'), id, call: Bytes }),
+  z.object({ type: z.literal('answer'), id, answer: Bytes }),
+  z.object({ type: z.literal('error'), id, code: text(16), message: text(2_048) }),
+])
+export type CacheFrame = z.infer<typeof CacheFrame>

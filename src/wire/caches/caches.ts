@@ -1,0 +1,216 @@
+/**
+ * Named caches and their tokens in the API, which the root answers from any node.
+ *
+ * | method and path | body → answer |
+ * |---|---|
+ * | GET /api/caches | → CacheView[], by name |
+ * | GET /api/caches/NAME?span= | → CacheDetail |
+ * | POST /api/caches/NAME | CacheOrder → CacheChanged; creates it |
+ * | POST /api/caches/NAME/set | CacheOrder → CacheChanged |
+ * | POST /api/caches/NAME/clear | ClearOrder → CacheChanged |
+ * | POST /api/caches/NAME/remove | → CacheChanged |
+ * | GET /api/cache-tokens | → CacheTokenView[], the newest first; an operator sees all, others their own |
+ * | POST /api/cache-tokens | CacheTokenOrder → CacheTokenChanged |
+ * | POST /api/cache-tokens/ID/revoke | → CacheTokenChanged |
+ */
+import * as z from 'zod'
+import { DigestHex } from '../core/digest.ts'
+import { text } from '../core/names.ts'
+
+const GIB = 1024 ** 3
+const DAY_MS = 24 * 3600_000
+
+export const CACHES_MAX = 100
+export const QUOTA_BYTES_DEFAULT = 20 * GIB
+export const QUOTA_BYTES_MIN = 64 * 1024
+export const QUOTA_BYTES_MAX = 2 ** 46
+export const AGE_MS_DEFAULT = 30 * DAY_MS
+export const AGE_MS_MAX = 3650 * DAY_MS
+/** A value is also at most as large as the quota of its cache. */
+export const VALUE_BYTES_MAX = 4 * GIB
+export const CACHE_TOKEN_MS_DEFAULT = 366 * DAY_MS
+export const CACHE_TOKEN_MS_MAX = 3650 * DAY_MS
+/** A cache token is this and 32 random bytes in base64url. The client makes it, and sends the root only its sha256. */
+export const CACHE_TOKEN_PREFIX = 'meshcache1_'
+/** Clients find the cache NAME below this path, at `NAME/`. */
+export const CACHE_PATH = '/cache/'
+
+/**
+ * Tokens and OIDC rules that read this name read the binary cache of Nix and Guix, unless an older version has created a
+ * named cache with it. Older nodes store and pass on such tokens, and give them no rights.
+ */
+export const BINARY_CACHE = 'mesh.nix'
+
+const label = (what: string): z.ZodString =>
+  z
+    .string()
+    .regex(
+      /^[a-z0-9][a-z0-9_.-]{0,62}$/,
+      `${what} has 1-63 of a-z 0-9 _ . -, and begins with a letter or digit`,
+    )
+
+export const CacheName = label('the name of a cache')
+export const CacheTokenId = z.string().regex(/^c-[a-z0-9]{8}$/)
+export const WriterName = label('the name of a writer')
+/** `token:NAME`, `oidc:RULE/SUBJECT`, or a member such as `ann/local`. */
+export const CacheUser = text(256)
+
+export const TOOLS = ['bazel', 'ccache', 'sccache', 'gradle', 'turbo', 'nx', 'go', 'other'] as const
+export const Tool = z.enum(TOOLS)
+export type Tool = z.infer<typeof Tool>
+
+export const QuotaBytes = z.int().min(QUOTA_BYTES_MIN).max(QUOTA_BYTES_MAX)
+/** An entry is evicted when it was not used for this long. */
+export const AgeMs = z.int().min(1000).max(AGE_MS_MAX)
+
+/** A field that is left out has its default in a new cache, and stays as it is in an existing one. */
+export const CacheOrder = z.object({ quotaBytes: QuotaBytes.optional(), ageMs: AgeMs.optional() })
+export type CacheOrder = z.infer<typeof CacheOrder>
+
+/** `by` is a writer as `CacheDetail` lists it, a member (`NAME` or `member:NAME`), or the id or name of a token. Without it all entries go. */
+export const ClearOrder = z.object({ by: CacheUser.min(1).optional() })
+export type ClearOrder = z.infer<typeof ClearOrder>
+
+const count = z.int().min(0)
+const iso = z.string()
+
+/** For Bazel, hits, misses and writes count action results; the bytes are those of all values. */
+export const Traffic = z.object({
+  hits: count,
+  misses: count,
+  writes: count,
+  /** Writes that were refused. */
+  refused: count,
+  readBytes: count,
+  writtenBytes: count,
+})
+export type Traffic = z.infer<typeof Traffic>
+
+export const noTraffic = (): Traffic => ({
+  hits: 0,
+  misses: 0,
+  writes: 0,
+  refused: 0,
+  readBytes: 0,
+  writtenBytes: 0,
+})
+
+/** Changes and returns `sum`. */
+export function addTraffic(sum: Traffic, more: Partial<Traffic>): Traffic {
+  sum.hits += more.hits ?? 0
+  sum.misses += more.misses ?? 0
+  sum.writes += more.writes ?? 0
+  sum.refused += more.refused ?? 0
+  sum.readBytes += more.readBytes ?? 0
+  sum.writtenBytes += more.writtenBytes ?? 0
+  return sum
+}
+
+/** The name under which users are counted together where there are too many. */
+export const OTHER_USERS = '(others)'
+
+export const CacheView = z.object({
+  name: z.string(),
+  quotaBytes: count,
+  ageMs: count,
+  by: z.string(),
+  createdAt: iso,
+  entries: count,
+  /** The size that counts against the quota: each value in whole blocks of 4 KiB. */
+  bytes: count,
+  /** The last 24 hours. */
+  traffic: Traffic,
+})
+export type CacheView = z.infer<typeof CacheView>
+
+/** The periods for which traffic is kept: minutes, quarters of an hour, and quarters of a day. */
+export const SPANS = ['2h', '1d', '30d'] as const
+export const Span = z.enum(SPANS)
+export type Span = z.infer<typeof Span>
+export const SPAN_DEFAULT: Span = '1d'
+
+/** The traffic of one tool or user: its sum, and its hits and misses in each step of the span. */
+const Series = z.object({
+  name: z.string(),
+  traffic: Traffic,
+  hits: z.array(count),
+  misses: z.array(count),
+})
+export type Series = z.infer<typeof Series>
+
+/** A node that serves or stores the caches. */
+export const CacheNodeView = z.object({
+  name: z.string(),
+  isOnline: z.boolean(),
+  /** The node stores all values. Other nodes fetch a value when a client asks for it. */
+  isKeeper: z.boolean(),
+  isEndpoint: z.boolean(),
+  /** The origin at which clients find an endpoint, if it knows one; `plainUrl` if it also takes plain HTTP. */
+  url: z.string().optional(),
+  plainUrl: z.string().optional(),
+  /** Entries of this cache in its index; null for a node that has no index, or has not reported yet. */
+  entries: count.nullable(),
+})
+export type CacheNodeView = z.infer<typeof CacheNodeView>
+
+export const CacheDetail = CacheView.extend({
+  history: z.object({
+    span: Span,
+    /** The beginning of the first step. The last step is the current one. */
+    from: iso,
+    stepMs: count,
+    all: Series,
+    /** The busiest first. */
+    tools: z.array(Series),
+    users: z.array(Series),
+    /** The size of the cache at the end of each step; null before it existed. */
+    bytes: z.array(count.nullable()),
+  }),
+  /** The writers of the entries that the cache has now, the largest share first. */
+  writers: z.array(z.object({ writer: z.string(), entries: count, bytes: count })),
+  nodes: z.array(CacheNodeView),
+  /** Sentences about what keeps the cache from working well, each with what to do. */
+  problems: z.array(z.string()),
+})
+export type CacheDetail = z.infer<typeof CacheDetail>
+
+/** Names of nodes that serve caches and did not confirm a change in time. They apply it when they reach the root or each other. */
+const unconfirmed = z.array(z.string())
+
+export const CacheChanged = z.object({
+  /** After the change; for `remove`, before it. */
+  cache: CacheView,
+  /** The entries that `clear` and `remove` took away, and for `clear` with `by` the writer that it stood for. */
+  removed: z.object({ entries: count, bytes: count, writer: z.string().optional() }).optional(),
+  unconfirmed,
+  problems: z.array(z.string()),
+})
+export type CacheChanged = z.infer<typeof CacheChanged>
+
+export const CacheTokenOrder = z.object({
+  cache: CacheName,
+  mayWrite: z.boolean(),
+  /** The token's entries and traffic are shown as `token:NAME`. The default is its id. Several tokens may share a name. */
+  name: WriterName.optional(),
+  ttlMs: z.int().min(1000).max(CACHE_TOKEN_MS_MAX),
+  /** sha256 of the whole token. */
+  digest: DigestHex,
+})
+export type CacheTokenOrder = z.infer<typeof CacheTokenOrder>
+
+export const CacheTokenView = z.object({
+  id: z.string(),
+  name: z.string(),
+  cache: z.string(),
+  mayWrite: z.boolean(),
+  by: z.string(),
+  createdAt: iso,
+  expiresAt: iso,
+  state: z.enum(['usable', 'expired', 'revoked']),
+  /** The token is refused until a restore is confirmed. */
+  isSuspended: z.literal(true).optional(),
+})
+export type CacheTokenView = z.infer<typeof CacheTokenView>
+
+export const CacheTokenChanged = z.object({ token: CacheTokenView, unconfirmed })
+export type CacheTokenChanged = z.infer<typeof CacheTokenChanged>

@@ -1,0 +1,115 @@
+/** The messages by which a node finds the data that only it has, and hands that data over to other nodes. */
+import * as z from 'zod'
+import { BucketState, PROBLEM_CHARS_MAX, PROBLEMS_MAX, Saved } from '../blobs/bucket.ts'
+import { CACHE_ITEMS_MAX, CacheEntry } from './cache-messages.ts'
+import { OBJECT_BYTES_MAX } from '../codec/cbor.ts'
+import { BlobRefWire, DigestBytes } from '../core/digest.ts'
+import { ImageName, NodeName, PeerId, text } from '../core/names.ts'
+import { PeerRecord } from '../trust/peer-record.ts'
+import { Pin } from '../blobs/storage.ts'
+
+export const SUCCESSORS_MAX = 16
+/** Entries of each kind that the root names to a node. */
+export const WANTED_ENTRIES_MAX = 15_000
+export const OFFERED_BLOBS_MAX = 2_048
+/** Images, pins and caches that a report names, each. */
+export const NAMED_MAX = 100
+
+const count = z.int().min(0)
+/** dag-cbor in base64. */
+const Packed = z.string().max(2 * OBJECT_BYTES_MAX)
+
+/** The answer of `mesh nodes check`: the data that would be lost with a node. */
+export const NodeCheck = z.object({
+  node: NodeName,
+  /** The node can be thrown away. */
+  isSafe: z.boolean(),
+  /** Includes the files of images, of pins and of cache values. */
+  blobs: count,
+  bytes: count,
+  images: z.array(ImageName).max(NAMED_MAX),
+  /** CIDs. */
+  pins: z.array(text(128)).max(NAMED_MAX),
+  caches: z.array(z.object({ name: text(128), entries: count })).max(NAMED_MAX),
+  /** Why data was not handed over, or why the answer is incomplete. */
+  problems: z.array(text(PROBLEM_CHARS_MAX)).max(PROBLEMS_MAX),
+})
+export type NodeCheck = z.infer<typeof NodeCheck>
+
+/** `POST /api/nodes/check`. The client repeats the call until the answer has `check`. */
+export const CheckOrder = z.object({ name: text(128), handsOver: z.boolean().optional() })
+export type CheckOrder = z.infer<typeof CheckOrder>
+export const CheckProgress = z.object({ check: NodeCheck.optional() })
+export type CheckProgress = z.infer<typeof CheckProgress>
+
+/** `POST /api/hand-over-plan`. A node that is leaving is no successor of any other, until it reconnects. */
+export const PlanOrder = z.object({
+  node: PeerId,
+  isLeaving: z.boolean(),
+  /** Asks for a sixteenth of the entries: those whose digests begin with this hex digit. */
+  prefix: text(1).optional(),
+})
+export type PlanOrder = z.infer<typeof PlanOrder>
+
+export const Successor = z.object({ record: PeerRecord, isKeeper: z.boolean() })
+export type Successor = z.infer<typeof Successor>
+
+export const HandOverPlan = z.object({
+  /** Store nodes that stay, keepers first. */
+  successors: z.array(Successor).max(SUCCESSORS_MAX),
+  /** Outputs and logs that the node may have. */
+  outputs: z.array(Saved).max(WANTED_ENTRIES_MAX),
+  /** Other entries that active requests need. A bucket does not take these. */
+  sources: z.array(Saved).max(WANTED_ENTRIES_MAX),
+  images: z.array(Saved.extend({ name: ImageName })).max(WANTED_ENTRIES_MAX),
+  /** A list was too long, so every blob of the node counts. */
+  isCut: z.boolean(),
+})
+export type HandOverPlan = z.infer<typeof HandOverPlan>
+
+/** Asks a successor which of these it lacks. With `takes`, the successor first takes them. */
+export const Offer = z.object({
+  takes: z.boolean(),
+  blobs: z.array(BlobRefWire).max(OFFERED_BLOBS_MAX).optional(),
+  /** A blob in the successor's bucket is not lacking. */
+  countsBucket: z.boolean().optional(),
+  entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX).optional(),
+  pin: Pin.optional(),
+})
+export type Offer = z.infer<typeof Offer>
+
+export const Lacking = z.object({
+  blobs: z.array(DigestBytes).max(OFFERED_BLOBS_MAX),
+  /** Indexes into the offer's entries. */
+  entries: z.array(count).max(CACHE_ITEMS_MAX),
+  lacksPin: z.boolean(),
+  /** The successor has read the offering node's change log up to here. */
+  position: count,
+  /** The id of that log. */
+  log: z.number(),
+  /** The successor is still downloading, and the offer is to be repeated. */
+  isBusy: z.boolean(),
+  problem: text(PROBLEM_CHARS_MAX).optional(),
+})
+export type Lacking = z.infer<typeof Lacking>
+
+/** `POST /api/hand-over-offer`. The root passes the offer on, since the two nodes may have no link. */
+export const OfferOrder = z.object({ node: PeerId, to: PeerId, offer: Packed })
+export type OfferOrder = z.infer<typeof OfferOrder>
+/** Holds a `HandOverPlan` or a `Lacking`. */
+export const PackedAnswer = z.object({ packed: Packed })
+export type PackedAnswer = z.infer<typeof PackedAnswer>
+
+/** The root's calls to a node. */
+export const HandOverCall = z.discriminatedUnion('kind', [
+  z.object({ kind: z.literal('check'), handsOver: z.boolean() }),
+  z.object({ kind: z.literal('offer'), from: PeerRecord, offer: Offer }),
+  z.object({ kind: z.literal('bucket') }),
+])
+export type HandOverCall = z.infer<typeof HandOverCall>
+
+export const HandOverAnswer = CheckProgress.extend({
+  lacking: Lacking.optional(),
+  bucket: BucketState.optional(),
+})
+export type HandOverAnswer = z.infer<typeof HandOverAnswer>

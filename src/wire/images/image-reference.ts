@@ -1,0 +1,94 @@
+/**
+ * References to images as Docker writes them, such as `debian:12` or `ghcr.io/org/tool@sha256:…`.
+ *
+ * Messages and the journal have an `ImageName`, which older nodes check. So each reference maps to such a name.
+ */
+import * as z from 'zod'
+import { sha256 } from '../core/digest.ts'
+import { ImageName } from '../core/names.ts'
+
+const NAME_CHARS_MAX = 64
+const HASH_CHARS = 24
+const REFERENCE =
+  /^(?:docker:\/\/)?(?<repository>(?:[a-z0-9][a-z0-9.-]*:\d+\/)?[a-z0-9][a-z0-9_.-]*(?:\/[a-z0-9][a-z0-9_.-]*)*)(?::(?<tag>\w[\w.-]{0,127}))?(?:@(?<digest>sha256:[0-9a-f]{64}))?$/
+const DOCKER_HUB = /^(?:(?:index\.)?docker\.io\/)?(?:library\/(?=[^/]+$))?/
+const WITH_HOST = /^(localhost|[^/.:]*[.:][^/]*)\/(.*)$/
+
+const isName = (text: string): boolean => ImageName.safeParse(text).success
+
+/** A name or a reference. */
+export const ImageReference = z
+  .string()
+  .max(512)
+  .refine(
+    (text) => isName(text) || (/[:/]/.test(text) && REFERENCE.test(text)),
+    'the name of an image has 1-64 of a-z 0-9 _ . + - and begins with a letter or digit, or is a reference such as debian:12',
+  )
+
+export interface ParsedReference {
+  /** Without the prefix of Docker Hub. */
+  readonly repository: string
+  readonly tag: string
+  readonly digest: string | undefined
+  /** The shortest spelling. As for Docker, a tag beside a digest means nothing. */
+  readonly text: string
+}
+
+/** Any other text is taken as a repository. */
+export function parseReference(reference: string): ParsedReference {
+  const { tag = 'latest', digest, ...parts } = REFERENCE.exec(reference)?.groups ?? {}
+  const repository = parts['repository']?.replace(DOCKER_HUB, '') ?? reference
+  const version = digest === undefined ? (tag === 'latest' ? '' : `:${tag}`) : `@${digest}`
+  return { repository, tag, digest, text: repository + version }
+}
+
+/**
+ * The name under which a reference is stored: `debian+12` for `debian:12`. No reference has a `+`, so two of them never
+ * share a name. One that is too long or has capitals ends with a hash. Any other text maps to itself.
+ */
+export function imageNameOf(reference: string): string {
+  if (!ImageReference.safeParse(reference).success) return reference
+  const { text } = parseReference(reference)
+  const name = spelled(text)
+  return isName(name) ? name : hashedName(text, text)
+}
+
+/** The name of an image that was pulled. Each system and each login has its own, apart from an image that was put. */
+export const pulledNameOf = (text: string, system: string, secret: string | undefined): string =>
+  hashedName(text, [text, system, secret].join(' '))
+
+const spelled = (text: string): string => text.replaceAll('/', '++').replaceAll(':', '+')
+
+function hashedName(text: string, hashed: string): string {
+  const start = spelled(text).toLowerCase().replace(/@.*/, '')
+  return `${start.slice(0, NAME_CHARS_MAX - HASH_CHARS - 1)}+${sha256(hashed).slice(0, HASH_CHARS)}`
+}
+
+export const DOCKER_HUB_HOST = 'docker.io'
+
+export interface RegistryReference extends ParsedReference {
+  /** With its port, if it has one. */
+  readonly host: string
+  /** The repository's name at that host: `library/debian`. */
+  readonly name: string
+}
+
+/** Where Docker would pull it from; undefined for a text that is no reference. */
+export function registryReferenceOf(reference: string): RegistryReference | undefined {
+  if (!ImageReference.safeParse(reference).success) return undefined
+  const parsed = parseReference(reference)
+  const { repository, text } = parsed
+  if (!REFERENCE.test(reference) || !ImageReference.safeParse(text).success) return undefined
+  const [, host, name = ''] = WITH_HOST.exec(repository) ?? []
+  if (host !== undefined) return { ...parsed, host, name }
+  return {
+    ...parsed,
+    host: DOCKER_HUB_HOST,
+    name: repository.includes('/') ? repository : `library/${repository}`,
+  }
+}
+
+/** Whether it is a reference that begins with a host, as `docker.io/debian:12` does and `debian:12` does not. */
+export const namesRegistry = (reference: string): boolean =>
+  registryReferenceOf(reference) !== undefined &&
+  WITH_HOST.test(REFERENCE.exec(reference)?.groups?.['repository'] ?? '')

@@ -1,0 +1,54 @@
+/** Finds a derivation whose action no lease could carry, before anything is uploaded or scheduled. */
+import { MeshError } from '../../base/errors.ts'
+import { encodeAction, makeAction } from './action.ts'
+import { ARGS_MAX, INPUTS_MAX, resolveDerivation, type Derivation } from './derivation.ts'
+import { sha256 } from '../core/digest.ts'
+import type { Entry } from '../core/tree.ts'
+
+export const ACTION_INLINE_BYTES_MAX = 1024 * 1024
+
+const SOME_DIGEST = sha256('')
+/** Stands for an output that is not built yet. */
+const SOME_OUTPUT: Entry = { kind: 'file', digest: SOME_DIGEST, size: 0, executable: false }
+/** More than an input takes with its path and variable, and than all fixed parts of an action take. */
+const INPUT_BYTES = 5_000
+const FIXED_BYTES = 64 * 1024
+
+type Part = Pick<Derivation, 'args' | 'env' | 'inputs'>
+
+/** Throws MESH0211. */
+export function checkActionLimits(derivation: Derivation): void {
+  const { name, system, variants } = derivation
+  let bound = FIXED_BYTES + boundOf(derivation)
+  for (const variant of variants) bound += boundOf(variant)
+  if (bound <= ACTION_INLINE_BYTES_MAX) return
+  const resolved = resolveDerivation(derivation, () => SOME_OUTPUT)
+  if (resolved === undefined) return
+  const check = (what: string, count: number, max: number): void => {
+    if (count <= max) return
+    throw new MeshError(
+      'MESH0211',
+      `derivation "${name}" has ${count} ${what}, the limit is ${max}`,
+      {
+        ...(derivation.where === undefined ? {} : { where: derivation.where }),
+        hints: ['put long texts into files, and many files into one directory that is one input'],
+      },
+    )
+  }
+  const places = variants.map(({ host, machine }) => ({ system: host, machine }))
+  for (const place of [{ system }, ...places]) {
+    const action = makeAction(resolved, place, SOME_DIGEST)
+    check('arguments', action.argv.length - 1, ARGS_MAX)
+    check('inputs', action.inputs.length, INPUTS_MAX)
+    const { byteLength } = encodeAction(action)
+    check('bytes of arguments, variables and inputs', byteLength, ACTION_INLINE_BYTES_MAX)
+  }
+}
+
+/** A quick upper bound of the bytes. An argument counts so much that more than ARGS_MAX of them exceed the limit. */
+function boundOf({ args, env, inputs }: Part): number {
+  let bytes = Object.keys(inputs).length * INPUT_BYTES
+  for (const arg of args) bytes += 3 * arg.length + ACTION_INLINE_BYTES_MAX / ARGS_MAX
+  for (const [name, value] of Object.entries(env)) bytes += 3 * (name.length + value.length) + 10
+  return bytes
+}

@@ -1,0 +1,182 @@
+/**
+ * Actions: a resolved derivation in one chosen environment. Exactly what a worker runs; its digest keys
+ * the stored result.
+ *
+ * All paths are those that a sealed build sees; a worker without a sandbox maps `/build` to a directory
+ * of its own (and its results are keyed as unsealed).
+ */
+import * as z from 'zod'
+import { decodeCanonical, encodeBriefly, encodeCbor, encodeObject } from '../codec/cbor.ts'
+import { DigestBytes, digestBytes, sha256, type Digest } from '../core/digest.ts'
+import {
+  ARGS_MAX,
+  ARG_BYTES_MAX,
+  INPUTS_MAX,
+  OUTPUTS_MAX,
+  imageFor,
+  LAYERS_MAX,
+  variantFor,
+  VM_GUARD,
+  type Place,
+  type ResolvedDerivation,
+} from './derivation.ts'
+import { OutputName, System, text, VariableName } from '../core/names.ts'
+import { blobOf, compareNames, EntryWire, type Entry } from '../core/tree.ts'
+
+export const BUILD_ROOT = '/build'
+/** Where a build looks its programs up, unless it sets PATH itself. */
+export const BUILD_PATH = '/usr/bin:/bin'
+const WORK_DIRECTORY = '/build/work'
+
+/** Canonical absolute path: no empty, `.` or `..` segment. */
+const AbsolutePath = text(4096).refine(
+  (path) => /^(?:\/[^/]+)+$/.test(path) && !/\/\.{1,2}(?:\/|$)/.test(path),
+  'not a canonical absolute path',
+)
+
+const Action = z
+  .object({
+    v: z.literal(1),
+    argv: z
+      .array(text(ARG_BYTES_MAX))
+      .min(1)
+      .max(ARGS_MAX + 1),
+    /** Without MESH_*: those may differ between nodes. */
+    env: z.record(VariableName, text(ARG_BYTES_MAX)),
+    cwd: AbsolutePath,
+    /** Sorted by path bytes; no path lies in another. */
+    inputs: z.array(z.tuple([AbsolutePath, EntryWire])).max(INPUTS_MAX),
+    /** Sorted by name. */
+    outputs: z
+      .array(z.tuple([OutputName, AbsolutePath]))
+      .min(1)
+      .max(OUTPUTS_MAX),
+    system: System,
+    /** Digest of the host's userland, or of what names the image. */
+    fingerprint: DigestBytes,
+    /** Trees of file systems on top of each other, the uppermost first. */
+    image: z.array(EntryWire).min(1).max(LAYERS_MAX).optional(),
+    sealed: z.boolean(),
+    network: z.boolean(),
+    /** It runs in a virtual machine, with the kernel in a tree or with the worker's own kernel of that digest. */
+    vm: z
+      .object({
+        isRoot: z.boolean(),
+        kernel: EntryWire.optional(),
+        ownKernel: DigestBytes.optional(),
+      })
+      .optional(),
+    /** Only for `builtin:fetch`: the digest that the output must have. */
+    fetch: DigestBytes.optional(),
+  })
+  .refine(
+    ({ inputs }) => !overlaps(inputs.map(([path]) => path)),
+    'input paths are unsorted or overlap',
+  )
+export type Action = z.infer<typeof Action>
+
+/** True when the list is not strictly sorted, or when one path lies in another. */
+function overlaps(paths: readonly string[]): boolean {
+  const seen = new Set<string>()
+  for (const [at, path] of paths.entries()) {
+    if (at > 0 && compareNames(paths[at - 1] ?? '', path) >= 0) return true
+    for (let end = path.indexOf('/', 1); end !== -1; end = path.indexOf('/', end + 1))
+      if (seen.has(path.slice(0, end))) return true
+    seen.add(path)
+  }
+  return false
+}
+
+export function encodeAction(action: Action): Uint8Array<ArrayBuffer> {
+  return encodeObject(Action, action)
+}
+/** Throws MESH0210. */
+export function decodeAction(bytes: Uint8Array): Action {
+  return decodeCanonical(Action, bytes, 'action')
+}
+export function actionDigest(action: Action): Digest {
+  return sha256(encodeBriefly(Action, action))
+}
+
+/** An action with its bytes, for a lease that is sent soon: they share their memory with other bytes. */
+export interface EncodedAction {
+  readonly action: Action
+  readonly actionBytes: Uint8Array<ArrayBuffer>
+}
+export const encoded = (action: Action): EncodedAction => ({
+  action,
+  actionBytes: encodeBriefly(Action, action),
+})
+
+/** What every sealed build finds in its environment, before its own `env`. */
+const fixedEnv = (): Record<string, string> => ({
+  PATH: BUILD_PATH,
+  HOME: '/build/home',
+  TMPDIR: '/build/tmp',
+  LC_ALL: 'C',
+  TZ: 'UTC',
+})
+
+/** The action of a resolved derivation in an environment with `fingerprint`, which an image makes up for. Pure. */
+export function makeAction(
+  resolved: ResolvedDerivation,
+  place: Place,
+  fingerprint: Digest,
+): Action {
+  const variant = variantFor(resolved.variants, place)
+  const image = imageFor(resolved, place)
+  const inputs = variant === undefined ? resolved.inputs : { ...resolved.inputs, ...variant.inputs }
+  const env = fixedEnv()
+  const placed: [string, Entry][] = []
+  for (const [name, entry] of Object.entries(inputs)) {
+    const path = name.includes('.') ? `${WORK_DIRECTORY}/${name}` : `${BUILD_ROOT}/in/${name}`
+    placed.push([path, entry])
+    if (!name.includes('.')) env[name] = path
+  }
+  if (placed.length > 1) placed.sort(([a], [b]) => compareNames(a, b))
+  const outputs = resolved.outputs.map((name): [string, string] => {
+    const path = `${BUILD_ROOT}/out/${name}`
+    env[name] = path
+    return [name, path]
+  })
+  const action: Action = {
+    v: 1,
+    argv: [resolved.builder, ...resolved.args, ...(variant?.args ?? [])],
+    env: Object.assign(env, resolved.env, variant?.env),
+    cwd: WORK_DIRECTORY,
+    inputs: placed,
+    outputs,
+    system: resolved.system,
+    fingerprint: image.length === 0 ? fingerprint : imageFingerprint(place.system, image),
+    sealed: resolved.sealed,
+    network: resolved.network,
+  }
+  if (image.length > 0) action.image = [...image]
+  if (resolved.fetch !== undefined) action.fetch = resolved.fetch
+  if (resolved.vm !== undefined) {
+    const ownKernel = resolved.vm.kernel === undefined ? place.vm?.kernel : undefined
+    action.vm = { ...resolved.vm, ...(ownKernel && { ownKernel }) }
+    action.env = Object.fromEntries(
+      Object.entries(env).filter(([name]) => name !== VM_GUARD.variable),
+    )
+  }
+  return action
+}
+
+/** What has to be in the store before the action begins, by what people know it as. */
+export function entriesByName({ inputs, image = [], vm }: Action): [string, Entry][] {
+  const all = [...inputs, ...image.map((layer, at): [string, Entry] => [`image ${at + 1}`, layer])]
+  if (vm?.kernel !== undefined) all.push(['kernel', vm.kernel])
+  return all
+}
+
+export const entriesOfAction = (action: Action): Entry[] =>
+  entriesByName(action).map(([, entry]) => entry)
+
+/** What stands for the userland of a build in an image: nothing of the machine takes part. */
+function imageFingerprint(system: string, image: readonly Entry[]): Digest {
+  const layers = image.map((layer) =>
+    digestBytes(blobOf(layer)?.digest ?? sha256(new Uint8Array())),
+  )
+  return sha256(encodeCbor({ v: 1, system, image: layers }))
+}

@@ -1,0 +1,63 @@
+/**
+ * What a client knows about its build and the coordinator does not: local cache hits, why each miss was one, and what was
+ * compiled locally. The client sends the whole report each time, so one may be lost or repeated.
+ */
+import * as z from 'zod'
+import { PeerId, text } from '../core/names.ts'
+
+const count = z.int().min(0)
+export const REPORT_TEXT_MAX = 256
+/** Different reasons in one list; the rarest ones share the last entry. */
+export const REPORT_REASONS_MAX = 200
+/** File names in one list of reasons, all entries together. */
+export const REPORT_FILES_MAX = 2_000
+export const REPORT_SLOWEST_MAX = 20
+
+const Text = text(REPORT_TEXT_MAX)
+const Reasons = z
+  .array(z.object({ reason: Text, count, files: z.array(Text).max(REPORT_FILES_MAX) }))
+  .max(REPORT_REASONS_MAX)
+  .refine(
+    (reasons) => reasons.reduce((sum, { files }) => sum + files.length, 0) <= REPORT_FILES_MAX,
+    `more than ${REPORT_FILES_MAX} files`,
+  )
+export type Reasons = z.infer<typeof Reasons>
+
+export const BuildReport = z.object({
+  /** What is counted; compiles if absent. Clients of the Remote Execution API have actions. */
+  unit: z.enum(['compile', 'action']).optional(),
+  /** Compiles by where their result came from. Failed ones count only as failed. */
+  counts: z.object({
+    localHit: count,
+    remoteHit: count,
+    remote: count,
+    local: count,
+    failed: count,
+  }),
+  /** Why compiles were no cache hits, the most frequent reason first. */
+  misses: Reasons,
+  /** Why compiles ran on the client's machine, the most frequent reason first. */
+  local: Reasons,
+  /** `node` is null for the client's machine. */
+  slowest: z
+    .array(z.object({ file: Text, ms: count, node: Text.nullable() }))
+    .max(REPORT_SLOWEST_MAX),
+  failed: z.array(Text).max(REPORT_SLOWEST_MAX),
+})
+export type BuildReport = z.infer<typeof BuildReport>
+
+/** The body of `POST /api/requests/ID/report`. Any report keeps an open request open; the last one closes it. */
+export const ReportOrder = z.object({
+  report: BuildReport.optional(),
+  isLast: z.boolean(),
+  /** From one of several endpoints: reports with different ids add up, and the last node to finish closes the request. */
+  share: z.object({ node: PeerId, id: text(64) }).optional(),
+  /** The client has abandoned its jobs, so the request closes as cancelled. */
+  isInterrupted: z.boolean().optional(),
+})
+export type ReportOrder = z.infer<typeof ReportOrder>
+
+/** An open request closes when it has no unfinished job and its client has sent nothing for this long. */
+export const OPEN_IDLE_MS = 60_000
+/** After this long without a part or a report it closes although it has unfinished jobs. */
+export const OPEN_SILENT_MS = 5 * 60_000

@@ -1,0 +1,63 @@
+/**
+ * Direct jobs. A client names a session in the parts of its open request. The root then leases slots on workers to that
+ * session, and the client sends its jobs straight to them (ADR 36).
+ */
+import * as z from 'zod'
+import type { Derivation } from './derivation.ts'
+import { DigestHex, sha256, type Digest } from '../core/digest.ts'
+import { DerivationName, NodeName, PeerId } from '../core/names.ts'
+
+/** Random; one client process in one request. */
+export const SessionId = z.string().regex(/^s-[a-z0-9]{16}$/)
+
+/** Only the root may run or look up a job with a virtual machine, agreement or secrets. */
+export const needsRoot = ({ vm, run }: Derivation): boolean =>
+  vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
+
+/** Jobs of one shape need the same of a worker, so they share slots. Undefined for a job that needs the durable path. */
+export function shapeOf(derivation: Derivation): Digest | undefined {
+  const { builder, env, system, hosts, sealed, network, tools, needs, image = [] } = derivation
+  const isPlain =
+    !needsRoot(derivation) &&
+    derivation.variants.length === 0 &&
+    !builder.startsWith('builtin:') &&
+    needs.cpus.min === needs.cpus.max &&
+    [...Object.values(derivation.inputs), ...image].every(({ kind }) => kind === 'entry')
+  if (!isPlain) return undefined
+  const resources = [needs.cpus.min, needs.memoryBytes, needs.diskBytes, needs.features]
+  const programs = image.length > 0 ? 'image' : [builder, env['PATH'], tools]
+  return sha256(JSON.stringify([system, hosts, sealed, network, resources, programs]))
+}
+
+/** The slots of one shape on one worker. */
+export const Pool = z.object({
+  shape: DigestHex,
+  peerId: PeerId,
+  name: NodeName,
+  /** The worker's encoded `PeerRecord`. */
+  record: z.base64().max(16_384),
+  /** The attempts that hold the slots. Recalled slots are left out. */
+  slots: z.array(z.string()),
+})
+export type Pool = z.infer<typeof Pool>
+
+/** Root to client. An update may be repeated, and a new event stream begins with the whole state. */
+export const DirectUpdate = z.object({
+  session: SessionId,
+  /** Jobs that missed the cache, and that the client is to send to a slot. */
+  cleared: z.array(DerivationName),
+  /** Jobs that the client must not start: they are held, or the root runs them. A later update may clear them. */
+  withheld: z.array(DerivationName),
+  /** All pools of the session; left out if they have not changed. */
+  pools: z.array(Pool).optional(),
+})
+export type DirectUpdate = z.infer<typeof DirectUpdate>
+
+export const RETURNED_JOBS_MAX = 10_000
+
+/** The body of `POST /api/requests/ID/return`: the root is to run these jobs on the durable path. */
+export const ReturnedJobs = z.object({
+  session: SessionId,
+  names: z.array(DerivationName).max(RETURNED_JOBS_MAX),
+})
+export type ReturnedJobs = z.infer<typeof ReturnedJobs>

@@ -1,0 +1,129 @@
+/** Environments: where an action runs on a node, and the fingerprint that keys a host's own toolchain. */
+import * as z from 'zod'
+import { forgetOldest } from '../../base/oldest.ts'
+import { encodeCbor } from '../codec/cbor.ts'
+import { DigestBytes, DigestHex, digestBytes, sha256, type Digest } from '../core/digest.ts'
+import { Feature, ImageName, System, text, ToolName } from '../core/names.ts'
+import { programNameOf } from './tool-search.ts'
+
+/**
+ * How strong the walls are, weakest first. `host`: none at all, builds in it are unsealed. `namespace`: a
+ * private root with the host's own tools. `image`: a private root made of images, which the job names.
+ */
+const ISOLATIONS = ['host', 'namespace', 'image'] as const
+export const Isolation = z.enum(ISOLATIONS)
+export type Isolation = z.infer<typeof Isolation>
+
+/** Images that a node tells of. */
+const IMAGES_OFFERED_MAX = 64
+
+/** Programs that belong to every fingerprint, where present. */
+export const BASE_TOOLS = ['ar', 'as', 'c++', 'cc', 'ld', 'sh'] as const
+
+/**
+ * A host's userland: `base` covers os-release, arch, libc and BASE_TOOLS; `tools` has further programs
+ * that derivations declared, `null` where the host lacks one.
+ */
+export const userlandSchema = <D extends z.ZodType<Digest>>(digest: D) =>
+  z.object({ base: digest, tools: z.record(ToolName, digest.nullable()) })
+export const UserlandWire = userlandSchema(DigestBytes)
+export type Userland = z.infer<typeof UserlandWire>
+
+const environmentSchema = <D extends z.ZodType<Digest>>(digest: D) =>
+  z.object({
+    system: System,
+    isolation: Isolation,
+    /** `debian-12`: what people read; no decision hangs on it. */
+    label: text(64),
+    base: digest,
+    tools: z.record(ToolName, digest.nullable()),
+    features: z.array(Feature).max(64),
+    /** The machine's own system, where it runs programs of `system` by emulating it. */
+    machine: System.optional(),
+    /**
+     * Builds run in virtual machines, whose root is made as `isolation` says. `kernel` is the digest of the node's own;
+     * without one it takes only jobs that bring theirs.
+     */
+    vm: z.object({ isAccelerated: z.boolean(), kernel: digest.optional() }).optional(),
+    /** Images that the node keeps ready; it fetches others when they are needed. */
+    images: z
+      .array(z.object({ name: ImageName, digest }))
+      .max(IMAGES_OFFERED_MAX)
+      .optional(),
+  })
+export const EnvironmentWire = environmentSchema(DigestBytes)
+export const EnvironmentJson = environmentSchema(DigestHex)
+export type Environment = z.infer<typeof EnvironmentWire>
+
+/** The kernel that a job in a virtual machine needs: any that it brings, any of a node's own, or one of those. */
+export const KernelNeed = z.union([z.enum(['brought', 'own']), DigestHex])
+export type KernelNeed = z.infer<typeof KernelNeed>
+
+/** `namespace debian-12`, `image`, `vm debian-12` or `vm image`. */
+export function environmentName({
+  isolation,
+  label,
+  isVm,
+}: Pick<Environment, 'isolation' | 'label'> & { readonly isVm: boolean }): string {
+  const kind = isVm ? 'vm' : isolation
+  return kind === label ? kind : `${kind} ${label}`
+}
+
+/** What is known of a tool: its digest, null where the host lacks it, undefined while it is not probed. Tools may be named like members of every object. */
+export function toolOf(userland: Pick<Userland, 'tools'>, tool: string): Digest | null | undefined {
+  return Object.hasOwn(userland.tools, tool) ? userland.tools[tool] : undefined
+}
+
+/** Like `toolOf`, for the question whether a build finds the program: where an alias is missing, its plain name counts. */
+export function programOf(
+  userland: Pick<Userland, 'tools'>,
+  tool: string,
+): Digest | null | undefined {
+  const digest = toolOf(userland, tool)
+  return digest === null ? toolOf(userland, programNameOf(tool)) : digest
+}
+
+/** The part of a userland that a derivation with `tools` depends on; undefined while one is not probed yet. */
+export function userlandFor(userland: Userland, tools: readonly string[]): Userland | undefined {
+  const known: Userland['tools'] = {}
+  for (const tool of tools) {
+    const hash = toolOf(userland, tool)
+    if (hash === undefined) return undefined
+    known[tool] = hash
+  }
+  return { base: userland.base, tools: known }
+}
+
+/** Fingerprints that were asked for last: each lease needs that of its node twice. */
+const FINGERPRINTS_MAX = 1_024
+const fingerprints = new Map<string, Digest>()
+
+/** The fingerprint under which `tools` of this environment work; undefined while one is not probed yet. */
+export function fingerprintOf(
+  environment: Pick<Environment, 'base' | 'tools' | 'system'>,
+  tools: readonly string[],
+): Digest | undefined {
+  const { system, base } = environment
+  const pairs: [string, Digest | null][] = []
+  for (const tool of tools) {
+    const hash = toolOf(environment, tool)
+    if (hash === undefined) return undefined
+    pairs.push([tool, hash])
+  }
+  const key = `${system} ${base} ${pairs.join(' ')}`
+  const known = fingerprints.get(key)
+  if (known !== undefined) return known
+  const bytesOf = (digest: Digest | null): Uint8Array | null =>
+    digest === null ? null : digestBytes(digest)
+  const fingerprint = sha256(
+    encodeCbor({
+      v: 1,
+      system,
+      base: digestBytes(base),
+      tools: pairs.map(([tool, hash]) => [tool, bytesOf(hash)]),
+    }),
+  )
+  fingerprints.set(key, fingerprint)
+  forgetOldest(fingerprints, FINGERPRINTS_MAX)
+  return fingerprint
+}

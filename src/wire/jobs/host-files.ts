@@ -1,0 +1,30 @@
+/** The state of the files that builds without an image can read, as a worker or a subtree reports it. */
+import * as z from 'zod'
+import { DigestBytes } from '../core/digest.ts'
+import { sameLists } from '../../base/same-lists.ts'
+
+/** Different states that one subtree reports. */
+export const HOST_STATES_MAX = 1024
+
+export const HostFilesWire = z.object({
+  /** One for each state; none for a machine whose files are changing. */
+  digests: z.array(DigestBytes).max(HOST_STATES_MAX),
+  /** Of a single machine: its files have not changed since then, by its own clock. */
+  sinceWallMs: z.int().min(0).optional(),
+  /** A machine is scanning its files and will report their digest soon. */
+  isScanning: z.boolean().optional(),
+  /** The subtree also has workers that report no state, such as those of older versions. */
+  isPartial: z.boolean().optional(),
+})
+export type HostFilesWire = z.infer<typeof HostFilesWire>
+
+export const sameHostFiles = (
+  a: HostFilesWire | undefined,
+  b: HostFilesWire | undefined,
+): boolean =>
+  a === undefined || b === undefined
+    ? a === b
+    : a.sinceWallMs === b.sinceWallMs &&
+      a.isScanning === b.isScanning &&
+      a.isPartial === b.isPartial &&
+      sameLists(a.digests, b.digests)

@@ -1,0 +1,144 @@
+/**
+ * Action results: the claim "this action gave these outputs", signed by its builder and countersigned by
+ * the owner that granted the attempt. A blob cannot lie; this can, so a reader checks both signatures.
+ */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import { decodeCanonical, decodeObject, encodeObject } from '../codec/cbor.ts'
+import { BlobRefJson, BlobRefWire, DigestBytes, DigestHex, type Digest } from '../core/digest.ts'
+import { AttemptId, NodeName, OutputName, PeerId, System } from '../core/names.ts'
+import { Isolation, userlandSchema } from './environment.ts'
+import { Signature, signBytes, verifyBytes, type Signer } from '../core/signature.ts'
+import { EntryJson, EntryWire, type Entry } from '../core/tree.ts'
+
+const usage = {
+  wallMs: z.int().min(0),
+  /** User and system time of all its processes. */
+  cpuMs: z.int().min(0),
+  /** Of the largest process. */
+  maxRssBytes: z.int().min(0),
+}
+export const Usage = z.object(usage)
+export type Usage = z.infer<typeof Usage>
+
+/** What its node measured of a whole attempt, beyond what the result says. */
+export const Measured = z.object({
+  /** The most memory that all of its processes had at once. */
+  memoryBytes: z.int().min(0),
+  /**
+   * `cgroup`: the most that its control group was seen to hold. `sampled`: the largest sum over its processes
+   * that was seen. `largest-process`: of the largest process alone.
+   */
+  memoryFrom: z.enum(['cgroup', 'sampled', 'largest-process']),
+  /** Of its directories at its end: what it wrote and did not remove. */
+  diskBytes: z.int().min(0),
+  /** Of the machine that ran it. */
+  speed: z.number().optional(),
+})
+export type Measured = z.infer<typeof Measured>
+
+const resultSchema = <
+  D extends z.ZodType<Digest>,
+  E extends z.ZodType<Entry>,
+  B extends z.ZodType<{ digest: Digest; size: number }>,
+>(
+  digest: D,
+  entry: E,
+  blob: B,
+) =>
+  z.object({
+    v: z.literal(1),
+    action: digest,
+    jobKey: digest,
+    attempt: AttemptId,
+    exitCode: z.int().min(0).max(255),
+    outputs: z.record(OutputName, entry),
+    log: blob,
+    usage: Usage,
+    /** The userland that it was built with; null where none takes part (`builtin:fetch`). */
+    userland: userlandSchema(digest).nullable(),
+    builder: z.object({ peerId: PeerId, name: NodeName, system: System, isolation: Isolation }),
+    /** Milliseconds since the epoch, by the builder's clock; a revocation goes by it. */
+    endedAtWallMs: z.int().min(0),
+  })
+
+const ActionResultWire = resultSchema(DigestBytes, EntryWire, BlobRefWire)
+export const ActionResultJson = resultSchema(DigestHex, EntryJson, BlobRefJson)
+export type ActionResult = z.infer<typeof ActionResultWire> & {
+  /** Digest of the files of the host that the build could read, where its worker knew it. */
+  readonly hostFiles?: Digest | undefined
+}
+
+/** Older nodes refuse a signed result with an unknown field, so `hostFiles` is encoded as a tool of this name. */
+const HOST_FILES = '+host-files'
+
+/** The canonical bytes of a result with its signatures. */
+export const SignedResult = z.object({
+  body: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 256 * 1024),
+  builder: Signature,
+  owner: Signature.optional(),
+})
+export type SignedResult = z.infer<typeof SignedResult>
+
+const BUILDER_CONTEXT = Buffer.from('mesh result v1\0')
+const OWNER_CONTEXT = Buffer.from('mesh countersigned result v1\0')
+
+export function signResult({ hostFiles, ...result }: ActionResult, signer: Signer): SignedResult {
+  const { userland } = result
+  if (userland !== null && hostFiles !== undefined)
+    result.userland = { ...userland, tools: { ...userland.tools, [HOST_FILES]: hostFiles } }
+  const body = encodeObject(ActionResultWire, result)
+  return { body, builder: signBytes(signer, Buffer.concat([BUILDER_CONTEXT, body])) }
+}
+
+/** The bytes that the owner signs: they cover the builder's signature. */
+const countersigned = ({ builder, body }: SignedResult): Uint8Array =>
+  Buffer.concat([OWNER_CONTEXT, builder.signature, body])
+
+/** The owner's word that it granted the attempt. */
+export function countersignResult(signed: SignedResult, owner: Signer): SignedResult {
+  const { body, builder } = signed
+  return { body, builder, owner: signBytes(owner, countersigned(signed)) }
+}
+
+/** The content of a result, without checking its signatures. Throws MESH0210. */
+export function claimOf({ body }: Pick<SignedResult, 'body'>): ActionResult {
+  const result = decodeCanonical(ActionResultWire, body, 'action result')
+  if (result.userland === null) return result
+  const { [HOST_FILES]: hostFiles, ...tools } = result.userland.tools
+  return hostFiles ? { ...result, userland: { ...result.userland, tools }, hostFiles } : result
+}
+
+/**
+ * Opens a result whose builder's signature, and owner's where there is one or where `countersigned`
+ * asks for one, hold. Throws MESH0210.
+ */
+export function openResult(
+  signed: SignedResult,
+  options: {
+    readonly countersigned: boolean
+    /** The peer that hands the result in, as its connection proves: a builder needs no signature for its own. */
+    readonly from?: string
+  },
+): ActionResult {
+  const result = claimOf(signed)
+  if (signed.builder.peerId !== result.builder.peerId)
+    throw new MeshError(
+      'MESH0210',
+      `action result of ${result.builder.peerId} is signed by ${signed.builder.peerId}`,
+    )
+  const isFromBuilder = signed.builder.peerId === options.from
+  if (!isFromBuilder && !verifyBytes(signed.builder, Buffer.concat([BUILDER_CONTEXT, signed.body])))
+    throw new MeshError('MESH0210', `the builder's signature of ${signed.builder.peerId} is wrong`)
+  if (signed.owner === undefined) {
+    if (options.countersigned) throw new MeshError('MESH0210', 'the result has no countersignature')
+  } else if (!verifyBytes(signed.owner, countersigned(signed))) {
+    throw new MeshError('MESH0210', `the owner's signature of ${signed.owner.peerId} is wrong`)
+  }
+  return result
+}
+
+export const encodeSignedResult = (signed: SignedResult): Uint8Array<ArrayBuffer> =>
+  encodeObject(SignedResult, signed)
+export const decodeSignedResult = (bytes: Uint8Array): SignedResult =>
+  decodeObject(SignedResult, bytes, 'signed result')

@@ -1,0 +1,30 @@
+/**
+ * Programs that are looked up in a derivation's own PATH.
+ *
+ * Messages and results list the programs of a host by bare name, and older nodes accept no other form. So a search has an
+ * alias in that form, `NAME+HASH`. A worker that is sent the search reports its result under the alias. An older worker
+ * reports the alias as missing, and the program that it has in /usr/bin under the name counts instead.
+ */
+import * as z from 'zod'
+import { sha256 } from '../core/digest.ts'
+import { text, ToolName } from '../core/names.ts'
+
+export const SEARCH_PATH_CHARS_MAX = 4096
+const HASH_CHARS = 12
+/** With the hash, an alias must fit the 64 characters of a name. */
+export const SEARCHED_NAME_CHARS_MAX = 63 - HASH_CHARS
+const ALIAS = /^(.+)\+[0-9a-f]{12}$/
+
+export const ToolSearch = z.object({
+  name: ToolName,
+  /** Absolute directories, separated by colons. */
+  path: text(SEARCH_PATH_CHARS_MAX),
+})
+export type ToolSearch = z.infer<typeof ToolSearch>
+
+export const aliasOf = ({ name, path }: ToolSearch): string =>
+  `${name}+${sha256(path).slice(0, HASH_CHARS)}`
+
+/** The name of the program in an alias; any other name is returned as it is. */
+export const programNameOf = (tool: string): string =>
+  tool.includes('+') ? (ALIAS.exec(tool)?.[1] ?? tool) : tool

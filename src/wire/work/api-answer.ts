@@ -1,0 +1,13 @@
+/** What an answer of the API says. */
+import { isErrorCode, MeshError } from '../../base/errors.ts'
+import { Problem } from '../api/api.ts'
+import { parseWith } from '../codec/cbor.ts'
+import type { ApiAnswer } from './work-messages.ts'
+
+/** The JSON of a good answer. Throws what any other one tells. */
+export function answered({ status, body }: Pick<ApiAnswer, 'status' | 'body'>): unknown {
+  const value: unknown = JSON.parse(body)
+  if (status === 200) return value
+  const { code, detail, hints } = parseWith(Problem, value, 'problem')
+  throw new MeshError(isErrorCode(code) ? code : 'MESH0505', detail, { hints })
+}

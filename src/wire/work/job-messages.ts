@@ -1,0 +1,63 @@
+/** `/mesh/job/1`: the stream on which a node sends direct jobs to a worker, and its route through a store node. */
+import * as z from 'zod'
+import { DerivationWire } from '../jobs/derivation.ts'
+import { BlobRefWire } from '../core/digest.ts'
+import { SessionId } from '../jobs/direct.ts'
+import { Phases } from './journal-records.ts'
+import { text } from '../core/names.ts'
+import { PeerRecord } from '../trust/peer-record.ts'
+import { SignedResult } from '../jobs/result.ts'
+import { Signature } from '../core/signature.ts'
+
+export const JOB_PROTOCOL = '/mesh/job/1'
+/** From the holder to a store node. The first frame is the worker's `PeerRecord`, and all others are passed on. */
+export const JOB_FORWARD_PROTOCOL = '/mesh/job-forward/1'
+/** From that store node to the worker: a `TunnelHello` each way, then the encrypted frames of a job stream. */
+export const JOB_TUNNEL_PROTOCOL = '/mesh/job-tunnel/1'
+
+export const JOB_FRAME_BYTES_MAX = 64 * 1024
+export const JOB_MESSAGE_BYTES_MAX = 4 * 1024 * 1024
+export const CARRIED_BLOBS_MAX = 1_024
+/** Unanswered calls on one stream. */
+export const JOB_CALLS_MAX = 1_024
+
+const id = z.int().min(0)
+const Carried = z.array(z.instanceof(Uint8Array)).max(CARRIED_BLOBS_MAX)
+const caller = { id, session: SessionId, user: text(256) }
+
+export const HolderMessage = z.discriminatedUnion('type', [
+  z.object({
+    type: z.literal('job'),
+    ...caller,
+    derivation: DerivationWire,
+    blobs: Carried,
+    /** The sender's own record, with the first job and after a change. */
+    record: PeerRecord.optional(),
+  }),
+  z.object({ type: z.literal('cancel'), id }),
+  z.object({ type: z.literal('release'), ...caller }),
+])
+export type HolderMessage = z.infer<typeof HolderMessage>
+
+export const WorkerAnswer = z.discriminatedUnion('type', [
+  z.object({
+    type: z.literal('built'),
+    id,
+    result: SignedResult,
+    startedAtWall: z.int().min(0),
+    phases: Phases,
+    blobs: Carried,
+    /** Blobs of the outputs that stay on the worker. */
+    omitted: z.array(BlobRefWire).max(CARRIED_BLOBS_MAX),
+  }),
+  z.object({ type: z.literal('bounced'), id }),
+  /** Answers a job without a result, and a release. */
+  z.object({ type: z.literal('reported'), id }),
+])
+export type WorkerAnswer = z.infer<typeof WorkerAnswer>
+
+/** An X25519 key for one tunnel, signed by its node. */
+export const TunnelHello = z.object({
+  key: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === 32),
+  signature: Signature,
+})
