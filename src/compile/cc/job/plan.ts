@@ -313,8 +313,9 @@ function splitInputs(
   )
   if (!isClang) return { system, project }
   const digests = new Set(project.map((file) => lastParsed(file)?.digest))
-  const { equal = [], other = [] } = Object.groupBy(system, ({ parsed }) =>
-    parsed !== undefined && digests.has(parsed.digest) ? 'equal' : 'other',
+  digests.delete(undefined)
+  const { equal = [], other = [] } = Object.groupBy(system, (file) =>
+    digests.has(lastParsed(file)?.digest) ? 'equal' : 'other',
   )
   return { system: other, project: [...project, ...equal] }
 }
