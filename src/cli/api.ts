@@ -1,8 +1,8 @@
 /**
- * Derivation files written in TypeScript: `import { defineGraph } from '@buildmesh/mesh/api'`.
+ * The API for derivation files written in TypeScript: `import { defineGraph } from '@buildmesh/mesh/api'`.
  *
- * What is made here has the form of a derivation file in JSON (docs/derivations.md) and is checked as
- * one when it is submitted. Paths are relative to the file that `mesh submit` is given.
+ * It produces the JSON form of a derivation file (docs/derivations.md), which is validated on submission. Paths are
+ * relative to the file passed to `mesh submit`.
  */
 import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
@@ -35,18 +35,18 @@ export interface LocalPath {
   readonly path: string
   readonly include?: string[]
   readonly exclude?: string[]
-  /** The build finds the input at `./NAME` of its working directory as well. Only inputs may have it. */
+  /** Also exposes the input at `./NAME` in the build's working directory. Valid only on inputs. */
   readonly placed?: boolean
-  /** The input is at `./NAME` as a copy that the build may change. Only inputs may have it. */
+  /** Provides a writable copy of the input at `./NAME`. Valid only on inputs. */
   readonly writable?: boolean
 }
 
-/** A directory put together from several places. */
+/** A directory composed of several files and directories. */
 export interface Files {
   readonly files: Record<string, FilePart>
 }
 
-/** What is in the store already. */
+/** A file or directory that is already in the store. */
 export interface Stored {
   readonly cid: string
   readonly executable?: boolean
@@ -73,7 +73,7 @@ export interface DerivationOptions<Outputs extends readonly string[]> extends Om
 }
 
 export interface GraphBuilder {
-  /** Adds a derivation; gives its outputs, to be used as inputs of others. */
+  /** Adds a derivation and returns its outputs, for use as inputs of other derivations. */
   derivation<const Outputs extends readonly string[] = readonly ['out']>(
     name: string,
     options: DerivationOptions<Outputs>,
@@ -81,16 +81,16 @@ export interface GraphBuilder {
 }
 
 export interface GraphOptions {
-  /** Merged into every derivation. */
+  /** Default options, merged into every derivation. */
   readonly defaults?: NonNullable<GraphDescription['defaults']>
 }
 
-/** For a generator that has to wait for something. */
+/** Builds a graph with an asynchronous `define` function. */
 export function defineGraph(
   define: (graph: GraphBuilder) => Promise<void>,
   options?: GraphOptions,
 ): Promise<GraphDescription>
-/** The graph that `define` builds: the default export of a derivation file. */
+/** Builds a graph by calling `define`. Use the result as the derivation file's default export. */
 export function defineGraph(
   define: (graph: GraphBuilder) => void,
   options?: GraphOptions,
@@ -137,7 +137,7 @@ export function defineGraph(
             }),
       })
       const made = (outputs ?? ['out']).map((output) => [output, { output: `${name}.${output}` }])
-      // Object.fromEntries cannot say that its keys are the names that it was given.
+      // Object.fromEntries loses the types of the keys.
       // oxlint-disable-next-line typescript/no-unsafe-type-assertion
       return Object.fromEntries(made) as {
         [Name in (typeof outputs & readonly string[])[number]]: OutputRef
@@ -154,11 +154,11 @@ export function defineGraph(
     }
   }
   const done = define(builder)
-  // A function without braces returns what `derivation` gave it.
+  // A synchronous arrow function without braces also returns a value, so test for a promise.
   return done instanceof Promise ? done.then(finish) : finish()
 }
 
-/** This error is thrown in a function that the generator has not awaited, and ends the command as an uncaught one. */
+/** Returns the error for a derivation added by a function that was not awaited. It surfaces as an uncaught error. */
 const tooLate = (name: string): MeshError =>
   new MeshError(
     'MESH0203',
@@ -185,7 +185,7 @@ export const source = {
   },
 }
 
-/** A file or directory beside the graph file. With `include` only what matches: `{ include: ['**\/*.h'] }` is a tree of headers. */
+/** Refers to a path relative to the graph file. `include` filters a directory: `{ include: ['**\/*.h'] }` keeps headers. */
 export function path(
   relative: string,
   options: {
@@ -204,15 +204,15 @@ export function path(
   }
 }
 
-/** One input tree out of several files and directories, by their paths in it. */
+/** Composes one input directory from files and directories, keyed by their paths in it. */
 export function files(parts: Readonly<Record<string, LocalPath | Stored>>): Files {
   return { files: { ...parts } }
 }
 
 /**
- * For compiles of C and C++ below the absolute path `top`. The function that it gives takes the words of a command and the
- * directory below `top` in which that runs. It gives a tree of the sources that the command names and of all that they
- * include, by their paths below `top`.
+ * Returns a function that finds the inputs of a C or C++ compile in the project at the absolute path `top`. The
+ * function takes a command line and its working directory, and returns a tree of the sources and their includes. All
+ * paths are relative to `top`.
  */
 export function compilerInputs(
   top: string,
@@ -232,12 +232,12 @@ export function compilerInputs(
   }
 }
 
-/** Something that is in the store, as printed by `mesh put`. */
+/** Refers to stored content by the CID that `mesh put` printed. */
 export function cid(text: string, options: { readonly executable?: boolean } = {}): Stored {
   return { cid: text, ...options }
 }
 
-/** The name of the source in the file; two sources of one name are told apart by their digests. */
+/** Registers a source and returns its key. Different sources with the same name get a digest suffix. */
 function addSource(sources: Map<string, Sources[string]>, { http }: HttpSource): string {
   const { urls, sha256, name } = http
   const before = sources.get(name)

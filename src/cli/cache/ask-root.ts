@@ -1,18 +1,18 @@
-/** Questions about named caches, which a root of an older version does not know. */
+/** Queries about named caches, with a clear error if the root is too old to support them. */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { CacheDetail, CacheName, type Span } from '../../wire/caches/caches.ts'
 import type { Client } from '../../client/api/client.ts'
 import { orNothing } from '../../client/api/or-nothing.ts'
 
-/** Throws MESH0002 for a text that cannot be the name of a cache. */
+/** Validates a cache name. Throws MESH0002. */
 export function cacheNameOf(text: string): string {
   const name = CacheName.safeParse(text)
   if (name.success) return name.data
   throw new MeshError('MESH0002', `${JSON.stringify(text)}: ${name.error.issues[0]?.message}`)
 }
 
-/** Throws MESH0121 in place of "not found" where the root has no list of caches either. */
+/** Awaits a query, converting "not found" to MESH0121 if the root does not support named caches. */
 export async function orTooOld<T>(client: Client, asked: Promise<T>): Promise<T> {
   try {
     return await asked

@@ -13,8 +13,8 @@ import { isPlain, originOf, parseOrigin } from './origin.ts'
 import type { SetupTool } from './tool-settings.ts'
 
 /**
- * `--url`, which needs no daemon; else an endpoint that is online; else the node of this machine. Undefined where that
- * node is for Go, which uses its socket. Throws MESH0604 where the tool can reach none.
+ * Returns `--url` (which needs no daemon), else an online endpoint, else the local node's URL. Returns undefined for Go
+ * with the local node, which uses the socket. Throws MESH0604 if the tool can reach no node.
  */
 export async function findOrigin(
   context: Context,
@@ -63,7 +63,7 @@ const FOR_CCACHE = [
   'or let an endpoint take plain HTTP from a network that you trust: mesh-node --endpoint-plain',
 ]
 
-/** Plain HTTP, which every node serves to its own machine. */
+/** Returns the local node's plain HTTP origin, which every node serves to its own machine. */
 async function ownOrigin(client: Client, args: Arguments): Promise<string | undefined> {
   const socket = await findSocket(client.context, args)
   const file = await findNodeFile(dirname(socket))

@@ -24,7 +24,7 @@ const ANSWER_BYTES_MAX = 256 * 1024 * 1024
 const SILENCE_MS_MAX = 120_000
 /** A body in memory is sent in pieces of this size, so that the client notices progress after each. */
 const PIECE_BYTES = 64 * 1024
-/** How long a lost daemon is waited for: by a command that only asks, and by one that follows a request. */
+/** How long to retry a lost connection to the daemon. Commands that follow a request use the longer limit below. */
 const PATIENCE_MS = 3000
 export const FOLLOW_PATIENCE_MS = 120_000
 const RECONNECT = { firstMs: 100, maxMs: 3000 } as const
@@ -41,24 +41,24 @@ const LOST = [
 
 export interface RequestOptions {
   readonly method?: 'GET' | 'POST' | 'PUT'
-  /** Bytes, or a function that opens them, again at each try. */
+  /** The request body: bytes, or a function that opens a new stream for each attempt. */
   readonly body?: Uint8Array | (() => AsyncIterable<Uint8Array>)
   readonly contentType?: string
-  /** Of a body that is opened. */
+  /** Length of a streamed body. */
   readonly contentLength?: number
-  /** The `content-range` header of a body that is the rest of a blob: RFC 9110, 14.4. */
+  /** The `content-range` header, for resuming the upload of a blob (RFC 9110, 14.4). */
   readonly contentRange?: string
-  /** A lost connection is an error at once, without a retry: the caller resumes by itself. */
+  /** Disables retries after a lost connection, for callers that resume on their own. */
   readonly isTriedOnce?: boolean
-  /** The answer may take any time, without a byte before it. */
+  /** Disables the idle timeout, for responses that may take arbitrarily long. */
   readonly isLong?: boolean
-  /** The answer is what the command shows: where it is about a part of the mesh alone, a note on stderr says so. */
+  /** Set if the command displays the response. A response that covers only part of the mesh is noted on stderr. */
   readonly isShown?: boolean
-  /** What is asked, where whoever signs it has to know more than path and body. */
+  /** The subject to sign, if it cannot be derived from the path and body. */
   readonly subject?: Asked['subject']
   /** Asks the daemon to hash its copy of the blob before it answers (`cache-control: no-cache`). */
   readonly isFresh?: boolean
-  /** Asks for the events of a request without those of its jobs. */
+  /** Omits job events from a request's event stream. */
   readonly isBrief?: boolean
   readonly signal?: AbortSignal | undefined
 }
@@ -68,7 +68,7 @@ export class Client implements Disposable {
   readonly #route: Route
   readonly #patienceMs: number
 
-  /** Disposes of the route. */
+  /** Takes ownership of `route`. */
   constructor(context: Context, route: Route, { patienceMs }: { readonly patienceMs: number }) {
     this.context = context
     this.#route = route
@@ -83,13 +83,13 @@ export class Client implements Disposable {
     return this.#route.isHere
   }
 
-  /** A bearer token that asks in this user's name: `subject`, or anything; undefined where the daemon makes it. */
+  /** Returns a bearer token for this user, limited to `subject` if given. Undefined if the daemon issues the token. */
   async pass(lifeMs: number, subject: Digest | null = null): Promise<string | undefined> {
     await this.#route.renew?.(lifeMs)
     return this.#route.pass(lifeMs, subject)
   }
 
-  /** A JSON answer of a GET, or of the method given. */
+  /** Sends a request (GET by default) and parses the JSON response. */
   async json<T>(schema: z.ZodType<T>, path: string, options: RequestOptions = {}): Promise<T> {
     const ask = async (): Promise<Buffer> => {
       using limit = silenceLimit(
@@ -132,9 +132,9 @@ export class Client implements Disposable {
     })
   }
 
-  /** The size of a blob, fetched into the daemon's store if need be. Throws MESH0501 or MESH0601 where nobody has it. */
+  /** Returns a blob's size, making the daemon fetch the blob if needed. Throws MESH0501 or MESH0601 if no node has it. */
   async sizeOf(digest: Digest): Promise<number> {
-    // Not HEAD: its refusals have no body that would tell the reason.
+    // Use GET, because an error response to HEAD has no body with the reason.
     const response = await this.#patiently(undefined, () =>
       this.#open(`/cas/${digest}?fetch=1`, {}),
     )
@@ -145,7 +145,7 @@ export class Client implements Disposable {
     return Number(length)
   }
 
-  /** The bytes of a blob, wherever in the mesh they are. The reader checks them. */
+  /** Streams a blob from anywhere in the mesh. The caller must verify the digest. */
   readonly blob = (
     {
       digest,
@@ -156,7 +156,7 @@ export class Client implements Disposable {
       readonly digest: Digest
       readonly size?: number
       readonly isTree?: boolean
-      /** A tree that it is a part of: small files are found where that is. */
+      /** A tree that contains the blob. Small files are located through their tree. */
       readonly within?: Digest | undefined
     },
     signal?: AbortSignal,
@@ -178,7 +178,7 @@ export class Client implements Disposable {
     response.destroy()
   }
 
-  /** The body of a GET, piece by piece. Throws ECONNRESET where it ends early. */
+  /** Streams a response body. Throws ECONNRESET if the body is truncated. */
   async *stream(
     path: string,
     signal?: AbortSignal,
@@ -189,8 +189,8 @@ export class Client implements Disposable {
   }
 
   /**
-   * What happens to a request, from its beginning, up to `end`. After a lost connection the stream starts
-   * over, so that facts may come twice. Ends early without an error when `signal` aborts.
+   * Streams all events of a request until `end`. The stream restarts after a lost connection, so events may repeat.
+   * Returns without an error when `signal` aborts.
    */
   async *events(
     requestId: string,
@@ -220,10 +220,7 @@ export class Client implements Disposable {
     }
   }
 
-  /**
-   * Repeats `work` while the daemon cannot be reached, for up to `patienceMs` from the first lost connection on,
-   * however long `work` ran before.
-   */
+  /** Retries `work` while the daemon is unreachable, for up to `patienceMs` after the first lost connection. */
   async #patiently<T>(
     signal: AbortSignal | undefined,
     work: () => Promise<T>,
@@ -244,14 +241,14 @@ export class Client implements Disposable {
     }
   }
 
-  /** The answer with its head; its status is below 400. */
+  /** Sends a request and resolves when the response headers arrive. Throws for a status of 400 or above. */
   async #open(
     path: string,
     options: RequestOptions,
     onSent: () => void = () => undefined,
   ): Promise<IncomingMessage> {
     const { body, contentType, contentRange, method = 'GET' } = options
-    // The daemon would answer a path without a name with the list of all.
+    // With an empty name in the path, the daemon would return the whole collection.
     if (NAMELESS.test(path))
       throw new MeshError('MESH0601', 'the name or id is empty', {
         hints: ['a variable of the shell may have no value'],
@@ -285,7 +282,7 @@ export class Client implements Disposable {
     request.once('response', resolve)
     request.on('error', (error) => reject(signal.aborted ? signal.reason : error))
     if (typeof body === 'function' || (body?.byteLength ?? 0) > PIECE_BYTES) {
-      // An answer that comes before the end of the body (a refusal) wins over the broken pipe that follows it.
+      // An early error response takes precedence over the broken pipe that follows it.
       pipeline(Readable.from(told(piecesOf(body), onSent)), request).catch((error: unknown) => {
         if (!hasCode(error, ...LOST, 'ERR_STREAM_PREMATURE_CLOSE')) reject(error)
       })
@@ -296,10 +293,10 @@ export class Client implements Disposable {
   }
 }
 
-/** The path of one thing, without its name. */
+/** Matches a resource path whose name or id is empty. */
 const NAMELESS = /^\/api\/\w+\/(?:[/?]|$)/
 
-/** A client of the node that the arguments and the environment name. Throws what `findRoute` does. */
+/** Connects to the node selected by the arguments and environment. Throws the errors of `findRoute`. */
 export async function openClient(
   context: Context,
   args: Arguments,
@@ -308,7 +305,7 @@ export async function openClient(
   return new Client(context, await findRoute(context, args), options)
 }
 
-/** A connection that broke, a daemon that is on its way down, or one that is asked too much at the moment. */
+/** Returns whether the error is retryable: a broken connection, or a daemon that is stopping or overloaded. */
 function isLost(error: unknown): boolean {
   if (hasCode(error, ...LOST)) return true
   return error instanceof MeshError && (error.code === 'MESH0108' || error.code === 'MESH0605')
@@ -373,11 +370,11 @@ function parseJson(bytes: Buffer): unknown {
   try {
     return JSON.parse(bytes.toString('utf8'))
   } catch {
-    return undefined // every schema refuses it, with a message that names the request
+    return undefined // schema validation then fails with a message that names the request
   }
 }
 
-/** Undefined for a kind of event that only newer daemons send. */
+/** Parses an event. Returns undefined for an unknown event type from a newer daemon. */
 function parseEvent(line: string): Event | undefined {
   const value = parseJson(Buffer.from(line))
   const parsed = Event.safeParse(value)
@@ -395,7 +392,7 @@ const KNOWN_EVENTS: ReadonlySet<string> = new Set(
   Event.options.map((option) => option.shape.type.value),
 )
 
-/** Whole lines of text, as they come. */
+/** Splits a byte stream into complete, non-empty lines. */
 export async function* linesOf(pieces: AsyncIterable<Uint8Array>): AsyncIterable<string> {
   let rest: Buffer = Buffer.alloc(0)
   for await (const piece of pieces) {
@@ -428,7 +425,7 @@ async function problemOf(response: IncomingMessage, what: string): Promise<Error
   return new ForeignError(code, detail, { where, hints, exit: exitOf(status) })
 }
 
-/** For codes that this version does not know. */
+/** Maps an HTTP status to an exit code, for error codes that this version does not know. */
 function exitOf(status: number): number {
   switch (status) {
     case 401:

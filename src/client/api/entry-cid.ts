@@ -5,14 +5,14 @@ import type { Entry } from '../../wire/core/tree.ts'
 import type { Client } from './client.ts'
 import { orNothing } from './or-nothing.ts'
 
-/** The CID that users see. A symbolic link has none. */
+/** Returns the CID of an entry, or undefined for a symlink. */
 export function entryCid(entry: Entry): string | undefined {
   return entry.kind === 'symlink'
     ? undefined
     : cidOf(entry.digest, entry.kind === 'dir' ? 'object' : 'raw')
 }
 
-/** The entry that a CID stands for: a file without its executable bit, or a directory. Throws MESH0002, MESH0601. */
+/** Resolves a CID to a directory or a non-executable file entry. Throws MESH0002 or MESH0601. */
 export async function entryOfCid(client: Client, text: string): Promise<Entry> {
   const object = parseCid(text)
   if (object === undefined)

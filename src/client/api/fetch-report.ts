@@ -1,11 +1,11 @@
-/** The report that the client of a build has sent. */
+/** Fetches the report that a build's client uploaded. */
 import { isBuild } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Client } from './client.ts'
 import { orNothing } from './or-nothing.ts'
 
-/** Undefined for a request that is no build, or has no report. */
+/** Returns undefined if the request is not a build or has no report. */
 export async function fetchReport(
   client: Client,
   request: RequestView,

@@ -1,4 +1,4 @@
-/** Tells a user who waits for a log that the root, which knows where logs are, cannot be reached. */
+/** Warns a user who is following a log when the root, which locates logs, is unreachable. */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { JobView } from '../../wire/api/api.ts'
@@ -6,7 +6,7 @@ import type { Client } from './client.ts'
 
 const LOOK_MS = 5_000
 
-/** Asks for the job now and then until it is disposed of, and says so once for each absence of the root. */
+/** Polls the job until disposed, and prints one warning per outage of the root. */
 export function tellOfLostRoot(
   { client, clock }: { readonly client: Client; readonly clock: Clock },
   job: string,
@@ -22,13 +22,13 @@ export function tellOfLostRoot(
         await client.json(JobView, `/api/jobs/${encodeURIComponent(job)}`, { signal })
         isTold = false
       } catch (error) {
-        // Other errors are told by the reader of the log.
+        // The log reader reports other errors.
         if (isTold || !hasCode(error, 'MESH0120')) continue
         isTold = true
         say(`${messageOf(error)}; the log may pause until the root is back`)
       }
     }
   }
-  watch().catch(() => undefined) // It ends by the abort.
+  watch().catch(() => undefined) // Rejects when aborted.
   return { [Symbol.dispose]: () => stop.abort() }
 }

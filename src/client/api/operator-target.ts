@@ -10,9 +10,8 @@ export type OperatorTarget =
   | { readonly kind: 'job'; readonly id: string }
 
 /**
- * A request or a job by its id or a prefix of it, a job as REQUEST/NAME, or the newest job of that name, or else the
- * newest request. A text that may be the name of a job and a prefix is refused: the two differ too much to guess. Throws
- * MESH0601, MESH0602.
+ * Resolves an id or id prefix, REQUEST/NAME, or a name (the newest job with that name, else the newest request).
+ * Rejects text that matches both a job name and an id prefix. Throws MESH0601 or MESH0602.
  */
 export async function operatorTarget(client: Client, text: string): Promise<OperatorTarget> {
   if (text.includes('/')) return { kind: 'job', id: (await resolveJob(client, text)).id }

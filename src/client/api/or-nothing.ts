@@ -1,7 +1,7 @@
 /** Turns the daemon's "not found" into undefined, for callers that only test whether a name exists. */
 import { hasCode, MeshError, type ErrorCode } from '../../base/errors.ts'
 
-/** Throws MESH0601 where nothing has the name that is asked for. Several things may have it. */
+/** Awaits a lookup by name and throws MESH0601 if nothing matches. An ambiguous name is not an error. */
 export async function checkKnown(asked: Promise<unknown>): Promise<void> {
   try {
     await asked
@@ -10,7 +10,7 @@ export async function checkKnown(asked: Promise<unknown>): Promise<void> {
   }
 }
 
-/** Undefined where there is no such thing, or where the answer is another of these errors. */
+/** Returns undefined if the lookup fails with "not found" or one of the codes in `others`. */
 export async function orNothing<T>(
   asked: Promise<T>,
   ...others: readonly ErrorCode[]

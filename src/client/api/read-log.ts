@@ -8,24 +8,24 @@ import type { Client } from './client.ts'
 import type { Context } from '../invocation/context.ts'
 
 const RETRY_MS = 250
-/** Lost connections without a byte in between after which reading gives up. A root is back within seconds. */
+/** Maximum number of consecutive reconnects without receiving data. A root recovers within seconds. */
 const RETRIES_MAX = 40
-/** The connection to the daemon, and that of the daemon to the root, which knows where the log is. */
+/** Error codes for a lost connection, either to the daemon or from the daemon to the root. */
 const LOST = ['ECONNRESET', 'EPIPE', 'MESH0505']
 
 export interface LogRequest {
   readonly job: string
-  /** Number or id; absent for the latest attempt. */
+  /** Attempt number or id. Defaults to the latest attempt. */
   readonly attempt?: number | string
   readonly offsetBytes?: number
-  /** Absent for the whole log. */
+  /** Filter for the records. Defaults to the whole log. */
   readonly view?: LogView
   readonly follow: boolean
   readonly signal: AbortSignal
 }
 
 export interface ReadRecord extends LogRecord {
-  /** Where the log goes on after this record; null where only a part of the log is read. */
+  /** Log offset just after this record; null if the log is filtered. */
   readonly endBytes: number | null
 }
 
@@ -52,7 +52,7 @@ export async function* readLog(
       if (!progress.isWithinRecord) return
     } catch (error) {
       if (signal.aborted) return
-      // A root that was not there from the beginning is told of at once.
+      // Fail immediately if the root was unreachable from the start.
       if (!hasCode(error, ...LOST) && !(lost !== undefined && hasCode(error, 'MESH0120')))
         throw error
       lost = error

@@ -1,4 +1,4 @@
-/** The listing of a directory, read from the daemon and checked against its digest. */
+/** Reads a directory listing from the daemon and verifies its digest. */
 import { MeshError } from '../../base/errors.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
@@ -6,7 +6,7 @@ import { cidOf, Hasher } from '../../wire/core/digest.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'
 import { wrongBytes } from './wrong-bytes.ts'
 
-/** With `isTree` all that is in it is brought to the daemon as well. Throws MESH0210, MESH0502. */
+/** Reads a tree. If `isTree` is set, the daemon also prefetches its contents. Throws MESH0210 or MESH0502. */
 export async function readTree(read: ReadBlob, ref: Parameters<ReadBlob>[0]): Promise<Tree> {
   const pieces: Uint8Array[] = []
   const hasher = new Hasher()

@@ -10,7 +10,7 @@ import { orNothing } from './or-nothing.ts'
 const Jobs = z.array(JobView)
 const NAMED_MAX = 10
 
-/** Jobs, the newest first: all of one request, or the first 10,000 of one name or of all. */
+/** Lists jobs, newest first. Returns at most 10,000 unless filtered by request. */
 export async function fetchJobs(
   client: Pick<Client, 'json'>,
   only: { readonly request?: string | undefined; readonly name?: string | undefined } = {},
@@ -24,7 +24,7 @@ export async function fetchJobs(
   if (only.request === undefined) return jobs
   let page = jobs
   for (let last = page[LIST_MAX - 1]; last !== undefined; last = page[LIST_MAX - 1]) {
-    // A name may mean a newer request by now.
+    // Page by request id, because the name may now refer to a newer request.
     query.set('request', last.request)
     query.set('after', last.id)
     page = await ask()
@@ -35,7 +35,7 @@ export async function fetchJobs(
   return jobs
 }
 
-/** The jobs that `text` may mean, at least one, the newest first. Throws MESH0601 for none. */
+/** Returns the jobs that match `text`, newest first. Throws MESH0601 if there are none. */
 export async function resolveJobs(client: Client, text: string): Promise<[JobView, ...JobView[]]> {
   if (text.startsWith('j-') || text.startsWith('a-'))
     return [await client.json(JobView, `/api/jobs/${encodeURIComponent(text)}`)]
@@ -59,7 +59,7 @@ export async function resolveJobs(client: Client, text: string): Promise<[JobVie
   return [first, ...rest]
 }
 
-/** The compile of this object in the newest request that has one. Throws MESH0602 if that has several. */
+/** Finds a compile job by object name in the newest matching request. Throws MESH0602 if the name is ambiguous. */
 async function byShortName(
   client: Client,
   request: string | undefined,
@@ -74,11 +74,11 @@ async function byShortName(
   throw new MeshError('MESH0602', `"${name}" may be any of ${listSome(ids, NAMED_MAX)}`)
 }
 
-/** Whether `text` means a request, whose jobs these are. */
+/** Returns whether `text`, which resolved to the given jobs, names a request rather than a job. */
 export const isRequest = (text: string, [job]: readonly [JobView, ...JobView[]]): boolean =>
   !/^[ja]-|\//.test(text) && job.name !== text && shortName(job.name) !== text
 
-/** The job that `text` means: the newest of that name, or the only one of a request. Throws MESH0602. */
+/** Resolves `text` to the newest job with that name, or to a request's only job. Throws MESH0602 if ambiguous. */
 export async function resolveJob(client: Client, text: string): Promise<JobView> {
   const jobs = await resolveJobs(client, text)
   const [first, ...rest] = jobs

@@ -10,9 +10,9 @@ import { nearestOf } from '../../base/nearest.ts'
 export interface OptionSpec {
   readonly name: string
   readonly short?: string
-  /** Placeholder of its value; an option without one is a flag. */
+  /** Placeholder for the option's value in the help. Absent for a boolean flag. */
   readonly value?: string
-  /** The values that a shell offers for the option, where `value` does not name them: `auto|never`, or `IMAGE`. */
+  /** Shell completions for the value, such as `auto|never` or `IMAGE`, if they do not follow from `value`. */
   readonly completes?: string
   readonly repeatable?: true
   readonly text: string
@@ -22,27 +22,27 @@ export interface OptionSpec {
 
 export interface CommandSpec {
   readonly name: string
-  /** What follows the name in the usage line, after the options. */
+  /** The operands as shown in the usage line. */
   readonly operands: string
   /** The operands for the shell to complete, where the usage line is shortened or says only NAME. */
   readonly completes?: string
   readonly operandsMin: number
   readonly operandsMax: number
-  /** The first operand is a command, and what follows it belongs to that, without `--` between them. */
+  /** Stops option parsing at the first operand, which starts a command line, so that `--` is not needed. */
   readonly isCommand?: true
-  /** All words after the name are operands, also those that look like options, except `--help` alone. */
+  /** Treats all arguments as operands, even if they look like options, except for a lone `--help`. */
   readonly takesAll?: true
-  /** One sentence. */
+  /** One-sentence description for the help. */
   readonly sentence: string
   readonly examples: readonly (readonly [command: string, text: string])[]
   readonly options: readonly OptionSpec[]
   readonly exit: string
   /**
-   * The command reads standard input, or handles the terminal or signals of its process: always, or where it has live
-   * progress. Others may run in a process with others (warm/warm-main.ts).
+   * When the command needs its own process for stdin, the terminal or signals: always, or only for live progress. Other
+   * commands may run in the shared resident process (warm/warm-main.ts).
    */
   readonly process?: 'always' | 'for progress'
-  /** Loads the code only when the command runs: start-up time counts. */
+  /** Loads the implementation lazily, to keep startup fast. */
   readonly load: () => Promise<CommandRun>
 }
 
@@ -64,7 +64,7 @@ export const GLOBAL_OPTIONS: readonly OptionSpec[] = [
 const JSON_OPTION: OptionSpec = { name: 'json', text: 'the result as one line of JSON on stdout' }
 const HELP_OPTION: OptionSpec = { name: 'help', short: 'h', text: 'this text' }
 
-/** All options of a command in the order of its help. */
+/** Returns all options of a command, in the order of its help text. */
 export function optionsOf(spec: CommandSpec): OptionSpec[] {
   const own = spec.options.some(({ name }) => name === 'json')
     ? spec.options
@@ -72,10 +72,10 @@ export function optionsOf(spec: CommandSpec): OptionSpec[] {
   return [...own, HELP_OPTION]
 }
 
-/** The arguments of one call, checked against its options. */
+/** The parsed and validated arguments of one invocation. */
 export class Arguments {
   readonly #values: ReadonlyMap<string, readonly string[]>
-  /** What is no option. */
+  /** Positional arguments. */
   readonly operands: readonly string[]
   readonly #spec: Pick<CommandSpec, 'options'>
 
@@ -89,20 +89,20 @@ export class Arguments {
     this.#spec = spec
   }
 
-  /** Whether the command gives the option a meaning of its own. */
+  /** Returns whether the command itself defines the option, as opposed to inheriting a global option. */
   hasOwn(name: string): boolean {
     return this.#spec.options.some((option) => option.name === name)
   }
 
-  /** The same call with other operands: what is behind a verb. */
+  /** Returns a copy with different operands, such as those after a subcommand. */
   withOperands(operands: readonly string[]): Arguments {
     return new Arguments(this.#values, operands, this.#spec)
   }
-  /** The same call as if `--name value` had been given as well. */
+  /** Returns a copy with `--name value` set. */
   withValue(name: string, value: string): Arguments {
     return new Arguments(new Map([...this.#values, [name, [value]]]), this.operands, this.#spec)
   }
-  /** The same call as if `--name` had not been given. */
+  /** Returns a copy without `--name`. */
   without(name: string): Arguments {
     return new Arguments(
       new Map([...this.#values].filter(([given]) => given !== name)),
@@ -114,20 +114,20 @@ export class Arguments {
   flag(name: string): boolean {
     return this.#values.has(name)
   }
-  /** The last value given. */
+  /** Returns the last value given for the option. */
   text(name: string): string | undefined {
     return this.#values.get(name)?.at(-1)
   }
   all(name: string): readonly string[] {
     return this.#values.get(name) ?? []
   }
-  /** The operand at `index`, which the table of commands guarantees. */
+  /** Returns the operand at `index`, which the command table must declare as required. */
   operand(index: number): string {
     const operand = this.operands[index]
     if (operand === undefined) throw new MeshError('MESH0001', `operand ${index} is missing`)
     return operand
   }
-  /** The value parsed by `parse`; MESH0002 where that gives undefined. */
+  /** Parses the option's value. Throws MESH0002 if `parse` returns undefined. */
   parsed<T>(name: string, parse: (text: string) => T | undefined, expected: string): T | undefined {
     const text = this.text(name)
     if (text === undefined) return undefined
@@ -138,7 +138,7 @@ export class Arguments {
   }
 }
 
-/** Reads `args`, which stand behind the command's name. Throws MESH0002 with the two nearest flags. */
+/** Parses the arguments after the command name. Throws MESH0002, with two suggestions for an unknown flag. */
 export function readArguments(spec: CommandSpec, args: readonly string[]): Arguments {
   const options = [...optionsOf(spec), ...GLOBAL_OPTIONS]
   const wrong = (text: string): MeshError => new MeshError('MESH0002', `mesh ${spec.name}: ${text}`)
@@ -195,7 +195,7 @@ export function readArguments(spec: CommandSpec, args: readonly string[]): Argum
 /** Help texts begin at this column (counted from 0). */
 const OPTION_TEXT_COLUMN = 25
 
-/** The help of one command: at most 24 lines. */
+/** Returns a command's help text, at most 24 lines. */
 export function helpOf(spec: CommandSpec): string[] {
   const examplesWidth = Math.max(...spec.examples.map(([command]) => command.length)) + 2
   return [

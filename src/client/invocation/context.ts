@@ -1,16 +1,16 @@
-/** What a command works with: streams, environment, clock. Built once by main.ts; tests build their own. */
+/** The context of a command: streams, environment and clock. Created by main.ts or by tests. */
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { fold } from '../../base/fold.ts'
 import { displayWidth, type Style } from '../text/style.ts'
 
 export interface Output {
-  /** Writes now; on a slow reader the promise waits until more may be written. */
+  /** Writes immediately. The promise resolves when the stream can accept more data. */
   write(text: string | Uint8Array): Promise<void>
   readonly isTty: boolean
-  /** Of the terminal; undefined where it is none. Changes when the window does. */
+  /** Returns the current terminal width, or undefined if the output is not a terminal. */
   columns(): number | undefined
-  /** Lines of the terminal; undefined where it is none. */
+  /** Returns the current terminal height, or undefined if the output is not a terminal. */
   rows(): number | undefined
   readonly style: Style
   onResize(listener: () => void): void
@@ -25,36 +25,34 @@ export interface Context {
   readonly pid: number
   readonly stdout: Output
   readonly stderr: Output
-  /** Standard input. */
   readonly stdin: NodeJS.ReadStream
-  /** Calls back at each ^C or SIGTERM until removed; meanwhile they do not end the process. */
+  /** Calls `listener` on each Ctrl-C or SIGTERM instead of exiting, until disposed. */
   onInterrupt(listener: () => void): Disposable
   /**
-   * Whether a line that concerns other commands as well is to be told by this one. Undefined where each command has a
-   * process of its own, and nobody knows what the others have told.
+   * Returns whether to print a notice, so that commands in one process do not all repeat it. Undefined if the command
+   * has its own process.
    */
   readonly isDue?: (line: string) => boolean
-  /** Aborts when nobody waits for the command any more, where that does not end its process. */
+  /** Aborts when the caller disconnects, for commands that run in a shared process. */
   readonly gone?: AbortSignal
   /**
-   * Runs a program in the place of this command, with its terminal, its signals and its streams. Gives the exit code,
-   * unless the process has become that program. `held` is disposed of when the program has ended.
+   * Runs a program in place of this command, with the same terminal, signals and streams. Returns the exit code, unless
+   * the process was replaced by exec. Disposes `held` when the program exits.
    */
   become(words: readonly string[], held?: Disposable): Promise<number>
-  /** Ends the process at once. */
+  /** Exits the process immediately. */
   leave(code: number): never
 }
 
-/** One line, or several joined by newlines. */
 export async function printLines(output: Output, lines: readonly string[]): Promise<void> {
   if (lines.length > 0) await output.write(`${lines.join('\n')}\n`)
 }
 
-/** The same for lines in columns, which break between words where a terminal is narrower. */
+/** Prints tabular lines, word-wrapped to the terminal width. */
 export const printFolded = (output: Output, lines: readonly string[]): Promise<void> =>
   printLines(output, fold(lines, output.columns(), displayWidth))
 
-/** The result of `--json`: one line. */
+/** Prints a value as one line of JSON, for `--json`. */
 export function printJson(output: Output, value: unknown): Promise<void> {
   return output.write(`${JSON.stringify(value)}\n`)
 }

@@ -7,7 +7,7 @@ import {
 } from '../../base/error-report.ts'
 import { paint, printable, type Style } from '../text/style.ts'
 
-/** An error of a newer daemon whose code this version does not know; it is shown as it came. */
+/** An error from a newer daemon with a code unknown to this version. It is displayed unchanged. */
 export class ForeignError extends Error {
   override readonly name = 'ForeignError'
   readonly code: string
@@ -32,7 +32,7 @@ export class ForeignError extends Error {
   }
 }
 
-/** Paths come from the command line of the user. */
+/** File system errors count as usage errors, because the paths come from the command line. */
 const FILE_ERRORS: SystemErrors = {
   ENOENT: 'MESH0002',
   EACCES: 'MESH0002',
@@ -51,7 +51,7 @@ export function reportOf(error: unknown): ErrorReport {
   return { code, message, ...(where === undefined ? {} : { where }), hints, exit }
 }
 
-/** For stderr. */
+/** Formats an error for stderr. */
 export function errorLines(report: ErrorReport, style: Style): string[] {
   return baseErrorLines(report, {
     code: (text) => paint(style, 'bad', text),

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Context } from './context.ts'
 
-/** The directory that `variable` names, else `mesh/NAME` in the user's cache directory. Throws MESH0002. */
+/** Returns the directory in the environment variable, else `mesh/NAME` in the user's cache. Throws MESH0002. */
 export function cacheDirectoryOf(
   env: Context['env'],
   { variable, name }: { readonly variable: string; readonly name: string },

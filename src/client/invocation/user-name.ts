@@ -2,7 +2,7 @@
 import { userInfo } from 'node:os'
 import { hasCode } from '../../base/errors.ts'
 
-/** The user's number where there is no name for it, as in many containers. */
+/** Returns the user name, or the numeric uid if there is no name, as in many containers. */
 export function userName(): string {
   try {
     return userInfo().username

@@ -1,4 +1,4 @@
-/** The version of the client, from the package that it is part of. */
+/** Reports the client's version from package.json. */
 import { readFileSync } from 'node:fs'
 import type { Arguments } from './command.ts'
 import { printJson, type Context } from './context.ts'
@@ -11,7 +11,6 @@ export async function version(context: Context, args: Arguments): Promise<number
   return 0
 }
 
-/** package.json lies two directories above both src/cli and dist/cli. */
 export function packageVersion(): string {
   const parsed: unknown = JSON.parse(
     readFileSync(new URL('../../../package.json', import.meta.url), 'utf8'),

@@ -4,19 +4,19 @@ import { nearestOf } from '../../base/nearest.ts'
 import { LIST_MAX } from '../../wire/api/api.ts'
 import type { Arguments } from '../invocation/command.ts'
 
-/** Words for several states at once. */
+/** Aliases that expand to several states. */
 const GROUPS: Readonly<Record<string, readonly string[]>> = {
   active: ['waiting', 'leased', 'running'],
   ended: ['done', 'failed', 'cancelled'],
 }
 
-/** States that tables show and the owner does not know, with those that it has for them. */
+/** Maps display-only states to the states that the coordinator knows. */
 const SHOWN: Readonly<Record<string, readonly string[]>> = {
   held: ['waiting', 'running'],
   cached: ['done'],
 }
 
-/** `?…` for the filters that were given; throws MESH0002 for a state that there is not. */
+/** Returns the query string for the filter options. Throws MESH0002 for an unknown state. */
 export function filterQuery(args: Arguments, states: readonly string[]): string {
   const query = new URLSearchParams()
   const asked = statesOf(args, states)
@@ -27,13 +27,13 @@ export function filterQuery(args: Arguments, states: readonly string[]): string 
     if (value !== undefined) query.set(name, value)
   }
   const limit = limitOf(args)
-  // What is counted is what `askedRows` leaves.
+  // Display-only states are filtered by `askedRows`, so the limit must be applied there instead.
   if (limit !== undefined && !asked?.some((state) => Object.hasOwn(SHOWN, state)))
     query.set('limit', String(limit))
   return query.size === 0 ? '' : `?${query.toString()}`
 }
 
-/** Of the rows that the owner gave for `filterQuery` those that were asked for, by the word that the table has for each. */
+/** Filters the coordinator's rows by their actual or displayed state, and applies `--limit`. */
 export function askedRows<R extends { readonly state: string }>(
   args: Arguments,
   states: readonly string[],
@@ -45,13 +45,12 @@ export function askedRows<R extends { readonly state: string }>(
     .slice(0, limitOf(args))
 }
 
-/** The node that `mesh jobs --node NAME` is about. A URL is the place that is asked, as for commands without the filter. */
+/** Returns the filter of `mesh jobs --node NAME`. A URL is not a filter: it selects the node to connect to. */
 export function nodeFilterOf(args: Arguments): string | undefined {
   const text = args.hasOwn('node') ? args.text('node') : undefined
   return text?.includes('://') === true ? undefined : text
 }
 
-/** How many rows were asked for. */
 function limitOf(args: Arguments): number | undefined {
   return args.parsed('limit', parseLimit, `a number from 1 to ${LIST_MAX}`)
 }

@@ -7,10 +7,7 @@ import type { Arguments } from '../invocation/command.ts'
 /** Whether the point in time is in the past or in the future. */
 export type Side = 'past' | 'future'
 
-/**
- * How far in the future a time may be that must be past: the clock of the machine that recorded it may be ahead of this
- * one.
- */
+/** Tolerated clock skew: a past time taken from another machine may be this far ahead of the local clock. */
 const CLOCKS_APART_MS = 5 * 60_000
 
 type Read = { readonly atWallMs: number } | { readonly problem: string }
@@ -25,7 +22,7 @@ const EXPECTED: Readonly<Record<Side, string>> = {
     'expected how long, such as 90m, or a moment such as 18:00, 2026-12-01 or "2026-12-01 18:00"',
 }
 
-/** A time of day without a date is the nearest one on that side of now; a date without a time is its midnight. */
+/** Parses a time or duration. A bare time of day means its nearest occurrence on `side`; a bare date means midnight. */
 export function readMoment(text: string, nowWallMs: number, side: Side): Read {
   const words = text.trim().replaceAll(/\s+/g, ' ')
   const direction = side === 'past' ? -1 : 1
@@ -73,7 +70,7 @@ export function readMoment(text: string, nowWallMs: number, side: Side): Read {
   return onSide(atWallMs, nowWallMs, side)
 }
 
-/** `6pm` as `18:00`; any other text as it is. */
+/** Converts 12-hour times (`6pm` to `18:00`) and leaves other text unchanged. */
 function withoutHalfDay(text: string): string {
   const minute = /[ap]m$/i.test(text) ? parseClock(text) : undefined
   return minute === undefined ? text : clockText(minute)
@@ -93,7 +90,7 @@ function offsetMs(zone: string): number {
   return (sign === '-' ? -1 : 1) * (Number(hours ?? 0) * 60 + Number(minutes ?? 0)) * 60_000
 }
 
-/** The point in time that the option `--name` gives, in ms since the epoch. Throws MESH0002. */
+/** Parses option `--name` as a time in ms since the epoch. Throws MESH0002. */
 export function momentOption(
   args: Arguments,
   name: string,
@@ -111,23 +108,23 @@ const two = (value: number | string): string => String(value).padStart(2, '0')
 const dateOf = (at: Date): string =>
   `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())}`
 
-/** The time as `14:00:05`. */
+/** Formats a time as `14:00:05`. */
 export function timeOfDay(wallMs: number): string {
   const at = new Date(wallMs)
   return [at.getHours(), at.getMinutes(), at.getSeconds()].map(two).join(':')
 }
 
-/** The time as `2026-12-01 14:00`, or with seconds as `2026-12-01 14:00:05`. */
+/** Formats a time as `2026-12-01 14:00`, optionally with seconds. */
 export const dateTime = (wallMs: number, { hasSeconds = false } = {}): string =>
   `${dateOf(new Date(wallMs))} ${timeOfDay(wallMs).slice(0, hasSeconds ? 8 : 5)}`
 
-/** The time zone as `CET`, `UTC` or `GMT+5:30`. */
+/** Returns the time zone name, such as `CET`, `UTC` or `GMT+5:30`. */
 export const zoneAt = (wallMs: number): string =>
   new Intl.DateTimeFormat('en-GB', { timeZoneName: 'short' })
     .formatToParts(wallMs)
     .find(({ type }) => type === 'timeZoneName')?.value ?? ''
 
-/** The time as `18:00 CET`, with the date if that is not today. */
+/** Formats a time as `18:00 CET`, with the date unless it is today. */
 export function momentText(wallMs: number, nowWallMs: number): string {
   const text = dateTime(wallMs)
   const isToday = dateOf(new Date(wallMs)) === dateOf(new Date(nowWallMs))

@@ -1,7 +1,7 @@
 /** Normalizes a node selector that a user typed: `system=amd64` becomes `system=x86_64-linux`. */
 import { systemNamed } from '../../wire/core/systems.ts'
 
-/** Terms that do not name a system, patterns among them, stay as they are. */
+/** Replaces system aliases with canonical names. Other terms, including patterns, are unchanged. */
 export const nodeSelector = (text: string): string =>
   text.replaceAll(
     /(^|,)(\s*system\s*=)([^,]+)/g,

@@ -13,7 +13,7 @@ export interface VotePair {
   readonly second: Vote
 }
 
-/** The first build, and the first that is not like it; undefined when one of the two failed. */
+/** Returns the first build and the first build whose outputs differ from it. Undefined if any build failed. */
 export function differingPair({ votes }: JobDiff): VotePair | undefined {
   const [first, ...others] = votes
   if (first === undefined || !isBuilt(first)) return undefined
@@ -28,11 +28,11 @@ const isBuilt = (vote: JobDiff['votes'][number]): vote is Vote => vote.outputs !
 const sorted = (outputs: Outputs): [string, Entry][] =>
   Object.entries(outputs).toSorted(([a], [b]) => (a < b ? -1 : 1))
 
-/** Reads what it takes by way of the daemon. */
+/** Compares the outputs of two builds, reading blobs through the daemon. */
 export function compareDiff(client: Client, { first, second }: VotePair): Promise<Comparison> {
   const roots = new Set<Entry>([...Object.values(first.outputs), ...Object.values(second.outputs)])
   const reader: Reader = {
-    // Who has a tree is known, and not who has what is in it: that comes along with it.
+    // Only the locations of root trees are indexed, so fetch their contents along with them.
     tree: (entry) => readTree(client.blob, { ...entry, isTree: roots.has(entry) }),
     async bytes(entry) {
       const pieces: Uint8Array[] = []

@@ -4,26 +4,26 @@
  */
 import { compareNames, sameEntry, type Entry, type Tree } from '../../wire/core/tree.ts'
 
-/** Differing paths that are told; the others are counted. */
+/** Maximum number of differing paths to list; the rest are only counted. */
 export const DIFFERENCES_SHOWN_MAX = 20
-/** Differing paths that are counted; there may be more. */
+/** The comparison stops after this many differing paths. */
 const DIFFERENCES_MAX = 100_000
 /** Files up to this size are compared byte by byte. */
 const BYTES_COMPARED_MAX = 4 * 1024 * 1024
-/** Bytes shown of each file, from the first that differs on. */
+/** Number of bytes shown from each file, starting at the first difference. */
 const BYTES_SHOWN = 16
 
 export type Outputs = Readonly<Record<string, Entry>>
 
 export interface Difference {
   readonly output: string
-  /** Below the output; empty for the output itself. */
+  /** Path relative to the output; empty for the output itself. */
   readonly path: string
-  /** `kind`: a file, a directory, a link. `mode`: whether it may be executed. */
+  /** The type of difference. `kind` is the file type, and `mode` is the executable bit. */
   readonly what: 'only-first' | 'only-second' | 'kind' | 'bytes' | 'mode' | 'target'
   readonly first: Entry | undefined
   readonly second: Entry | undefined
-  /** Where the bytes of two small files begin to differ, and how each goes on, in hex. */
+  /** Offset of the first difference between two small files, and each file's bytes at that offset in hex. */
   readonly bytes?: {
     readonly offset: number
     readonly first: string
@@ -32,15 +32,14 @@ export interface Difference {
 }
 
 export interface Comparison {
-  /** The first DIFFERENCES_SHOWN_MAX, by output and path. */
+  /** The first DIFFERENCES_SHOWN_MAX differences, sorted by output and path. */
   readonly differences: readonly Difference[]
   readonly count: number
 }
 
 export interface Reader {
-  /** The listing of a directory. */
   tree(entry: Extract<Entry, { kind: 'dir' }>): Promise<Tree>
-  /** All bytes of a file, at most BYTES_COMPARED_MAX of them. */
+  /** Reads a whole file of at most BYTES_COMPARED_MAX bytes. */
   bytes(entry: Extract<Entry, { kind: 'file' }>): Promise<Uint8Array>
 }
 
@@ -59,7 +58,7 @@ export async function compareOutputs(
   let count = 0
   const names = [...new Set([...Object.keys(first), ...Object.keys(second)])]
   for (const output of names.toSorted(compareNames)) {
-    // Last first, so that paths come in their order.
+    // Children are pushed on this stack in reverse, so that paths are visited in sorted order.
     const open: Pair[] = [{ path: '', first: first[output], second: second[output] }]
     for (let pair = open.pop(); pair !== undefined; pair = open.pop()) {
       const what = differenceOf(pair)
@@ -78,7 +77,7 @@ export async function compareOutputs(
   return { differences, count }
 }
 
-/** Undefined for entries that are alike; `inside` for two directories. */
+/** Classifies a difference. Returns undefined for equal entries and `inside` for two different directories. */
 function differenceOf({ first, second }: Pair): Difference['what'] | 'inside' | undefined {
   if (first === undefined) return second === undefined ? undefined : 'only-second'
   if (second === undefined) return 'only-first'
@@ -94,7 +93,7 @@ function differenceOf({ first, second }: Pair): Difference['what'] | 'inside' | 
   }
 }
 
-/** What two directories hold, by name. */
+/** Pairs the children of two directories by name. */
 async function below(reader: Reader, { path, first, second }: Pair): Promise<Pair[]> {
   if (first?.kind !== 'dir' || second?.kind !== 'dir') return []
   const [a, b] = await Promise.all([reader.tree(first), reader.tree(second)])

@@ -1,10 +1,9 @@
 /**
- * A directory that any web server turns into a mirror: `cas/sha256/ab/<hex>` for blobs with everything
- * below trees, `<hex>.chunks` beside big ones, `ac/<hex>` for signed results.
+ * Exports a directory that any web server can serve as a mirror: `cas/sha256/ab/<hex>` for blobs, including the
+ * contents of trees, `<hex>.chunks` next to large blobs, and `ac/<hex>` for signed results.
  *
- * Each file appears whole, with the right sha256, or not at all, so that a server may serve the directory
- * meanwhile. A file that is there already is checked and kept, so repeating an export completes one that broke off,
- * and repairs damaged files.
+ * Files are verified and written atomically, so the directory can be served during an export. Existing files are
+ * verified and kept, so repeating an export resumes it and repairs corrupt files.
  */
 import { createReadStream, existsSync } from 'node:fs'
 import { chmod, lstat, open, readdir, readFile, rename, rm } from 'node:fs/promises'
@@ -42,21 +41,21 @@ import { fetchJobs } from '../api/resolve-job.ts'
 import { wrongBytes } from '../api/wrong-bytes.ts'
 
 const BLOBS_AT_ONCE = 8
-/** Different blobs of one export; each is a small object in memory. */
+/** Maximum number of distinct blobs per export, to bound memory use. */
 const BLOBS_MAX = 2_000_000
 const RESULT_BYTES_MAX = 1024 * 1024
-/** Web servers run as somebody else. */
+/** World-readable, because web servers run as another user. */
 const FILE_MODE = 0o644
-/** Files in the making lie in a directory of this name; one that is older than a day was left behind. */
+/** Name prefix of temporary directories. They count as abandoned after a day. */
 const TEMPORARY = '.mesh-export-'
 const LEFT_BEHIND_MS = 24 * 3600_000
-/** How often progress is told: on a terminal, and elsewhere. */
+/** Interval between progress updates, with and without a terminal. */
 const PROGRESS_MS = { tty: 200, plain: 10_000 } as const
 
 export interface Exported {
   readonly blobs: { readonly written: number; readonly present: number; readonly bytes: number }
   readonly chunkLists: number
-  /** Of jobs that ran; those that this daemon does not have are absent. */
+  /** Counts of signed job results. `absent` counts results that the daemon does not have. */
   readonly results: { readonly written: number; readonly absent: number }
 }
 
@@ -65,7 +64,7 @@ interface Deps {
   readonly client: Client
 }
 
-/** Throws MESH0502 for wrong bytes, MESH0503 for a full disk, MESH0601 for what there is not. */
+/** Throws MESH0502 for a digest mismatch, MESH0503 for a full disk, and MESH0601 for an unknown name. */
 export async function exportMirror(
   deps: Deps,
   directory: string,
@@ -113,12 +112,12 @@ async function pinned(client: Client): Promise<Entry[]> {
   )
 }
 
-/** Of exports that were killed. */
+/** Removes the temporary directories of killed exports. */
 async function removeLeftBehind(directory: string, clock: Clock): Promise<void> {
   for (const name of await readdir(directory)) {
     if (!name.startsWith(TEMPORARY)) continue
     const path = join(directory, name)
-    const stat = await lstat(path).catch(() => undefined) // another export removes its own
+    const stat = await lstat(path).catch(() => undefined) // a concurrent export may have removed it
     if (stat !== undefined && stat.mtimeMs < clock.wallMs() - LEFT_BEHIND_MS)
       await rm(path, { recursive: true, force: true })
   }
@@ -128,7 +127,7 @@ class Export {
   readonly #deps: Deps
   readonly #directory: string
   readonly #temporary: string
-  /** By kind and digest: a file may have the bytes of a listing. */
+  /** Visited entries, keyed by kind and digest because a file may have the same bytes as a tree. */
   readonly #seen = new Set<string>()
   readonly #blobs = { written: 0, present: 0, bytes: 0 }
   readonly #results = { written: 0, absent: 0 }
@@ -147,7 +146,7 @@ class Export {
     return { blobs: this.#blobs, chunkLists: this.#chunkLists, results: this.#results }
   }
 
-  /** What a CID names, or the outputs of a request, whose results are written at once. */
+  /** Resolves a CID or a request to the entries to export. Also writes a request's signed results. */
   async rootsOf(name: string): Promise<Entry[]> {
     const { client } = this.#deps
     if (parseCid(name) !== undefined) return [await entryOfCid(client, name)]
@@ -158,7 +157,7 @@ class Export {
     return entries
   }
 
-  /** Level by level, each blob once. */
+  /** Exports the entries breadth-first, writing each blob once. */
   async write(roots: readonly Entry[]): Promise<void> {
     let level = this.#unseen(roots)
     for (let depth = 0; level.length > 0; depth++) {
@@ -186,7 +185,7 @@ class Export {
     })
   }
 
-  /** Gives what is below a directory. */
+  /** Writes one entry and returns its children. */
   async #writeEntry(entry: Entry, isRoot: boolean): Promise<readonly Entry[]> {
     const blob = blobOf(entry)
     if (blob === undefined) return []
@@ -218,7 +217,7 @@ class Export {
         return bytes
       }
     }
-    // The daemon brings all that is below the root at once.
+    // For a root tree, the daemon prefetches all contents.
     const source = this.#deps.client.blob({ ...ref, isTree: isRoot })
     const bytes = await collectBytes(source, ref.size)
     if (sha256(bytes) !== ref.digest) throw wrongBytes(ref.digest)
@@ -237,7 +236,7 @@ class Export {
     this.#blobs.bytes += bytes
   }
 
-  /** A hint for clients that have another version of the blob; made by the daemon, if it makes any. */
+  /** Writes the blob's chunk list, if the daemon provides one, for clients that have another version of the blob. */
   async #writeChunkList(ref: BlobRef, path: string): Promise<void> {
     const bytes = await this.#find(`/cas/${ref.digest}.chunks`, OBJECT_BYTES_MAX)
     if (bytes === undefined || (await holds(path, refOfBytes(bytes)))) return
@@ -251,7 +250,7 @@ class Export {
     this.#chunkLists++
   }
 
-  /** Of the attempts of a job that gave one, and the stored one that it took. Both signatures are checked: a result is a claim. */
+  /** Writes the results of a job's successful attempts or cache hit, after verifying both signatures. */
   async #writeResults(job: JobView): Promise<void> {
     const built = job.attempts.flatMap(({ action, state }) => (state === 'done' ? [action] : []))
     for (const action of new Set(built.concat(job.action ?? []))) {
@@ -280,7 +279,7 @@ class Export {
     }
   }
 
-  /** Writes beside, and gives the file its name when all of it is there. */
+  /** Writes a file atomically through a temporary file. */
   async #publish(
     path: string,
     pieces: Iterable<Uint8Array> | AsyncIterable<Uint8Array>,
@@ -292,7 +291,7 @@ class Export {
     } finally {
       await file.close()
     }
-    await chmod(beside, FILE_MODE) // whatever the umask made of it
+    await chmod(beside, FILE_MODE) // override the umask
     await makeReadable(dirname(path))
     await rename(beside, path)
   }
@@ -308,7 +307,7 @@ class Export {
   }
 }
 
-/** Whether the file has the bytes of the blob. */
+/** Returns whether the file's contents match the blob. */
 async function holds(path: string, { digest, size }: BlobRef): Promise<boolean> {
   if (!(await isThere(path, size))) return false
   const hasher = new Hasher()
@@ -317,7 +316,7 @@ async function holds(path: string, { digest, size }: BlobRef): Promise<boolean> 
   return hasher.digest() === digest
 }
 
-/** A regular file of that size. */
+/** Returns whether `path` is a regular file of the given size. */
 async function isThere(path: string, sizeBytes: number): Promise<boolean> {
   try {
     const stat = await lstat(path)
@@ -328,7 +327,7 @@ async function isThere(path: string, sizeBytes: number): Promise<boolean> {
   }
 }
 
-/** Makes a directory and those above it, for the user of a web server too, whatever the umask is. */
+/** Creates a directory and its parents, world-readable regardless of the umask. */
 async function makeReadable(path: string): Promise<void> {
   if (existsSync(path)) return
   await makeReadable(dirname(path))

@@ -20,24 +20,24 @@ export const MARKER_FILE = '.mesh-outputs.json'
 const MARKER_BYTES_MAX = 64 * 1024 * 1024
 /** How long another submit may take to write its outputs into the same directory. */
 const OTHER_WRITER_MS = 10 * 60_000
-/** By name, what a submit wrote there; while one writes, both what was and what comes. */
+/** The marker file: the entry written under each name. During a write it lists both the old and the new entry. */
 const Marker = z.object({
   v: z.literal(1),
   outputs: z.record(z.string(), z.array(EntryJson).max(2)),
 })
 type Written = Map<string, Entry[]>
 
-/** One output under its name in the directory. */
+/** An output and its file name in the output directory. */
 export interface OutputPlace {
   readonly name: string
   readonly entry: Entry
 }
 
-/** The name of an output: `DERIVATION` for its `out`, `DERIVATION.OUTPUT` for others. */
+/** Returns an output's file name: `DERIVATION` for `out`, otherwise `DERIVATION.OUTPUT`. */
 export const placeName = (derivation: string, output: string): string =>
   output === 'out' ? derivation : `${derivation}.${output}`
 
-/** Where each output goes. Throws MESH0210 for a name that could lead elsewhere. */
+/** Assigns a file name to each output. Throws MESH0210 for a name that could escape the directory. */
 export function outputPlaces(
   outputs: Readonly<Record<string, Readonly<Record<string, Entry>>>>,
 ): OutputPlace[] {
@@ -53,11 +53,9 @@ export function outputPlaces(
   )
 }
 
-/**
- * Refuses with MESH0209 a directory to which nothing can be written, or which cannot be made. Cheap: before the build.
- */
+/** Throws MESH0209 if the directory cannot be created or written. Cheap enough to call before the build. */
 export async function checkWritable(directory: string): Promise<void> {
-  // The nearest one that is there: the others are made in it.
+  // Find the nearest existing ancestor, in which missing directories would be created.
   let at = directory
   while (!exists(at) && dirname(at) !== at) at = dirname(at)
   const reason = await whyNotWritable(at)
@@ -83,10 +81,10 @@ async function whyNotWritable(path: string): Promise<string | undefined> {
   }
 }
 
-/** Refuses with MESH0209 a directory in which one of `names` is something that no submit wrote. Cheap: before the build. */
+/** Throws MESH0209 if any of `names` exists but was not written by `mesh submit`. Called before the build. */
 export async function checkPlaces(directory: string, names: readonly string[]): Promise<void> {
   await checkWritable(directory)
-  // In this order: another submit writes the marker before its outputs.
+  // Check the files before reading the marker, because a concurrent submit writes the marker first.
   const taken = names.filter((name) => exists(join(directory, name)))
   const written = await readMarker(directory)
   const foreign = taken.find((name) => !written.has(name))
@@ -95,8 +93,8 @@ export async function checkPlaces(directory: string, names: readonly string[]): 
 }
 
 /**
- * Lays the outputs out beside their places, then swaps them in; what is there with the same content stays
- * untouched. Killed at any moment, the next submit may still replace what is there. Submits take turns.
+ * Materializes the outputs under temporary names and renames them into place, skipping unchanged outputs. After a crash
+ * at any point, the next submit can still replace the files. A lock serializes concurrent submits.
  */
 export async function writePlaces(
   {
@@ -154,7 +152,7 @@ export async function writePlaces(
   }
 }
 
-/** What is at `path`, if anything. Throws MESH0209 for what no submit wrote, or what was changed since. */
+/** Hashes the existing output at `path`, if any. Throws MESH0209 if it was modified or not written by a submit. */
 async function readPlace(
   path: string,
   before: readonly Entry[] | undefined,
@@ -201,7 +199,7 @@ function parseJson(bytes: Buffer): unknown {
   try {
     return JSON.parse(bytes.toString('utf8'))
   } catch {
-    return undefined // the caller refuses it by name
+    return undefined // the caller reports the invalid file
   }
 }
 
@@ -209,7 +207,7 @@ function exists(path: string): boolean {
   try {
     return lstatSync(path, { throwIfNoEntry: false }) !== undefined
   } catch (error) {
-    // Something above it is a file.
+    // A parent path component is a file.
     if (hasCode(error, 'ENOTDIR')) return false
     throw error
   }

@@ -6,7 +6,7 @@ import { makeDirectories } from '../../io/fs/make-directories.ts'
 import type { Context } from '../invocation/context.ts'
 import { checkWritable } from './output-place.ts'
 
-/** Directories that are missing on the way are made. Undefined for `-`, which is stdout. Throws MESH0209. */
+/** Writes the file, creating parent directories. Writes `-` to stdout and returns undefined. Throws MESH0209. */
 export async function writeResult(
   { cwd, stdout }: Pick<Context, 'cwd' | 'stdout'>,
   name: string,

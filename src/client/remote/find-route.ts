@@ -25,7 +25,7 @@ const VARIABLES = [
   { name: 'MESH_DATA', kind: 'here' },
 ] as const
 
-/** Throws MESH0101 and MESH0102, and for a node elsewhere what `MemberRoute.open` does. */
+/** Throws MESH0101 or MESH0102, or the errors of `MemberRoute.open` for a remote node. */
 export async function findRoute(context: Context, args: Arguments): Promise<Route> {
   const { env } = context
   const flag = FLAGS.find(
@@ -57,7 +57,7 @@ export async function findRoute(context: Context, args: Arguments): Promise<Rout
   }
 }
 
-/** No daemon runs here, or it is not for this user. */
+/** Error codes for a local daemon that is not running or not accessible to this user. */
 const NONE_HERE: readonly string[] = ['MESH0101', 'MESH0102']
 
 async function found(context: Context, args: Arguments): Promise<Route> {
@@ -71,7 +71,7 @@ async function found(context: Context, args: Arguments): Promise<Route> {
   }
 }
 
-/** Undefined: where the login was. Loaded late: most questions stay on this machine. */
+/** Connects to a remote node, by default the login's. Imports lazily, since most commands use the local daemon. */
 async function elsewhere(context: Context, url: URL | undefined): Promise<Route> {
   const [{ findMember }, { MemberRoute }] = await Promise.all([
     import('./member.ts'),

@@ -17,18 +17,18 @@ import type { Context } from '../invocation/context.ts'
 import { userName } from '../invocation/user-name.ts'
 
 const NODE_FILE_BYTES_MAX = 64 * 1024
-/** The data directory of a daemon of the system. */
+/** Data directory of a system-wide daemon. */
 const SYSTEM_DATA = '/var/lib/mesh'
-/** Where such a daemon usually shares a socket with a group. */
+/** Usual path of the socket that a system-wide daemon shares with a Unix group. */
 const SHARED_SOCKET = '/run/mesh/node.sock'
 
-/** A daemon takes some seconds to start, on a slow machine. */
+/** How long to wait for a daemon that is starting. */
 const START_MS = 15_000
 const LOOK_MS = 100
 
 type Place = Pick<Context, 'clock' | 'env' | 'cwd'>
 
-/** One place, and why no daemon was found there. */
+/** A path that was tried, and why no daemon was found there. */
 interface Attempt {
   readonly place: string
   readonly problem: string
@@ -36,13 +36,13 @@ interface Attempt {
   readonly isStarting?: boolean
 }
 
-/** The socket of a daemon, and the connection that showed it to listen. */
+/** A daemon's socket path and an open connection to it. */
 export interface Reached {
   readonly path: string
   readonly connection: Socket
 }
 
-/** The path of a socket that accepts connections. Throws what `reachSocket` does. */
+/** Returns the path of a listening daemon socket. Throws the errors of `reachSocket`. */
 export async function findSocket(...where: Parameters<typeof reachSocket>): Promise<string> {
   const { path, connection } = await reachSocket(...where)
   connection.destroy()
@@ -50,8 +50,8 @@ export async function findSocket(...where: Parameters<typeof reachSocket>): Prom
 }
 
 /**
- * A daemon that is starting is waited for. Throws MESH0101, or MESH0102 where one may not be used. `shared` is another
- * place for tests.
+ * Connects to the local daemon, waiting if it is starting. Throws MESH0101, or MESH0102 if access is denied. Tests
+ * override `shared`.
  */
 export async function reachSocket(
   context: Place,
@@ -75,7 +75,7 @@ async function lookForSocket(
 ): Promise<Reached | readonly Attempt[]> {
   const attempts: Attempt[] = []
   for (const candidate of places) {
-    // A shared socket gives fewer rights than the one that a daemon of this user is about to have, and may be open sooner.
+    // Wait for the user's starting daemon: the shared socket may open sooner, but grants fewer permissions.
     if (candidate.kind === 'socket' && !isLast && attempts.some(({ isStarting }) => isStarting))
       break
     const socket =
@@ -116,7 +116,7 @@ function candidates(
   ]
 }
 
-/** The socket that node.json of a data directory names; undefined with a further attempt where there is none. */
+/** Reads the socket path from a data directory's node.json. On failure, appends the reason to `attempts`. */
 async function socketOf(directory: string, attempts: Attempt[]): Promise<string | undefined> {
   const place = join(directory, NODE_FILE)
   let bytes: Buffer
@@ -153,7 +153,7 @@ async function socketOf(directory: string, attempts: Attempt[]): Promise<string 
   return socket
 }
 
-/** Undefined where the directory has no node.json that this user can read. */
+/** Reads a data directory's node.json. Returns undefined if it is missing, unreadable or invalid. */
 export async function findNodeFile(directory: string): Promise<NodeFile | undefined> {
   return readFile(join(directory, NODE_FILE)).then(parseNodeFile, () => undefined)
 }
@@ -161,7 +161,7 @@ export async function findNodeFile(directory: string): Promise<NodeFile | undefi
 const parseNodeFile = (bytes: Buffer): NodeFile | undefined =>
   NodeFile.safeParse(bytes.length > NODE_FILE_BYTES_MAX ? undefined : parseJson(bytes)).data
 
-/** The process that has taken the data directory, and has not written node.json yet. */
+/** Returns the pid of the live process that holds the data directory's lock. */
 async function lockHolder(directory: string): Promise<number | undefined> {
   const text = await readFile(join(directory, LOCK_FILE)).catch(() => undefined)
   const holder = z.object({ pid: z.int().min(1) }).safeParse(text && parseJson(text)).data
@@ -172,11 +172,11 @@ function parseJson(bytes: Buffer): unknown {
   try {
     return JSON.parse(bytes.toString('utf8'))
   } catch {
-    return undefined // the caller says what is wrong with anything that is no node.json
+    return undefined // the caller reports the invalid node.json
   }
 }
 
-/** A connection, or why there is none. */
+/** Connects to a socket. Resolves to the error on failure. */
 function probe(path: string): Promise<Socket | Error> {
   return new Promise((done) => {
     const socket = connect(path, () => done(socket))

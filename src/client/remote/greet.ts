@@ -1,4 +1,4 @@
-/** The first words with a node over HTTPS: they prove whose certificate the server shows, and make a member. */
+/** The handshake with a node over HTTPS. It ties the TLS certificate to a node identity and enrolls new members. */
 import { request as httpRequest, type IncomingMessage } from 'node:http'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
@@ -22,13 +22,13 @@ import { WORK_VERSION } from '../../wire/work/work-messages.ts'
 import { packageVersion } from '../invocation/version.ts'
 import type { TlsAgent } from './tls-agent.ts'
 
-/** How a person gets in. */
+/** Hints that explain how to log in. */
 export const TOKEN_HINTS = [
   'an operator makes a token: mesh token create --role client',
   'then here: mesh login TOKEN   (or set MESH_TOKEN)',
 ]
 
-/** A reverse proxy with a certificate of its own, as for the dashboard, is somebody in between. */
+/** Hint for a reverse proxy that terminates TLS, which the handshake treats as a man in the middle. */
 export const THROUGH_PROXIES =
   'a reverse proxy has to pass TLS on as it is; take the address of the node itself'
 
@@ -40,12 +40,12 @@ interface Talk {
 }
 
 /**
- * A certificate for the secret of a token. The server proves that it is the root of the token before it gets that.
- * Throws MESH0112 for another one, and what the root refuses with.
+ * Exchanges a join token for a certificate. Sends the secret only after the server proves that it is the token's root.
+ * Throws MESH0112 for any other server, or the root's error.
  */
 export async function join(talk: Talk, token: JoinToken, name: string): Promise<Joined> {
   const { host } = talk.url
-  // Nobody is refused for saying nothing of itself, but the refusal is signed.
+  // An anonymous handshake is rejected, but the signed rejection identifies the server.
   const { speaker } = await greet(talk, {})
   if (speaker !== token.root)
     throw new MeshError(
@@ -63,8 +63,8 @@ export async function join(talk: Talk, token: JoinToken, name: string): Promise<
 }
 
 /**
- * Returns the roots if the server is the leader of several. Throws MESH0112 where it is no node of this mesh, and what it
- * refuses with.
+ * Performs the handshake as a member. Returns the list of roots if the server is their leader. Throws MESH0112 if the
+ * server is not a node of this mesh, or the server's error.
  */
 export async function meet(
   talk: Talk,
@@ -85,7 +85,7 @@ export async function meet(
   return answer.type === 'welcome' ? answer.roots : undefined
 }
 
-/** To whom it has revoked a node names the command by which machines join again, which is not for members without a daemon. */
+/** Converts a rejection to an error. Drops the server's hints on rejoining, which apply only to daemons. */
 function refused(
   answer: Extract<GreetingAnswer, { readonly type: 'refused' }>,
   host: string,

@@ -1,7 +1,4 @@
-/**
- * What a member without a daemon keeps: the key that it signs with, its certificate, and where it asks. One file
- * that only its user can read.
- */
+/** The login file of a member without a daemon: signing key, certificate and node URL. Readable only by its owner. */
 import { rm } from 'node:fs/promises'
 import { homedir } from 'node:os'
 import { isAbsolute, join } from 'node:path'
@@ -17,9 +14,9 @@ const FILE = 'login'
 
 export const Login = z.object({
   v: z.literal(1),
-  /** Base URL of the node that is asked. */
+  /** Base URL of the node to connect to. */
   url: z.url({ protocol: /^https$/ }),
-  /** Base URLs of all roots, where that node is one of several. */
+  /** Base URLs of all roots, if `url` is one of several roots. */
   roots: z
     .array(z.url({ protocol: /^https$/ }))
     .max(4 * ROOTS_MAX)
@@ -30,7 +27,7 @@ export const Login = z.object({
 })
 export type Login = z.infer<typeof Login>
 
-/** Throws MESH0104 where others may read it, MESH0210 for a damaged one. */
+/** Reads the login, if any. Throws MESH0104 if other users can read the file, or MESH0210 if it is corrupt. */
 export async function readLogin(env: Context['env']): Promise<Login | undefined> {
   const bytes = readPrivate(loginPath(env))
   return bytes && decodeObject(Login, bytes, `the login in ${loginPath(env)}`)
@@ -50,6 +47,6 @@ export const loginPath = (env: Context['env']): string => join(directoryOf(env),
 function directoryOf(env: Context['env']): string {
   const xdg = env['XDG_CONFIG_HOME']
   const config = xdg && isAbsolute(xdg) ? xdg : join(env['HOME'] || homedir(), '.config')
-  // Not the directory of a daemon's configuration, which others may read.
+  // Use a subdirectory, because the daemon's configuration directory may be readable by other users.
   return join(config, 'mesh', 'private')
 }

@@ -25,8 +25,8 @@ export interface Meeting {
 }
 
 /**
- * Greets all of these nodes at once, and keeps the first one whose answer `fits`. Throws the refusal of one that answers,
- * else the error of the first one.
+ * Connects to all URLs in parallel and keeps the first node accepted by `fits`. If all fail, throws a node's rejection
+ * if there is one, otherwise the first error.
  */
 export async function meetFirst(
   visitor: Visitor,
@@ -56,7 +56,7 @@ export async function meetFirst(
   }
 }
 
-/** Says where nobody answered, or somebody who is no node. */
+/** Converts network and TLS errors to MESH0120 with the node's address. Returns other errors unchanged. */
 export function unreachable(error: unknown, url: URL): unknown {
   const refusal = error instanceof Error && 'code' in error ? String(error.code) : ''
   if (refusal.startsWith('ERR_SSL_'))

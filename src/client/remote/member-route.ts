@@ -1,4 +1,4 @@
-/** A node of the mesh over HTTPS, asked by a member that signs each question. */
+/** The HTTPS transport to a remote node, on which the member signs each request. */
 import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
@@ -25,19 +25,19 @@ import { fetchRenewal, storeRenewal } from './renew-login.ts'
 
 const NONCE_BYTES = 8
 
-/** Who signs, and with what right. */
+/** The member's signing key and certificate. */
 interface Member {
   readonly login: Login
   readonly signer: Signer
   readonly says: Certificate
 }
 
-/** A command that runs for long asks the other roots this often whether one of them leads now. */
+/** How often a long-running command polls the other roots for a new leader. */
 const LOOK_MS = 1_000
 const LOOK_MS_MAX = 3_000
 /** One command tries to renew its certificate at most this often. */
 const RENEW_GAP_MS = 60_000
-/** A failed renewal is reported if the certificate ends within this time. */
+/** A failed renewal is reported if the certificate expires within this time. */
 const WARNING_MS = 7 * 24 * 3600_000
 
 export class MemberRoute implements Route {
@@ -48,7 +48,7 @@ export class MemberRoute implements Route {
   #visitor: Visitor
   #met: Meeting
   #renewal: { readonly done: Promise<void>; readonly atMs: number } | undefined
-  /** For all that only reads. */
+  /** Cached proof of identity, shared by all read-only requests. */
   #question: { readonly proof: string; readonly madeAtMs: number } | undefined
 
   private constructor(context: Context, member: Member, visitor: Visitor, met: Meeting) {
@@ -56,13 +56,13 @@ export class MemberRoute implements Route {
     this.#member = member
     this.#visitor = visitor
     this.#met = met
-    // The loop ends by the abort.
+    // The loop rejects when the route is disposed.
     this.#followLeader().catch(() => undefined)
   }
 
   /**
-   * Without a URL it asks the node of the login, or whichever of its roots leads. Throws MESH0120 where nobody answers,
-   * MESH0112 for a server that is no node of the mesh, and what the node refuses with.
+   * Connects to `url`, or by default to the login's node or leading root. Throws MESH0120 if no node responds, MESH0112
+   * if the server is not a node of the mesh, or the node's rejection.
    */
   static async open(context: Context, login: Login, url: URL | undefined): Promise<MemberRoute> {
     const { clock, env } = context
@@ -76,12 +76,12 @@ export class MemberRoute implements Route {
     const roots = urlsOf(met.roots)
     const areNew = roots.some((one) => login.roots?.includes(one) !== true)
     if (areNew && url === undefined && !env['MESH_TOKEN'])
-      // A login that cannot be written works as long as its node does.
+      // Ignore write errors: the old login keeps working while its node is up.
       await writeLogin(env, { ...login, url: met.url.origin, roots }).catch(() => undefined)
     return new MemberRoute(context, { login, signer, says }, visitor, met)
   }
 
-  /** The connections to a dead leader would stay silent, so they are ended once another root leads. */
+  /** Switches to a newly elected leader and closes the old connections, which would otherwise hang. */
   async #followLeader(): Promise<void> {
     const { clock } = this.#context
     const { signal } = this.#lifetime
@@ -160,14 +160,14 @@ export class MemberRoute implements Route {
     }
   }
 
-  /** The server keeps its certificate over a restart. */
+  /** Does nothing, because the server keeps its certificate across restarts. */
   async lookAgain(): Promise<void> {}
 
   pass(lifeMs: number, subject: Proof['subject']): string {
     return `${PASS_PREFIX}${this.#prove(subject, lifeMs)}`
   }
 
-  /** What whoever shows it may ask in this member's name: `subject`, or anything where that is null. */
+  /** Signs a proof that lets its bearer act as this member, limited to `subject` unless that is null. */
   #prove(subject: Proof['subject'], lifeMs: number): string {
     const { clock, random } = this.#context
     const { login, signer, says } = this.#member

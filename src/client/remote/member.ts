@@ -1,6 +1,6 @@
 /**
- * As whom a client asks a node elsewhere: as the member that `mesh login` made, or, in a machine that keeps nothing,
- * as the one that MESH_TOKEN makes, the same each time.
+ * The client's identity for remote nodes: either stored by `mesh login`, or derived deterministically from MESH_TOKEN
+ * on stateless machines.
  */
 import { hash } from 'node:crypto'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -14,7 +14,7 @@ import { readLogin, type Login } from './login-file.ts'
 import { unreachable } from './meeting.ts'
 import { TlsAgent } from './tls-agent.ts'
 
-/** Throws MESH0603 where neither is there, and what joining does. */
+/** Returns the identity from MESH_TOKEN or the login file. Throws MESH0603 if neither exists, or a join error. */
 export async function findMember(context: Context): Promise<Login> {
   const { env } = context
   const text = env['MESH_TOKEN']
@@ -34,7 +34,7 @@ export async function findMember(context: Context): Promise<Login> {
   )
 }
 
-/** The token in the variable, which the error names. Throws MESH0110. */
+/** Decodes the value of MESH_TOKEN. Throws MESH0110, naming the variable. */
 function tokenOf(text: string): JoinToken {
   try {
     return decodeJoinToken(text)
@@ -47,10 +47,10 @@ function tokenOf(text: string): JoinToken {
 
 const KEY_CONTEXT = Buffer.from('mesh key of a token v1\0')
 
-/** Codes for an address where the root is not: in another network it may belong to another machine. */
+/** Error codes for an address that does not reach the root. On another network it may be a different machine. */
 const NOT_THE_ROOT = ['MESH0120', 'MESH0112'] as const
 
-/** Asks the root at each place that the token names. Throws what the last one does. */
+/** Joins by trying each root address in the token. Throws the last error if all fail. */
 export async function joinByToken(
   context: Context,
   token: JoinToken,

@@ -11,10 +11,10 @@ import { readLogin, writeLogin, type Login } from './login-file.ts'
 import type { Aim, Asked } from './route.ts'
 
 const PATH = '/api/renewals'
-/** The user's command waits for the renewal. */
+/** Timeout of a renewal; short because it delays the user's command. */
 const ANSWER_MS = 5_000
 
-/** Throws the root's refusal, which is MESH0601 if it is too old, and errors of the connection. */
+/** Requests a new certificate. Throws connection errors or the root's error (MESH0601 if the root is too old). */
 export async function fetchRenewal(
   { clock }: Context,
   login: Login,
@@ -44,7 +44,7 @@ export async function fetchRenewal(
   return { ...login, certificate, successions }
 }
 
-/** Writes nothing if the member comes from MESH_TOKEN, or the user has logged out or in again meanwhile. */
+/** Saves the renewed certificate, unless the identity came from MESH_TOKEN or the login has changed since. */
 export async function storeRenewal(
   { env }: Context,
   { seed, certificate, successions }: Login,

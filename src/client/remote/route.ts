@@ -5,29 +5,29 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Reached } from './find-socket.ts'
 
-/** Connections at a time. */
+/** Maximum number of concurrent connections. */
 export const SOCKETS_MAX = 8
-/** A long call, such as a direct job, holds its connection while it waits. A resident client has this many compiles at most. */
+/** Maximum number of connections for long calls such as direct jobs, which bounds a resident client's compiles. */
 const LONG_SOCKETS_MAX = 4_096
-/** A connection without a request is ended after this time, long before the daemon would answer it with an error. */
+/** Timeout for closing an unused connection, well before the daemon would time it out with an error. */
 const UNUSED_MS = 1_000
 
 export interface Asked {
   readonly method: 'GET' | 'POST' | 'PUT'
   readonly path: string
-  /** Of a JSON body. */
+  /** The JSON body, or an empty string. */
   readonly text: string
   readonly isLong?: boolean | undefined
-  /** For who signs what it asks: what is asked, where that is more than path and text. */
+  /** Returns the digest to sign, if it cannot be derived from `path` and `text`. */
   readonly subject?: (() => Digest) | undefined
 }
 
-/** For node:http. */
+/** Connection options and headers for a node:http request. */
 export interface Aim {
   readonly agent: Agent
   readonly host?: string
   readonly socketPath?: string
-  /** Without it Node compiles its pattern of IPv6 addresses to find one, which takes 5 ms. */
+  /** Set to skip Node's default, which spends 5 ms compiling its IPv6 regular expression. */
   readonly servername?: ''
   readonly headers: Readonly<Record<string, string>>
 }
@@ -36,22 +36,22 @@ export interface Route extends Disposable {
   /** Whether the daemon is on this machine. */
   readonly isHere: boolean
   aim(asked: Asked): Promise<Aim>
-  /** For somebody else who asks in this user's name: `subject`, or anything; undefined where the node makes it. */
+  /** Returns a bearer token for this user, limited to `subject` unless null. Undefined if the node issues the token. */
   pass(lifeMs: number, subject: Digest | null): string | undefined
-  /** Renews the certificate of a login if that is due, or if it would end within this time. */
+  /** Renews the login's certificate if renewal is due or the certificate expires within `neededMs`. */
   renew?(neededMs: number): Promise<void>
-  /** After a lost connection: the daemon may be elsewhere by now. */
+  /** Locates the daemon again after a lost connection. */
   lookAgain(): Promise<void>
 }
 
-/** A daemon of this machine, which knows by the file's mode who may ask. */
+/** The unix socket transport to a local daemon. The socket's file mode controls access. */
 export class SocketRoute implements Route {
   readonly isHere = true
   readonly #agent = new Agent({ keepAlive: true, maxSockets: SOCKETS_MAX })
   readonly #longAgent = new Agent({ keepAlive: true, maxSockets: LONG_SOCKETS_MAX })
   readonly #reach: () => Promise<Reached>
   #path: string
-  /** The connection by which the daemon was found: it carries the first request. */
+  /** The connection opened while finding the daemon, reused for the first request. */
   #unused: Socket | undefined
   readonly #unusedTimer: Timer
 
@@ -64,7 +64,6 @@ export class SocketRoute implements Route {
       agent.createConnection = () => this.#connect()
   }
 
-  /** Throws what `reach` does. */
   static async open(clock: Clock, reach: () => Promise<Reached>): Promise<SocketRoute> {
     return new SocketRoute(clock, reach, await reach())
   }
@@ -88,7 +87,7 @@ export class SocketRoute implements Route {
     return undefined
   }
 
-  /** Until there is another path the old one is asked again. */
+  /** Searches for the socket again, and keeps the old path if none is found. */
   async lookAgain(): Promise<void> {
     const reached = await this.#reach().catch(() => undefined)
     reached?.connection.destroy()

@@ -1,6 +1,6 @@
 /**
- * Connections to one server over TLS. Its certificate proves nothing by itself: whoever greets the server learns
- * whose it is, and from then on nothing is sent where another one is shown.
+ * An HTTP agent for one TLS server that pins the first certificate it sees. The mesh handshake then proves which node
+ * owns that certificate.
  */
 import { Agent, type ClientRequestArgs } from 'node:http'
 import { Duplex } from 'node:stream'
@@ -16,9 +16,9 @@ export class TlsAgent extends Agent {
   readonly #clock: Clock
   readonly #url: URL
   #certificate: Digest | undefined
-  /** Opened to look at its certificate, and good for the first request. */
+  /** The socket opened to read the certificate, reused for the first request. */
   #first: TLSSocket | undefined
-  /** Sockets whose handshake has not ended. */
+  /** Sockets with a TLS handshake in progress. */
   readonly #opening = new Set<TLSSocket>()
 
   constructor(deps: { readonly clock: Clock }, url: URL) {
@@ -27,7 +27,7 @@ export class TlsAgent extends Agent {
     this.#url = url
   }
 
-  /** sha256 of the certificate that the server shows on all connections. Throws what connecting does. */
+  /** Returns the sha256 of the server's pinned certificate, connecting if needed. */
   async certificate(): Promise<Digest> {
     if (this.#certificate !== undefined) return this.#certificate
     const { socket, certificate } = await this.#open()
@@ -51,7 +51,7 @@ export class TlsAgent extends Agent {
     try {
       socket = first !== undefined && !first.destroyed ? first : await this.#openKnown()
     } catch (error) {
-      // Whoever gets an error does not look at the stream.
+      // The stream is a placeholder; the callback ignores it on error.
       callback(error instanceof Error ? error : new Error(messageOf(error)), new Duplex())
       return
     }
@@ -89,7 +89,7 @@ export class TlsAgent extends Agent {
       port: Number(port || 443),
       minVersion: 'TLSv1.3',
       ALPNProtocols: ['http/1.1'],
-      // No authority has a say here: see above.
+      // The certificate is pinned instead of being verified against a CA.
       rejectUnauthorized: false,
     })
     const timer = this.#clock.setTimer(CONNECT_MS, () =>
@@ -100,7 +100,7 @@ export class TlsAgent extends Agent {
         ),
       ),
     )
-    // For good: what goes wrong later is also told to whoever uses the connection.
+    // The listener is never removed. Later errors also reach the user of the connection.
     socket.on('error', reject)
     this.#opening.add(socket)
     const end = (): void => {

@@ -1,4 +1,4 @@
-/** Says how far long work is: one line that changes on a terminal, else one now and then. */
+/** Shows the progress of long operations: one updating line on a terminal, periodic lines otherwise. */
 import { formatSize, plural } from '../../base/units.ts'
 import type { Context } from '../invocation/context.ts'
 
@@ -17,7 +17,7 @@ export class ProgressLine {
     this.#saidAtMs = context.clock.nowMs()
   }
 
-  /** `text` is called only when it is time for a line. */
+  /** Shows a progress update, rate-limited. `text` is called only if the update is printed. */
   async show(text: () => string): Promise<void> {
     const { clock, stderr } = this.#context
     const nowMs = clock.nowMs()
@@ -29,7 +29,7 @@ export class ProgressLine {
     await stderr.write(stderr.isTty ? `\r\u001B[K${text().slice(0, width)}` : `${text()}\n`)
   }
 
-  /** Takes the line away. */
+  /** Erases the progress line. */
   async end(): Promise<void> {
     if (this.#isShown) await this.#context.stderr.write('\r\u001B[K')
     this.#isShown = false
@@ -43,7 +43,7 @@ export class FileProgress {
   #fileCount = 0
   #sizeBytes = 0
 
-  /** `verb`: "read". */
+  /** `verb` starts the progress line, as in "read 3 files". */
   constructor(context: Where, verb: string) {
     this.#line = new ProgressLine(context)
     this.#verb = verb

@@ -13,12 +13,12 @@ import type { Client } from '../api/client.ts'
 import { printableLine } from '../text/style.ts'
 import { ProgressLine } from './image-progress.ts'
 
-/** The image that a build means by a name. Throws MESH0601 with the nearest names, and the errors of a pull. */
+/** Resolves an image name, pulling the image if needed. Throws MESH0601 with suggestions, or a pull error. */
 export async function imageOf(client: Client, name: string, order: PullOrder): Promise<ImageView> {
   return (await shown(client, name, (calls) => obtainImage(calls, name, order))).image
 }
 
-/** Asks the registry, even if the mesh has the image. */
+/** Pulls from the registry, even if the mesh already has the image. */
 export function pullNow(client: Client, reference: string, system: string): Promise<ObtainedImage> {
   const { clock } = client.context
   let beganAtMs: number | undefined

@@ -16,13 +16,13 @@ import type { Upload } from '../upload/upload.ts'
 
 const UNANSWERED_MS = 3_000
 
-/** `x86_64-linux`: what a derivation is built for when it says nothing. */
+/** Returns this machine's system, such as `x86_64-linux`, which is the default for derivations. */
 export function thisSystem(): string {
   const machine = arch === 'ppc64' && endianness() === 'LE' ? 'ppc64le' : arch
   return (systemNamed(machine) ?? `${machine}-linux`).replace(/linux$/, platform)
 }
 
-/** Uploads what is missing and submits. The same id again is the same request, so that each step may be repeated. */
+/** Uploads missing blobs and submits the graph. The client chooses the request id, so retries are idempotent. */
 export async function submitGraph(
   {
     client,
@@ -37,14 +37,14 @@ export async function submitGraph(
   const id = randomId(context.random, 'r')
   const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
   const traced = traceparent === undefined ? submission : { ...submission, traceparent }
-  // Such as a root whose disk is full: it accepts nothing that it cannot keep.
+  // Acceptance can stall, for example when the root's disk is full and it cannot journal the request.
   using _ = tellUnanswered(context.clock, onNotice, 'the request is not accepted yet')
   return await client.send(RequestView, 'PUT', `/api/requests/${id}`, traced, {
     subject: () => subjectOfRequest({ id, ...submission }),
   })
 }
 
-/** Refuses what the daemon would refuse after the upload. Throws MESH0211. */
+/** Checks the daemon's size limits before uploading. Throws MESH0211. */
 export function checkSize(graph: Submission['graph']): void {
   let bytes = 0
   for (const derivation of graph.derivations) {
@@ -59,7 +59,7 @@ export function checkSize(graph: Submission['graph']): void {
   )
 }
 
-/** Says why nothing happens, unless it is disposed of soon: a daemon waits for a lost root before it answers itself. */
+/** Prints a notice unless disposed within a few seconds. The daemon delays responses while it waits for a lost root. */
 export function tellUnanswered(
   clock: Clock,
   say: (text: string) => void,
@@ -72,13 +72,13 @@ export function tellUnanswered(
 export interface FollowOptions {
   readonly onEvent: (event: Event) => void | Promise<void>
   readonly onNotice: (text: string) => void
-  /** `onEvent` needs no events of jobs. */
+  /** Omits job events. */
   readonly isBrief?: boolean
-  /** Ends the following, not the request. */
+  /** Stops following the request without cancelling it. */
   readonly signal: AbortSignal
 }
 
-/** The request at its end; undefined when the signal came first. */
+/** Streams a request's events and returns its final state, or undefined if `signal` aborts first. */
 export async function followRequest(
   client: Client,
   id: string,
@@ -94,7 +94,7 @@ export async function followRequest(
   throw new MeshError('MESH0001', `the event stream of ${id} ended early`)
 }
 
-/** ^C: once cancels, and what is followed ends in its own time; twice leaves at once. */
+/** Cancels the request on the first Ctrl-C, and exits immediately on the second. */
 export function cancelOnInterrupt(
   { client, context }: { readonly client: Client; readonly context: Context },
   id: string,

@@ -1,7 +1,7 @@
-/** Quantities as a few characters: a bar of how full something is, and a line of what it was lately. */
+/** Text bars and sparklines. */
 import type { Style } from './style.ts'
 
-/** `width` characters, of which the share `part / whole` is filled; what is above nothing shows at least one. */
+/** Draws a bar of `width` characters, filled to `part / whole`. A nonzero share fills at least one character. */
 export function bar(style: Style, part: number, whole: number, width: number): string {
   const share = whole > 0 ? Math.min(1, Math.max(0, part / whole)) : 0
   const filled = share === 0 ? 0 : Math.max(1, Math.round(share * width))
@@ -9,10 +9,10 @@ export function bar(style: Style, part: number, whole: number, width: number): s
   return full.repeat(filled) + empty.repeat(width - filled)
 }
 
-/** One character a step, each of one code unit. */
+/** Sparkline levels from low to high, each a single UTF-16 code unit. */
 const STEPS = { unicode: '▁▂▃▄▅▆▇█', ascii: '_.-:=+*#' } as const
 
-/** One character per sample, the newest last, against a scale from 0 to `top`. */
+/** Draws one character per sample, scaled from 0 to `top`. */
 export function sparkline(style: Style, samples: readonly number[], top: number): string {
   const steps = style.unicode ? STEPS.unicode : STEPS.ascii
   return samples

@@ -1,30 +1,29 @@
 /**
- * What of a builder's output may reach a terminal or a file. Logs are stored as they were printed; here
- * colours stay where they are wanted, and so does what redraws a line. Everything else that a terminal would
- * obey goes: titles, the clipboard (OSC 52), cursor movements, modes, questions that it would answer.
+ * Filters escape sequences from build output for display; logs are stored unfiltered. Colours and line redraws may be
+ * kept. Everything else is removed: titles, clipboard access (OSC 52), cursor movement, modes and queries.
  */
 
 const ESC = 0x1b
-/** An unfinished sequence of this length was none: it is dropped, and text begins again. */
+/** Maximum length of a control sequence. A longer one is dropped, and parsing resumes as text. */
 const CSI_BYTES_MAX = 64
 const STRING_BYTES_MAX = 4096
 
 export interface EscapePolicy {
-  /** Colours and attributes stay. */
+  /** Whether to keep colours and text attributes. */
   readonly colour: boolean
-  /** For a terminal: what redraws a line stays, controls that do more than move in it go. */
+  /** Whether the output is a terminal. If so, line redraws are kept and other control characters are removed. */
   readonly isTerminal: boolean
 }
 
 type State = 'text' | 'escape' | 'intermediate' | 'csi' | 'string' | 'string-escape'
 
-/** Of one stream: sequences may come in pieces. */
+/** A stateful filter for one stream, since escape sequences may be split across chunks. */
 export class EscapeFilter {
   readonly #policy: EscapePolicy
   #state: State = 'text'
   #sequence: number[] = []
   #stringBytes = 0
-  /** A byte that begins a control character of two bytes in UTF-8, perhaps. */
+  /** Whether the last byte was 0xC2, which may start a UTF-8 encoded C1 control character. */
   #hasC2 = false
 
   constructor(policy: EscapePolicy) {
@@ -67,7 +66,7 @@ export class EscapeFilter {
         this.#stringBytes += 1
         if (byte === 0x07) this.#state = 'text'
         else if (byte === ESC) this.#state = 'string-escape'
-        // Else one that has no end would hide all that follows.
+        // End an unterminated string here, or it would hide all later output.
         else if (byte === 0x0a || this.#stringBytes > STRING_BYTES_MAX) {
           this.#state = 'text'
           this.#text(byte, out)
@@ -89,7 +88,7 @@ export class EscapeFilter {
     this.#stringBytes = 0
   }
 
-  /** The end of a short sequence, none of which is shown; a control byte is no part of it. */
+  /** Ends and drops a short escape sequence. A control byte is not part of the sequence and is processed as text. */
   #leave(byte: number, out: number[]): void {
     this.#state = byte === ESC ? 'escape' : 'text'
     if (byte < 0x20 && byte !== ESC) this.#text(byte, out)
@@ -120,13 +119,13 @@ export class EscapeFilter {
         else if ([0x9d, 0x90, 0x9f, 0x9e, 0x98].includes(byte)) this.#begin('string')
         return
       }
-      // Alone it is no text, and must not meet what comes after something that was left out.
+      // Drop a lone 0xC2, which could otherwise combine with a later byte into a control character.
       if (byte >= 0xa0 && byte <= 0xbf) out.push(0xc2)
     }
     if (byte === ESC) this.#state = 'escape'
     else if (!this.#policy.isTerminal) out.push(byte)
     else if (byte === 0xc2) this.#hasC2 = true
-    // Backspace, tab, line feed and carriage return are what lines are made of.
+    // Keep printable bytes, backspace, tab, line feed and carriage return.
     else if ((byte >= 0x20 && byte !== 0x7f) || (byte >= 0x08 && byte <= 0x0a) || byte === 0x0d)
       out.push(byte)
   }

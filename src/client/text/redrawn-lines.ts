@@ -1,6 +1,6 @@
 /**
- * Prints lines that a program redraws with carriage returns, such as progress bars, as separate lines, for output that
- * is no terminal. Each instance handles one stream, which may arrive in pieces.
+ * Splits lines redrawn with carriage returns, such as progress bars, into separate lines for non-terminal output. Each
+ * instance handles one stream, which may arrive in chunks.
  */
 const RETURN = 0x0d
 const NEWLINE = 0x0a

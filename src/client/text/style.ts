@@ -1,10 +1,10 @@
 /**
- * What a terminal may be sent: colours only where wanted, symbols that its locale can show, and no
- * control sequence that came from elsewhere (a hostile builder writes its own log).
+ * Terminal styling: optional colours, symbols that suit the locale, and removal of control sequences from untrusted
+ * text such as build logs.
  */
 import { styleText } from 'node:util'
 
-/** How to write for one stream. Chosen once in main. */
+/** The display capabilities of one output stream, determined at startup. */
 export interface Style {
   readonly colour: boolean
   /** Whether symbols beyond ASCII can be shown. */
@@ -29,14 +29,14 @@ const SYMBOLS = {
 } as const
 export type SymbolName = keyof typeof SYMBOLS
 
-/** Always shown beside a word: never information by a symbol or a colour alone. */
+/** Returns a status symbol. Callers must also print a word, and never rely on a symbol or colour alone. */
 export const symbol = (style: Style, name: SymbolName): string =>
   SYMBOLS[name][style.unicode ? 0 : 1]
 
 export const rule = (style: Style, width: number): string =>
   (style.unicode ? '─' : '-').repeat(Math.max(0, width))
 
-/** NO_COLOR, FORCE_COLOR, CLICOLOR_FORCE and TERM as in https://no-color.org and https://bixense.com/clicolors. */
+/** Returns whether to use colour, following https://no-color.org and https://bixense.com/clicolors. */
 export function wantsColour(
   choice: string,
   env: Readonly<Record<string, string | undefined>>,
@@ -49,8 +49,7 @@ export function wantsColour(
   return isTty && env['TERM'] !== 'dumb'
 }
 
-/** Whether the locale of the terminal is UTF-8. */
-/** The style of an output, which the option `--color` and the environment decide. */
+/** Determines an output's style from `--color` and the environment. */
 export function styleOf(
   argv: readonly string[],
   env: Readonly<Record<string, string | undefined>>,
@@ -75,7 +74,7 @@ const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u
 // oxlint-disable-next-line no-control-regex
 const COLOUR_ESCAPE = /^\x1b\[[0-9;:]*m$/
 
-/** `text` without control sequences; the colours in it stay where `colour` says so. Newlines and tabs stay. */
+/** Strips control sequences, keeping newlines, tabs and optionally colours. */
 export function printable(
   text: string,
   options: { readonly colour: boolean } = { colour: false },
@@ -90,11 +89,11 @@ export function printable(
   return clean + text.slice(end).replace(CONTROLS, '')
 }
 
-/** One line of it: for names, reasons and cells. */
+/** Strips control sequences and collapses whitespace to a single line. */
 export const printableLine = (text: string): string =>
   printable(text).replaceAll(/\s+/g, ' ').trim()
 
-/** Columns that `text` takes on a terminal; colours take none. */
+/** Returns the width of `text` in terminal columns, ignoring escape sequences. */
 export function displayWidth(text: string): number {
   let width = 0
   for (const character of text.replace(ESCAPES, ''))
@@ -122,7 +121,7 @@ function characterWidth(code: number): number {
   return 1
 }
 
-/** At most `width` columns of `text`, which has no colours yet; what is cut off is shown by a mark. */
+/** Truncates uncoloured text to `width` columns, marking the cut with an ellipsis. */
 export function truncate(style: Style, text: string, width: number): string {
   if (displayWidth(text) <= width) return text
   const mark = style.unicode ? '…' : '~'

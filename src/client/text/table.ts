@@ -1,24 +1,24 @@
-/** Tables on stdout: upper-case headers, two spaces between columns, no borders, numbers to the right. */
+/** Formats tables with upper-case headers, two spaces between columns, no borders and right-aligned numbers. */
 import { displayWidth, padEnd, padStart, printableLine, truncate, type Style } from './style.ts'
 
 export interface Column<Row> {
   readonly header: string
   readonly cell: (row: Row) => string
   readonly align?: 'right'
-  /** Left out where the lines would be wider than the terminal, the highest number first; one without it stays. */
+  /** Drop priority: on a narrow terminal, the columns with the highest value are dropped first. Unset means never. */
   readonly spare?: number
 }
 
 export interface TableOptions {
   readonly style: Style
-  /** Columns of the terminal; undefined: nothing is cut off. */
+  /** Terminal width. If undefined, lines are not truncated. */
   readonly width?: number | undefined
 }
 
-/** Of the last column, which is cut off where it is longer, so much has to fit before spare columns go. */
+/** Minimum width to which the last column is truncated before optional columns are dropped. */
 const LAST_WIDTH_MIN = 24
 
-/** Lines without a newline. Columns whose cells are all empty are left out. */
+/** Formats rows as lines, omitting columns whose cells are all empty. */
 export function table<Row>(
   columns: readonly Column<Row>[],
   rows: readonly Row[],
@@ -51,7 +51,7 @@ interface Sized {
   readonly spare: number
 }
 
-/** Without the spare columns that do not fit. */
+/** Drops optional columns until the table fits `width`. */
 function fitting<T extends Sized>(columns: readonly T[], width: number | undefined): readonly T[] {
   if (width === undefined) return columns
   let kept = columns

@@ -1,7 +1,7 @@
-/** Text in lines that break between words. */
+/** Word wrapping. */
 import { displayWidth } from './style.ts'
 
-/** Lines of at most `width` columns where the words allow it; all but the first begin with `indent`. */
+/** Wraps text to `width` columns without splitting words. Continuation lines start with `indent`. */
 export function wrap(text: string, width: number, indent = ''): string[] {
   const [lead = ''] = /^ */.exec(text) ?? []
   const lines: string[] = []

@@ -4,7 +4,7 @@ import { isSegment, type Entry } from '../../wire/core/tree.ts'
 import { encodeFolder, type Folder } from '../../files/folder.ts'
 import type { Upload } from './upload.ts'
 
-/** The segments of a relative path without `.`; undefined for an absolute or escaping one. */
+/** Splits a relative path into segments, dropping `.`. Returns undefined for an absolute or escaping path. */
 export function segmentsOf(path: string): string[] | undefined {
   if (path.startsWith('/')) return undefined
   const segments = path.split('/').filter((segment) => segment !== '' && segment !== '.')
@@ -12,8 +12,8 @@ export function segmentsOf(path: string): string[] | undefined {
 }
 
 /**
- * The entry of a directory that holds each of `entries` at its path. The listings go to `upload`.
- * Throws MESH0203 for paths that are absolute, escape, or lie in one another.
+ * Builds a directory with each entry at its path, and adds the trees to `upload`. Throws MESH0203 for absolute,
+ * escaping or overlapping paths.
  */
 export function composeTree(upload: Upload, entries: ReadonlyMap<string, Entry>): Entry {
   const root: Folder = new Map()

@@ -7,17 +7,17 @@ import type { Upload } from './upload.ts'
 
 export interface GraphPart {
   readonly graph: Graph
-  /** Derivations that were left out, being too many for one request: they can be asked for when this part is built. */
+  /** Number of derivations that did not fit into this request. They can be submitted after this part is built. */
   readonly laterCount: number
 }
 
 export interface GraphSource {
-  /** Names below the directory of the outputs. */
+  /** File names that will be written in the output directory. */
   readonly places: readonly string[]
-  /** Likely mistakes. */
+  /** Warnings about likely mistakes. */
   readonly hints: readonly string[]
-  /** Reads all files again each time. */
+  /** Builds the graph, rereading all files on each call. */
   graph(client: Client, upload: Upload): Promise<GraphPart>
-  /** What is written of an output, where that is not all of it. */
+  /** Selects the part of an output to write. By default the whole output is written. */
   readonly placed?: ((place: OutputPlace, read: ReadBlob) => Promise<OutputPlace>) | undefined
 }

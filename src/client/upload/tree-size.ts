@@ -7,7 +7,7 @@ export class TreeSizes {
   readonly #upload: Pick<Upload, 'find'>
   readonly #known = new Map<Digest, number>()
 
-  /** `upload` has the listings of what was read here; a directory from elsewhere counts as its listing. */
+  /** Trees are read from `upload`. For a directory that it lacks, only the size of the listing is counted. */
   constructor(upload: Pick<Upload, 'find'>) {
     this.#upload = upload
   }

@@ -4,7 +4,7 @@ import { BATCH_BYTES_MAX, BATCH_CONTENT_TYPE, BatchAnswer } from '../../wire/api
 import { BATCH_HEAD_BYTES, batchHead } from '../../wire/blobs/blob-batch.ts'
 import type { Client } from '../api/client.ts'
 
-/** The socket is given pieces of this size, and slightly more. */
+/** Minimum number of bytes to buffer for each socket write. */
 const PIECE_BYTES = 256 * 1024
 
 export async function uploadBatches(client: Client, blobs: readonly IngestedBlob[]): Promise<void> {
@@ -19,7 +19,7 @@ export async function uploadBatches(client: Client, blobs: readonly IngestedBlob
 
 interface Batch {
   readonly batch: IngestedBlob[]
-  /** With the heads. */
+  /** Total size, including the header of each blob. */
   bytes: number
 }
 

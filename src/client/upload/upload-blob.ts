@@ -10,15 +10,10 @@ import { BatchAnswer, RESUMED_BYTES_MIN } from '../../wire/api/api.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Client } from '../api/client.ts'
 
-/**
- * How long the upload waits for a node that it has reached before; the time starts anew whenever bytes have arrived.
- */
+/** How long to retry after a lost connection. The timeout resets whenever the upload makes progress. */
 const PATIENCE_MS = 120_000
 const RETRY = { firstMs: 500, maxMs: 10_000 } as const
-/**
- * Errors after which the upload is tried again: the node is away, is stopping or was silent, or the upload continues at
- * another offset.
- */
+/** Retryable errors: the node is offline, stopping or unresponsive, or expects a different offset. */
 const PASSING: ReadonlySet<string> = new Set(['MESH0101', 'MESH0108', 'MESH0120', 'MESH0604'])
 
 /** `open` returns the bytes from the beginning each time it is called. */
@@ -55,7 +50,7 @@ export async function uploadBlob(
     await sleep(clock, backoffMs(random, attempt, RETRY))
     startBytes = await askWhere(client, ref).then(
       (bytes = 0) => bytes,
-      () => from, // the node is still away: the next try reports the error
+      () => from, // the node is still offline; the next attempt reports the error
     )
     if (startBytes > from) [attempt, lostAtMs] = [0, undefined]
   }
@@ -75,10 +70,7 @@ const givenUp = (cause: unknown, sentBytes: number): MeshError =>
 
 const pathOf = ({ digest }: BlobRef): string => `/cas/${digest}`
 
-/**
- * How many bytes of the blob the node has; undefined for a node of an older version, which keeps nothing of an
- * interrupted upload.
- */
+/** Returns how many bytes of the blob the node has received, or undefined if the node is too old to resume uploads. */
 async function askWhere(client: Client, ref: BlobRef): Promise<number | undefined> {
   try {
     const answer = await client.json(BatchAnswer, pathOf(ref), {
@@ -89,13 +81,13 @@ async function askWhere(client: Client, ref: BlobRef): Promise<number | undefine
     })
     return answer.received
   } catch (error) {
-    // A node of an older version takes the query for the blob itself.
+    // An older node mistakes the empty query for the blob's contents.
     if (error instanceof MeshError && error.code === 'MESH0502') return undefined
     throw error
   }
 }
 
-/** The stream without its first `skippedBytes` bytes. */
+/** Skips the first `skippedBytes` bytes of a stream. */
 async function* after(
   pieces: AsyncIterable<Uint8Array>,
   skippedBytes: number,

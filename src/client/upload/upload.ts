@@ -14,13 +14,13 @@ import { uploadBatches } from './upload-batch.ts'
 import { uploadBlob } from './upload-blob.ts'
 import { formatSize, plural } from '../../base/units.ts'
 
-/** Blobs over this size go one by one, as a stream. */
+/** Blobs larger than this are streamed individually. */
 const SMALL_BLOB_BYTES = 1024 * 1024
-/** How many blobs one question names; the API takes 20,000. */
+/** Maximum number of blobs per query for missing blobs. The API accepts 20,000. */
 const QUESTION_BLOBS_MAX = 10_000
-/** Different blobs of one submission: each is a small object in memory here. */
+/** Maximum number of distinct blobs per submission, to bound memory use. */
 const UPLOAD_BLOBS_MAX = 2_000_000
-/** Less than this is sent without a word. */
+/** Uploads larger than this print a notice. */
 const NOTICED_BYTES = 16 * 1024 * 1024
 
 interface Candidate {
@@ -33,18 +33,18 @@ export class Upload {
   readonly #blobs = new Map<Digest, IngestedBlob>()
   readonly sink: IngestSink = hashingSink((blob) => this.add(blob))
   readonly #sockets = new Set<string>()
-  /** Without symbolic links; undefined where it is not there yet. */
+  /** Real path of the output directory; undefined if it does not exist yet. */
   readonly #outputs: string | undefined
   #hasOutputs = false
 
-  /** `outputs` is the directory that this submission fills. */
+  /** `outputs` is the submission's output directory. */
   constructor({ outputs }: { readonly outputs?: string } = {}) {
     if (outputs !== undefined && existsSync(outputs)) this.#outputs = realpathSync(outputs)
   }
 
   /**
-   * Called for each path below a source. Leaves out sockets, which tools leave in a source tree while they run, and the
-   * outputs of this submission: with them in its own input each run would be another one.
+   * Returns whether to exclude a source path. Excludes sockets, which running tools leave in source trees, and the
+   * output directory, which would change the inputs on every run.
    */
   readonly leaveOut = ({ path, stat }: Candidate): boolean => {
     if (stat.isSocket()) this.#sockets.add(path)
@@ -88,12 +88,11 @@ export class Upload {
     return [...this.#blobs.values()]
   }
 
-  /** A blob that was ingested here, for reading it back. */
   find(digest: Digest): IngestedBlob | undefined {
     return this.#blobs.get(digest)
   }
 
-  /** Sends what the daemon lacks; says so when it may last. */
+  /** Uploads the blobs that the daemon lacks, with a notice if the upload is large. */
   async send(client: Client, onNotice: (text: string) => void = () => undefined): Promise<void> {
     const { blobs } = this
     for (let at = 0; at < blobs.length; at += QUESTION_BLOBS_MAX) {
@@ -118,8 +117,8 @@ export class Upload {
 }
 
 /**
- * Lets other nodes find what was stored by its CID: they are told of large files alone otherwise. A daemon of an earlier
- * version does not know the question.
+ * Announces an entry so that other nodes can find it by CID; by default only large files are announced. Does nothing on
+ * an older daemon that lacks this endpoint.
  */
 export async function announce(client: Client, entry: Entry): Promise<void> {
   const root = blobOf(entry)

@@ -17,7 +17,7 @@ import {
   type Reasons,
 } from '../../wire/jobs/build-report.ts'
 
-/** The logs of older builds are removed. */
+/** Number of build logs to keep; older logs are removed. */
 const BUILDS_KEPT = 20
 const OTHER_REASONS = 'other reasons'
 
@@ -28,21 +28,21 @@ const Compile = z.object({
   ms: z.number().optional(),
   node: z.string().optional(),
   miss: z.string().optional(),
-  /** Why it ran on this machine. */
+  /** Why the compile ran locally. */
   local: z.string().optional(),
 })
 export type Compile = z.infer<typeof Compile>
 const Line = z.union([
   Compile,
   z.object({ name: z.string() }),
-  /** `mesh with` writes the first, and the resident process answers with the second. */
+  /** `mesh with` writes `command` when its command exits; the resident process then writes `request`. */
   z.object({ ended: z.enum(['command', 'request']) }),
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
 ])
 
 export interface BuildStats extends BuildReport {
   readonly name: string
-  /** The requests that the mesh has for it: one, unless it was very large or paused for long. */
+  /** Ids of the build's requests. There are several only if the build was very large or paused for a long time. */
   readonly requests: readonly string[]
 }
 
@@ -87,7 +87,7 @@ export class BuildLog {
     quietly(() => appendFileSync(this.#path, `${JSON.stringify(line)}\n`))
   }
 
-  /** The state of the request that a resident process has for this build. Only that process knows when all jobs are sent. */
+  /** Returns the state of the resident process's request for this build. Only that process knows when all jobs are sent. */
   residentRequest(): 'open' | 'closed' | undefined {
     quietly(() => this.#readNew())
     return this.#residentRequest
@@ -105,7 +105,7 @@ export class BuildLog {
     )
   }
 
-  /** Reads only what was appended since the last call. */
+  /** Returns the build's statistics, reading only the lines appended since the last call. */
   stats(): BuildStats {
     quietly(() => this.#readNew())
     return {
@@ -165,7 +165,7 @@ class ReasonTally {
     const entry = this.#reasons.get(reason) ?? { reason, count: 0, files: [] }
     this.#reasons.set(reason, entry)
     entry.count += 1
-    // The last places are kept for the first file of each further reason.
+    // Reserve capacity so that each new reason can list at least one file.
     const filesMax = REPORT_FILES_MAX - (entry.count === 1 ? 0 : REPORT_REASONS_MAX)
     if (this.#fileCount >= filesMax) return
     entry.files.push(file)
@@ -180,11 +180,11 @@ class ReasonTally {
 const bounded = (text: string): string =>
   (text.length > REPORT_TEXT_MAX ? `${text.slice(0, REPORT_TEXT_MAX - 1)}…` : text).toWellFormed()
 
-/** Statistics are never a reason for a compile to fail: the disk may be full, or a line cut short. */
+/** Ignores errors, such as a full disk or a truncated line, so that statistics never fail a compile. */
 function quietly(work: () => void): void {
   try {
     work()
   } catch {
-    // The statistics lack this line.
+    // The line is omitted from the statistics.
   }
 }

@@ -1,4 +1,4 @@
-/** One build as this process serves it: its connection, its open request, and the report that it sends. */
+/** The per-process state of one build: its connection, open request and report. */
 import type { Timer } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { onDemand } from '../../base/on-demand.ts'
@@ -37,13 +37,13 @@ const STATUS_MS = 30_000
 const LOOSE_IDLE_MS = 10_000
 /** A build tool that compiles nothing for this long, such as `make run`, has its request closed. */
 const TOOL_IDLE_MS = 4 * 60_000
-/** After an error of the mesh as a whole, compiles do not try it for this long. */
+/** How long compiles skip the mesh after a mesh-wide error. */
 const DOWN_MS = 5_000
-/** A check of a compiler that takes longer is waiting for the compiler's upload, and so are the compiles. */
+/** A compiler check that exceeds this time is assumed to be waiting for the compiler's upload. */
 const CHECK_MS = 1_000
-/** Errors of the daemon, the root, the membership and the pool of workers. */
+/** Matches mesh-wide error codes: those of the daemon, root, membership and worker pool. */
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
-/** A longer time would waste more jobs on files that are edited during a build. */
+/** How long a checked file is assumed unchanged. A longer time would waste more jobs on files edited mid-build. */
 const PRESUMED_MS_MAX = 2_000
 const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
 
@@ -53,7 +53,7 @@ export const concernsAll = (error: unknown): boolean =>
 const compilerKeyOf = ({ words, cwd, layers }: Job): string =>
   JSON.stringify([words, cwd, layers.at(-1)?.text])
 
-/** A job that the mesh has ended; `bytes` is its result unless it failed. */
+/** A finished remote job. `bytes` is its encoded result, or undefined if it failed. */
 export interface Ended extends Ending {
   readonly bytes: Buffer | undefined
 }
@@ -90,7 +90,7 @@ export class Build {
   readonly #identity: Identity
   readonly #dispatcher: Dispatcher<Ended, Compiled>
   readonly #times: CompileTimes
-  /** By command line and compiler: the jobs that compare the compiler of a worker with the local one. */
+  /** Jobs that compare a worker's compiler with the local compiler, keyed by command line and compiler. */
   readonly #checks = new Map<string, Promise<void>>()
   /** When each unfinished check began. */
   readonly #checking = new Map<string, number>()
@@ -146,13 +146,13 @@ export class Build {
     }
   }
 
-  /** Files that were checked after this time have hardly changed: people edit between builds. */
+  /** Files checked after this time are assumed unchanged, since users mostly edit between builds. */
   get presumedSinceMs(): number {
     if (!this.#identity.isBuildTool) return Infinity
     return Math.max(this.#startMs, this.#deps.context.clock.nowMs() - PRESUMED_MS_MAX)
   }
 
-  /** A name means one image for the whole build. */
+  /** Resolves an image name once per build. */
   image(name: string): Promise<Entry> {
     const image =
       this.#images.get(name) ??
@@ -164,7 +164,7 @@ export class Build {
     return image
   }
 
-  /** Throws MESH0304 once the build is cancelled, and whatever keeps the mesh from running the job. */
+  /** Runs a compile locally or on the mesh. Throws MESH0304 if the build was cancelled, or the mesh's error. */
   place(
     plan: PlannedCompile,
     runHere: (stop: AbortSignal) => Promise<Compiled>,
@@ -182,7 +182,7 @@ export class Build {
     return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
   }
 
-  /** A mesh that has the result of a compiler's check has received that compiler. */
+  /** Marks the compiler as uploaded if the mesh has a cached result for its check job. */
   async #findCompiler({ checkJob }: PlannedCompile): Promise<void> {
     // Only the resident process can count the local compiles of a build.
     if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
@@ -231,7 +231,7 @@ export class Build {
     connection.client[Symbol.dispose]()
   }
 
-  /** While the mesh runs no jobs, its keepers may still have the result. */
+  /** Runs a job on the mesh. If the mesh cannot run jobs, looks for the result on the cache keepers. */
   async #run(job: Job, name: string, signal?: AbortSignal): Promise<Ended> {
     const { clock } = this.#deps.context
     const submittable = this.#deps.derivations.of(job, name)
@@ -280,7 +280,10 @@ export class Build {
     return { ...result, bytes: Buffer.from(bytes.buffer) }
   }
 
-  /** A driver looks at the machine in ways that it does not report. So once it has to plan the same commands on a worker. */
+  /**
+   * Checks once that the compiler driver plans the same commands on a worker, since drivers probe the host in ways that
+   * they do not report.
+   */
   #check({ checkJob, toolchain, command }: PlannedCompile): Promise<void> {
     const key = compilerKeyOf(checkJob)
     let check = this.#checks.get(key)
@@ -349,7 +352,7 @@ export class Build {
       this.#statusAtMs = nowMs
       client.json(Status, '/api/status').then(
         (status) => (this.#status = status),
-        // The jobs report what is wrong with the daemon.
+        // Daemon errors are reported through the jobs.
         () => undefined,
       )
     }

@@ -25,7 +25,7 @@ export class CompileTimes {
   readonly #store: Store
   #overheadMs: number
   #typicalMs: number
-  /** The run time on a worker ÷ the run time here. */
+  /** Ratio of the run time on a worker to the local run time. */
   #ratio: number
   #hasChanged = false
 

@@ -7,16 +7,16 @@ import type { Clock } from '../../base/clock.ts'
 import type { CompileTimes, Estimate } from './compile-times.ts'
 import type { LocalCpus } from './local-cpus.ts'
 
-/** Jobs at the mesh at once: enough that no worker waits for the next, and that cache hits come in large batches. */
+/** Minimum limit on jobs in flight: enough to keep workers busy and to batch cache lookups. */
 const WINDOW_MIN = 64
 const WINDOW_PER_CPU = 3
-/** A build tool that has more compiles starts the next one within this time, which uses a CPU better than a race. */
+/** Delay before racing a compile. A build tool with more work starts a new compile within this time. */
 const QUIET_MS = 50
 /** A compile is overdue after this multiple of its expected time. */
 const OVERDUE = 1.5
 /** A local compile, or a run of cache hits, is raced only after this long without a result. */
 const HEAD_START_MS = 1_000
-/** Under some policies only the root finds hits. So after this many local compiles in a row, one is sent as well. */
+/** After this many consecutive local compiles, one is also sent: under some policies only the root finds cache hits. */
 const UNSENT_MAX = 16
 /** The upload of a compiler takes about this long and uses local CPUs, so it would only slow a shorter build down. */
 const UPLOAD_MS = 3_000
@@ -36,9 +36,9 @@ interface Local {
 export interface Candidate<R, L> {
   /** The path of the object, which identifies the compile across builds. */
   readonly object: string
-  /** Keeps the result in memory, since the local compiler may be writing the outputs. */
+  /** Runs the compile on the mesh. Keeps the result in memory, since the local compiler may be writing the outputs. */
   readonly send: (signal: AbortSignal) => Promise<R>
-  /** Settles only after all processes of the compiler have ended. */
+  /** Runs the compile locally. Settles only after all compiler processes have exited. */
   readonly runHere: (signal: AbortSignal) => Promise<L>
   /** Whether the mesh has a cached result. Never rejects. */
   readonly isCached: () => Promise<boolean>
@@ -56,9 +56,9 @@ interface Ticket<R, L> extends Candidate<R, L>, PromiseWithResolvers<Placement<R
 }
 
 export interface MeshState {
-  /** Undefined until the mesh has reported it. */
+  /** Total number of CPUs in the mesh; undefined until reported. */
   readonly cpus: number | undefined
-  /** The most CPUs of this machine that may take part now. */
+  /** Maximum number of local CPUs that may be used now. */
   readonly idleCpusMax: number
   /** The workers are busy with other builds, or are still fetching the compiler. */
   readonly isStalled: boolean
@@ -79,10 +79,10 @@ export class Dispatcher<R extends Remote, L extends Local> {
   readonly #deps: Deps
   readonly #startMs: number
   readonly #waiting = new Set<Ticket<R, L>>()
-  /** A compile in a race is in both of these sets. */
+  /** Compiles running on the mesh. A raced compile is also in `#here`. */
   readonly #sent = new Set<Ticket<R, L>>()
   readonly #here = new Set<Ticket<R, L>>()
-  /** The time of the mesh's last answer, if that was a cache hit. Hits come in runs. */
+  /** Time of the mesh's last response, if it was a cache hit. Hits tend to be consecutive. */
   #hitAtMs: number | undefined
   /** When a compile last arrived or ended here. */
   #activeAtMs = 0
@@ -119,7 +119,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
     }
   }
 
-  /** To be called whenever the mesh or this machine may have more capacity. */
+  /** Starts waiting compiles. Call whenever the mesh or this machine may have more capacity. */
   dispatch(): void {
     const state = this.#deps.state()
     const window = Math.max(WINDOW_MIN, (state.cpus ?? 0) * WINDOW_PER_CPU)
@@ -196,7 +196,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
     }
   }
 
-  /** Without this lookup, a build that fits on this machine would never find the results of others. */
+  /** Checks the remote cache for a local compile. Otherwise a build that runs entirely locally would get no remote hits. */
   async #lookUp(ticket: Ticket<R, L>): Promise<void> {
     this.#unsentCount += 1
     if (this.#unsentCount <= UNSENT_MAX || this.#endsBeforeUpload(this.#deps.state())) {
@@ -222,7 +222,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
       }, ticket.reject)
       .then((hasSucceeded) => {
         const ms = (this.#activeAtMs = clock.nowMs()) - atMs
-        // A compile that lost would have taken at least this long.
+        // A compile that lost the race would have taken at least this long.
         const wasSlow = signal.reason === LOST && ms > this.#estimateOf(ticket).localMs
         if (hasSucceeded === true || wasSlow) times.add(ticket.object, 'local', ms)
         this.#remove(ticket, LOST)
@@ -270,6 +270,6 @@ export class Dispatcher<R extends Remote, L extends Local> {
   }
 }
 
-/** Whether a rival that starts now is expected to end first, or the expectation has proved wrong. */
+/** Returns whether a second run that starts now should finish first, or the first run is overdue. */
 const isWorthRacing = (ranMs: number, expectedMs: number, rivalMs: number): boolean =>
   rivalMs < expectedMs - ranMs || ranMs > expectedMs * OVERDUE

@@ -1,4 +1,4 @@
-/** Finds out which build a compile belongs to: that of `mesh with`, or else the outermost make or ninja above it. */
+/** Identifies the build that a compile belongs to: the enclosing `mesh with`, or the outermost make or ninja ancestor. */
 import { readFileSync, readlinkSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
@@ -7,7 +7,7 @@ import { derivedId } from '../../base/random.ts'
 import { bootId, liveStatOf, readProcess, type ProcessStat } from '../../proc/process-stat.ts'
 import type { Context } from '../../client/invocation/context.ts'
 
-/** `mesh with` sets it to its own process id. */
+/** Environment variable that `mesh with` sets to its own pid. */
 export const BUILD_VARIABLE = 'MESH_BUILD'
 const BUILD_TOOL = /^(?:[bg]?make|ninja(?:-build)?|samu|scons|waf|cargo|b2)$/
 const MAY_TAKE_VALUE = /^-(?!j\d)[^=]*$/
@@ -16,16 +16,16 @@ const KNOWN_MAX = 1_024
 const NAME_CHARS_MAX = 100
 
 export interface Identity {
-  /** The id of the build's request. Each process derives the same one. */
+  /** The build's request id, derived identically by every process. */
   readonly id: string
   readonly name: string
-  /** The build is over when this process is. */
+  /** The process whose exit ends the build. */
   readonly leader: Pick<ProcessStat, 'pid' | 'startTicks'>
-  /** False where the leader only leads the process group of the compile. */
+  /** False if no build tool was found and `leader` is just the compile's process group leader. */
   readonly isBuildTool: boolean
 }
 
-/** By process id and start time: the outermost build tool at or above that process. */
+/** Cache of the outermost build tool at or above a process, keyed by pid and start time. */
 const known = new Map<string, Identity | undefined>()
 let machine: string | undefined
 
@@ -49,7 +49,7 @@ export function identityOfLeader(leader: Identity['leader']): Identity {
   const [program = 'build', ...rest] = words.slice(
     words[start] === '--' ? start + 1 : Math.max(0, start),
   )
-  // Every member sees the name, and options, their values and variables may hold secrets.
+  // Include only targets: all members see the name, and options and variables may contain secrets.
   const targets = rest.filter(
     (word, at) => /^[A-Za-z][\w./-]*$/.test(word) && !MAY_TAKE_VALUE.test(rest[at - 1] ?? ''),
   )
@@ -66,7 +66,7 @@ export function identityOfLeader(leader: Identity['leader']): Identity {
 export const isOver = ({ leader }: Identity): boolean =>
   leader.startTicks > 0 && liveStatOf(leader.pid)?.startTicks !== leader.startTicks
 
-/** Each compile of a build asks for the same wrapper. */
+/** Returns the identity of a `mesh with` process, cached because every compile of the build needs it. */
 function wrapperIdentity(wrapper: ProcessStat): Identity {
   const key = `wrapper ${wrapper.pid} ${wrapper.startTicks}`
   const identity = known.get(key) ?? identityOfLeader(wrapper)

@@ -1,4 +1,4 @@
-/** The mesh's invalidation stamp (job/cached-results.ts) for one build. Offline, the last known stamp counts. */
+/** Fetches the mesh's invalidation stamp (job/cached-results.ts) for a build. Uses the last known stamp when offline. */
 import type { Clock } from '../../base/clock.ts'
 import { CacheStamp } from '../../wire/api/api.ts'
 import { sha256 } from '../../wire/core/digest.ts'
@@ -6,7 +6,7 @@ import type { Client } from '../../client/api/client.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 
 const REFRESH_MS = 30_000
-/** A cache hit waits this long for a mesh that does not answer. For `REFRESH_MS` after that, no hit waits. */
+/** How long a cache hit waits for the stamp. After a timeout, hits do not wait for `REFRESH_MS`. */
 const WAIT_MS = 3_000
 const LAST_KNOWN = sha256('last known')
 const TIMED_OUT_AT = sha256('timed out at')
@@ -29,7 +29,7 @@ export class InvalidationStamp implements Disposable {
     this.#deps = deps
   }
 
-  /** Never rejects. */
+  /** Returns the current stamp, refreshing it periodically. Never rejects. */
   current(): Promise<string | undefined> {
     const nowMs = this.#deps.clock.nowMs()
     if (this.#current === undefined || nowMs - this.#askedAtMs >= REFRESH_MS) {
@@ -39,7 +39,7 @@ export class InvalidationStamp implements Disposable {
     return this.#current
   }
 
-  /** The stamp for new results. A request repeats its earlier results, so they all get the build's first stamp. */
+  /** Returns the build's first stamp. New results use it because a request may return its earlier results again. */
   async first(): Promise<string | undefined> {
     if (this.#first === undefined) await this.current()
     return this.#first
@@ -68,7 +68,7 @@ export class InvalidationStamp implements Disposable {
     const { signal } = this.#lifetime
     const answer = await client.json(CacheStamp, '/api/cache-stamp', { signal })
     if (answer.invalidations === null) return undefined
-    // The stamp of an older root changes at each revocation too, and on other occasions.
+    // Older roots send only `stamp`, which also changes on revocations and other events.
     const stamp = answer.invalidations ?? answer.stamp
     if (cache.get('stamp', LAST_KNOWN)?.toString() !== stamp)
       cache.set('stamp', LAST_KNOWN, Buffer.from(stamp))

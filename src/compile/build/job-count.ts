@@ -1,18 +1,18 @@
-/** How many jobs a build runs at once under `mesh with`, and how each build tool is told. Pure. */
+/** Computes the parallelism of a build under `mesh with`, and passes it to the build tool. */
 import { availableParallelism } from 'node:os'
 import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 
-/** While one job of a worker's CPU runs, the next is on its way. */
+/** Two jobs per worker CPU: one running and one in transit. */
 const JOBS_PER_MESH_CPU = 2
-/** Links and generators run here, and the build tool counts them like compiles. */
+/** Cap per local CPU, because link steps and generators run locally and share the build tool's job limit. */
 const JOBS_PER_LOCAL_CPU_MAX = 32
 const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)/
 
 export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
   Math.min(meshCpus * JOBS_PER_MESH_CPU + localCpus, localCpus * JOBS_PER_LOCAL_CPU_MAX)
 
-/** A job count that the user has given, in the command or in a variable, is kept. */
+/** Adds the job count to a command and its environment, unless the user has set one. */
 export function withJobCount(
   words: readonly string[],
   env: Context['env'],

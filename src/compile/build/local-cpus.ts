@@ -13,7 +13,7 @@ export class LocalCpus {
     this.#runnable = runnable
   }
 
-  /** For a compile that has to run here: waits for its turn. */
+  /** Waits for a CPU, for a compile that must run locally. */
   async acquire(signal?: AbortSignal): Promise<Disposable> {
     signal?.throwIfAborted()
     if (this.#used < this.#total) return this.#take()
@@ -31,13 +31,13 @@ export class LocalCpus {
     return await promise
   }
 
-  /** For a compile that the mesh could also run: only a CPU that nothing else uses now. */
+  /** Takes a CPU only if the machine has an idle one, for a compile that could also run on the mesh. */
   acquireIdle(usedMax: number): Disposable | undefined {
     const isIdle = this.#used < usedMax && this.#runnable() < this.#total
     return isIdle ? this.acquireFree(usedMax) : undefined
   }
 
-  /** For a compile that the mesh cannot run soon: a CPU that no other compile uses, whatever the load is. */
+  /** Takes a CPU that no other compile uses, regardless of load, for a compile that the mesh cannot run soon. */
   acquireFree(usedMax: number): Disposable | undefined {
     return this.#used < Math.min(usedMax, this.#total) ? this.#take() : undefined
   }

@@ -23,17 +23,17 @@ import { Upload } from '../../client/upload/upload.ts'
 import type { Submittable } from '../job/derivation.ts'
 
 const UPLOAD_JOBS_MAX = 256
-/** Sending this much to a local daemon is faster than asking what it lacks. */
+/** Up to these limits, uploading to a local daemon is faster than first querying for missing blobs. */
 const UNASKED = { bytesMax: 256 * 1024, countMax: 32 }
-/** How often a part is asked about while a slow root has not accepted it. */
+/** Poll interval while waiting for a slow root to accept a part. */
 const ASK_MS = 500
 /** A build that has slots waits this long for a new leader. Without slots it compiles locally at once. */
 const FAIL_OVER_MS = 15_000
-/** Digests that the daemon is known to have; beyond it the daemon is asked again. */
+/** Maximum number of digests remembered as uploaded. The set is cleared when it overflows. */
 const UPLOADED_MAX = 500_000
-/** Reasons to wait that no end of another job cures. A machine that sleeps may be woken by what waits for it. */
+/** Wait reasons that do not clear when another job finishes. Sleep is not listed: a waiting job may wake the machine. */
 const NOT_SOON: ReadonlySet<WaitClass> = new Set(['away', 'drain', 'quarantined', 'refused'])
-/** Reasons to wait because the workers are busy with other requests. */
+/** Wait reasons that mean the workers are busy with other requests. */
 const CROWDED: ReadonlySet<WaitClass> = new Set(['busy', 'share', 'reserved', 'power'])
 
 const noRoot = (): MeshError => new MeshError('MESH0120', 'the root cannot be reached')
@@ -41,7 +41,7 @@ const noRoot = (): MeshError => new MeshError('MESH0120', 'the root cannot be re
 interface Owner {
   readonly id: string
   readonly name: string
-  /** A process that serves one compile has no use for a slot. */
+  /** Whether this is the resident process. A process that serves a single compile does not use slots. */
   readonly isResident: boolean
   report(): BuildReport
   onRequest(id: string): void
@@ -49,7 +49,7 @@ interface Owner {
 
 export class MeshJobs {
   readonly queue: JobQueue
-  /** None of the build's jobs runs, because the workers are busy with others. */
+  /** True while none of the build's jobs runs because the workers are busy with other requests. */
   isCrowded = false
   readonly #client: Client
   readonly #owner: Owner
@@ -70,7 +70,7 @@ export class MeshJobs {
       get: (path) => client.json(z.unknown(), path),
       post,
       events: (id, signal) => this.#events(id, signal),
-      // Each direct job holds a connection, and a client has only a few to the daemon of another machine.
+      // Each direct job holds a connection, and connections to a remote daemon are few.
       direct: owner.isResident && client.isHere ? directPortOf(client) : undefined,
     }
     this.queue = new JobQueue(client.context, this.#port, {
@@ -89,23 +89,23 @@ export class MeshJobs {
     return this.queue.slotCount > 0 || this.queue.hasUnreported ? FAIL_OVER_MS : 0
   }
 
-  /** Throws MESH0304 if the request is cancelled, and whatever keeps the mesh from running the job. */
+  /** Uploads a job's inputs and runs it. Throws MESH0304 if the request is cancelled, or the mesh's error. */
   async run(
     submittable: Submittable,
     signal: AbortSignal,
   ): Promise<Ending & { readonly name: string }> {
     await this.#upload(submittable)
-    // Local CPUs may finish a build during the upload of its compiler. Nobody would close a request after that.
+    // The build may have finished locally during the upload. A request opened now would never be closed.
     if (this.#isClosed) throw new Error('the build has ended')
     const { derivation } = submittable
-    // A request runs a name once, and an equal compile may be cancelled.
+    // Use a unique name: a request runs each name once, and an identical compile may get cancelled.
     const name = this.queue.has(derivation.name)
       ? randomId(this.#client.context.random, derivation.name, 4)
       : derivation.name
     return this.#ended(name, this.queue.run(this.#jobOf(submittable, name, signal), this.#port))
   }
 
-  /** Has a job built again whose output no node has. Throws like `run`, and MESH0501 at a root that cannot do that. */
+  /** Reruns a job whose output was lost. Throws the errors of `run`, or MESH0501 if the root does not support this. */
   async rebuild(submittable: Submittable, name: string, signal: AbortSignal): Promise<Ending> {
     const request = this.#request
     if (request?.isOpen === undefined || this.queue.has(name))
@@ -159,7 +159,7 @@ export class MeshJobs {
     return []
   }
 
-  /** The daemon keeps a part that the root does not accept within seconds. A root that is merely slow is waited for. */
+  /** Submits a part and waits until the root accepts it. Gives up only if the root is disconnected, not if it is slow. */
   async #submit(part: Part): Promise<RequestView> {
     const client = this.#client
     const { context } = client

@@ -14,7 +14,7 @@ const FILES_NAMED = 3
 export const totalOf = ({ counts }: BuildStats): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0)
 
-/** `rowsMax` bounds each of the lists; `command` shows what they leave out. */
+/** Formats the statistics. Each list has at most `rowsMax` rows; `command` is suggested for seeing the rest. */
 export function statsLines(
   stats: BuildStats,
   options: TableOptions,

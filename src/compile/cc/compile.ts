@@ -1,6 +1,6 @@
 /**
- * One compile: from the local cache, else on the mesh or an idle local CPU, else with the local compiler as it was called.
- * The state that compiles share lives as long as the process, which is usually the resident one.
+ * Runs one compile: from the local cache, else on the mesh or an idle local CPU, else by running the original command.
+ * State shared between compiles lives as long as the process, usually the resident client.
  */
 import { statSync } from 'node:fs'
 import { relative, resolve } from 'node:path'
@@ -25,11 +25,11 @@ import { runTraced } from '../trace/tracer.ts'
 import { settingsOf, type Settings } from '../local/settings.ts'
 
 const EXIT_INTERRUPTED = 130
-/** Scripts try a compiler with sources of a few lines, and some take whatever it prints for a failure. */
+/** Smaller sources are assumed to be configure probes, some of which treat any output as a failure. */
 const TRIAL_BYTES_MAX = 1024
 /** A compile whose inputs change this often while it waits for the mesh runs locally. */
 const ATTEMPTS_MAX = 4
-/** A local cache hit that has waited longer checks its inputs again. The compiler itself would miss an edit for as long. */
+/** A local cache hit rechecks its inputs if it took longer than this. The compiler has a similar race with edits. */
 const UNCHECKED_MS_MAX = 20
 const IDLE_CPU = 'a CPU was idle'
 const WON_RACE = 'it ended here before the mesh answered'
@@ -53,7 +53,7 @@ export async function compile(context: Context, args: Arguments, call: Call): Pr
   using _ = build.enter()
   const isResident = context.gone !== undefined
   const interrupted = new AbortController()
-  // The resident process learns of an interrupt from the end of its caller.
+  // The resident process detects an interrupt when its caller disconnects.
   const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
   const signal = context.gone ?? interrupted.signal
   const run = new Run({ ...call, context, settings, build, signal })
@@ -179,24 +179,24 @@ class Run {
     if (placement.where === 'mesh')
       return await this.#take(plan, placement.result, await build.stamp.first())
     const storing = this.#store(plan, placement.result).catch(() => undefined)
-    // The resident process fills the cache while the build tool goes on.
+    // The resident process writes the cache in the background.
     if (context.gone === undefined) await storing
     return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
   }
 
-  /** Throws InputsChanged. An object that is newer than an edit which it lacks would never be built again. */
+  /** Throws InputsChanged if the plan is stale. A stale object with a newer mtime than its source is never rebuilt. */
   async #checkUnchanged(plan: Plan): Promise<void> {
     await this.#checkToolchain(plan)
     await plan.index.refresh()
     if (this.#planner.isOutdated(plan, this.#cache)) throw new InputsChanged()
   }
 
-  /** Throws InputsChanged. A local compile needs no such check, so an edit after a pause does not wait for it. */
+  /** Rechecks an expired toolchain and throws InputsChanged if it differs. Local compiles skip this check and its delay. */
   async #checkToolchain({ toolchain, key }: Plan): Promise<void> {
     if (toolchain.isExpired && (await this.#plan()).key !== key) throw new InputsChanged()
   }
 
-  /** Resolves to the reason why the result is not valid here, if there is one. */
+  /** Delivers the result if it is valid on this machine. Otherwise returns the reason. */
   async #deliverIfValid(plan: Plan, result: Result): Promise<string | undefined> {
     const { context } = this.#deps
     const trace = parseTrace(result.trace)
@@ -228,7 +228,7 @@ class Run {
     }
     if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
     await this.#checkUnchanged(plan)
-    // A header that was not sent is an error too, so only the local compiler can tell that the source is at fault.
+    // Retry locally, because the failure may come from a header that was not uploaded.
     if (settings.hasFallback)
       return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
     await print(context, plan, { stdout: Buffer.alloc(0), stderr: Buffer.from(failure.logTail) })
@@ -258,7 +258,7 @@ class Run {
     if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
     const ms = context.clock.nowMs() - startMs
     const trace = parseTrace(printed.trace)
-    // This compiler had neither the caller's standard input nor its other descriptors.
+    // The traced compiler did not inherit the caller's stdin or other file descriptors.
     const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
     if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
     return { ...printed, code: printed.code, ms, startWallMs }
@@ -285,7 +285,7 @@ class Run {
     return this.record({ outcome: 'local', ms: compiled.ms, local: reason })
   }
 
-  /** The compiler takes the place of the command, with its streams and descriptors. */
+  /** Runs the original compiler command with the caller's streams and file descriptors. */
   async #become(reason: string): Promise<number> {
     const { context, words, signal } = this.#deps
     const cpu = await cpus.acquire(signal)
@@ -293,7 +293,7 @@ class Run {
     return await context.become(words, cpu)
   }
 
-  /** Throws the error where no fallback is allowed. Otherwise tells the user. */
+  /** Rethrows the error if local fallback is not allowed, and otherwise prints a warning. */
   async #allowFallback(error: unknown): Promise<void> {
     const { context, settings, command } = this.#deps
     if (!settings.hasFallback || hasCode(error, 'MESH0304')) throw error

@@ -32,14 +32,14 @@ const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
       join(import.meta.dirname, '../../cli/main.js'),
     ]
 const LAUNCHERS = 'launchers'
-/** Programs that stand in for compilers under their names. */
+/** Matches compiler wrappers that masquerade under a compiler's name. */
 const STAND_IN = /^(?:s?ccache|distcc|icecc)/
-/** Tools find the standard library of these compilers wherever their launchers are. */
+/** Compilers in these directories need no mirrored installation: tools always find their standard library. */
 const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
 /** The parts of an installation that clang's driver looks for beside `bin`; the last pattern is a target triple. */
 const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
 
-/** The variables of a build whose compilers are launchers. Throws MESH0503. */
+/** Writes the launchers and returns the environment variables that make a build use them. Throws MESH0503. */
 export function makeLaunchers(context: Context, cacheDirectory: string): Record<string, string> {
   const { PATH = '/usr/bin:/bin' } = context.env
   const home = join(cacheDirectory, LAUNCHERS)
@@ -70,7 +70,7 @@ export function makeLaunchers(context: Context, cacheDirectory: string): Record<
       hints: ['name another directory with MESH_CC_CACHE'],
     })
   }
-  // A ccache that the build calls would run the preprocessor here, and take a launcher for the compiler itself.
+  // Disable ccache, which would preprocess locally and mistake the launcher for the compiler.
   return { PATH: [...places, PATH].join(':'), CCACHE_DISABLE: '1' }
 }
 

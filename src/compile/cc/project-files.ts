@@ -1,6 +1,6 @@
 /**
- * The files of a project that a compiler may read, for `mesh run` and for generators of graphs. Their jobs use a worker's
- * compiler, which cannot be asked here. So where macros compute a name, all headers of the search path are taken.
+ * Finds the project files that a compiler may read, for `mesh run` and graph generators. Their jobs use a worker's
+ * compiler, which cannot be probed, so a computed include pulls in all headers on the search path.
  */
 import { realpathSync } from 'node:fs'
 import { join, relative, resolve } from 'node:path'
@@ -17,17 +17,17 @@ import { lastParsed } from './inputs/parsed-sources.ts'
 
 const C_SOURCE = /\.(?:[chmCHSM]|cc|hh|mm|cu|inl?|[ch]pp|[ch]xx|[ch]\+\+)$/
 const HEADER = /\.(?:[hH]|hh|[hit]pp|hxx|h\+\+|tcc|in[cl]|def)$/
-/** Directory entries that are searched for headers. */
+/** Maximum number of directory entries to search for headers. */
 const LISTED_MAX = 100_000
 const SYSTEM_HEADERS = '/usr/include'
 
 /** Reads each file once, so an instance serves one submission. */
 export class ProjectFiles {
   readonly #top: string
-  /** A job gets copies in the place of links. */
+  /** The index follows symlinks, because a job receives copies of their targets. */
   readonly #index = new FileIndex(systemClock(), { followsLinks: true })
 
-  /** Why a job may compile otherwise than this machine, for the commands so far. */
+  /** Warnings that a job may compile differently than on this machine. */
   readonly warnings = new Set<string>()
 
   constructor(top: string) {
@@ -35,8 +35,8 @@ export class ProjectFiles {
   }
 
   /**
-   * The C sources among `words` and all that they include, relative to the top, for a command that runs in `directory`.
-   * Throws MESH0002.
+   * Returns the C sources in `words` and their includes, relative to the project root, for a command that runs in
+   * `directory`. Throws MESH0002.
    */
   of(words: readonly string[], directory = '.'): string[] {
     try {
@@ -89,7 +89,7 @@ export class ProjectFiles {
       inputs = scan(this.#headersBelow([...beside, ...own.flatMap((path) => nodeAt(path) ?? [])]))
     }
     this.#checkEscapes(inputs)
-    // A job finds absolute paths on its worker.
+    // Absolute paths are resolved on the worker.
     const absolute = inputs.escapes.flatMap(([, path]) =>
       isRelative(path) || isInside(cwd, path) ? [] : [path],
     )
@@ -142,7 +142,7 @@ export class ProjectFiles {
     return headers
   }
 
-  /** `..` leaves a linked directory for another place than its copy. */
+  /** Rejects `..` paths that leave a symlinked directory, since they would resolve differently in the job's copy. */
   #checkEscapes({ escapes }: Inputs): void {
     const realOf = (path: string): string | undefined => ifThere(() => realpathSync.native(path))
     for (const [from, path] of escapes) {

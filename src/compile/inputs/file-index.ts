@@ -1,7 +1,6 @@
 /**
- * What this process remembers of the file system: for each file its identity and digest, and for each directory
- * the names that it lacks. After `refresh`, each entry is compared with the disk again before its first use, except
- * within `presuming`.
+ * An in-memory cache of the file system: each file's stat data and digest, and the names missing from each directory.
+ * After `refresh`, each entry is checked against the disk before its first use, except within `presuming`.
  */
 import { lstatSync, readdirSync, readFileSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import type { Clock } from '../../base/clock.ts'
@@ -12,27 +11,27 @@ import { LocalOnly } from '../local/local-only.ts'
 import { splitPath, type SplitPath } from './split-path.ts'
 
 /**
- * A file may change again within one tick of the file system's clock and keep its identity. So what was read less than this
- * after a change is read again at the next use. The coarsest file systems count in steps of two seconds.
+ * The coarsest timestamp granularity (2 s), plus a margin. A file read this soon after a change may change again with
+ * the same timestamp, so it is reread at the next use.
  */
 const TICK_MS = 2_100
-/** As the kernel does. */
+/** Maximum number of symlinks followed per path, as in the kernel. */
 const LINKS_MAX = 40
-/** Entries and absent names together; beyond it the index starts over. */
+/** Maximum total of entries and absent names. The index is reset when it grows larger. */
 const ENTRIES_MAX = 2_000_000
-/** A larger file keeps its compile local. */
+/** Maximum input size. A compile with a larger input runs locally. */
 const FILE_BYTES_MAX = 1024 * 1024 * 1024
-/** A larger file is taken for data, such as a precompiled header, unless it is included. */
+/** Maximum size of a file that is parsed as source. Data files such as precompiled headers may be larger. */
 const SOURCE_BYTES_MAX = 256 * 1024 * 1024
-/** Listing a directory takes about as long as this many lookups, and one more for each so many entries. */
+/** Cost of listing a directory, measured in lookups: a fixed part, plus one per `entriesPerLookup` entries. */
 const LISTING = { lookups: 16, entriesPerLookup: 4 }
-/** No file system has another spelling for such a name, except in upper and lower case. */
+/** Matches names that file systems never normalize, apart from case folding. */
 const PLAIN_NAME = /^[\w.+-]*[\w+-]$/
-/** Paths that mean something else to each process. */
+/** Matches paths whose meaning depends on the process. */
 const OF_PROCESS = /^\/(?:dev|proc|sys)\/(?!shm(?:\/|$))/
 
 export class FileNode {
-  /** Without symbolic links, except for the last segment. Empty for the root directory. */
+  /** Absolute path with symlinks resolved, except in the last segment. Empty for the root directory. */
   readonly path: string
   readonly parent: FileNode
   readonly name: string
@@ -43,11 +42,11 @@ export class FileNode {
   inode = 0
   changedAtMs = 0
   modifiedAtMs = 0
-  /** The `refresh` after which the entry was compared last. */
+  /** Number of the `refresh` after which the entry was last checked against the disk. */
   epoch = 0
-  /** The time of that `refresh`. */
+  /** Time of the `refresh` identified by `epoch`. */
   checkedAtMs = 0
-  /** The entry changed so shortly before it was read that its identity proves nothing. */
+  /** Whether the entry was read so soon after a change that its timestamps cannot be trusted. */
   isRacy = true
   children: Map<string, FileNode> | undefined
   absent: Set<string> | undefined
@@ -65,7 +64,7 @@ export class FileNode {
   }
 }
 
-/** The end of a path: the file or directory, and the directory in which the last name of the path was looked up. */
+/** A resolved path: its node, and the directory in which its last component was looked up. */
 export interface Reached {
   readonly node: FileNode
   readonly directory: FileNode
@@ -76,7 +75,7 @@ export interface DigestStore {
   get(identity: string): Digest | undefined
   set(identity: string, digest: Digest): void
 }
-/** A smaller file is hashed in less time than its digest is looked up. */
+/** Minimum file size for persisting a digest. Smaller files are faster to hash than to look up. */
 const STORED_BYTES_MIN = 512 * 1024
 
 export class FileIndex {
@@ -91,7 +90,7 @@ export class FileIndex {
   #linkCount = 0
   #refreshing: Promise<void> | undefined
 
-  /** An index that follows links shows each as the file or directory that it leads to, under the link's path. */
+  /** With `followsLinks`, each symlink appears as its target, under the link's path. */
   constructor(clock: Clock, { followsLinks } = { followsLinks: false }) {
     this.#stat = followsLinks ? statSync : lstatSync
     this.#clock = clock
@@ -101,7 +100,7 @@ export class FileIndex {
     return this.#root
   }
 
-  /** After this, the index shows every change that was made before the call. Callers of one turn share the work. */
+  /** Makes all earlier file changes visible. Calls in the same event loop turn share one refresh. */
   refresh(): Promise<void> {
     return (this.#refreshing ??= nextTurn().then(() => {
       this.#refreshing = undefined
@@ -131,8 +130,8 @@ export class FileIndex {
   }
 
   /**
-   * Follows a path as the kernel does. `passed` gets what another machine needs to follow it too: the links, and the
-   * directories that `..` leaves. Throws LocalOnly.
+   * Resolves a path as the kernel does. Appends to `passed` the nodes that a worker also needs to resolve it: symlinks,
+   * and directories left through `..`. Throws LocalOnly.
    */
   walk(from: FileNode, path: string | SplitPath, passed?: FileNode[]): Reached | undefined {
     this.#linkCount = 0
@@ -166,7 +165,7 @@ export class FileIndex {
     return this.stillExists(parent) && parent.kind === 'dir' && this.#child(parent, name) === node
   }
 
-  /** Throws LocalOnly. */
+  /** Returns a symlink's target. Throws LocalOnly. */
   targetOf(link: FileNode): string {
     return (link.target ??= readTarget(link))
   }
@@ -222,7 +221,7 @@ export class FileIndex {
     node.digest = undefined
   }
 
-  /** Throws LocalOnly. */
+  /** Returns a file's digest, hashing the file unless the digest is cached. Throws LocalOnly. */
   digestOf(node: FileNode, stored: DigestStore): Digest {
     if (node.digest !== undefined) return node.digest
     if (node.isRacy || node.size < STORED_BYTES_MIN) return (node.digest = sha256(read(node)))
@@ -248,8 +247,8 @@ export class FileIndex {
 }
 
 /**
- * Keeps the names that a changed directory still lacks. Each object changes its directory, and if that is on the search
- * path, each compile would otherwise look up the names of all its headers there again.
+ * Keeps the negative cache entries that are still valid after a directory changed. Otherwise, writing an object into a
+ * search path directory would force every compile to repeat its lookups there.
  */
 function pruneAbsent(node: FileNode): void {
   const { absent } = node
@@ -258,10 +257,10 @@ function pruneAbsent(node: FileNode): void {
   if (absent === undefined || absent.size < lookups) return
   let names: string[]
   try {
-    // The dot needs the same permission as a lookup.
+    // The trailing dot requires search permission, as a lookup does.
     names = readdirSync(`${node.path}/.`)
   } catch {
-    return // The lookups report what is wrong.
+    return // Later lookups report the error.
   }
   node.listedCount = names.length
   if (/[^ -~]/.test(names.join(''))) return

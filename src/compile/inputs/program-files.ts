@@ -12,7 +12,7 @@ export interface ProgramFiles {
   readonly env: Readonly<Record<string, string>>
 }
 
-/** Throws LocalOnly. */
+/** Returns the programs with their interpreters and shared libraries. Throws LocalOnly. */
 export function programFiles(
   programs: readonly string[],
   env: Readonly<Record<string, string | undefined>>,

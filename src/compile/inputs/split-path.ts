@@ -1,6 +1,6 @@
 /**
- * Paths that are split into their names once. A compile looks some hundred names up in a dozen directories each, and
- * splitting and hashing new strings would take most of that time.
+ * Interned, pre-split paths. A compile looks up hundreds of names in a dozen directories each, and splitting and
+ * hashing new strings would dominate that time.
  */
 import { remember } from '../../base/oldest.ts'
 
@@ -10,7 +10,7 @@ export class SplitPath {
   readonly text: string
   readonly names: readonly string[]
   readonly isAbsolute: boolean
-  /** It is absolute or has `..`. */
+  /** Whether the path is absolute or contains `..`. */
   readonly escapes: boolean
   #precompiled: SplitPath | undefined
   #directories: readonly SplitPath[] | undefined

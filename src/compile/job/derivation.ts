@@ -18,7 +18,7 @@ import { Upload } from '../../client/upload/upload.ts'
 import { Listings } from './listings.ts'
 import { STDERR, STDOUT, TRACE } from './result.ts'
 
-/** A sandbox mounts its own /tmp over that of the image, so the script copies these files there. */
+/** Location of /tmp inputs in the image. The sandbox mounts its own /tmp, so the script copies them there. */
 const TMP_IN_IMAGE = '/.mesh-tmp'
 export const TRACER_IN_IMAGE = '/.mesh-trace.so'
 const LAYERS_KNOWN_MAX = 256
@@ -55,13 +55,13 @@ export type Placed = { readonly path: string } & (
       readonly digest: Digest
       readonly size: number
       readonly executable: boolean
-      /** Where it is on this machine. */
+      /** The file's path on this machine. */
       readonly from: string
     }
 )
 
 export interface Layer {
-  /** One line for each entry: equal texts are equal layers. */
+  /** Serialized form with one line per entry, used to compare layers. */
   readonly text: string
   readonly entries: readonly Placed[]
 }
@@ -74,14 +74,14 @@ export function layerOf(entries: readonly Placed[]): Layer {
   return { text: entries.map(lineOf).join(''), entries }
 }
 
-/** All that decides the result of a job. */
+/** Everything that determines a compile job's result. */
 export interface Job {
   readonly words: readonly string[]
   readonly cwd: string
   readonly env: Readonly<Record<string, string>>
-  /** Real absolute paths. */
+  /** Real absolute paths of the directories that the compiler writes to. */
   readonly outputDirectories: readonly string[]
-  /** The uppermost first. */
+  /** Image layers, topmost first. */
   readonly layers: readonly Layer[]
   /** Named images, which lie below the layers. */
   readonly images: readonly Entry[]
@@ -99,14 +99,14 @@ interface Tree {
 }
 
 export class Derivations {
-  /** By the digest of a layer's text. */
+  /** Encoded trees, keyed by the digest of the layer's text. */
   readonly #trees = new Map<Digest, Tree>()
   readonly #listings = new Listings()
 
-  /** The name begins with that of `output`, and differs between any two different jobs. */
+  /** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
   of(job: Job, output: string): Submittable {
     const trees = job.layers.flatMap((layer, at) =>
-      // The files of the project differ from one compile to the next.
+      // The project layer differs for each compile, so it is not cached.
       layer.entries.length === 0
         ? []
         : [at === 0 ? treeOf(layer, this.#listings) : this.#knownTreeOf(layer)],

@@ -16,7 +16,7 @@ function textOf(entry: Entry): string {
 export class Listings {
   readonly #known = new Map<Digest, { readonly entry: Directory; readonly bytes: Uint8Array }>()
 
-  /** Like `encodeFolder`. */
+  /** Encodes a directory like `encodeFolder`, reusing cached listings. */
   encode(sink: ListingSink, folder: Folder, path = '.', depth = 0): Directory {
     const entries: Folder = new Map()
     let text = String(depth)
@@ -31,7 +31,7 @@ export class Listings {
     const addBytes = (digest: Digest, bytes: Uint8Array): void => {
       listing = { entry: { kind: 'dir', digest, size: bytes.byteLength }, bytes }
     }
-    // A directory without folders takes one step.
+    // Subdirectories are already encoded, so one step is enough.
     if (listing === undefined) encodeInSteps({ addBytes }, entries, path, depth).next()
     if (listing === undefined) throw new Error(`${path} was not encoded`)
     remember(this.#known, key, listing, KNOWN_MAX)

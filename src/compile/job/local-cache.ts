@@ -1,6 +1,6 @@
 /**
- * The compiler cache of one user on one machine: results, and the notes that save work on the way to them. Each entry is a
- * file with a checksum. Any number of processes may use the directory, and any error of the disk is a cache miss.
+ * The per-user local compiler cache, which holds results and auxiliary data such as digests and timings. Each entry is
+ * a file with a checksum. Safe for concurrent processes; any disk error is a cache miss.
  */
 import {
   existsSync,
@@ -22,11 +22,11 @@ import type { DigestStore } from '../inputs/file-index.ts'
 type Kind = 'result' | 'answer' | 'digest' | 'last' | 'stamp' | 'time'
 
 const CHECKSUM_BYTES = 4
-/** A file takes a multiple of this on the disk. */
+/** Disk block size, to which file sizes are rounded up. */
 const BLOCK_BYTES = 4096
-/** On average the directory is swept each time that this share of its size has been written. */
+/** On average, a sweep runs each time this fraction of the size limit has been written. */
 const SWEEP_SHARE = 1 / 20
-/** A sweep leaves this share, so that the size stays below the limit until the next one. */
+/** A sweep shrinks the cache to this fraction of its limit, leaving headroom until the next sweep. */
 const KEPT_SHARE = 0.85
 
 export class LocalCache {
@@ -84,7 +84,7 @@ export class LocalCache {
       void this.sweep().catch(() => undefined)
   }
 
-  /** Removes the entries that were used longest ago, if the cache is nearly full. */
+  /** Evicts the least recently used entries if the cache is nearly full. */
   async sweep(): Promise<void> {
     const entries = await this.#entries()
     let bytes = entries.reduce((sum, entry) => sum + entry.bytes, 0)

@@ -8,7 +8,7 @@ export interface Result {
   readonly stderr: Buffer
   /** The log of the tracer. */
   readonly trace: Buffer
-  /** By their paths as the job named them. */
+  /** Output files, keyed by their paths in the job. */
   readonly files: ReadonlyMap<string, Buffer>
 }
 
@@ -23,7 +23,7 @@ export function encodeResult({ stdout, stderr, trace, files }: Result): Buffer {
   return Buffer.concat([Buffer.from(`${lines.join('\n')}\n\n`), ...all.map(([, bytes]) => bytes)])
 }
 
-/** Undefined for bytes of another form. */
+/** Returns undefined if the bytes are malformed. */
 export function decodeResult(bytes: Buffer): Result | undefined {
   const headEnd = bytes.indexOf('\n\n')
   if (headEnd < 0) return undefined

@@ -1,2 +1,2 @@
-/** The error by which any step of a compile says that only the compiler of this machine can do it, uncached. */
+/** The error that makes a compile fall back to the local compiler, without caching. */
 export class LocalOnly extends Error {}

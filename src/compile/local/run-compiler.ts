@@ -4,23 +4,23 @@ import { once } from 'node:events'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Context } from '../../client/invocation/context.ts'
 
-/** The limit holds for each stream. A preprocessed source is the largest thing that is collected. */
+/** Maximum output per stream, sized for a preprocessed source. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
 
 export interface Printed {
-  /** Null where a signal ended it. */
+  /** Exit code; null if the process was killed by a signal. */
   readonly code: number | null
   readonly stdout: Buffer
   readonly stderr: Buffer
 }
 
-/** Undefined where the program cannot be started, or prints too much. */
+/** Returns undefined if the program cannot be started or exceeds the output limit. */
 export async function runCompiler(
   { cwd, env, gone }: Pick<Context, 'cwd' | 'env' | 'gone'>,
   [program = '', ...words]: readonly string[],
   input = '',
 ): Promise<Printed | undefined> {
-  // In a process group of its own, so that the passes of the compiler end with the driver.
+  // Use a separate process group, so that the compiler's subprocesses can be killed with the driver.
   const child = spawn(program, words, { cwd, env, detached: gone !== undefined })
   const stop = (): void => {
     if (child.pid === undefined || child.exitCode !== null || child.signalCode !== null) return

@@ -1,4 +1,4 @@
-/** The variables that steer `mesh cc`. */
+/** The environment variables that configure `mesh cc`. */
 import { availableParallelism } from 'node:os'
 import { MeshError } from '../../base/errors.ts'
 import { parseSize } from '../../base/units.ts'
@@ -13,13 +13,13 @@ export interface Settings {
   readonly isLocal: boolean
   /** A compile that fails on the mesh, or that the mesh cannot take, runs here. */
   readonly hasFallback: boolean
-  /** The most idle CPUs of this machine that compile beside the mesh. With 0, every miss is sent. */
+  /** Maximum number of idle local CPUs to use alongside the mesh. With 0, every cache miss runs remotely. */
   readonly idleCpusMax: number
   readonly directory: string
   readonly bytesMax: number
 }
 
-/** Throws MESH0002. */
+/** Reads the settings from the environment. Throws MESH0002 for an invalid value. */
 export function settingsOf(env: Context['env']): Settings {
   const read = <T>(
     name: string,

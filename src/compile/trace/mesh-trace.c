@@ -28,7 +28,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-/* Above the descriptors that shell scripts and make's jobserver refer to by number. */
+/* Lowest descriptor for the log, above those that shell scripts and make's jobserver use by number. */
 #define LOG_FD_MIN 200
 
 static long log_fd = -1;
@@ -103,7 +103,7 @@ static int is_logged(const char *path)
 	return strncmp(path, temporary, size) != 0 || (path[size] != '/' && path[size] != 0);
 }
 
-/* Names a path that is relative to the directory `base`, in `full` if need be. NULL stands for no path. */
+/* Resolves `path` against the directory descriptor `base`, using `full` as a buffer. Returns NULL on failure. */
 static const char *path_at(int base, const char *path, char full[static PATH_MAX])
 {
 	if (base == AT_FDCWD || is_surveying || path == NULL || *path == '/' || *path == 0) return path;

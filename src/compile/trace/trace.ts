@@ -1,4 +1,4 @@
-/** The log of mesh-trace.c: what a compile has asked of its machine. Pure. */
+/** Parses the log of mesh-trace.c: the files, variables and clock that a compile accessed. */
 
 /** Paths are as the compiler spelled them. */
 export interface Trace {
@@ -51,7 +51,7 @@ export function traceVariables(words: readonly string[], source: string): Record
 
 /** Variables that compilers read, and that may differ between this machine and a job. */
 const NOT_IN_KEY: ReadonlySet<string> = new Set([
-  // The key has their effect: the programs, the working directory, the language of messages and the date.
+  // The cache key already covers the effect of these: programs, working directory, message language and date.
   ...['PATH', 'LD_LIBRARY_PATH', 'PWD', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
   ...['SOURCE_DATE_EPOCH', 'TZ'],
   // These describe the terminal.

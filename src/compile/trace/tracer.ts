@@ -16,11 +16,11 @@ export const TRACER: CProgram = {
 }
 
 export interface Traced extends Printed {
-  /** Empty where the compiler could not be traced. */
+  /** The tracer's log; empty if the compiler could not be traced. */
   readonly trace: Buffer
 }
 
-/** A checkout compiles the tracer into `cacheDirectory`. Throws LocalOnly. */
+/** Returns the tracer's path. In a source checkout, compiles it into `cacheDirectory` first. Throws LocalOnly. */
 export async function findTracer(cacheDirectory: string): Promise<string> {
   try {
     mkdirSync(cacheDirectory, { recursive: true, mode: 0o700 })
@@ -30,7 +30,7 @@ export async function findTracer(cacheDirectory: string): Promise<string> {
   }
 }
 
-/** Like `runCompiler`. Throws LocalOnly. */
+/** Runs the compiler with the tracer preloaded. Throws LocalOnly. */
 export async function runTraced(
   where: Pick<Context, 'cwd' | 'env' | 'gone'>,
   words: readonly string[],
@@ -42,7 +42,7 @@ export async function runTraced(
     directory = mkdtempSync(resolve(where.cwd, where.env['TMPDIR'] || '/tmp', 'mesh-cc-'))
     cleanup.defer(() => rmSync(directory, { recursive: true, force: true }))
     writeFileSync(join(directory, 'log'), '')
-    // LD_PRELOAD cannot name a path with a space, which that of an installation may have.
+    // Use a symlink, because LD_PRELOAD cannot contain spaces and the installation path may.
     symlinkSync(tracer, join(directory, TRACER.name))
   } catch (error) {
     throw new LocalOnly('the temporary directory cannot be written', { cause: error })

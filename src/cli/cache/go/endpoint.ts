@@ -16,23 +16,23 @@ import { TOKEN_VARIABLE } from '../tool-settings.ts'
 type Place = Pick<Context, 'clock' | 'env' | 'cwd'>
 
 interface Call {
-  /** Empty for the cache itself. */
+  /** The entry's key; empty to address the cache itself. */
   readonly key: string
-  /** Makes it a PUT. `open` may be called twice. */
+  /** The body to PUT; absent for a GET. `open` may be called twice. */
   readonly body?: { readonly size: number; readonly open: () => AsyncIterable<Uint8Array> }
   readonly signal: AbortSignal
 }
 
 export interface Endpoint extends Disposable {
-  /** Resolves with the head of the answer, whatever its status. */
+  /** Sends a request and resolves when the response headers arrive, regardless of status. */
   send(call: Call): Promise<IncomingMessage>
 }
 
-/** The URL as it was given; empty for the node of this machine. */
+/** Returns the URL from `--url` or MESH_CACHE_URL, or an empty string for the local node. */
 export const givenUrl = ({ env }: Place, args: Arguments): string =>
   args.text('url') ?? env['MESH_CACHE_URL'] ?? ''
 
-/** Throws MESH0002, and without a URL what `findSocket` does. */
+/** Throws MESH0002, or the errors of `findSocket` if no URL is given. */
 export async function openEndpoint(context: Place, args: Arguments): Promise<Endpoint> {
   const base = `${CACHE_PATH}${cacheNameOf(args.operand(0))}/`
   const token = context.env[TOKEN_VARIABLE]?.trim() ?? ''
@@ -60,7 +60,6 @@ export async function openEndpoint(context: Place, args: Arguments): Promise<End
         else reject(error)
       })
       if (body === undefined) request.end()
-      // The pipeline ends the request with its error.
       else pipeline(body.open(), request).catch((error: Error) => request.destroy(error))
     })
   return { send: (call) => send(call, false), [Symbol.dispose]: () => target.agent.destroy() }
@@ -76,7 +75,7 @@ async function targetOf(
   const origin = originOf(args.flag('url') ? '--url' : 'MESH_CACHE_URL', url)
   const address = urlToHttpOptions(new URL(origin))
   if (isPlain(origin)) return { ...address, agent: new Agent({ keepAlive: true }) }
-  // Node's own list lacks the authorities of companies; that of the system follows SSL_CERT_FILE.
+  // Add the system's CAs, which include corporate CAs and honour SSL_CERT_FILE.
   const ca = [...new Set([...getCACertificates('default'), ...getCACertificates('system')])]
   const secureContext = createSecureContext({ ca })
   return { ...address, agent: new TlsAgent({ keepAlive: true, secureContext }) }

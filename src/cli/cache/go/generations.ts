@@ -21,17 +21,17 @@ const BLOCK_BYTES = 4096
 /** A file with one byte for each block in a generation: appends are atomic, and one `stat` gives the sum. */
 const TALLY = 'blocks'
 const RUNS = 'runs'
-/** The pid of a run in another container means nothing here, so that run counts as live for this long. */
+/** How long a run in another container is assumed alive, since its pid cannot be checked. */
 const FOREIGN_RUN_MS = 24 * 3600_000
 const REGISTRATIONS_MAX = 5
 const GENERATION = /^g([1-9]\d{0,14})$/
 
 export interface Run extends Disposable {
-  /** The generation that is kept as long as this run lives. */
+  /** Directory of the run's generation, which is kept while the run is alive. */
   readonly current: string
-  /** This directory may be missing, or vanish at any time. */
+  /** Directory of the previous generation. It may be missing or be removed at any time. */
   readonly previous: string
-  /** The directory for unfinished files goes with the run, also after `kill -9`. */
+  /** Directory for unfinished files. It is cleaned up after the run, even after `kill -9`. */
   readonly scratch: string
   /** Counts a file that is added to `current`. */
   count(sizeBytes: number): void
@@ -44,7 +44,7 @@ const generationsIn = (directory: string): number[] =>
 
 const newestIn = (directory: string): number => Math.max(1, ...generationsIn(directory))
 
-/** Names the processes among which a pid has a meaning. */
+/** Returns an id for the scope in which pids are valid: host, boot and pid namespace. */
 function pidSpace(): string {
   const boot = ifThere(() => readFileSync('/proc/sys/kernel/random/boot_id', 'utf8'))
   const namespace = ifThere(() => readlinkSync('/proc/self/ns/pid'))
@@ -61,7 +61,7 @@ export async function beginRun(directory: string, bytesMax: number): Promise<Run
     const scratch = join(current, RUNS, `${process.pid}-${pidSpace()}`)
     const leave = (): void => rmSync(scratch, { recursive: true, force: true })
     mkdirSync(scratch, { recursive: true })
-    // A process that removes a generation has seen a newer one first, and so finds this registration.
+    // If no newer generation exists yet, any process that later removes this generation will see the registration.
     if (newestIn(directory) === generation)
       return {
         current,

@@ -17,11 +17,11 @@ const GO_CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
 
 export interface LocalCache extends AsyncDisposable {
   find(action: string): GoObject | undefined
-  /** Throws what `pieces` does, MESH0502, and errors of the disk. */
+  /** Stores an object. Throws MESH0502 for a digest mismatch, and passes on stream and disk errors. */
   add(action: string, incoming: Incoming): Promise<GoObject>
 }
 
-/** `tell` gets what the user should know. Never throws. */
+/** Opens the cache, reporting problems through `tell`. Never throws. */
 export async function openLocalCache(
   { clock, env }: Pick<Context, 'clock' | 'env'>,
   { scope, tell }: { readonly scope: string; readonly tell: (text: string) => void },

@@ -1,4 +1,4 @@
-/** Go's objects and action entries as files in one directory. A file appears whole or not at all. */
+/** Stores Go's objects and action entries as atomically written files in one directory. */
 import { linkSync, mkdirSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs'
 import { rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
@@ -8,7 +8,7 @@ import { ifThere } from '../../../io/fs/if-there.ts'
 import { Hasher, isDigest, sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { Run } from './generations.ts'
 
-/** Beside an object: for its entry, and for what others write meanwhile. */
+/** Free disk space required beyond an object's size, for its action entry and concurrent writers. */
 const HEADROOM_BYTES = 16 * 1024 * 1024
 
 export interface GoObject {
@@ -21,7 +21,7 @@ export interface GoObject {
 /** An object that is still arriving. */
 export interface Incoming {
   readonly digest: string
-  /** 0 where it is not known. */
+  /** Size in bytes, or 0 if unknown. */
   readonly size: number
   readonly pieces: AsyncIterable<Uint8Array>
 }
@@ -34,7 +34,7 @@ export class ObjectFiles {
   readonly #scope: string
   #scratchCount = 0
 
-  /** Entries are kept apart by `scope`, so that what one cache said is never an answer for another. */
+  /** `scope` namespaces the action entries, so that results from different remote caches never mix. */
   constructor(run: Run, scope: string) {
     this.#run = run
     this.#scope = scope
@@ -56,7 +56,7 @@ export class ObjectFiles {
     return diskSpaceNow(this.#run.scratch).freeBytes >= sizeBytes + HEADROOM_BYTES
   }
 
-  /** Throws MESH0502 where the bytes do not have the digest. */
+  /** Stores an object and its action entry. Throws MESH0502 for a digest mismatch. */
   async add(action: string, { digest: expected, pieces }: Incoming): Promise<GoObject> {
     const path = this.#scratchFile()
     const hasher = new Hasher()
@@ -79,7 +79,7 @@ export class ObjectFiles {
     }
   }
 
-  /** Moves a scratch file to its place, unless the object is there. */
+  /** Moves a scratch file into place unless the object exists, and writes the action entry. */
   #enter(action: string, { digest, size, path: scratch }: GoObject): GoObject {
     const { current } = this.#run
     const path = objectAt(current, digest)
@@ -97,7 +97,7 @@ export class ObjectFiles {
     renameSync(scratch, path)
   }
 
-  /** Nothing is synced, so after a power failure a file may be short. */
+  /** Looks up an action and checks the object's size, because unsynced files may be truncated by a power failure. */
   #findIn(generation: string, action: string): GoObject | undefined {
     const text = ifThere(() => readFileSync(this.#entryAt(generation, action), 'latin1')) ?? ''
     const [digest = '', sizeText] = text.split(' ')

@@ -1,6 +1,6 @@
 /**
- * `mesh cache go NAME`, the program that GOCACHEPROG names. The go command fails when this program ends early, and
- * waits as long as it does. So whatever is wrong with settings, disk or network is only a line on stderr.
+ * `mesh cache go NAME`, a GOCACHEPROG. The go command fails if this program exits early and blocks while it hangs, so
+ * configuration, disk and network errors are only warnings on stderr.
  */
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import type { Arguments } from '../../../client/invocation/command.ts'
@@ -12,7 +12,7 @@ import type { GoObject } from './object-files.ts'
 import { RemoteCache } from './remote-cache.ts'
 import { Requests, type Request } from './requests.ts'
 
-/** Lookups at a time; further requests wait in the pipe. */
+/** Maximum number of concurrent lookups. Further requests wait in the pipe. */
 const GO_LOOKUPS_MAX = 64
 const EXIT_INTERRUPTED = 130
 
@@ -34,7 +34,7 @@ export async function serveGo(context: Context, args: Arguments): Promise<number
     open: () => openEndpoint(context, args),
     tell,
   })
-  // ^C reaches go as well, which still wants its answers.
+  // Keep serving after the first Ctrl-C: go receives it too, but still waits for its responses.
   let isInterrupted = false
   using _ = context.onInterrupt(() => {
     if (isInterrupted) context.leave(EXIT_INTERRUPTED)
@@ -55,7 +55,7 @@ export async function serveGo(context: Context, args: Arguments): Promise<number
   return 0
 }
 
-/** Resolves with the request to close, once all others are answered; undefined where go has ended without one. */
+/** Serves requests. Returns the `close` request once all others are answered, or undefined at the end of input. */
 async function serve({ stdin, stdout }: Context, caches: Caches): Promise<Request | undefined> {
   const requests = new Requests(stdin)
   const lookups = new Set<Promise<void>>()

@@ -1,4 +1,4 @@
-/** A named cache as the go command may depend on it: every failure is a miss, and a cache that fails is not asked again. */
+/** A fault-tolerant client of a named cache for Go: errors count as misses, and a failing cache is disabled. */
 import { setMaxListeners } from 'node:events'
 import { createReadStream } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
@@ -14,13 +14,13 @@ import type { Endpoint } from './endpoint.ts'
 import type { GoObject, Incoming } from './object-files.ts'
 
 export const GO_SILENCE_MS = 10_000
-/** For a cache that sends a byte now and then. */
+/** Total timeout per transfer, for servers that trickle data. */
 const GO_TRANSFER_MS = 120_000
 export const GO_CLOSE_MS = 30_000
-/** Failed requests of one run, other than those that time out, after which the cache is not used. */
+/** Number of failed requests, excluding timeouts, after which the cache is disabled for this run. */
 const GO_FAILURES_MAX = 3
 const GO_UPLOADS_MAX = 4
-/** Further objects are not uploaded. */
+/** Maximum number of queued uploads. Further objects are not uploaded. */
 const GO_WAITING_UPLOADS_MAX = 50_000
 const TEXT_BYTES_MAX = 64 * 1024
 const REASON_CHARS_MAX = 300
@@ -31,7 +31,7 @@ const Explained = z.object({ detail: z.string() })
 interface Deps {
   readonly clock: Clock
   readonly open: () => Promise<Endpoint>
-  /** Gets what the user should know. */
+  /** Prints a warning for the user. */
   readonly tell: (text: string) => void
 }
 
@@ -45,7 +45,7 @@ export class RemoteCache {
   readonly #deps: Deps
   readonly #stopped = new AbortController()
   #endpoint: Promise<Endpoint> | undefined
-  /** Asked at the first need: a build that has everything locally waits for nobody. */
+  /** The caller's permissions, fetched lazily so that a build with only local hits never waits for the network. */
   #rights: Promise<z.infer<typeof Rights> | undefined> | undefined
   #failureCount = 0
   #takesUploads = true
@@ -55,11 +55,11 @@ export class RemoteCache {
 
   constructor(deps: Deps) {
     this.#deps = deps
-    // Each request listens, and their number has its own bounds.
+    // Each request adds an abort listener; the number of requests is limited elsewhere.
     setMaxListeners(0, this.#stopped.signal)
   }
 
-  /** `store` verifies the value. Undefined for a miss. */
+  /** Downloads an action's object through `store`, which verifies it. Returns undefined on a miss. */
   async fetch(
     action: string,
     store: (incoming: Incoming) => Promise<GoObject>,
@@ -75,7 +75,7 @@ export class RemoteCache {
     })
   }
 
-  /** Returns at once. */
+  /** Queues a background upload. */
   upload(action: string, object: GoObject): void {
     if (!this.#takesUploads) return
     if (this.#waiting.size >= GO_WAITING_UPLOADS_MAX)
@@ -86,7 +86,7 @@ export class RemoteCache {
     this.#uploaders.add(uploader)
   }
 
-  /** Ends all requests, and makes no more. `reason` is told if it is the first. */
+  /** Aborts all requests and disables the cache. Only the first call prints its `reason`. */
   stop(reason?: string): void {
     if (this.#stopped.signal.aborted) return
     this.#stopped.abort(new Error('the cache is not used'))
@@ -103,7 +103,7 @@ export class RemoteCache {
     await Promise.all(this.#uploaders)
     limit.cancel()
     this.stop()
-    // An endpoint that is still being looked for has no connections.
+    // Do not wait: an endpoint that is still being located has no connections to close.
     void this.#endpoint?.then(
       (endpoint) => endpoint[Symbol.dispose](),
       () => undefined,
@@ -119,7 +119,7 @@ export class RemoteCache {
     }))
   }
 
-  /** `onEnd` is called in the turn in which nothing waits, so that no upload is left without an uploader. */
+  /** Drains the upload queue. Calls `onEnd` synchronously once it is empty, so that no new upload is stranded. */
   async #uploadWaiting(onEnd: () => void): Promise<void> {
     if ((await this.#askRights())?.mayWrite !== true) this.#endUploads()
     for (const [action, object] of this.#waiting) {
@@ -148,7 +148,7 @@ export class RemoteCache {
     this.#hasLeftOut = true
   }
 
-  /** Makes a request within the limits; `read` consumes the answer. Undefined after a failure. */
+  /** Sends a request with timeouts and passes the response to `read`. Returns undefined on failure. */
   async #exchange<T>(
     {
       key,
@@ -217,7 +217,7 @@ function jsonOf(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch {
-    return undefined // a proxy answers with a page, which no schema accepts
+    return undefined // such as a proxy's HTML page; schema validation then fails
   }
 }
 

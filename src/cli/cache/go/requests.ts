@@ -21,7 +21,7 @@ const Request = z.object({
   OutputID: Id.optional(),
   BodySize: z.int().min(0).default(0),
 })
-/** The ids are in hex. */
+/** A request from the go command, with its ids converted to hex. */
 export type Request = z.infer<typeof Request>
 
 export class Requests {
@@ -33,7 +33,7 @@ export class Requests {
     this.#input = input[Symbol.asyncIterator]()
   }
 
-  /** Skips what was not read of the last body. Undefined at the end of the input. Throws MESH0210. */
+  /** Returns the next request, skipping any unread body, or undefined at the end of input. Throws MESH0210. */
   async next(): Promise<Request | undefined> {
     while ((await this.#bodyText()) !== undefined);
     let line = ''
@@ -49,7 +49,7 @@ export class Requests {
     }
   }
 
-  /** The body of the last request, piece by piece: a linked program may have hundreds of megabytes. */
+  /** Streams the last request's body, which may be hundreds of megabytes for a linked program. */
   async *body(): AsyncIterable<Uint8Array> {
     let rest = ''
     for (let text; (text = await this.#bodyText()) !== undefined;) {
@@ -71,7 +71,7 @@ export class Requests {
     return undefined
   }
 
-  /** The bytes before the next `end`, which is dropped. Undefined at the end of the input. */
+  /** Reads the next chunk up to the delimiter `end`, which is consumed. Returns undefined at the end of input. */
   async #upTo(
     end: number,
   ): Promise<{ readonly text: string; readonly isLast: boolean } | undefined> {

@@ -32,35 +32,38 @@ export interface CompileCommand extends HeaderOptions {
   readonly dependencyFile: string | undefined
   /** Values of other options that may be paths: `list` of `-fsanitize-ignorelist=list`. */
   readonly values: readonly string[]
-  /** All options but those above, without the values that are words of their own. */
+  /** The remaining options, excluding values passed as separate arguments. */
   readonly options: readonly string[]
   readonly toolchainOptions: readonly string[]
-  /** The words after the program without those that ask for the object and the dependency file. */
+  /** The arguments without the options that produce the object and dependency file. */
   readonly preprocessWords: readonly string[]
-  /** Whether all options are plain ones (options.ts). */
+  /** Whether all options match `PLAIN` in options.ts. */
   readonly isPlain: boolean
   readonly hasDebugInfo: boolean
-  /** Whether colours depend on the terminal, and whether an option for them may be added without changing the object. */
+  /**
+   * `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the
+   * output.
+   */
   readonly colour: 'fixed' | 'addable' | 'recorded'
-  /** Why the command line keeps the compile on this machine. */
+  /** Why this command line must be compiled locally, if it must. */
   readonly localReason: string | undefined
 }
 
 const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
 const CXX_COMPILER = /\+\+(?:-[\d.]+)?$/
 const CXX_SOURCE = /\.(?:cc|cp|cxx|cpp|CPP|c\+\+|C)$/
-/** Options after which the compiler makes no object. */
+/** Options that stop the compiler before it produces an object. */
 const STOPS_EARLY = /^-(?:[ES]|MM?|###)$/
-/** Sources by which build systems find out what the compiler can do: small, and expected to fail. */
+/** Matches the feature probes of configure, CMake and Meson, which are small and may be expected to fail. */
 const TRIAL = /(?:^|\/)(?:conftest\.|CMakeFiles\/(?:CMakeTmp|CMakeScratch)\/|meson-private\/)/
 
 export const isCompiler = (program: string): boolean => COMPILER.test(basename(program))
 
 interface Option {
-  /** Empty for a source. */
+  /** The option name; empty for a source file. */
   readonly name: string
   readonly value: string | undefined
-  /** The words that say it to the driver. */
+  /** The arguments that pass this option to the compiler driver. */
   readonly words: readonly string[]
 }
 
@@ -74,11 +77,11 @@ const headerOptionsIn = (all: readonly Option[]): HeaderOptions => ({
   defines: valuesIn(all, '-D'),
 })
 
-/** For any command that takes the options of a compiler. */
+/** Extracts the header options from any command line that accepts compiler options. */
 export const readHeaderOptions = (words: readonly string[]): HeaderOptions =>
   headerOptionsIn(optionsOf(words))
 
-/** Undefined for anything but a compile to an object: links, trials of `configure`, `-E`. */
+/** Parses a compile to an object file. Returns undefined for other commands, such as links, probes and `-E`. */
 export function readCommand(words: readonly string[], cwd: string): CompileCommand | undefined {
   const [program = '', ...rest] = words
   if (!isCompiler(program)) return undefined
@@ -86,7 +89,7 @@ export function readCommand(words: readonly string[], cwd: string): CompileComma
   const valuesOf = (name: string): string[] => valuesIn(all, name)
   const has = (pattern: RegExp): boolean => all.some(({ name }) => pattern.test(name))
   if (!has(/^-c$/) || has(STOPS_EARLY)) return undefined
-  // An operand that is no source may be the value of an option that mesh does not know.
+  // An operand that is not a source may be the value of an unknown option.
   let given: string | undefined
   const operands = all.flatMap(({ name, value = '' }) => {
     if (name === '-x') given = value
@@ -137,7 +140,7 @@ export function readCommand(words: readonly string[], cwd: string): CompileComma
   }
 }
 
-/** The value of an option, and the file in a list of settings such as `sarif:version=2,file=PATH`. */
+/** Returns the possible paths in an option: its value, and PATH in a list such as `sarif:version=2,file=PATH`. */
 const pathsIn = (option: string): string[] =>
   [/=(.+)$/s, /[:,]file=([^,]+)/].flatMap((pattern) => pattern.exec(option)?.[1] ?? [])
 
@@ -146,7 +149,7 @@ const PARSED: ReadonlySet<string> = new Set([
   ...['-include', '-imacros', '-MF', '-MT', '-MQ'],
 ])
 
-/** Words for the preprocessor or for the front end of clang count like those for the driver. */
+/** Parses arguments into options. Those passed via `-Wp,`, `-Xpreprocessor` or `-Xclang` count as driver options. */
 function optionsOf(words: readonly string[]): Option[] {
   const inner: { word: string; by: string | undefined }[] = []
   for (let at = 0; at < words.length; at += 1) {
@@ -169,7 +172,7 @@ function optionsOf(words: readonly string[]): Option[] {
       })
     const [, joined, joinedValue] = JOINED.exec(word) ?? []
     if (by === '-Xpreprocessor' && /^-MM?D$/.test(word)) {
-      // For the preprocessor itself these options take the name of the file.
+      // When passed directly to the preprocessor, -MD and -MMD take a file name.
       add(word, undefined, [])
       add('-MF', next(), [])
     } else if (WITH_VALUE.test(word) || word === '-include-pch') {

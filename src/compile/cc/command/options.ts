@@ -1,4 +1,4 @@
-/** What the options of gcc and clang mean for a compile on another machine. Pure. */
+/** Classifies gcc and clang options by whether they allow remote compilation. */
 
 const anyOf = (patterns: string): RegExp =>
   new RegExp(`^(?:${patterns.trim().split(/\s+/).join('|')})$`, 's')
@@ -8,7 +8,7 @@ export const WITH_VALUE = anyOf(`
   -[oxDUIALl] -M[FTQ] -i(?:system|quote|dirafter|nclude|macros|sysroot) --sysroot --param -target -mllvm
   -Xassembler -Xlinker
 `)
-/** The same options with the value in the same word. */
+/** Matches an option joined to its value, such as `-Idir`. */
 export const JOINED =
   /^(-[oxDUIA]|-M[FTQ]|-i(?:system|quote|dirafter|nclude(?!-pch)|macros|sysroot)|--sysroot=|--param=)(.+)$/s
 
@@ -18,7 +18,7 @@ export const OF_TOOLCHAIN = anyOf(String.raw`
   -nostd(?:inc(?:\+\+)?|libinc) -nobuiltininc -(?:f|fno-|no-)?integrated-as
 `)
 
-/** Names after `-f` or `-fno-`; one that ends in `=` takes any value. */
+/** Names of plain `-f` and `-fno-` options. A name ending in `=` takes any value. */
 const PLAIN_FEATURES = String.raw`
   PIC PIE pic pie plt common semantic-interposition visibility= visibility-inlines-hidden direct-access-external-data
   data-sections function-sections zero-initialized-in-bss merge-(?:all-)?constants addrsig tls-model= jump-tables
@@ -52,8 +52,8 @@ export const PLAIN = anyOf(String.raw`
 `)
 
 /**
- * Other options that may be sent. A file that one of them names is sent along, and files that the compiler writes beside
- * the object come back.
+ * Non-plain options that can still run remotely. Files that they name are uploaded, and extra outputs next to the
+ * object are downloaded.
  */
 export const SENDABLE = anyOf(`-[fg].* --?coverage -pg? -mllvm -trigraphs`)
 

@@ -9,11 +9,11 @@ const WORD = /(?:\\.|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|[^\s"'\\])+/gs
 
 export interface Expanded {
   readonly words: readonly string[]
-  /** The response files, as they were named. */
+  /** Paths of the response files, as written on the command line. */
   readonly files: readonly string[]
 }
 
-/** Undefined where a response file is not a small regular file, or there are too many. */
+/** Returns undefined if a response file is not a small regular file, or if there are too many. */
 export function expandResponseFiles(words: readonly string[], cwd: string): Expanded | undefined {
   const expanded = [...words]
   const files: string[] = []
@@ -29,7 +29,7 @@ export function expandResponseFiles(words: readonly string[], cwd: string): Expa
   return { words: expanded, files }
 }
 
-/** The text of a small regular file. */
+/** Reads a small regular file. Returns undefined for any other path. */
 export function textOf(path: string): string | undefined {
   try {
     const stat = statSync(path)

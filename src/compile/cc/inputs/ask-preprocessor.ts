@@ -23,7 +23,7 @@ const markerOf = (macro: string): string => `mesh_uses${macro}`
 const INCLUDE = /^#\s*(?:include_next|include|import|embed)\s*("[^"\n]+"|<[^>\n]+>)/gm
 const ADJACENT_STRINGS = /(?<!\\)"\s*(?:^#.*\s*)*"/gm
 
-/** Throws LocalOnly. */
+/** Preprocesses the source and returns the files and clock macros that it uses. Throws LocalOnly. */
 export async function askPreprocessor(
   context: Pick<Context, 'cwd' | 'env' | 'gone'>,
   command: CompileCommand,

@@ -14,15 +14,15 @@ export interface Macro {
 
 /** A use of `__has_include`, or of a macro that wraps it. */
 export interface Test {
-  /** Undefined where no parenthesis follows the name. */
+  /** The argument text; undefined if no parenthesis follows the name. */
   readonly argument: string | undefined
-  /** The macro in whose body it stands. */
+  /** The macro whose body contains the test, if any. */
   readonly within: (Macro & { readonly name: string }) | undefined
 }
 
-/** A comment here cannot reach past its first end: otherwise a row of comments would take exponential time. */
+/** Matches whitespace and comments. Each comment stops at its first terminator, to avoid exponential backtracking. */
 const GAP = String.raw`(?:[ \t\f\v\0]|/\*[^*]*\*+(?:[^/*][^*]*\*+)*/)*`
-/** The rest of the line is only looked at: what seems to open a comment there may be part of a string. */
+/** The rest of the line is matched by lookahead, because an apparent comment start may be inside a string. */
 const DIRECTIVE = new RegExp(
   String.raw`(?:^|\*/)[ \t\f\v\0]*(?:#|%:)${GAP}(include_next|include|import|embed|define|if|elif)\b${GAP}(?=((?:"[^"\r\n]*"|/\*[^]*?\*/|[^\r\n])*))`,
   'gm',
@@ -31,13 +31,13 @@ const SPLICE = /\\[ \t]*(?:\r\n?|\n)/g
 const COMMENT = /("[^"\r\n]*"|<[^>\s*]*>)|\/\*[^]*?\*\/|\/\/.*/g
 const LITERAL = /^(?:"[^"]+"|<[^>]+>)/
 const DEFINITION = /^([\w$]+)(?:\(([^)]*)\))?(.*)$/
-/** `.incbin` and `.include` of the assembler, also within a string of C. */
+/** Matches the assembler's `.incbin` and `.include`, including inside C strings. */
 const ASSEMBLER_INPUT =
   /\.inc(?:bin\b(?!\s*[(;,=)])|lude(?=\s*\\?"))(?:(?:\s|\\t)*(\\?")([^"\\\s]+)\1)?/gi
-/** Generated sources name their origin, whose lines gcc quotes in its messages. */
+/** Matches `#line` markers. gcc reads the named file to quote it in diagnostics. */
 const LINE_MARKER = /^[ \t]*#[ \t]*(?:line[ \t]+)?\d+[ \t]+("[^"\r\n]+")/gm
 const EMBED_PARAMETERS = /(?<=^\w+)\s+\w[^]*/
-/** The word alone in a string, an argument or the rest of a line, and not as a part of a sentence or an expression. */
+/** Matches `once` as a possible pragma argument, but not within a sentence or expression. */
 const ONCE = /\bonce[ \t]*(?:[\\"),/]|$)/m
 const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
 /** Trigraphs for `#` and `\`, which only some language standards have. */
@@ -45,13 +45,13 @@ const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
 
 export const literalIn = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
 
-/** The names of the files that the assembler reads; undefined stands for one that is not a plain string. */
+/** Returns the names of the files that the assembler reads, with undefined for each name that is not a literal. */
 export const assemblerInputsIn = (text: string): (string | undefined)[] =>
   [...text.matchAll(ASSEMBLER_INPUT)].map((match) => match[2])
 
 export class Directives {
   readonly includes: HeaderName[] = []
-  /** What follows each `#include` that names no file itself. */
+  /** Arguments of `#include` directives that are not literal file names. */
   readonly computed: string[] = []
   readonly assemblerInputs: string[] = []
   /** The files that `#line` names. */
@@ -67,12 +67,12 @@ export class Directives {
   readonly marksOthersOnce: boolean = false
   /** A condition or a macro mentions `__has_include` or `__has_embed`. */
   readonly testsFiles: boolean
-  /** One line for each `#define`, and for each condition after `?`. */
+  /** One line per `#define` and per condition. Conditions are prefixed with `?`. */
   readonly #lines: string
   readonly #macros = new Map<string, readonly Macro[]>()
   readonly #tests = new Map<string, readonly Test[]>()
 
-  /** `source` is the file as Latin-1, and so are all names that come from it. */
+  /** `source` must be decoded as Latin-1. All extracted names are Latin-1 too. */
   constructor(source: string) {
     const text = source.replace(/^\u00EF\u00BB\u00BF/, '').replaceAll(SPLICE, '')
     const lines = ['']
@@ -136,7 +136,7 @@ export class Directives {
 const withoutComments = (text: string): string =>
   text.replaceAll(COMMENT, (_all, kept?: string) => kept ?? ' ').trim()
 
-/** A part of a string keeps the whole string in memory; a copy does not. */
+/** Copies a substring so that it does not keep its parent string in memory. */
 const copyOf = (text: string): string => Buffer.from(text, 'latin1').toString('latin1')
 
 const parameterName = (text: string): string =>

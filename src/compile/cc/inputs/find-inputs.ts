@@ -15,10 +15,10 @@ import { SearchPath } from './search-path.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { directivesOf, pathOfHeader } from './parsed-sources.ts'
 
-/** Files of one compile; one with more stays local. */
+/** Maximum number of included files. A compile with more runs locally. */
 const FILES_MAX = 20_000
 
-/** What the compiler adds by itself. */
+/** The compiler's implicit search directories, includes and macros. */
 export interface BuiltIns {
   readonly isClang: boolean
   readonly searchDirectories: readonly string[]
@@ -65,7 +65,7 @@ export interface Search {
   readonly reported: Reported | undefined
 }
 
-/** Throws LocalOnly. */
+/** Returns the files that a compile may read. Throws LocalOnly. */
 export function findInputs(index: FileIndex, search: Search): Inputs {
   return new Finder(index, search).inputs()
 }
@@ -113,7 +113,7 @@ class Finder {
       this.#include(this.#cwd, splitPath(path))
       this.#includeFromSearchPath(splitPath(path))
     }
-    // Macros of later files may give names to the directives of earlier ones, and those names bring further macros.
+    // Iterate to a fixed point: macros in later files may resolve computed includes in earlier files.
     for (let done = 0; done < this.#sources.length;) {
       for (; done < this.#sources.length; done += 1) this.#followLiterals(done)
       this.#followMacros()
@@ -175,7 +175,7 @@ class Finder {
     for (const name of reported.assemblerInputs) this.#followForAssembler(name)
   }
 
-  /** `beside` are the directories of the files that may name it. */
+  /** Includes all candidates for a header. `beside` lists the directories of the files that may include it. */
   #follow(name: HeaderName, beside: readonly FileNode[]): void {
     const path = pathOfHeader(name)
     this.#hasAbsoluteName ||= path.isAbsolute
@@ -183,7 +183,7 @@ class Finder {
     this.#includeFromSearchPath(path)
   }
 
-  /** The assembler looks in the working directory and in those of `-I`. What it includes may name further files. */
+  /** Follows an assembler input, recursively. The assembler searches the working directory and the `-I` directories. */
   #followForAssembler(name: string): void {
     this.#follow(`"${name}"`, [this.#cwd])
   }
@@ -197,7 +197,7 @@ class Finder {
     else this.#searchPath.search(path, !this.#search.builtIns.isClang, look)
   }
 
-  /** Returns whether there is such a file. */
+  /** Adds a file as an included source. Returns whether the file exists. */
   #include(from: FileNode, path: SplitPath): boolean {
     if (!this.#search.builtIns.isClang) this.#takePrecompiled(from, path.precompiled)
     const reached = this.#take(from, path)

@@ -1,6 +1,6 @@
 /**
- * Header names that depend on macros: `#include NAME`, and the arguments of `__has_include`. Every definition of a macro
- * in any of the files counts, whatever condition it stands in. Pure.
+ * Resolves header names that depend on macros: `#include NAME` and the arguments of `__has_include`. Considers every
+ * definition of a macro in every file, ignoring conditionals.
  */
 import { literalIn, type Directives, type HeaderName } from './directives.ts'
 
@@ -8,7 +8,7 @@ const BUILT_IN_TESTS = ['__has_include', '__has_include_next', '__has_embed']
 const BUILT_IN = /^__\w+__$/
 const IDENTIFIER = /^[A-Za-z_$][\w$]*$/
 
-/** The names that `text` may expand to; undefined where that takes a real preprocessor. */
+/** Returns the header names that `text` may expand to, or undefined if that requires a real preprocessor. */
 export function namesOf(
   text: string,
   files: readonly Directives[],
@@ -26,7 +26,7 @@ export function namesOf(
   }
   // Only a macro or an opening delimiter can begin a name. Anything else is prose in a comment, as in glibc's limits.h.
   if (!/^[\w$<"\\\u0080-\u00FF]/.test(text) || seen.has(text)) return []
-  // A macro that no file defines leaves no file name: the line is not reached, or is an error.
+  // An undefined macro yields no file name: the line is either unreachable or an error.
   const [first = ''] = /^[\w$]*/.exec(text) ?? []
   const isBuiltIn = BUILT_IN.test(first)
   if (first !== '' && !isBuiltIn && macrosOf(first).length === 0) return []
@@ -42,7 +42,7 @@ export function namesOf(
 }
 
 export interface Tested {
-  /** Index of the file whose condition names it; undefined in a macro, which may be expanded in any file. */
+  /** Index of the file that contains the test. Undefined for a test in a macro, which any file may expand. */
   readonly file: number | undefined
   readonly name: HeaderName
 }

@@ -19,7 +19,7 @@ const headers = new Map<HeaderName, SplitPath>()
 /** Returns the version of the file that was parsed last, without reading the disk. */
 export const lastParsed = (node: FileNode): ParsedSource | undefined => sources.get(node)
 
-/** Throws LocalOnly. */
+/** Returns a file's directives, parsing it again if it has changed. Throws LocalOnly. */
 export function directivesOf(index: FileIndex, node: FileNode): Directives {
   const parsed = sources.get(node)
   if (parsed !== undefined && parsed.digest === node.digest) return parsed.directives

@@ -6,7 +6,7 @@ import type { SplitPath } from '../../inputs/split-path.ts'
 const SEARCH_PATHS_MAX = 16
 const NAMES_MAX = 20_000
 
-/** By the root of an index, which is replaced when the index starts over. */
+/** Cached search paths, keyed by the file index's root so that a reset of the index drops them. */
 const known = new WeakMap<FileNode, Map<string, SearchPath>>()
 
 export class SearchPath {
@@ -35,7 +35,7 @@ export class SearchPath {
     return searchPath
   }
 
-  /** Calls `look` for each directory that may have the first name of a relative path, or its precompiled form if that counts. */
+  /** Calls `look` for each directory that may contain the path's first component, or optionally its `.gch` form. */
   search(path: SplitPath, mayBePrecompiled: boolean, look: (directory: FileNode) => void): void {
     const other = mayBePrecompiled ? path.precompiled : path
     const candidates = this.#candidates.get(other)

@@ -1,6 +1,6 @@
 /**
- * Asks a compiler what it consists of: the programs that its driver runs, their libraries, and where it looks for headers.
- * A worker gets exactly these files, at the same paths.
+ * Probes a compiler for the programs that its driver runs, their libraries, and its header search path. A worker gets
+ * exactly these files, at the same paths.
  */
 import { realpathSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
@@ -16,11 +16,11 @@ import { runTraced } from '../../trace/tracer.ts'
 import type { BuiltIns } from './find-inputs.ts'
 import { programFiles } from '../../inputs/program-files.ts'
 
-/** What the script of a job runs besides the compiler. */
+/** Programs that a job's script needs in addition to the compiler. */
 const SCRIPT_PROGRAMS = ['cat', 'cp', 'sort', 'wc']
 const SCRIPT_PATH = '/usr/bin:/bin'
 const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
-/** Its error shows the language and the quotation marks of messages. */
+/** An invalid source whose error message reveals the language and quotation marks of diagnostics. */
 const FAULTY_SOURCE = 'int a = b;\n'
 
 export interface Toolchain extends BuiltIns {
@@ -32,13 +32,13 @@ export interface Toolchain extends BuiltIns {
   readonly tracer: string
   /** The names of the variables that the compiler reads. */
   readonly variables: readonly string[]
-  /** The variables of a job. */
+  /** Environment variables for a remote job. */
   readonly env: Readonly<Record<string, string>>
-  /** The program or one of its passes runs another one, and may read files or variables that nobody knows of. */
+  /** Whether the program or one of its passes is a wrapper, which may read unknown files or variables. */
   readonly isWrapper: boolean
-  /** Whether a job prints the same words as the compiler here, which may be translated. */
+  /** Whether remote diagnostics match those of the local compiler, which may be translated. */
   readonly hasSameMessages: boolean
-  /** The compiler must be asked again before a result that rests on this answer is used. */
+  /** Set if the compiler must be probed again before a result based on this toolchain is used. */
   readonly isExpired?: true
   readonly knowsSourceDateEpoch: boolean
   /** A command that makes the driver print what it would run, and a comparison with its output here. */
@@ -51,7 +51,7 @@ export interface Toolchain extends BuiltIns {
 
 type Where = Pick<Context, 'cwd' | 'env'>
 
-/** `found` is the path of the command's program. Throws LocalOnly. */
+/** Probes the command's compiler, whose resolved path is `found`. Throws LocalOnly. */
 export async function askToolchain(
   { cwd, env }: Where,
   command: CompileCommand,
@@ -126,7 +126,7 @@ export async function askToolchain(
       ...matches(/^ignoring (?:nonexistent|duplicate) directory "(.*)"$/gm),
     ],
     forced: ['stdc-predef.h', ...matches(/ "?-i(?:nclude|macros)"? "?([^\s"]+)/g, expected)],
-    // The predefined macros without underscores are the ones that can spoil a header name.
+    // Predefined macros without underscores can be expanded inside a computed header name.
     defines: ['linux=1', 'unix=1', 'i386=1', ...matches(/ "?-D"? ?"?([^\s"]+)/g, expected)],
     paths: [
       ...programs.paths,

@@ -1,4 +1,4 @@
-/** The toolchains that this process has asked about, each for as long as none of its files changes. */
+/** Caches probed toolchains until one of their files changes. */
 import { basename, dirname, resolve } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { remember } from '../../../base/oldest.ts'
@@ -11,7 +11,7 @@ import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { askToolchain, pluginsOf, splitsDwarf, type Toolchain } from './toolchain.ts'
 
 const KNOWN_MAX = 64
-/** A driver also reacts to files that do not exist yet, such as a new `specs`, so it is asked again after this time. */
+/** Lifetime of a probe result. It is limited because new files, such as `specs`, also affect the driver. */
 const FRESH_MS = 60_000
 const VARIABLES = [
   ...['PATH', 'LD_LIBRARY_PATH', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
@@ -19,10 +19,10 @@ const VARIABLES = [
 ]
 
 interface Known {
-  /** `stamp` has the identities that the watched files had then. */
+  /** The probe result. `stamp` holds the inodes and change times of the watched files at that time. */
   readonly asked: Promise<{ toolchain: Toolchain; watched: readonly string[]; stamp: string }>
   readonly atMs: number
-  /** The compiler has answered, and is no wrapper. */
+  /** Whether the probe succeeded and the compiler is not a wrapper. */
   isUsable: boolean
 }
 
@@ -36,7 +36,7 @@ export class Toolchains {
     this.#index = index
   }
 
-  /** With `mayBeExpired`, an old answer whose files are unchanged is returned without asking again. Throws LocalOnly. */
+  /** Returns the command's toolchain. `mayBeExpired` allows an expired entry with unchanged files. Throws LocalOnly. */
   async of(
     context: Pick<Context, 'cwd' | 'env'>,
     command: CompileCommand,
@@ -103,7 +103,7 @@ export class Toolchains {
 const absolute = (path: string, cwd: string): string =>
   path.startsWith('/') ? path : `${cwd}/${path}`
 
-/** Includes the programs of the same names in all directories of PATH: a new one may hide the one that was found. */
+/** Returns the paths to watch, including same-named programs in all PATH directories, which could shadow a tool. */
 function watchedPathsOf(
   { paths, watched, tracer }: Toolchain,
   { cwd, path }: { cwd: string; path: string },

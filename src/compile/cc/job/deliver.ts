@@ -11,14 +11,14 @@ import type { Plan } from './plan.ts'
 import { isInside, relocated, SHARED_BASE, unrelocated } from './relocation.ts'
 import type { Result } from '../../job/result.ts'
 
-/** Colours, and the "erase to the end of the line" with which gcc follows each. */
+/** Matches colour escapes, including the erase-line sequence that gcc appends. */
 // oxlint-disable-next-line no-control-regex
 const COLOURS = /\u001B\[[\d;]*m(?:\u001B\[K)?/g
 
-/** The result of a relocated job shows that it depends on its directory after all. */
+/** Thrown when a relocated job's result turns out to depend on its directory. */
 export class NotRelocatable extends Error {}
 
-/** Throws LocalOnly before anything is printed, and NotRelocatable before anything is written. */
+/** Writes a result's files and prints its output. Throws LocalOnly before printing, or NotRelocatable before writing. */
 export async function deliver(
   context: Context,
   plan: Plan,
@@ -43,7 +43,7 @@ export async function deliver(
   )
   if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
   for (const path of removed) rmSync(path, { force: true })
-  // The object comes last: make takes a compile whose object is there for complete.
+  // Write the object last, because make treats the compile as complete once the object exists.
   for (const [path, bytes] of [...others, [plan.object, object] as const])
     write(context, path, bytes)
   await print(context, plan, { stdout, stderr })
@@ -60,7 +60,7 @@ export async function print(
   await context.stderr.write(isStripped ? replaced(stderr, COLOURS, '') : stderr)
 }
 
-/** The result of a successful local compile in the form of the job's; undefined where its outputs are not all known. */
+/** Converts a successful local compile to a job result. Returns undefined if some outputs may be unknown. */
 export function resultOfLocal(plan: Plan, { stdout, stderr, trace }: Traced): Result | undefined {
   if (!plan.command.isPlain || !plan.toolchain.hasSameMessages) return undefined
   const paths = [plan.object, ...(plan.dependencyFile === undefined ? [] : [plan.dependencyFile])]
@@ -79,7 +79,7 @@ const showsColour = ({ stderr, env }: Context): boolean =>
 const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer =>
   Buffer.from(bytes.toString('latin1').replaceAll(from, to), 'latin1')
 
-/** Exchanges the base directory and the shared one. Undefined where that cannot give the bytes of a compile there. */
+/** Rewrites paths between the base directory and SHARED_BASE. Undefined if the result would differ from a real compile. */
 function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | undefined {
   const { base = '', isAbsolute = false } = plan.relocation ?? {}
   const [from, to] = place === 'here' ? [SHARED_BASE, base] : [base, SHARED_BASE]
@@ -99,7 +99,7 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
   const isWrapped = plan.command.options.some((one) => /^-fmessage-length=0*[1-9]/.test(one))
   if (result.stdout.includes(from) || ((isWrapped || !isAbsolute) && result.stderr.includes(from)))
     return undefined
-  // Unless the command has absolute paths, a source has named an input that is read by one, and that input does not move.
+  // If the command has no absolute paths, an input read by absolute path was named in a source and must not move.
   const movable = new RegExp(
     `(?<=^${isAbsolute ? '.' : '[^r]'})${from.replaceAll(/[.+]/g, '[$&]')}(?=/|$)`,
     'gm',
@@ -108,7 +108,7 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
   return { stdout: result.stdout, stderr: replaced(result.stderr, from, to), trace, files }
 }
 
-/** A worker names the files of a result, so only those are written that a compiler would name so. */
+/** Returns whether the compiler could plausibly write `path`. File names from a worker are not trusted. */
 function mayWrite({ command, job, relocation, cwd, dependencyFile }: Plan, path: string): boolean {
   if (path === dependencyFile) return true
   const there = relocated(path, relocation)
@@ -130,7 +130,7 @@ function write({ random }: Context, path: string, bytes: Buffer): void {
     renameSync(draft, path)
   } catch (error) {
     rmSync(draft, { force: true })
-    // The compiler can still write into a file of a closed directory, or reports the error in its own words.
+    // Fall back to the compiler, which can overwrite a file in a read-only directory or report the error itself.
     throw new LocalOnly(`${path} cannot be replaced`, { cause: error })
   }
 }

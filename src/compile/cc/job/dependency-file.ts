@@ -46,7 +46,7 @@ const likeClang: Wrap = (targets, files) => {
   return text
 }
 
-/** `text` is Latin-1. Undefined where it is not laid out as this compiler is known to do it. */
+/** Replaces `from` with `to` in Latin-1 `text`. Returns undefined if the line wrapping is not the compiler's usual one. */
 export function moveDependencies(
   text: string,
   { from, to, isClang }: { readonly from: string; readonly to: string; readonly isClang: boolean },

@@ -6,11 +6,11 @@ import type { LocalCache } from '../../job/local-cache.ts'
 import type { Plan } from './plan.ts'
 import { isInside, SHARED_BASE } from './relocation.ts'
 
-/** Parts of a description. No path, word or variable has two NUL characters in a row. */
+/** Separates the fields of a stored compile description. No path, argument or variable has two consecutive NULs. */
 const SEPARATOR = '\0\0\n'
 const NAMED_MAX = 3
 
-/** Also remembers this compile for the next miss. */
+/** Returns why the compile missed the cache, and records the compile for comparison with the next miss. */
 export function missReason(cache: LocalCache, plan: Plan): string {
   const { localWords, job, relocation } = plan
   const [project, system, toolchain] = job.layers.map(({ text }) => text)

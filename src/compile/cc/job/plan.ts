@@ -29,7 +29,7 @@ const STEERING = [
 ]
 /** A sandbox has directories of its own at these paths. */
 const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-\w+)(?:\/|$)/
-/** A module map of cmake for a source that neither makes nor imports a module. */
+/** Matches a CMake module map for a source that neither exports nor imports a module. */
 const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
 
 export interface Asked {
@@ -48,22 +48,22 @@ export interface Plan extends PlannedCompile {
   readonly toolchain: Toolchain
   readonly index: FileIndex
   readonly inputs: Inputs
-  /** All that the key covers, as it was when the key was computed. */
+  /** Snapshot of all files, links and directories covered by the cache key. */
   readonly placed: ReadonlyMap<FileNode, Placed>
-  /** The key has the date that the compiler will use. */
+  /** Whether the cache key includes the current date, for `__DATE__`. */
   readonly usesDate: boolean
-  /** The command for this machine that prints what the job prints. */
+  /** The local command line that produces the same diagnostics as the remote job. */
   readonly localWords: readonly string[]
   /** The job prints colours that the command did not ask for. */
   readonly addsColour: boolean
   readonly relocation: Relocation | undefined
-  /** Real absolute paths. */
+  /** The working directory, as a real absolute path like `dependencyFile`. */
   readonly cwd: string
   readonly dependencyFile: string | undefined
-  /** Why only this machine can run it. Its result is cached all the same. */
+  /** Why the compile must run locally, if it must. The result is still cached. */
   readonly localReason: string | undefined
   readonly key: Digest
-  /** When the input that changed last did so. */
+  /** Latest change time of any input. */
   readonly changedAtMs: number
 }
 
@@ -103,7 +103,7 @@ export class Planner {
     const plan = guessWith()
     if (!plan.inputs.isUnsure && !plan.inputs.mentionsClock) return plan
 
-    // An earlier answer holds as long as it leads to the same files.
+    // Reuse the cached preprocessor result if it still leads to the same files.
     const answerKey = sha256(`${plan.key} ${context.cwd}`)
     const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
     const earlier = Answer.safeParse(JSON.parse(text)).data
@@ -239,7 +239,7 @@ export class Planner {
     const { PWD = cwd } = env
     const isSame = PWD.startsWith('/') && this.#index.walk(this.#index.root, PWD)?.node.path === cwd
     if (!isSame || PWD === cwd) return cwd
-    // The shell of the job would tidy such a name.
+    // The job's shell would normalize such a path.
     if (PWD !== resolve(PWD)) throw new LocalOnly(`PWD is ${PWD}, which is not a plain path`)
     return PWD
   }
@@ -263,7 +263,7 @@ export class Planner {
   }
 }
 
-/** Throws LocalOnly. */
+/** Throws LocalOnly if the command or its environment prevents remote compilation. */
 function checkCommand({ context: { cwd, env }, command }: Asked): void {
   const { localReason, options, object, dependencyFile = object } = command
   if (localReason !== undefined) throw new LocalOnly(localReason)
@@ -328,7 +328,7 @@ function sandboxClashOf({ layers }: Job): string | undefined {
   return undefined
 }
 
-/** As ccache has it: a result with the date is valid for one day, and one with the time is never used again. */
+/** Handles clock macros as ccache does: results with `__DATE__` are valid for one day; `__TIME__` prevents caching. */
 function clockOf(
   { env }: Asked['context'],
   { knowsSourceDateEpoch }: Toolchain,

@@ -7,11 +7,11 @@ import type { CompileCommand } from '../command/compile-command.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
 
-/** Stands for the base directory. The name is one that no source has by chance. */
+/** Replaces the base directory in relocated jobs. The name is unlikely to occur in a source. */
 export const SHARED_BASE = '/.mesh-project'
 
 export interface Relocation {
-  /** A real path. All that the compile reaches inside it moves, and nothing else does. */
+  /** Real path of the directory that is mapped to SHARED_BASE. Paths outside it are unchanged. */
   readonly base: string
   /** The command line has absolute paths into the base, which messages and the dependency file repeat. */
   readonly isAbsolute: boolean
@@ -98,7 +98,7 @@ function highestOf({ cwd, escapes }: Inputs): string {
   return highest
 }
 
-/** The places that a path passes, if none of them is a link. The root directory is the empty string. */
+/** Returns the location after each component of a path, assuming no symlinks. The root is the empty string. */
 function stepsOf(from: string, path: string): string[] {
   let here = path.startsWith('/') ? '/' : from || '/'
   return path.split('/').map((name) => {

@@ -12,7 +12,7 @@ import type { Plan } from './plan.ts'
 import { relocated, unrelocated } from './relocation.ts'
 import { lastParsed } from '../inputs/parsed-sources.ts'
 
-/** Compilers use these for random names, and to find themselves. */
+/** Paths that are not inputs. Compilers use them to generate random names and to locate themselves. */
 const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/self/exe'])
 
 export interface Observed {
@@ -23,7 +23,7 @@ export interface Observed {
   readonly isHermetic: boolean
 }
 
-/** Why the result must not be used or cached; undefined if it is valid. Throws LocalOnly. */
+/** Returns why the result must not be used or cached, or undefined if it is valid. Throws LocalOnly. */
 export function mismatchOf(
   plan: Plan,
   observed: Observed,
@@ -52,7 +52,7 @@ function fileMismatchOf(plan: Plan, { trace, outputs, isHermetic }: Observed): s
 
   for (const path of trace.missing) {
     const node = NO_INPUTS.has(path) ? undefined : nodeAt(path)
-    // A final slash stands for all paths below, and a file of that name has none.
+    // A trailing slash means that no path below exists, which also holds if the name is a regular file.
     const exists = path.endsWith('/') ? node?.kind === 'dir' : node !== undefined
     if (exists && isInput(path)) return unexpected(path)
   }
@@ -62,14 +62,14 @@ function fileMismatchOf(plan: Plan, { trace, outputs, isHermetic }: Observed): s
     return directory === undefined ? [] : namesIn(directory.path).map((name) => `${path}/${name}`)
   })
   const used = new Set<FileNode>()
-  // A named image is in the key as a whole.
+  // The cache key covers all files of a named image.
   const mayUseImage = isHermetic && job.images.length > 0
   for (const paths of [trace.read, trace.found, listed])
     for (const path of paths) {
       if (NO_INPUTS.has(path)) continue
       const way: FileNode[] = []
       const node = nodeAt(path, way)
-      // A directory matters only by the lookups in it, and a sandbox has some of its own.
+      // Skip directories: only lookups inside them matter, and the sandbox adds directories of its own.
       if (node === undefined ? paths === trace.found : node.kind === 'dir') continue
       const isInKey = (one: FileNode): boolean => one.kind === 'dir' || plan.placed.has(one)
       if (node !== undefined && isInKey(node) && way.every(isInKey)) used.add(node)
@@ -87,8 +87,8 @@ function fileMismatchOf(plan: Plan, { trace, outputs, isHermetic }: Observed): s
 }
 
 /**
- * Compilers take some equal files for one file: clang if they share an inode, and gcc, for `#pragma once` and `#import`,
- * if their modification times are equal. In a job, equal files have separate inodes and equal times.
+ * Checks that files with equal contents are deduplicated the same way locally and in a job. clang compares inodes; gcc
+ * compares mtimes for `#pragma once` and `#import`. In a job, such files have separate inodes and equal mtimes.
  */
 function identityMismatchOf(plan: Plan, used: ReadonlySet<FileNode>): string | undefined {
   const groups = [...Map.groupBy(used, ({ digest }) => digest).values()]
