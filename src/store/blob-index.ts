@@ -1,10 +1,8 @@
 /**
- * What the file store knows of its blobs without looking at the disk: size and last use by digest, and how
- * many there are, in Level.
+ * The blob store's index in Level: size and last use of each blob, and totals.
  *
- * A cache, never the truth: it is rebuilt from the files (fs/recovery.ts), also when it has another format.
- * Changes are visible at once and written in batches. A batch has its totals in it, and the marks of those
- * blobs that may not survive a power cut, so that after a crash neither has to be counted or looked for.
+ * The index is only a cache and can be rebuilt from the files (fs/recovery.ts). Changes are visible immediately and
+ * written in batches. Each batch includes the totals and marks unsynced blobs, so crash recovery needs no full scan.
  */
 import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
@@ -23,27 +21,27 @@ import {
 import { LevelHealer } from './level-healer.ts'
 import { CACHE, isDamage, openLevel, syncLogs, type Database } from './open-level.ts'
 
-/** Changes that wait to be written; beyond it whoever changes waits. */
+/** Maximum number of unwritten changes; beyond it, writers wait. */
 const PENDING_MAX = 10_000
 const BATCH_MAX = 1_000
 const SCAN_BATCH = 1_000
-/** Records that are kept as they are in the database: a job asks for each input several times, and so does the next. */
+/** Maximum number of records cached in memory. Jobs look up the same inputs repeatedly. */
 const RECENT_MAX = 4_096
 
-/** Part of the index, by digest; without `firstByte` all. */
+/** A range of digests to scan; the whole index by default. */
 export interface ScanRange {
   readonly firstByte?: number
-  /** Only what comes after it. */
+  /** Exclusive lower bound. */
   readonly after?: Digest
 }
 
-/** `record` is to be written over `base`, which is in the database. */
+/** A pending write: `record` replaces `base`, the value now in the database. */
 interface Change {
   readonly record: BlobRecord | undefined
   base: BlobRecord | undefined
 }
 
-/** `b` + digest → record; `u` + digest → nothing, for each that is not synced; `t` → totals; `v` → format. */
+/** Keys: `b` + digest → record; `u` + digest → marker of an unsynced blob; `t` → totals; `v` → format. */
 const [BLOB, UNSYNCED] = [0x62, 0x75]
 const TOTALS_KEY = Buffer.from('t')
 const FORMAT_KEY = Buffer.from('v')
@@ -59,7 +57,7 @@ export class BlobIndex {
   #writing: Promise<number> | undefined
   #isDraining = false
   #stats: StoreStats
-  /** What `stats` will be after the batches written so far. */
+  /** Totals as of the last written batch. */
   #written: StoreStats
   #lastUseMs: number
 
@@ -99,7 +97,7 @@ export class BlobIndex {
     return record
   }
 
-  /** With undefined: removes. */
+  /** Sets a blob's record, or removes it if `record` is undefined. */
   set(digest: Digest, record: BlobRecord | undefined): void {
     const change = this.#pending.get(digest)
     const base = change === undefined ? this.#read(digest) : change.base
@@ -108,7 +106,7 @@ export class BlobIndex {
     this.#lastUseMs = Math.max(this.#lastUseMs, record?.usedAtMs ?? 0, record?.checkedAtMs ?? 0)
     this.#pending.set(digest, { record, base })
     if (this.#isDraining) return
-    // What was not written stays pending: the next change, or who waits for it, tries again.
+    // Unwritten changes stay pending; the next change or flush retries them.
     this.#drain().catch((error: unknown) => this.#log.warn({ err: error }, 'index not written'))
   }
 
@@ -121,23 +119,23 @@ export class BlobIndex {
     }
   }
 
-  /** Waits while too much is pending. */
+  /** Applies backpressure: flushes if too many changes are pending. */
   async settle(): Promise<void> {
     if (this.#pending.size >= PENDING_MAX) await this.flush()
   }
 
-  /** Resolves when the last change of the blob is in the database: a killed process does not lose it. */
+  /** Resolves once the blob's latest change is in the database and would survive a process crash. */
   async written(digest: Digest): Promise<void> {
     while (this.#pending.has(digest)) await this.#writeNext()
   }
 
-  /** The same for all blobs. Does not wait for changes that come meanwhile. */
+  /** Writes all pending changes. Does not wait for changes made after the call. */
   async flush(): Promise<void> {
     for (let left = this.#pending.size; left > 0 && this.#pending.size > 0;)
       left -= await this.#writeNext()
   }
 
-  /** One batch at a time: two could reach the database in the wrong order. */
+  /** Writes one batch at a time, since concurrent batches could be reordered. */
   #writeNext(): Promise<number> {
     this.#writing ??= this.#writeBatch().finally(() => {
       this.#writing = undefined
@@ -145,9 +143,9 @@ export class BlobIndex {
     return this.#writing
   }
 
-  /** Writes the oldest changes; gives how many of them are still the last of their blobs. */
+  /** Writes the oldest changes. Returns how many were not superseded during the write. */
   async #writeBatch(): Promise<number> {
-    // Not in the turn of the first change, so that those of one turn share a batch.
+    // Yield first, so that changes made in the same tick share a batch.
     await Promise.resolve()
     let stats = this.#written
     const changes = [...this.#pending.entries().take(BATCH_MAX)]
@@ -181,7 +179,7 @@ export class BlobIndex {
     await batch.write()
   }
 
-  /** Syncs all that was written. */
+  /** Flushes pending changes and syncs the database to disk. */
   async sync(): Promise<void> {
     await this.flush()
     while (this.#writing !== undefined) await this.#writing
@@ -197,7 +195,7 @@ export class BlobIndex {
     await this.#writing
   }
 
-  /** In the order of the digests, as it was when the scan began: ask `find` before acting on it. */
+  /** Yields a snapshot of the records in digest order. Recheck a record with `find` before acting on it. */
   async *scan(range: ScanRange = {}): AsyncGenerator<readonly (readonly [Digest, BlobRecord])[]> {
     await this.flush()
     const { firstByte, after } = range
@@ -220,7 +218,7 @@ export class BlobIndex {
     }
   }
 
-  /** Those that are not marked as synced in the database. */
+  /** Returns the blobs that the database marks as unsynced. */
   async unsynced(): Promise<Digest[]> {
     const range = { gte: Buffer.of(UNSYNCED), lt: Buffer.of(UNSYNCED + 1) }
     const keys = await this.#db.keys(range).all()
@@ -237,8 +235,8 @@ export class BlobIndex {
 }
 
 /**
- * Opens the index and with it takes the store for this process: MESH0105 when another has it. One that is
- * corrupt or of another format is thrown away; `isNew` then asks for it to be rebuilt.
+ * Opens the index, which locks the store; throws MESH0105 if another process holds the lock. A corrupt or incompatible
+ * index is discarded, and `isNew` tells the caller to rebuild it.
  */
 export async function openBlobIndex(
   deps: { readonly log: Logger },
@@ -259,7 +257,7 @@ export async function openBlobIndex(
     }
   }
   await rm(directory, { recursive: true, force: true })
-  // The format is written by the first sync: one that is not whole is rebuilt once more.
+  // The first sync writes the format key, so an interrupted rebuild starts over.
   return { index: new BlobIndex(await openLevel({ directory, ...CACHE }), deps.log), isNew: true }
 }
 

@@ -1,16 +1,16 @@
-/** What the index of the file store has of each blob and of all together, and how it is written. */
+/** Encoding of the blob index's records and totals. */
 import type { StoreStats } from './blob-store.ts'
 
 export interface BlobRecord {
   readonly sizeBytes: number
   readonly usedAtMs: number
-  /** Whether the file and its name were synced since it was written. */
+  /** Whether the file and its directory entry have been synced to disk. */
   readonly isSynced: boolean
   /** When the bytes of the blob last matched its digest, on the clock of `usedAtMs`; 0 if that is unknown. */
   readonly checkedAtMs: number
 }
 
-/** The sums when one record takes the place of another. */
+/** Returns the totals after replacing the record `before` with `after`. */
 export function changed(
   stats: StoreStats,
   before: BlobRecord | undefined,

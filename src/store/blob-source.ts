@@ -1,25 +1,25 @@
 /**
- * The one interface of everything that blobs are fetched from: peers over HTTP or over a frame channel,
- * and plain HTTP mirrors. A source is asked and may fail or lie; only the store decides what is true.
+ * The interface for fetching blobs from peers (over HTTP or a frame channel) and HTTP mirrors. Sources are untrusted:
+ * the store verifies all bytes.
  */
 import type { ChunkList } from '../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 
 /** Blobs up to this size are fetched many at a time and held in memory. */
 export const SMALL_BLOB_BYTES_MAX = 256 * 1024
-/** The most blobs of one batched request. */
+/** Maximum number of blobs in a batch request. */
 export const BATCH_ITEMS_MAX = 1024
-/** The most requests for blobs or batches that a node has open. */
+/** Maximum number of concurrent blob or batch requests per node. */
 export const REQUESTS_AT_ONCE = 32
-/** A source that gives nothing for this long in the middle of an answer has stalled. */
+/** A response counts as stalled after this long without data. */
 export const STALL_MS = 5_000
 export const CONNECT_MS = 2_000
-/** How long a source may take to tell the size of a blob. */
+/** Timeout for querying a blob's size. */
 export const SIZE_MS = 5_000
-/** A chunk list may have to be made by reading the whole blob. */
+/** Timeout for fetching a chunk list. The source may have to read the whole blob to compute the list. */
 export const LIST_MS = 15_000
 
-/** The range is within the blob. */
+/** A byte range, which must lie within the blob. */
 export interface FetchRange {
   readonly offsetBytes: number
   readonly lengthBytes?: number
@@ -29,51 +29,47 @@ export interface FetchRange {
 export interface BatchQuery {
   readonly signal: AbortSignal
   /**
-   * Set if the blobs are directories. The source may then add the listings below them, parents first and up to
-   * LISTINGS_BYTES_MAX, without the directories of these trees, which the caller has.
+   * Trees that the caller already has; set only when requesting directories. The source may then add descendant
+   * listings that are not in these trees, parents first, up to LISTINGS_BYTES_MAX.
    */
   readonly bases?: readonly Digest[] | undefined
 }
 
 export interface BlobSource {
-  /** For people, for bans and for scores: unique among the sources of a node. */
+  /** Name that is unique among the node's sources; used for display, bans and scores. */
   readonly name: string
   readonly kind: 'peer' | 'mirror'
   /**
-   * The bytes from `offsetBytes` on, `lengthBytes` of them or to the end, or undefined when the source does
-   * not have the blob, or does not give these bytes now. Throws SourceError; the bytes given may be wrong,
-   * but are never more than asked for.
+   * Streams a range of a blob. Returns undefined if the source lacks the blob or cannot serve the range now. The bytes
+   * are unverified, but never exceed the range. Throws SourceError.
    */
   fetch(ref: BlobRef, options: FetchRange): Promise<AsyncIterable<Uint8Array> | undefined>
-  /** The chunk list of a blob; undefined when it has none. Throws SourceError. */
+  /** Returns a blob's chunk list, if the source has one. Throws SourceError. */
   chunkList?(
     digest: Digest,
     options: { readonly size?: number; readonly signal: AbortSignal },
   ): Promise<ChunkList | undefined>
   /**
-   * Any number of blobs of at most SMALL_BLOB_BYTES_MAX bytes each, in any order; absent ones are left
-   * out. The bytes have the right length, but may be wrong, and are valid until the next ones are asked for.
+   * Fetches blobs of at most SMALL_BLOB_BYTES_MAX each, in any order, skipping missing ones. Only lengths are verified.
+   * Each buffer is valid until the next iteration.
    */
   fetchMany?(
     refs: readonly BlobRef[],
     options: BatchQuery,
   ): AsyncIterable<{ readonly ref: BlobRef; readonly bytes: Uint8Array }>
-  /** Only a source with a local index has this. An empty batch that comes at once would outrun slower sources. */
+  /** Checks a local index for whether all blobs are missing, so that an instant empty batch cannot beat slower sources. */
   lacksAll?(refs: readonly BlobRef[]): boolean
-  /** The size of a blob, as the source says; undefined when it does not have it, or does not tell. */
+  /** Returns the blob's size as the source reports it; undefined if the blob is missing or its size unknown. */
   sizeOf?(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
   /** Whether a firewall seems to drop the requests, so that the next source should be asked at once. Never rejects. */
   isBlocked?(): Promise<boolean>
   /** Reports that the source sent wrong bytes for the blob, so that it can check its copy. Never rejects. */
   complain?(digest: Digest): Promise<void>
-  /** Which of `digests` it has, by position. */
+  /** Returns, for each digest, whether the source has the blob. */
   has?(digests: readonly Digest[], options: { readonly signal: AbortSignal }): Promise<boolean[]>
 }
 
-/**
- * Why a source did not deliver. `wrong`: it sent what cannot be the blob, and is banned; `stalled` and
- * `failed`: it backs off.
- */
+/** A failed fetch. `wrong` (invalid data) bans the source; `stalled` and `failed` cause a backoff. */
 export class SourceError extends Error {
   override readonly name = 'SourceError'
   readonly reason: 'wrong' | 'stalled' | 'failed'
@@ -84,7 +80,7 @@ export class SourceError extends Error {
   }
 }
 
-/** The source sends blobs, and no parts of them: it was asked for a range that ends before the blob does. */
+/** Thrown when a source answers a bounded range request with the whole blob. */
 export class OnlyWhole extends SourceError {
   constructor() {
     super('failed', 'sends all when asked for a part')

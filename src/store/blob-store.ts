@@ -1,14 +1,13 @@
 /**
- * The one interface of every place on this machine that keeps blobs.
+ * The interface of local blob stores.
  *
- * What is in a store has the size and sha256 of its name: nothing becomes visible before both match, and
- * what is visible never changes. A blob may be evicted at any moment, also between `has` and `open`: not
- * found is therefore a value everywhere. A reader that has opened a blob keeps it to the end.
+ * A blob becomes visible only after its size and sha256 are verified, and never changes. It may be evicted at any time,
+ * even between `has` and `open`, so "not found" is a return value, not an error. Open readers survive eviction.
  */
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 
-/** Part of a blob; without `lengthBytes` to its end. A range that begins beyond the end is empty. */
+/** A byte range of a blob; by default up to its end. A range that starts past the end is empty. */
 export interface BlobRange {
   readonly offsetBytes?: number
   readonly lengthBytes?: number
@@ -16,8 +15,8 @@ export interface BlobRange {
 
 export interface ReadOptions extends BlobRange {
   /**
-   * For a consumer that does not hash the blob itself. The store then verifies the bytes of this read, and a damaged blob
-   * is absent or its reader throws MESH0502 before the end.
+   * Makes the store verify the bytes, for callers that do not hash them. A corrupt blob is then reported as missing, or
+   * its reader throws MESH0502 before the end.
    */
   readonly isVerified?: boolean
 }
@@ -27,11 +26,11 @@ export interface ReadOptions extends BlobRange {
  * iterated. Throws MESH0502 when the stored bytes end early.
  */
 export interface BlobReader extends AsyncIterable<Uint8Array>, AsyncDisposable {
-  /** Of the whole blob, whatever the range. */
+  /** Size of the whole blob, regardless of the range. */
   readonly sizeBytes: number
   /**
-   * Instead of iterating: passes all bytes on, in order, in a few buffers. `take` is called again before it has resolved;
-   * the bytes may change as soon as it has. Releases the blob.
+   * Alternative to iterating: passes all bytes to `take` in order, then releases the blob. Calls to `take` overlap, and
+   * each buffer may be reused once its call resolves.
    */
   pour?(take: (bytes: Uint8Array) => Promise<void>): Promise<void>
 }
@@ -47,41 +46,38 @@ export interface StoredBlob extends BlobRef {
 }
 
 export interface BlobStore extends AsyncDisposable {
-  /** From the index alone: cheap, and true also for a blob whose file somebody else removed. */
+  /** Checks only the index, so it is cheap but does not notice files deleted externally. */
   has(digest: Digest): Promise<boolean>
-  /** Like `has`, with the size. */
+  /** Returns the blob's size from the index. */
   sizeOf(digest: Digest): Promise<number | undefined>
-  /** Those of `refs` that are not here, without duplicates. */
+  /** Returns the refs that the store lacks, without duplicates. */
   missing(refs: readonly BlobRef[]): Promise<BlobRef[]>
   open(digest: Digest, options?: ReadOptions): Promise<BlobReader | undefined>
-  /** The whole blob in memory, verified. Throws MESH0211 when it has more than `bytesMax` bytes. */
+  /** Reads and verifies a whole blob. Throws MESH0211 if it exceeds `bytesMax`. */
   read(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined>
   /**
-   * A real file with these bytes, read-only (0444, or 0555 for executables, which are inodes of their
-   * own); undefined where the blob is absent or the store has no files. Never write to it: hard links of
-   * it are in trees.
+   * Returns the path of the blob's read-only file (0444, or a separate 0555 inode if executable); undefined if the blob
+   * is missing or the store is not file-backed. Never write to the file: it is hard-linked into trees.
    */
   pathOf(digest: Digest, executable: boolean): Promise<string | undefined>
   /**
-   * Stores bytes; a stream is hashed while it is written. With `expected`, anything else is refused with
-   * MESH0502 and leaves nothing behind. A full disk is MESH0503. Concurrent writers of one blob are
-   * harmless.
+   * Hashes and stores bytes. Throws MESH0502, leaving nothing behind, if they do not match `expected`, and MESH0503 if
+   * the disk is full. Concurrent writes of the same blob are safe.
    */
   put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef>
   /**
-   * Stores a regular file (never a link). With `move` the file itself becomes the blob where it can (same
-   * file system, no other hard link) and is gone afterwards in any case. Nobody may have it open for
-   * writing. Throws MESH0207 for anything but a file that stays as it is.
+   * Stores a regular file, which must not be open for writing. `move` consumes the file, by renaming it if possible
+   * (same file system, no other hard link). Throws MESH0207 if the file is not regular or changes meanwhile.
    */
   putFile(path: string, options: { readonly move: boolean }): Promise<BlobRef>
   /**
-   * Stores a file, a symbolic link, or a directory with all that is in it, by moving files in like `putFile`;
-   * what is left at `path` is nobody's any more. Throws MESH0207 for what no tree may hold.
+   * Stores a file, symlink or directory tree, moving files as `putFile` does; anything left at `path` is garbage.
+   * Throws MESH0207 for entries that a tree cannot contain.
    */
   putTree(path: string): Promise<Entry>
-  /** False when it was not here. Open readers are not disturbed. */
+  /** Returns false if the blob was not stored. Open readers are unaffected. */
   delete(digest: Digest): Promise<boolean>
   stats(): StoreStats
-  /** All blobs in no particular order, as they are while it is read. */
+  /** Lists all blobs in no particular order. The listing is not a snapshot. */
   list(): AsyncIterable<StoredBlob>
 }

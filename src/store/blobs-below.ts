@@ -1,14 +1,14 @@
-/** Lists what a store has to hand over for some entries. */
+/** Lists the blobs reachable from tree entries. */
 import { MeshError } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { cidOf, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import type { BlobStore } from './blob-store.ts'
 
-/** Each blob once, a directory before its contents. Throws MESH0501 for a listing that the store lacks. */
+/** Returns each blob once, directories before their contents. Throws MESH0501 if a directory blob is missing. */
 export async function blobsBelow(store: BlobStore, entries: readonly Entry[]): Promise<BlobRef[]> {
   const sizes = new Map<Digest, number>()
-  // A file may have the bytes of a listing.
+  // Separate from `sizes`, because a file can have the same digest as a directory.
   const walked = new Set<Digest>()
   const take = async (entry: Entry): Promise<void> => {
     if (entry.kind === 'symlink') return

@@ -1,4 +1,4 @@
-/** Room for a bounded number of bytes (or anything else that is counted), given out in order of asking. */
+/** A FIFO counting semaphore, for bytes or any other unit. */
 export class ByteWindow {
   #free: number
   readonly #waiting: { readonly count: number; readonly enter: () => void }[] = []
@@ -7,17 +7,14 @@ export class ByteWindow {
     this.#free = options.bytesMax
   }
 
-  /** Takes room at once, or none. */
+  /** Acquires the full amount without waiting, or returns false. */
   tryAcquire(byteCount: number): boolean {
     if (this.#waiting.length > 0 || byteCount > this.#free) return false
     this.#free -= byteCount
     return true
   }
 
-  /**
-   * Waits for room; rejects with the signal's reason. Who holds room already must not wait for more: two
-   * such would wait for each other.
-   */
+  /** Waits for capacity; rejects with the signal's reason. Calling this while holding capacity can deadlock. */
   async acquire(byteCount: number, signal: AbortSignal): Promise<void> {
     signal.throwIfAborted()
     if (this.tryAcquire(byteCount)) return

@@ -1,8 +1,8 @@
 /**
- * `/mesh/cas/1` on one frame channel: both ends may ask, answer and offer at the same time.
+ * The `/mesh/cas/1` protocol on one frame channel. Both ends may request, serve and offer blobs concurrently.
  *
- * Everything that is sent goes through one loop, short control frames before data, and the loop waits for
- * the channel: a peer that does not read stops it, and its own requests with it, but no memory grows.
+ * A single loop sends all frames, control frames first, and respects backpressure: a peer that stops reading stalls its
+ * own requests, but memory stays bounded.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
@@ -37,20 +37,20 @@ import { unpacked } from './packing.ts'
 import { within } from './stall-limit.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 
-/** Control frames waiting to be sent; a peer that lets more pile up is cut off. */
+/** Maximum number of queued control frames; beyond it the peer is disconnected. */
 const CONTROL_FRAMES_MAX = 1024
-/** Offers of the peer that are being fetched at a time; more are refused. */
+/** Maximum number of the peer's offers fetched concurrently; more are refused. */
 const OFFERS_MAX = 32
-/** An offer waits as long as the peer shows life: it may take hours to fetch. */
+/** Liveness timeout while an offer is pending. There is no total timeout, since the fetch may take hours. */
 const LIFE_MS = 15_000
 
-/** Questions for chunk lists that are being answered; more are told that there is none. */
+/** Maximum number of concurrent chunk list requests; more get an empty response. */
 const LISTS_MAX = 8
 /** A request for this many bytes is worth opening a bulk connection. Once there is one, all requests use it. */
 const BULK_BYTES_MIN = 1024 * 1024
 
 interface OfferOptions {
-  /** With FEATURE_FORWARD: the nodes that the peer fetches from instead. */
+  /** Nodes that the peer should fetch from instead of this one. Requires FEATURE_FORWARD. */
   readonly from?: readonly PeerRecord[]
   readonly signal: AbortSignal
 }
@@ -58,34 +58,32 @@ interface OfferOptions {
 export interface CasLink extends SwarmLink {
   /** Whether the peer announced the feature; false when the link ended before its hello. */
   supports(feature: string): Promise<boolean>
-  /**
-   * Asks the peer to fetch these from here; resolves once it has all of them. Throws SourceError.
-   */
+  /** Asks the peer to fetch blobs from this node, and resolves once it has them all. Throws SourceError. */
   offer(refs: readonly BlobRef[], options: OfferOptions): Promise<void>
-  /** Has a peer with FEATURE_FORWARD ask the nodes of `from` for the size of a blob. Throws SourceError. */
+  /** Queries the `from` nodes for a blob's size through the peer. Requires FEATURE_FORWARD. Throws SourceError. */
   forwardedSizeOf(digest: Digest, options: Required<OfferOptions>): Promise<number | undefined>
-  /** Closes the channel; whatever waits fails. Idempotent. */
+  /** Closes the channel and fails all pending requests. Idempotent. */
   close(): void
   readonly closed: Promise<void>
 }
 
 export interface CasLinkOptions {
-  /** Without one this end only asks. */
+  /** The store to serve blobs from; if absent, this end is only a client. */
   readonly store?: BlobStore
   readonly mayRead?: (digest: Digest) => boolean
-  /** Encoded chunk lists of what is in the store, for peers that ask (wire/blobs/chunk-list.ts). */
+  /** Returns the encoded chunk list of a stored blob (wire/blobs/chunk-list.ts). */
   readonly encodedListOf?: ((digest: Digest) => Promise<Uint8Array | undefined>) | undefined
   readonly listings?: ListingSender | undefined
   /** The swarms that this end takes part in. */
   readonly swarms?: SwarmDoor | undefined
   readonly bulk?: Pick<BulkPeers, 'add'> | undefined
-  /** Fetches what the peer offers from `source`, which is that peer; without one offers are refused. */
+  /** Fetches blobs that the peer (`source`) offers. If absent, offers are refused. */
   readonly onOffer?: (
     refs: readonly BlobRef[],
     source: BlobSource,
     signal: AbortSignal,
   ) => Promise<void>
-  /** Fetches blobs from other nodes for the peer, and resolves when the peer can begin to read them, or to the size that it asked for. */
+  /** Fetches blobs on the peer's behalf. Resolves once the peer can start reading; for a size query, to the size. */
   readonly onForward?: (
     refs: readonly BlobRef[],
     from: readonly PeerRecord[],
@@ -93,7 +91,7 @@ export interface CasLinkOptions {
   ) => Promise<number | undefined>
 }
 
-/** Takes the channel over. */
+/** Opens a link, which takes ownership of the channel. */
 export function openCasLink(
   deps: { readonly channel: FrameChannel; readonly clock: Clock; readonly log: Logger },
   options: CasLinkOptions,
@@ -129,7 +127,7 @@ class Link implements CasLink {
   #listsAnswered = 0
   #lastOffer = 0
   #lastFrameAtMs: number
-  /** The peer reads compressed data. */
+  /** Whether the peer accepts compressed data. */
   #unpacks = false
   #wake: (() => void) | undefined
   #end: SourceError | undefined
@@ -270,12 +268,12 @@ class Link implements CasLink {
       while (this.#end === undefined) {
         const control = this.#control.shift()
         const frames = control === undefined ? await this.#answerer?.nextFrames() : [control]
-        // What comes next was read while these were on their way.
+        // The next frames were read while the previous ones were being sent.
         await sent
         if (frames === undefined || frames.length === 0) await this.#idle()
         else {
           sent = Promise.all(frames.map((frame) => this.#channel.send(frame)))
-          // Its failure is met at the next turn, which may be a while off.
+          // Avoid an unhandled rejection; the next iteration awaits `sent`.
           sent.catch(() => undefined)
         }
       }
@@ -286,7 +284,7 @@ class Link implements CasLink {
     }
   }
 
-  /** Until there may be something to send. Nothing can come between the look and the wait. */
+  /** Waits until there may be something to send. The check is synchronous, so no wakeup is lost. */
   async #idle(): Promise<void> {
     if (this.#control.length > 0 || this.#end !== undefined || this.#answerer?.isIdle === false)
       return
@@ -364,7 +362,7 @@ class Link implements CasLink {
     }
   }
 
-  /** This end has no store. */
+  /** Responds that nothing is available; used when this end has no store. */
   #refuse(message: Extract<CasMessage, { type: 'get' | 'have' | 'listings' }>): void {
     const { id } = message
     if (message.type === 'get')
@@ -385,7 +383,7 @@ class Link implements CasLink {
       })
   }
 
-  /** Beside everything else: the list may have to be made first. */
+  /** Responds outside the send loop, since the chunk list may have to be computed first. */
   #answerList({ id, digest, offset }: Extract<CasMessage, { type: 'chunks' }>): void {
     const reply = (list: Uint8Array = new Uint8Array()): void =>
       this.#send({

@@ -1,8 +1,8 @@
-/** Checks that received bytes are those of their digest: every store does. */
+/** Digest and size checks shared by all blob stores. */
 import { MeshError } from '../base/errors.ts'
 import { BLOB_BYTES_MAX, cidOf, type BlobRef } from '../wire/core/digest.ts'
 
-/** Throws MESH0502 unless `got` is what was expected. */
+/** Throws MESH0502 unless `got` matches `expected`. */
 export function checkDigest(got: BlobRef, expected: BlobRef | undefined): void {
   if (expected === undefined || (got.digest === expected.digest && got.size === expected.size))
     return
@@ -12,14 +12,14 @@ export function checkDigest(got: BlobRef, expected: BlobRef | undefined): void {
   )
 }
 
-/** A verified read has met damage, and all bytes before it were right: the read can go on from another copy. */
+/** Thrown when a verified read hits corruption. Earlier bytes were valid, so the read can resume from another copy. */
 export class DamagedPiece extends MeshError {
   constructor(path: string, offsetBytes: number) {
     super('MESH0502', `${path} is damaged after byte ${offsetBytes}`)
   }
 }
 
-/** Counts a stream; throws MESH0502 as soon as it is longer than it may be. */
+/** Counts a stream's bytes and throws MESH0502 as soon as they exceed the allowed size. */
 export class SizeGuard {
   readonly #expected: BlobRef | undefined
   #sizeBytes = 0

@@ -1,7 +1,7 @@
-/** The error of a full disk. */
+/** Translates disk-full errors. */
 import { isDiskFull, MeshError, messageOf } from '../base/errors.ts'
 
-/** MESH0503 for a full disk or quota; any other error as it is. */
+/** Wraps a disk-full or quota error as MESH0503; returns other errors unchanged. */
 export function diskError(error: unknown, directory: string): unknown {
   if (!isDiskFull(error)) return error
   return new MeshError('MESH0503', `no space left in ${directory}: ${messageOf(error)}`, {

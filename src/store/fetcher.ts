@@ -1,9 +1,8 @@
 /**
- * Brings blobs into the store from wherever they are: hints of the caller first, then whoever is located,
- * then mirrors. Each blob is fetched once however many ask for it; small ones travel together.
+ * Downloads blobs into the store, trying the caller's hints, then located peers, then mirrors. Concurrent fetches of a
+ * blob are deduplicated, and small blobs are batched.
  *
- * Bytes go through memory piece by piece into the store, which alone decides whether they are the right
- * ones. A source that dies midway is continued by another at the same byte.
+ * Bytes are streamed into the store, which verifies them. If a source fails midway, another resumes at the same offset.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
@@ -38,58 +37,58 @@ import { ReceivedListings } from './trees/received-listings.ts'
 import { RecentTrees } from './trees/recent-trees.ts'
 import { TreeWalk, type Directory, type PlacedFile } from './trees/tree-walk.ts'
 
-/** A request for a blob or a batch takes one slot for each MiB, so that smaller requests fill a long link too. */
+/** A request takes one slot per MiB, so that small requests can also saturate a high-latency link. */
 const SLOTS = REQUESTS_AT_ONCE
 const SLOT_BYTES = 1024 * 1024
 const SLOTS_PER_REQUEST_MAX = 4
 /** A blob counts as at least this size: more batches of tiny blobs would only queue up at both stores. */
 const BLOB_BYTES_MIN = 4096
-/** The others are used meanwhile; then it is as if nobody had been located. */
+/** Timeout for locating peers, after which the fetch proceeds without them. */
 const LOCATE_MS = 2_000
-/** A mirror that gives no chunk list in this time is asked for the whole blob. */
+/** Timeout for a mirror's chunk list, after which the blob is fetched whole. */
 const MIRROR_LIST_MS = 2_000
-/** Directories that are remembered, each of up to some 250 names: most jobs of a graph have the same ones. */
+/** Maximum number of cached decoded directories (up to about 250 names each). Most jobs of a graph share them. */
 const KNOWN_TREES_MAX = 200
 const KNOWN_TREE_BYTES_MAX = 16 * 1024
-/** How often a directory is fetched again that was evicted before it could be read. */
+/** Maximum number of refetches of a directory that is evicted before it is read. */
 const REFETCHES_MAX = 3
 
-/** Bytes by where they came from. */
+/** Byte counts by origin. */
 export interface FetchedBytes {
   readonly local: number
   readonly peer: number
   readonly mirror: number
 }
 
-/** Follows a fetch while it goes on. */
+/** Receives the progress of a fetch. */
 export interface FetchMeter {
-  /** So many more bytes are found to be missing. */
+  /** Reports additional bytes to download. */
   missing(byteCount: number): void
-  /** So many came, which some have to do again. */
+  /** Reports received bytes. Retried bytes are reported again. */
   came(byteCount: number): void
 }
 
-/** Has somebody else get what is wanted. */
+/** Fetches blobs through an intermediate node. */
 export interface Relay {
-  /** Sources that got it, which are asked first from then on. */
+  /** Relays that have delivered; they are tried first from then on. */
   readonly found: readonly BlobSource[]
-  /** Called when none of the others, which may have it, has begun to give it. */
+  /** Finds a relay. Called when none of `others`, which may have the blob, has responded. */
   find(others: readonly BlobSource[]): Promise<readonly BlobSource[]>
 }
 
 interface FetchOptions {
-  /** Sources that probably have it, best first. */
+  /** Sources that probably have the blobs, best first. */
   readonly hints?: readonly BlobSource[]
   readonly relay?: Relay
-  /** The tree that all of them are parts of. */
+  /** The tree that contains all requested blobs. */
   readonly within?: BlobRef
   readonly signal: AbortSignal
   readonly meter?: FetchMeter | undefined
-  /** Gets the missing files of trees before any source is asked for them. */
+  /** Supplies missing files from the local machine before any source is tried. */
   readonly copyLocal?: CopyLocal | undefined
 }
 
-/** Stores those of the files that this machine has outside its store. */
+/** Copies into the store any of `files` that exist elsewhere on this machine. */
 export type CopyLocal = (files: readonly PlacedFile[], signal: AbortSignal) => Promise<void>
 
 interface BatchOptions extends FetchOptions {
@@ -103,15 +102,15 @@ export interface Fetcher {
    * for a full disk.
    */
   fetch(ref: BlobRef, options: FetchOptions): Promise<FetchedBytes>
-  /** All of them; what was fetched stays when one fails. */
+  /** Fetches several blobs. If one fails, those already fetched are kept. */
   fetchAll(refs: readonly BlobRef[], options: FetchOptions): Promise<FetchedBytes>
-  /** The blobs of the entries and everything under those that are directories, in two round trips: listings, then files. */
+  /** Fetches the entries recursively, in two round trips: listings, then files. */
   fetchTrees(entries: readonly Entry[], options: FetchOptions): Promise<FetchedBytes>
-  /** Bytes by where they came from, and blobs that came with wrong bytes. */
+  /** Bytes received from peers and mirrors, and the number of corrupt blobs received. */
   readonly totals: { readonly peer: number; readonly mirror: number; readonly wrong: number }
 }
 
-/** Who has what, besides the hints; asked at most once per fetch, for all its blobs. */
+/** Finds sources beyond the hints. Called at most once per fetch, for all its blobs. */
 export type Locate = (
   refs: readonly BlobRef[],
   options: { readonly within?: BlobRef | undefined; readonly signal: AbortSignal },
@@ -119,17 +118,17 @@ export type Locate = (
 
 interface FetcherDeps {
   readonly store: BlobStore
-  /** Makes room for a blob that comes in parts, as the store does by itself for others. Throws MESH0503. */
+  /** Reserves disk space for a chunked download; the store does so itself for other blobs. Throws MESH0503. */
   readonly reserve?: ((ref: BlobRef) => Promise<Disposable>) | undefined
   readonly clock: Clock
   readonly log: Logger
   readonly random: Random
   readonly locate?: Locate
-  /** Its owner tells it when blobs leave the store. */
+  /** Cache of complete trees. The caller must invalidate it when blobs are removed. */
   readonly complete?: CompleteTrees
-  /** What is known of sources, where others look at it too. */
+  /** Source statistics, if shared with other components. */
   readonly health?: SourceHealth
-  /** Big blobs are fetched in parts from many; without it, whole from one at a time. */
+  /** Fetches large blobs in chunks from many peers. If absent, blobs are fetched whole. */
   readonly swarms?: Pick<Swarms, 'fetch'> | undefined
 }
 
@@ -149,7 +148,7 @@ class StoreFetcher implements Fetcher {
   readonly #mirrors: readonly BlobSource[]
   readonly #health: SourceHealth
   readonly #slots = new ByteWindow({ bytesMax: SLOTS })
-  /** What is being fetched. Its failure is its starter's: others that wait for it try themselves then. */
+  /** Fetches in flight. Only the initiator sees a failure; other waiters then retry on their own. */
   readonly #flights = new Map<Digest, Promise<FetchedBytes>>()
   readonly #trees = new Map<Digest, Tree>()
   readonly #recent = new RecentTrees()
@@ -191,11 +190,11 @@ class StoreFetcher implements Fetcher {
         () => true,
         () => false,
       )
-      if (isDone) continue // it is in the store now, or was evicted since
+      if (isDone) continue // recheck: the blob may already be evicted
     }
   }
 
-  /** Everybody knows the content of an empty file: no source is needed, also when all that have it are away. */
+  /** Stores the empty blob, which needs no source. */
   async #putEmpty(): Promise<void> {
     await this.#store.put(new Uint8Array(), { digest: EMPTY_DIGEST, size: 0 })
   }
@@ -203,7 +202,7 @@ class StoreFetcher implements Fetcher {
   #fly(digest: Digest, work: Promise<FetchedBytes>): Promise<FetchedBytes> {
     const flight = work.finally(() => this.#flights.delete(digest))
     this.#flights.set(digest, flight)
-    flight.catch(() => undefined) // its starter has the error; there may be nobody else
+    flight.catch(() => undefined) // the initiator handles the error
     return flight
   }
 
@@ -237,7 +236,7 @@ class StoreFetcher implements Fetcher {
           const [only, ...others] = contributors
           if (only !== undefined && others.length === 0)
             this.#noteWrong(trail, only, ref.digest, error)
-          // One of several lied. From now on each has to give the whole, which shows who.
+          // One of several sources sent corrupt data. Stop mixing sources to find out which.
           else {
             mayMix = false
             for (const source of contributors)
@@ -250,7 +249,7 @@ class StoreFetcher implements Fetcher {
     }
   }
 
-  /** In chunks from many; undefined where that does not work, and it has to come whole. */
+  /** Fetches a blob in chunks from a swarm. Returns undefined if it must be fetched whole. */
   async #fetchInParts(
     ref: BlobRef,
     options: FetchOptions,
@@ -264,7 +263,7 @@ class StoreFetcher implements Fetcher {
     let mirrorBytes = 0
     const { end, localBytes } = await swarms.fetch(ref, found.list, {
       stages: [
-        // The peer that gave the list can be reached. It may be a store node that has just got the blob for this one.
+        // The peer that sent the list is reachable, and may be a store node that just fetched the blob on our behalf.
         async () => [
           ...(found.source.kind === 'peer' ? [found.source] : []),
           ...(options.hints ?? []),
@@ -289,7 +288,7 @@ class StoreFetcher implements Fetcher {
     return undefined
   }
 
-  /** The chunk list of the first source that gives one. A mirror has it or not; a node may have to make it. */
+  /** Returns the first chunk list received. Peers get a longer timeout than mirrors, as they may have to compute it. */
   async #findList(
     ref: BlobRef,
     options: FetchOptions,
@@ -326,7 +325,7 @@ class StoreFetcher implements Fetcher {
     ref: BlobRef,
     trail: Trail,
     options: {
-      /** Gets who gave something of it, the last one last. */
+      /** Collects the sources that contributed bytes, most recent last. */
       readonly contributors: Set<BlobSource>
       readonly mayMix: boolean
       readonly signal: AbortSignal
@@ -379,7 +378,7 @@ class StoreFetcher implements Fetcher {
     return sum
   }
 
-  /** Small blobs: together from the sources that can, then one by one from the others. */
+  /** Fetches small blobs as a batch from sources that support batches, then the rest individually. */
   async #fetchBatch(
     batch: readonly BlobRef[],
     options: BatchOptions,
@@ -395,7 +394,7 @@ class StoreFetcher implements Fetcher {
       new Map(),
       (source) => source.fetchMany !== undefined,
     )
-    // Others that want one of these wait for the whole batch: it is short.
+    // Concurrent fetches of these blobs wait for the whole batch, which is short.
     const flight = this.#fetchTogether(mine, done, trail, options)
     for (const { digest } of mine)
       void this.#fly(
@@ -404,7 +403,7 @@ class StoreFetcher implements Fetcher {
       )
     await flight
     const rest = batch.filter(({ digest }) => !done.has(digest))
-    // Sources that were asked for all of them are not asked again for each.
+    // Skip the sources that already got the batch request.
     const later = await mapLimited(rest, SLOTS, (ref) =>
       this.#fetchOnce(ref, options, located, mineAsked.has(ref) ? trail.results : new Map()),
     )
@@ -450,7 +449,7 @@ class StoreFetcher implements Fetcher {
     }
   }
 
-  /** Stores what the source gives of `rest`, and notes what kept it from giving all. */
+  /** Stores the blobs of `rest` that the source delivers, and records why any are missing. */
   async #takeBatch(
     source: BlobSource,
     items: AsyncIterable<{ readonly ref: BlobRef; readonly bytes: Uint8Array }>,
@@ -525,7 +524,7 @@ class StoreFetcher implements Fetcher {
         directory,
         listings.decoded.get(directory.digest) ?? (await this.#readTree(directory.ref, options)),
       )
-    // One turn fetches all listings from a peer, or one level of them from a mirror or an older node.
+    // Each iteration fetches all listings from a peer, or one level from a mirror or an older node.
     for (;;) {
       const absent = await this.#walkStored(walk, enter)
       if (absent.length === 0) break
@@ -615,7 +614,7 @@ class StoreFetcher implements Fetcher {
     return trail
   }
 
-  /** Asks when first called. A failure to locate is nobody located. */
+  /** Returns a lazy, memoized lookup of the blobs' locations. A failed lookup yields no sources. */
   #locator(refs: readonly BlobRef[], { within: tree, signal }: FetchOptions): AskLocations {
     const { locate, clock, log } = this.#deps
     let answer: Promise<ReadonlyMap<Digest, readonly BlobSource[]>> | undefined

@@ -1,10 +1,9 @@
 /**
- * Blobs as plain files, one per blob, served by any static HTTP server as they are; an index beside them
- * answers what is there without a look at the disk.
+ * A blob store with one plain file per blob, which any static HTTP server can serve, plus an index.
  *
- * Commit: write under tmp/ while hashing, compare, rename to the final name, then tell the index. A crash
- * between two steps leaves either garbage in tmp/ or a file that recovery finds. Nothing is synced per blob;
- * a checkpoint every minute syncs what is new. What may go when room is needed is decided in retention/.
+ * A blob is written to tmp/ while being hashed, verified, renamed, and then indexed. A crash leaves either garbage in
+ * tmp/ or a file that recovery finds. Blobs are synced by a checkpoint every minute, not individually. Eviction policy
+ * is in retention/.
  */
 import { closeSync, constants, fstatSync, openSync, rmSync, statSync, type Stats } from 'node:fs'
 import { isDiskFull, MeshError } from '../base/errors.ts'
@@ -45,61 +44,55 @@ import type { Reservation, Space } from './retention/space.ts'
 /** A blob over this size is sent while it is hashed: its last bytes are held back until the result is known. */
 const CHECKED_FIRST_BYTES = 4 * 1024 * 1024
 const LOOKUPS_PER_TURN = 1_000
-/** What is removed for a stream that found no room and did not say how long it is. */
+/** Space to free after a stream of unknown length hits a full disk. */
 const STREAM_BYTES = 64 * 1024 * 1024
 const IF_THERE = { throwIfNoEntry: false } as const
 
-/** What the disk is used for. */
+/** Breakdown of the store's disk usage. */
 export interface StoreUsage {
-  /** Each blob in one class, the first that fits. */
+  /** Usage by class. Each blob counts toward the first class that it matches. */
   readonly classes: Readonly<Record<BlobClass, Amount>>
   readonly executables: Amount
   readonly partial: Amount
   readonly trash: Amount
 }
 
-/** A blob store with a disk to look after. */
+/** A disk-backed blob store with a quota and garbage collection. */
 export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
   readonly leases: Leases
-  /** Counts bytes that are about to be stored by other ways than `put`; like it, MESH0503 when they do not fit. */
+  /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
   reserve(sizeBytes: number): Promise<Reservation>
-  /** The same for a blob that comes in parts, of which some may be here already. */
+  /** Reserves space for a chunked download, part of which may already be on disk. */
   reserveParts(ref: BlobRef): Promise<Disposable>
   space(): Space
-  /** Told when the state of `space` changes. */
+  /** Subscribes to changes in the state of `space`. */
   onSpace(listener: (space: Space) => void | Promise<void>): Disposable
   /** Called when garbage collection has not freed enough; writes that do not fit wait for the listener. */
   onShortage(listener: () => Promise<void>): Disposable
-  /** Told before the files of removed blobs go, and waited for; an error keeps them from being evicted. */
+  /** Subscribes to removals. The listener is awaited before the files are deleted; an error cancels an eviction. */
   onGone(listener: (gone: Gone) => void | Promise<void>): Disposable
-  /** Told of each blob that was not here before, once a killed process does not lose it. */
+  /** Subscribes to new blobs, which are reported once they would survive a process crash. */
   onStored(listener: (ref: BlobRef) => void): Disposable
-  /**
-   * Makes a finished file of the store's own file system the blob. The caller has checked every byte of it,
-   * and nobody writes to it any more. MESH0502 when it has another size.
-   */
+  /** Moves a verified, finished file on the store's file system into the store. Throws MESH0502 on a size mismatch. */
   adopt(path: string, ref: BlobRef): Promise<void>
-  /** Entries that are kept here only because other nodes need them, least recently used first; at most `countMax`. */
+  /** Returns up to `countMax` entries that are kept only for other nodes, least recently used first. */
   keptForOthers(countMax: number): Promise<KeptEntry[]>
-  /**
-   * To be called when other nodes keep these entries: removes them with all their contents, except blobs that are
-   * needed here.
-   */
+  /** Recursively removes entries that other nodes now keep, except blobs still needed locally. */
   leaveToOthers(entries: readonly KeptEntry[]): Promise<Amount>
   /** Like `has`, but it does not verify the blob: for a caller that reads it next. */
   isListed(digest: Digest): boolean
-  /** Removes these blobs ahead of their turn, except those that are pinned, leased, or (unless `isUrgent`) were just used. */
+  /** Evicts blobs early, unless they are pinned, leased, or (without `isUrgent`) recently used. */
   evict(digests: readonly Digest[], how?: { readonly isUrgent: boolean }): Promise<Amount>
-  /** Removes the least recently used of what may go. One at a time; a million blobs take seconds. */
+  /** Runs LRU garbage collection. Runs are serialized; a million blobs take seconds. */
   collect(request: GcRequest): Promise<GcReport>
-  /** A look at all blobs: seconds for a million. */
+  /** Scans all blobs to compute disk usage; a million take seconds. */
   usage(): Promise<StoreUsage>
-  /** Hashes a blob soon, since what came of it was wrong; it is dropped if it is damaged. */
+  /** Schedules verification of a possibly corrupt blob, which is dropped if the check fails. */
   suspect(digest: Digest): void
   /** Like `suspect`, but hashes the blob at once, unless it was hashed within the last seconds. */
   recheck(digest: Digest): Promise<void>
-  /** Resolves when what an unclean stop left has been looked at. The store may be used before. */
+  /** Resolves when crash recovery has finished. The store is usable before then. */
   readonly recovered: Promise<void>
 }
 
@@ -171,7 +164,7 @@ class FileStore implements FsBlobStore {
       }
       const record = this.#files.find(ref.digest)
       if (record === undefined) missing.set(ref.digest, ref)
-      // Who is told that it is here will not send it, and needs it soon: that is a use.
+      // Count this as a use: the caller will skip uploading the blob, and needs it soon.
       else if (checks.isBelieved(record)) this.#files.use(ref.digest, record)
       else doubtful.set(ref.digest, { ref, size: record.sizeBytes })
     }
@@ -200,8 +193,7 @@ class FileStore implements FsBlobStore {
       }
       const checking = checks.check(digest)
       if (file !== undefined && stat?.size === sizeBytes && sizeBytes > CHECKED_FIRST_BYTES) {
-        // The file is read and hashed at the same time; the file that was opened here may have been replaced before it
-        // was hashed.
+        // Stream while hashing. Compare inodes, since the opened file may be replaced before it is hashed.
         const proof = checking.then(() => statSync(path, IF_THERE)?.ino === stat.ino)
         return new FileReader(file, { path, sizeBytes, range, held: { clock, proof } })
       }
@@ -260,7 +252,7 @@ class FileStore implements FsBlobStore {
     )
   }
 
-  /** The size of the blob if it is here and undamaged: then its bytes are not needed again. */
+  /** Returns the blob's size if it is stored and intact. */
   async #soundSizeOf(digest: Digest): Promise<number | undefined> {
     const record = this.#files.find(digest)
     if (record === undefined || this.#parts.checks.isBelieved(record)) return record?.sizeBytes
@@ -294,7 +286,7 @@ class FileStore implements FsBlobStore {
     }
   }
 
-  /** A stream comes once, so a disk that is full after all can only be cleared for the next. */
+  /** A stream cannot be replayed, so on a full disk this frees space for the next write and throws. */
   async #putStream(
     source: AsyncIterable<Uint8Array>,
     expected: BlobRef | undefined,
@@ -311,7 +303,7 @@ class FileStore implements FsBlobStore {
     }
   }
 
-  /** The reservation ends where the blob itself counts. */
+  /** Writes and commits a blob, releasing the reservation once the index accounts for it. */
   async #write(
     source: Uint8Array | AsyncIterable<Uint8Array>,
     expected: BlobRef | undefined,
@@ -460,7 +452,7 @@ class FileStore implements FsBlobStore {
     }
   }
 
-  /** After an unclean stop, before the first use. */
+  /** Verifies a blob before its first use after an unclean shutdown. */
   async #verify(digest: Digest): Promise<void> {
     const { unverified } = this.#parts
     if (unverified.has(digest)) await unverified.check(digest)

@@ -1,4 +1,4 @@
-/** What comes of the body of an answer: without its encoding, as long as it has to be, or as blobs of a batch. */
+/** Helpers for HTTP response bodies: decoding, length checks and batch parsing. */
 import { createBrotliDecompress, createGunzip, createInflate } from 'node:zlib'
 import { pipeline, type Readable } from 'node:stream'
 import { unzstd } from '../formats/unzstd.ts'
@@ -6,7 +6,7 @@ import { BATCH_HEAD_BYTES, BatchCutter, type BatchBlob } from '../wire/blobs/blo
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError } from './blob-source.ts'
 
-/** The body without the encoding that the server has applied. Throws SourceError for an unknown encoding. */
+/** Decodes a body's Content-Encoding. Throws SourceError for an unknown encoding. */
 export function decoded(body: Readable, encoding: string | undefined): AsyncIterable<Uint8Array> {
   if (encoding === undefined) return body
   if (encoding === 'zstd') return unzstd(body)
@@ -25,12 +25,12 @@ export function decoded(body: Readable, encoding: string | undefined): AsyncIter
     )
   }
   const decoder = create()
-  // Its error also destroys the decoder, whose reader gets it.
+  // A pipeline error destroys the decoder, so its reader gets the error.
   pipeline(body, decoder, () => undefined)
   return decoder
 }
 
-/** The bytes after the first `skipBytes`: `lengthBytes` of them, or an error. */
+/** Skips `skipBytes` and yields the rest. Throws SourceError unless that is exactly `lengthBytes`. */
 export async function* exactly(
   source: AsyncIterable<Uint8Array>,
   { skipBytes, lengthBytes }: { readonly skipBytes: number; readonly lengthBytes: number },
@@ -48,7 +48,7 @@ export async function* exactly(
     throw new SourceError('failed', `ended after ${given} of ${lengthBytes} bytes`)
 }
 
-/** Blobs of a batch; refuses more than `extraBytesMax` of blobs that were not asked for. */
+/** Yields the blobs of a batch response. Throws if unrequested blobs exceed `extraBytesMax`. */
 export async function* parseBatch(
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
   wanted: ReadonlyMap<Digest, BlobRef>,
@@ -64,7 +64,7 @@ export async function* parseBatch(
   })
   for await (const piece of source)
     for (const blob of batch.add(piece))
-      // Another size is another blob: as good as absent.
+      // Treat a blob with an unexpected size as missing.
       if (blob.ref.size === (wanted.get(blob.ref.digest) ?? blob.ref).size) yield blob
   if (batch.heldBytes > 0) throw new SourceError('failed', 'a batch ended in the middle of a blob')
 }

@@ -1,9 +1,7 @@
 /**
- * The read side of the store over HTTP, in the layout of a static mirror: for other nodes, for mirrors
- * that pull through, and for people with curl.
+ * Read-only HTTP routes of the store, laid out like a static mirror, for nodes, pull-through mirrors and curl.
  *
- * Plain `node:http`, since bodies may be terabytes and nothing of a framework is needed. Who may read is
- * decided before.
+ * Uses plain `node:http`, since bodies may be terabytes. The caller handles authorization.
  */
 import { once } from 'node:events'
 import type { IncomingMessage, ServerResponse } from 'node:http'
@@ -35,17 +33,16 @@ import { BlobPacker, zstd } from './packing.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 
-/** What is sent of a batch in one write. */
+/** Size of each write of a batch response. */
 const BATCH_WRITE_BYTES = 256 * 1024
-/** Blobs of a batch that are read side by side: a mirror that pulls through waits for each. */
+/** Number of concurrent blob reads per batch; on a pull-through mirror each may be slow. */
 const BATCH_READS = 16
-/** A blob up to this size is read in one piece and leaves with its headers in one write. */
+/** Blobs up to this size are sent in one write, together with the headers. */
 const WHOLE_BYTES_MAX = 64 * 1024
-/** What a client may try again after this long. */
 const RETRY_AFTER_S = 5
 const FOR_EVER = 'public, max-age=31536000, immutable'
 const LIST_ENDING = '.chunks'
-/** Tools that keep a cache over HTTP try to write, and show this at most in a log. */
+/** Error text for write attempts, typically from build tools that expect an HTTP cache. */
 export const READ_ONLY =
   'only reads are served here; a cache over HTTP is at /cache/NAME/: mesh cache create NAME'
 
@@ -58,7 +55,7 @@ interface Deps {
   readonly recheck?: ((digest: Digest) => Promise<void>) | undefined
   /** Fetches an intact copy of a blob that this store has dropped as damaged. */
   readonly repair?: ((ref: BlobRef, signal: AbortSignal) => Promise<unknown>) | undefined
-  /** On a node with a bucket: the presigner, if this reader may be able to reach the bucket. */
+  /** Returns the bucket's presigner, if this node has a bucket that the client might reach. */
   readonly presignerFor?: ((request: IncomingMessage) => Presigner | undefined) | undefined
   readonly log: Logger
 }
@@ -81,7 +78,7 @@ export function casRoutes(
       if (error instanceof MeshError && refusal !== undefined && !response.headersSent)
         refuse(response, refusal.status, error.message, refusal.headers)
       else {
-        // Too late for a status: only an ended connection tells the reader that this is not all.
+        // Too late for an error status; only a broken connection tells the client that the body is incomplete.
         if (!response.destroyed) deps.log.debug({ err: error, path }, 'answer was cut off')
         response.destroy()
       }
@@ -92,7 +89,7 @@ export function casRoutes(
 
 const TRY_LATER = { status: 503, headers: { 'retry-after': String(RETRY_AFTER_S) } } as const
 
-/** Errors that a reader is told; any other is ours. */
+/** HTTP responses for the errors that are reported to clients. Other errors are internal. */
 const REFUSALS: Readonly<
   Partial<
     Record<
@@ -135,7 +132,7 @@ async function answer(
   }
 }
 
-/** The digest that a path names. Never builds a path out of anything else. */
+/** Parses the digest from a URL path. No other part of the URL is ever used in a file path. */
 function digestOf(path: string): Digest | undefined {
   const match = /^\/(?:cas|ac|cas\/sha256\/([0-9a-f]{2}))\/([0-9a-f]{64})$/.exec(path)
   const [, prefix, hex = ''] = match ?? []
@@ -191,7 +188,7 @@ async function sendBlob(
   const places =
     presigner && (await presigner.ofBlob(digest, { offsetBytes: start, lengthBytes: end - start }))
   if (places !== undefined) return sendPlaces(response, places)
-  // Larger blobs travel in parts.
+  // Larger blobs are transferred in chunks.
   const isPacked = range === undefined && unpacks(request) && sizeBytes <= CHUNKED_BYTES_MIN
   const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
   const whole = isSmall ? await store.read(digest, sizeBytes) : undefined
@@ -237,7 +234,7 @@ function openFor(
   return openVerified({ store, fetch }, ref, range)
 }
 
-/** Older nodes do not send the header, but only nodes have a client certificate. */
+/** Returns whether the client verifies digests itself. Older nodes omit the header, but have a client certificate. */
 const verifies = ({ headers, socket }: IncomingMessage): boolean =>
   headers[VERIFIES_HEADER] !== undefined ||
   (socket instanceof TLSSocket && socket.getPeerX509Certificate() !== undefined)
@@ -271,7 +268,7 @@ async function sendResult(
   response.end(request.method === 'GET' ? bytes : undefined)
 }
 
-/** A function of the blob, so it never changes either. */
+/** Sends a blob's chunk list, which is as immutable as the blob. */
 async function sendChunkList(
   chunks: Deps['chunks'],
   request: IncomingMessage,
@@ -291,7 +288,7 @@ async function sendChunkList(
   response.end(request.method === 'GET' ? bytes : undefined)
 }
 
-/** Repeats [digest, u64 size, bytes] for those blobs that are here and small, and on request for the listings below them. */
+/** Sends [digest, u64 size, bytes] for each small stored blob, and on request for descendant listings. */
 async function sendBatch(
   deps: Deps,
   request: IncomingMessage,
@@ -316,7 +313,7 @@ async function sendBatch(
     'content-type': 'application/octet-stream',
     ...(isPacked ? { 'content-encoding': 'zstd' } : {}),
   })
-  // The requested blobs leave first, so that the reader does not turn to another source during a long walk.
+  // Send the requested blobs first, so that the client does not switch sources during a long tree walk.
   for (const blobs of [readAhead(deps.store, digests), ...(below === undefined ? [] : [below])])
     for await (const piece of batchPieces(blobs, BATCH_WRITE_BYTES)) {
       const isLast = piece.byteLength < BATCH_WRITE_BYTES && blobs === (below ?? blobs)
@@ -325,7 +322,7 @@ async function sendBatch(
     }
 }
 
-/** The small ones of the blobs that can be had, in order. */
+/** Yields the available small blobs, in order. */
 async function* readAhead(
   store: ReadableStore,
   digests: readonly Digest[],
@@ -336,7 +333,7 @@ async function* readAhead(
       if (sizeBytes === undefined || sizeBytes > SMALL_BLOB_BYTES_MAX) return undefined
       return await store.read(digest, SMALL_BLOB_BYTES_MAX)
     } catch (error) {
-      // One that cannot be had now is left out like one that is absent.
+      // Treat a temporarily unavailable blob as missing.
       if (error instanceof MeshError && REFUSALS[error.code] !== undefined) return undefined
       throw error
     }
@@ -351,7 +348,7 @@ async function* readAhead(
   }
 }
 
-/** Resolves when more may be written; rejects when nobody listens any more. */
+/** Writes with backpressure. Rejects if the client has disconnected. */
 async function write(response: ServerResponse, bytes: Uint8Array): Promise<void> {
   if (response.destroyed) throw new Error('the reader left')
   if (response.write(bytes)) return
@@ -391,12 +388,12 @@ function matchesEtag(header: string | undefined, etag: string): boolean {
   )
 }
 
-/** One range, `end` exclusive; undefined (the whole) for none, for several and for nonsense, as RFC 9110 allows. */
+/** Parses one range, `end` exclusive. A missing, multiple or invalid range means the whole blob (RFC 9110): undefined. */
 function parseRange(
   header: string | undefined,
   sizeBytes: number,
 ): { readonly start: number; readonly end: number } | 'unsatisfiable' | undefined {
-  // No range of nothing can be satisfied, but a cache that asks in slices means the whole.
+  // Ignore Range for an empty blob, so that caching proxies that request slices still get it.
   if (sizeBytes === 0) return undefined
   const match = /^bytes=(\d*)-(\d*)$/.exec(header ?? '')
   const [, first = '', last = ''] = match ?? []

@@ -1,9 +1,7 @@
 /**
- * Blobs over HTTP: from other nodes, and from mirrors that may be no more than a static directory.
+ * Fetches blobs over HTTP from other nodes and from mirrors, which may be static directories.
  *
- * Servers differ: one ignores Range and sends all, another compresses although asked not to, a third
- * knows only one of the two layouts. Whatever comes, the reader gets the bytes from its offset on and
- * never more than the blob has.
+ * Handles servers that ignore Range, compress unasked, or support only one of the two URL layouts.
  */
 import { Pool, type Dispatcher } from 'undici'
 import { sleep, type Clock } from '../base/clock.ts'
@@ -39,26 +37,26 @@ import { pinnedConnector, type PeerAccess } from './pinned-connector.ts'
 import { within, withStallLimit } from './stall-limit.ts'
 
 const BACKSTOP_MS = 30_000
-/** After an answer that says "too many requests" without a time: twice as long after each. */
+/** Initial delay after a 429 without Retry-After; doubles each time. */
 const BUSY_MS = 500
-/** How long a blob is waited for in all at a server that says so. */
+/** Maximum total wait per request at a server that responds with 429. */
 const BUSY_MS_MAX = 60_000
 
 export interface HttpSource extends BlobSource, AsyncDisposable {
-  /** The size of a blob; undefined when the server does not have it, or does not tell. */
+  /** Returns a blob's size; undefined if the blob is missing or the server reports no size. */
   sizeOf(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
 }
 
 interface HttpSourceOptions {
-  /** What `/cas/…` is appended to. */
+  /** Base URL, to which `/cas/…` is appended. */
   readonly url: string
   readonly kind: 'peer' | 'mirror'
   readonly name?: string
-  /** For https of another node. Without it certificates are judged as everywhere: by their authorities. */
+  /** Credentials for HTTPS to another node. If absent, certificates are validated against the usual CAs. */
   readonly access?: PeerAccess
 }
 
-/** Connects when it is first asked. */
+/** Creates a source that connects on first use. */
 export function openHttpSource(
   deps: { readonly clock: Clock },
   options: HttpSourceOptions,
@@ -77,12 +75,12 @@ class Http implements HttpSource {
   #isClosed = false
   readonly #base: string
   readonly #access: PeerAccess | undefined
-  /** A store node may send its reader to a bucket; a mirror may not. */
+  /** Reads presigned bucket URLs. Only peers may redirect to a bucket; mirrors may not. */
   readonly #direct: DirectReads | undefined
   #sendsParts = true
-  /** Nodes on other machines, which have a certificate, compress what they send. Within one that takes longer than it saves. */
+  /** Accept-Encoding: zstd for remote nodes. Over loopback, compression costs more than it saves. */
   readonly #encoding: string
-  /** Layouts that the server may have; the first is tried first. */
+  /** Candidate URL layouts, in the order to try. */
   #layouts: readonly ((digest: Digest) => string)[]
 
   constructor(deps: { readonly clock: Clock }, options: HttpSourceOptions) {
@@ -93,7 +91,7 @@ class Http implements HttpSource {
     this.#access = options.access
     this.#encoding = options.access === undefined ? 'identity' : 'zstd'
     this.#base = url.pathname.replace(/\/+$/, '')
-    // The limits on silence are ours (stall-limit.ts); those of the pool end what nobody reads any more.
+    // Stalls are detected by stall-limit.ts; the pool's timeouts only clean up abandoned requests.
     const limits = {
       connections: REQUESTS_AT_ONCE,
       headersTimeout: BACKSTOP_MS,
@@ -156,7 +154,7 @@ class Http implements HttpSource {
     try {
       discard(await this.#request({ method: 'HEAD', path, headers }, new AbortController().signal))
     } catch {
-      // The source is banned in any case, and will hash its blobs by itself at some time.
+      // Best effort: the source is banned anyway, and eventually rehashes its blobs itself.
     }
   }
 
@@ -181,7 +179,7 @@ class Http implements HttpSource {
     { offsetBytes, lengthBytes, signal }: FetchRange,
   ): Promise<AsyncIterable<Uint8Array> | undefined> {
     const endBytes = offsetBytes + (lengthBytes ?? ref.size - offsetBytes)
-    // An empty range cannot be asked for: only whether the blob is there.
+    // HTTP cannot express an empty range, so such a request only checks that the blob exists.
     const isPart = (offsetBytes > 0 || endBytes < ref.size) && offsetBytes < endBytes
     const last = endBytes < ref.size ? endBytes - 1 : ''
     const headers: Record<string, string> = isPart
@@ -197,7 +195,7 @@ class Http implements HttpSource {
       response = await this.#getInTime({ method: 'GET', path, headers }, signal)
     }
     if (response.statusCode === 206 && encodingOf(response) !== undefined) {
-      // A part of the compressed bytes: useless. The whole is asked for, and its beginning skipped.
+      // A range of compressed bytes is useless. Request the whole blob and skip to the offset.
       discard(response)
       response = await this.#getInTime({ method: 'GET', path }, signal)
     }
@@ -221,7 +219,7 @@ class Http implements HttpSource {
       discard(response)
       throw new SourceError('failed', `answered ${statusCode} for ${path}`)
     } else if (isPart && lengthBytes !== undefined) {
-      // Whoever asks for parts asks for many.
+      // The server ignores Range. Remember that, since many more range requests would follow.
       discard(response)
       this.#sendsParts = false
       throw new OnlyWhole()
@@ -273,7 +271,7 @@ class Http implements HttpSource {
     }
   }
 
-  /** The header by which a node learns that it may answer with places in its bucket. */
+  /** The header that allows a node to respond with presigned bucket URLs. */
   get #invitation(): Readonly<Record<string, string>> {
     return this.#direct?.isWanted === true ? { [DIRECT_HEADER]: '1' } : {}
   }
@@ -287,10 +285,7 @@ class Http implements HttpSource {
     }
   }
 
-  /**
-   * Public servers limit how much one address may ask. Who asks again when they say has all in the end; meanwhile the
-   * silence has others asked.
-   */
+  /** Sends a request, retrying after 429 as Retry-After says. Meanwhile, hedging tries other sources. */
   async #getInTime(options: HttpRequest, signal: AbortSignal): Promise<Dispatcher.ResponseData> {
     let waitedMs = 0
     for (let usualMs = BUSY_MS; ; usualMs *= 2) {
@@ -305,7 +300,7 @@ class Http implements HttpSource {
     }
   }
 
-  /** With a token where one is needed; one that is refused is replaced once. */
+  /** Sends a request with a bearer token if needed, refreshing the token once after a 401. */
   async #request(options: HttpRequest, signal: AbortSignal): Promise<Dispatcher.ResponseData> {
     const access = this.#access
     if (access === undefined) return this.#send(options, signal)
@@ -361,7 +356,7 @@ class Http implements HttpSource {
         limitMs,
         () => new SourceError('stalled', `did not answer for ${limitMs / 1000} s`),
       )
-      // A body that is dropped unread fails with nobody listening; its reader gets the error all the same.
+      // Avoid an unhandled error if the body is dropped unread. A reader still gets the error.
       response.body.on('error', () => undefined)
       return response
     } catch (error) {
@@ -372,7 +367,7 @@ class Http implements HttpSource {
     }
   }
 
-  /** All of a body that is to be small. */
+  /** Reads a whole body of at most `bytesMax`. */
   async #collect(
     body: AsyncIterable<Uint8Array>,
     signal: AbortSignal,
@@ -386,7 +381,7 @@ class Http implements HttpSource {
     }
   }
 
-  /** The body with its limit on silence, and with its errors as those of this source. */
+  /** Applies the stall timeout to a body, and wraps its errors as SourceError. */
   async *#guard(body: AsyncIterable<Uint8Array>, signal: AbortSignal): AsyncGenerator<Uint8Array> {
     try {
       yield* withStallLimit(
@@ -410,7 +405,7 @@ class Http implements HttpSource {
 
 type HttpRequest = Pick<Dispatcher.RequestOptions, 'method' | 'path' | 'body'> & {
   readonly headers?: Readonly<Record<string, string>>
-  /** How long the answer may take to begin. */
+  /** Timeout for the response headers. */
   readonly limitMs?: number
 }
 
@@ -427,7 +422,7 @@ function encodingOf(response: Dispatcher.ResponseData): string | undefined {
   return encoding === 'identity' ? undefined : encoding
 }
 
-/** Lets the connection be used again, or ends it when much is still to come. Nobody waits for that. */
+/** Drains a body in the background so the connection can be reused, or closes the connection if the body is large. */
 function discard(response: Dispatcher.ResponseData): void {
   response.body.dump({ limit: 64 * 1024 }).catch(() => undefined)
 }

@@ -1,13 +1,12 @@
 /**
- * Gets a Level over a full disk. After one write that failed LevelDB refuses all others, also when there is
- * room again, and what it appends behind half a record is lost at the next start: so nothing is written
- * until the database was opened anew, and that waits for room.
+ * Recovers a Level database from a full disk. After a failed write, LevelDB rejects further writes, and anything
+ * appended after a torn record is lost on restart. So writes resume only after a reopen, which needs free space.
  */
 import type { Level } from 'level'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { diskSpace } from '../io/fs/disk-space.ts'
 
-/** What opening and the first compaction need at most. */
+/** Free disk space needed to reopen the database and run its first compaction. */
 const ROOM_BYTES = 8 * 1024 * 1024
 
 export class LevelHealer {
@@ -18,7 +17,7 @@ export class LevelHealer {
     this.#db = db
   }
 
-  /** One at a time. Throws MESH0503 for a write that found no room. */
+  /** Runs a write; callers must serialize calls. Throws MESH0503 if the disk is full. */
   async write(write: () => Promise<void>): Promise<void> {
     if (this.#failure !== undefined) await this.#reopen(this.#failure)
     try {
@@ -29,7 +28,7 @@ export class LevelHealer {
     }
   }
 
-  /** Before a read: MESH0503 for the moment in which the database is opened anew. */
+  /** Throws MESH0503 while the database is being reopened. Call before each read. */
   check(): void {
     if (this.#db.status !== 'open') throw this.#full(this.#failure)
   }

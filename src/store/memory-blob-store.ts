@@ -1,4 +1,4 @@
-/** Blobs in memory: a small real store for tests and simulations. */
+/** An in-memory blob store for tests and simulations. */
 import { MeshError } from '../base/errors.ts'
 import { joined } from '../io/async/collect-bytes.ts'
 import { hashFile, ingest } from '../files/ingest.ts'

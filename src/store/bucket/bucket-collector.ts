@@ -1,9 +1,9 @@
 /**
- * Keeps a bucket within its quota, beside any number of writers and other collectors, without locks or clocks.
+ * Garbage-collects a bucket to its quota, concurrently with writers and other collectors, without locks or clocks.
  *
- * A collector marks packs as doomed, then lists the holds, and deletes the marked packs that no hold names. A writer puts
- * its hold, then lists the marks, and starts over if one of its packs is marked or gone. At least one of the two sees
- * the other's write. A mark is never taken back, since its collector may only be paused.
+ * A collector marks packs as doomed, lists the holds (records that pin packs), and deletes marked packs that are not
+ * held. A writer puts its hold, lists the marks, and starts over if one of its packs is marked or gone. At least one of
+ * the two sees the other's write. A mark is never revoked, since its collector may only be paused.
  */
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
@@ -16,7 +16,7 @@ import { heldBytesOf, isHeld, packsToCollect, usedBytesOf } from './collect-plan
 import type { ObjectStore } from './object-store.ts'
 
 const REQUESTS_AT_ONCE = 8
-/** Other nodes may fill the room that a round has freed. */
+/** Maximum number of collection rounds. Other nodes may fill the space that a round frees. */
 const ROUNDS_MAX = 4
 
 export interface CollectorDeps {
@@ -26,7 +26,10 @@ export interface CollectorDeps {
   readonly log: Logger
 }
 
-/** Deletes the oldest packs until `neededBytes` fit. Throws MESH0512 if pins and images leave no room, or the quota is in doubt. */
+/**
+ * Deletes the oldest packs until `neededBytes` fit. Throws MESH0512 if pins and images take too much space, or the
+ * quota is unconfirmed.
+ */
 export async function makeRoom(
   deps: CollectorDeps,
   options: { readonly neededBytes: number; readonly spared: ReadonlySet<string> },
@@ -56,13 +59,13 @@ export async function makeRoom(
   }
 }
 
-/** Deletes the doomed packs that no hold names, whichever node has marked them. `marked` are newer than the view. */
+/** Deletes all doomed packs that are not held. `marked` lists packs doomed since the view's last refresh. */
 export async function sweep(
   { view }: CollectorDeps,
   marked: readonly string[],
   signal: AbortSignal,
 ): Promise<void> {
-  // Only marks count that existed before the holds are listed.
+  // Use only marks that existed before the holds are listed.
   const doomed = [...view.doomed, ...marked]
   await view.refresh(signal)
   const free = doomed.filter((pack) => isSweepable(view, pack))

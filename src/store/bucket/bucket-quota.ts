@@ -1,4 +1,4 @@
-/** The quota by which a node collects. One node's setting may be a mistake, so it alone never justifies a deletion. */
+/** The effective bucket quota. One node may be misconfigured, so its setting alone never justifies a deletion. */
 import { formatSize } from '../../base/units.ts'
 import { QUOTA_BYTES_DEFAULT, type BucketWork } from '../../wire/blobs/bucket.ts'
 
@@ -25,7 +25,7 @@ export class BucketQuota {
     return this.#comparison === 'pending'
   }
 
-  /** Takes the root's answer, which stays valid while the root is offline. An older root has none. */
+  /** Applies the largest quota reported by the root, which stays valid while the root is offline. Older roots report none. */
   update(largest: BucketWork['quota']): void {
     if (largest === undefined) this.#comparison = 'unsupported'
     else if (!largest.isComplete) this.#bytes = Math.max(this.#bytes, largest.bytes)

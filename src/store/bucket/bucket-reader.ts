@@ -1,6 +1,6 @@
 /**
- * Reads blobs from a bucket with this node's credentials. A damaged copy is forgotten, so that the blob is written again.
- * While the bucket fails, it counts as empty: builds then wait for no time limit, and rebuild what only the bucket has.
+ * Reads blobs from a bucket with this node's credentials. Corrupt copies are dropped from the index, so they get
+ * rewritten. A failing bucket is treated as empty, so builds rebuild outputs instead of waiting for timeouts.
  */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
@@ -35,7 +35,7 @@ interface ReaderDeps {
 export type Extent = ObjectRange & { readonly pack: string; readonly number: number }
 
 export class BucketReader {
-  /** The bucket is not read while this is set. Its owner resets it after a successful request. */
+  /** The failure that suspends reads. The caller clears it after a successful request. */
   failure: MeshError | undefined
   readonly #deps: ReaderDeps
   readonly #blocks = new Map<string, Promise<Uint8Array | undefined>>()
@@ -49,7 +49,7 @@ export class BucketReader {
     return index.copiesOf(digest, number).filter(({ pack }) => !view.unreadable.has(packKey(pack)))
   }
 
-  /** Answers from the index. Undefined unless all pieces are there and can be read now. */
+  /** Returns a blob's size from the index; undefined unless all its pieces are present and readable. */
   sizeOf(digest: Digest): number | undefined {
     if (this.failure !== undefined) return undefined
     const size = this.#copiesOf(digest, 0)[0]?.blobBytes
@@ -57,7 +57,7 @@ export class BucketReader {
     return this.extentsOf({ digest, size }) && size
   }
 
-  /** The places of a range of the blob, in order; undefined if a piece is missing. */
+  /** Returns the extents that cover a range of the blob, in order; undefined if a piece is missing. */
   extentsOf({ digest, size }: BlobRef, range: BlobRange = {}): Extent[] | undefined {
     if (this.failure !== undefined) return undefined
     const { offsetBytes: start = 0, lengthBytes = size } = range
@@ -88,7 +88,7 @@ export class BucketReader {
     return undefined
   }
 
-  /** Throws MESH0501. A whole blob is verified before its last bytes are given. */
+  /** Streams the extents. A whole blob is verified before its last bytes are yielded. Throws MESH0501. */
   async *stream(
     ref: BlobRef,
     extents: readonly Extent[],

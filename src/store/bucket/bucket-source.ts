@@ -1,4 +1,4 @@
-/** A bucket as a source of the fetcher, on a node that has its credentials. */
+/** Adapts a bucket to `BlobSource`, for nodes that have its credentials. */
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from '../blob-source.ts'
@@ -20,7 +20,7 @@ export function bucketSource(reader: BucketReader, name: string): BlobSource {
   }
 }
 
-/** Undefined if the bucket lacks the blob. Throws MESH0501. */
+/** Streams a range of a blob; returns undefined if the bucket lacks the blob. Throws MESH0501. */
 export async function bytesInBucket(
   reader: BucketReader,
   ref: BlobRef,
@@ -41,7 +41,7 @@ async function* only(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
   yield bytes
 }
 
-/** The blobs come in the order of their places, so that each block is read once. */
+/** Yields the blobs in pack order, so that each block is read once. */
 async function* readMany(
   reader: BucketReader,
   refs: readonly BlobRef[],
@@ -53,7 +53,7 @@ async function* readMany(
   }
 }
 
-/** The places of small blobs. Blobs that the bucket lacks are left out. */
+/** Returns the locations of small blobs, sorted by pack and offset. Skips blobs that the bucket lacks. */
 export function inPackOrder(
   reader: BucketReader,
   refs: readonly BlobRef[],

@@ -1,4 +1,4 @@
-/** A node's knowledge of a bucket: its last listing, the holds, and the index of its packs. */
+/** A node's cached view of a bucket: the last listing, the holds, and the pack index. */
 import type { Logger } from 'pino'
 import type * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
@@ -28,7 +28,7 @@ const DAMAGED_MAX = 10_000
 export interface ListedHold {
   readonly key: string
   readonly digest: Digest
-  /** Undefined for a damaged or unreadable one. */
+  /** Undefined if the hold's object is corrupt or unreadable. */
   readonly hold: Hold | undefined
 }
 
@@ -52,7 +52,7 @@ export class BucketView implements Contents {
   readonly damaged = new Map<string, number>()
   readonly unreadable: ObjectFaults
   readonly undeletable: ObjectFaults
-  /** The pinnings that were removed, by the keys of their tombstones, the oldest first. */
+  /** Removed pins by tombstone key, oldest first. */
   tombstones = new Map<string, string>()
   /** Packs that are gone although this node saw no collector's mark on them. The writing task empties the set. */
   readonly vanished = new Set<string>()
@@ -68,7 +68,7 @@ export class BucketView implements Contents {
     return this.packs.size + this.doomed.size + this.holds.size
   }
 
-  /** A writer may count on this pack for a hold. */
+  /** Returns whether a pack exists, is intact and is not doomed, so that a hold may reference it. */
   isSound(pack: string): boolean {
     const isFaulty = this.damaged.has(packKey(pack)) || this.unreadable.has(packKey(pack))
     return this.packs.has(pack) && !this.doomed.has(pack) && !isFaulty
@@ -143,7 +143,7 @@ export class BucketView implements Contents {
     this.refreshedAtMs = startMs
   }
 
-  /** The newest packs come first, since their blobs are asked for first. */
+  /** Indexes the newest packs first, since their blobs are requested first. */
   async #updateIndex(signal: AbortSignal): Promise<void> {
     const { index } = this.#deps
     for (const pack of index.packs.keys()) if (!this.packs.has(pack)) await index.remove(pack)
@@ -160,7 +160,7 @@ export class BucketView implements Contents {
       if (!(await this.#readHeads(failed.slice(at, at + READS_AT_ONCE), signal))) break
   }
 
-  /** Returns true if any of them was read. */
+  /** Reads and indexes the packs' headers. Returns true if any read succeeded. */
   async #readHeads(packs: readonly string[], signal: AbortSignal): Promise<boolean> {
     const { index } = this.#deps
     const heads = await mapLimited(packs, READS_AT_ONCE, async (pack) => ({

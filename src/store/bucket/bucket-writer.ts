@@ -29,10 +29,10 @@ import type { ListedHold } from './bucket-view.ts'
 import { heldBytesOf, lastingPacks } from './collect-plan.ts'
 import type { PackIndex } from './pack-index.ts'
 
-/** A pack is closed at this size, or at this share of a small quota. It is put together in memory. */
+/** Target size of a pack, which is assembled in memory. With a small quota, PACK_SHARE limits it instead. */
 const PACK_BYTES = 16 * 1024 * 1024
 const PACK_SHARE = 1 / 16
-/** A blob over this share of the room for results would displace most of them. */
+/** Maximum blob size, as a fraction of the space for results. A larger blob would evict most of them. */
 const BLOB_SHARE_MAX = 1 / 2
 const HOLD_TRIES_MAX = 3
 const BLOBS_PER_TURN = 256
@@ -42,18 +42,18 @@ interface WriterDeps extends CollectorDeps {
   readonly random: Random
   readonly index: PackIndex
   readonly store: Pick<BlobStore, 'open'>
-  /** Brings as many of the blobs into the store as it can, from the bucket too. */
+  /** Fetches as many of the blobs as possible into the local store, from any source including the bucket. */
   readonly obtain: (refs: readonly BlobRef[], signal: AbortSignal) => Promise<void>
 }
 
-/** Whether a copy in this pack makes another one needless. */
+/** Whether a blob that is already in this pack can be skipped when writing. */
 type Counts = (pack: string) => boolean
 
 export class BucketWriter {
-  /** Packs that were written since the start. */
+  /** Number of packs written since startup. */
   packCount = 0
   writtenBytes = 0
-  /** The last blob that was left out for its size. */
+  /** The last blob that was skipped as too large. */
   tooLarge: { readonly sizeBytes: number; readonly atMs: number } | undefined
   readonly #deps: WriterDeps
 
@@ -61,14 +61,14 @@ export class BucketWriter {
     this.#deps = deps
   }
 
-  /** Tells the packs that will stay for a good while, as of now. */
+  /** Returns a predicate for packs that are readable and will not be collected soon. */
   lasting(): Counts {
     const { view, quota } = this.#deps
     const packs = lastingPacks(view, quota.bytes)
     return (pack) => packs.has(pack) && !view.unreadable.has(packKey(pack))
   }
 
-  /** Writes the blobs that have no lasting copy, then the entries. Returns the blobs that could not be read. */
+  /** Writes the blobs that are missing or soon to be collected, then the entries. Returns the unreadable blobs. */
   async save(
     refs: readonly BlobRef[],
     entries: readonly CacheEntry[],
@@ -84,12 +84,12 @@ export class BucketWriter {
     return this.#write(fitting, { packClass: 'plain', entries }, signal)
   }
 
-  /** No collector will delete a pack of this hold. */
+  /** Returns whether all of the hold's packs are intact and safe from collection. */
   isSound({ hold }: ListedHold): boolean {
     return hold?.packs.every((pack) => this.#deps.view.isSound(pack)) === true
   }
 
-  /** Keeps the blobs from collection. Throws MESH0501 if one cannot be had, and MESH0512 if they do not fit. */
+  /** Protects blobs from collection. Throws MESH0501 if a blob is unavailable, and MESH0512 if they do not fit. */
   async hold(
     wanted: Omit<Hold, 'packs'>,
     refs: readonly BlobRef[],
@@ -130,7 +130,7 @@ export class BucketWriter {
     )
   }
 
-  /** The blobs that lack a copy that counts, and the packs with the others. */
+  /** Returns the blobs with no copy in a pack that `counts` accepts, and the packs that contain the rest. */
   async #look(
     refs: readonly BlobRef[],
     counts: Counts,
@@ -148,7 +148,7 @@ export class BucketWriter {
     return { lacking: [...lacking.values()], packs }
   }
 
-  /** Returns the blobs that could not be read. Entries go into the last pack, so their values are there before them. */
+  /** Writes packs and returns the unreadable blobs. Entries go in the last pack, so they never precede their values. */
   async #write(
     refs: readonly BlobRef[],
     how: {
@@ -186,7 +186,7 @@ export class BucketWriter {
     return failed
   }
 
-  /** Ends without the last piece if the store lacks the blob, or has a damaged one. */
+  /** Yields a blob's pieces. Stops before the last piece if the blob is missing or corrupt. */
   async *#piecesOf({ digest, size }: BlobRef): AsyncGenerator<readonly [Piece, Uint8Array]> {
     const hasher = new Hasher()
     const count = pieceCountOf(size)

@@ -1,20 +1,20 @@
-/** The pure rules of a bucket's collector: which packs go first, and which ones a writer may rely on. */
+/** Pure policy for bucket garbage collection: which packs to delete first, and which a writer may rely on. */
 import { isHeldClass } from '../../wire/caches/bucket-format.ts'
 
-/** Each node lists all objects, and keeps their names in memory. */
+/** Maximum number of packs. Every node lists all objects and keeps their names in memory. */
 export const PACKS_MAX = 100_000
 /** A collection frees space down to this share of the quota, so that not every write needs one. */
 const COLLECTED_SHARE = 0.9
-/** A blob that is needed again is written again if its pack is outside this newest share of the quota. */
+/** Fraction of the quota that counts as recent. A reused blob in an older pack is written again. */
 const YOUNG_SHARE = 0.75
 
 export interface Contents {
-  /** Sizes by name, the oldest pack first. */
+  /** Pack sizes by name, oldest first. */
   readonly packs: ReadonlyMap<string, number>
   readonly doomed: ReadonlySet<string>
-  /** The packs that holds name. */
+  /** Packs referenced by a hold, which protects them from collection. */
   readonly held: ReadonlySet<string>
-  /** A hold cannot be read, so it may name any pack of the class `held`. */
+  /** Whether some hold is unreadable, and so might reference any pack of class `held`. */
   readonly hasUnreadHold: boolean
 }
 
@@ -29,7 +29,7 @@ export const heldBytesOf = (contents: Contents): number =>
     .entries()
     .reduce((sum, [pack, size]) => sum + (isHeld(contents, pack) ? size : 0), 0)
 
-/** The packs to delete before `neededBytes` are written; undefined if those cannot fit. `spared` packs stay. */
+/** Returns the packs to delete, other than `spared`, so that `neededBytes` fit; undefined if that is impossible. */
 export function packsToCollect(
   contents: Contents,
   options: {
@@ -54,7 +54,7 @@ export function packsToCollect(
   return fits(1) ? chosen : undefined
 }
 
-/** The packs that no collector will take soon. */
+/** Returns the packs that will not be collected soon. */
 export function lastingPacks(contents: Contents, quotaBytes: number): Set<string> {
   const lasting = new Set<string>()
   let leftBytes = (quotaBytes - heldBytesOf(contents)) * YOUNG_SHARE
@@ -68,8 +68,8 @@ export function lastingPacks(contents: Contents, quotaBytes: number): Set<string
 }
 
 /**
- * Whether no collector can have deleted all of these packs. A collector takes the oldest packs of a full bucket, and
- * its marks may come and go between two listings.
+ * Returns true if garbage collection cannot explain the vanished packs. A collector deletes only the oldest packs of a
+ * full bucket, though its marks may come and go between two listings.
  */
 export function wereLost(
   contents: Contents,

@@ -1,4 +1,4 @@
-/** Reads the presigned places that one store node names. After any failure, reads go through that node for a while. */
+/** Reads from a bucket through URLs presigned by a store node. After a failure, reads go through that node for a while. */
 import { addAbortSignal, type Readable } from 'node:stream'
 import type { Dispatcher } from 'undici'
 import type { Clock } from '../../base/clock.ts'
@@ -35,7 +35,7 @@ export class DirectReads implements AsyncDisposable {
     this.#avoidedUntilMs = this.#clock.nowMs() + AVOID_MS
   }
 
-  /** The bytes of all ranges; undefined if the first one cannot be read. Later failures throw SourceError. */
+  /** Streams all ranges. Returns undefined if the first is unreadable; later failures throw SourceError. */
   async open(
     { ranges }: Places,
     signal: AbortSignal,
@@ -65,7 +65,7 @@ export class DirectReads implements AsyncDisposable {
     }
   }
 
-  /** Gives the verified blobs of a batch, and removes them from `wanted`. Ends at the first failure. */
+  /** Yields the verified blobs of a batch and removes them from `wanted`. Stops at the first failure. */
   async *batch(
     { ranges }: Places,
     wanted: Map<Digest, BlobRef>,
@@ -92,7 +92,7 @@ export class DirectReads implements AsyncDisposable {
       dropped.abort()
       return new Error(`no data for ${STALL_MS / 1000} s`)
     }
-    // The request outlives a reader that has found a faster source: a firewall is recognised only by its time limit.
+    // Keep the request going even if the caller aborts: only a timeout reveals a firewall.
     const opening = within(this.#clock, this.#request(range, dropped.signal), STALL_MS, silent)
     void opening.then(
       (body) => addAbortSignal(signal, body),
@@ -109,7 +109,7 @@ export class DirectReads implements AsyncDisposable {
     const headers = { range: rangeHeader(range) }
     const request = { origin, path: pathname + search, method: 'GET', headers, signal }
     const { statusCode, body } = await this.#agent.request(request)
-    // A body that is dropped unread fails with no listener. Its reader still gets the error.
+    // Avoid an unhandled error if the body is dropped unread. A reader still gets the error.
     body.on('error', () => undefined)
     if (statusCode === 206) return body
     body.destroy()
@@ -121,7 +121,7 @@ export class DirectReads implements AsyncDisposable {
   }
 }
 
-/** Cuts a stream into blobs of these sizes. Throws if it is longer. */
+/** Splits a stream into blobs with the sizes in `refs`. Throws on excess bytes. */
 async function* cut(
   source: AsyncIterable<Uint8Array>,
   refs: readonly BlobRef[],

@@ -4,7 +4,7 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { ObjectStore } from './object-store.ts'
 
-/** No object has this key. A server that handles a request for it is up, and grants that permission. */
+/** A nonexistent key, requested to check that the server is up and permits the operation. */
 const PROBE = { key: 'absent', offsetBytes: 0, lengthBytes: 1 }
 const PROBE_MS = 1_000
 const RETRY_MS = 30_000
@@ -17,7 +17,7 @@ interface FaultDeps {
 
 export class ObjectFaults {
   readonly operation: 'read' | 'delete'
-  /** By key, the oldest failure first. The view removes keys that are no longer listed. */
+  /** Failures by object key, oldest first. `BucketView` removes keys that are no longer listed. */
   readonly failures = new Map<string, { readonly reason: string; readonly atMs: number }>()
   readonly #deps: FaultDeps
 
@@ -30,7 +30,7 @@ export class ObjectFaults {
     return this.failures.has(key)
   }
 
-  /** The last failure is too recent for another try. */
+  /** Returns whether the object failed too recently to be retried. */
   isDeferred(key: string): boolean {
     return this.#deps.clock.nowMs() - (this.failures.get(key)?.atMs ?? -Infinity) < RETRY_MS
   }

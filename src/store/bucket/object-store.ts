@@ -18,18 +18,18 @@ export interface ListedObject {
 }
 
 export interface ObjectStore {
-  /** `s3://NAME/PREFIX`, for people. */
+  /** `s3://NAME/PREFIX`, for display. */
   readonly url: string
-  /** Requests since the start. */
+  /** Number of requests since startup. */
   readonly requestCount: number
-  /** All objects, in the order of their keys. */
+  /** Lists all objects in key order. */
   list(signal: AbortSignal): AsyncIterable<ListedObject>
-  /** The object appears complete or not at all. */
+  /** Writes an object atomically. */
   put(key: string, parts: readonly Uint8Array[], signal: AbortSignal): Promise<void>
-  /** Undefined for an absent object. The bytes may be wrong, and fewer if the object is shorter. */
+  /** Returns undefined for a missing object. The bytes are unverified, and end early if the object is too short. */
   read(range: ObjectRange, signal: AbortSignal): Promise<AsyncIterable<Uint8Array> | undefined>
   delete(key: string, signal: AbortSignal): Promise<void>
-  /** A URL that reads exactly this range without credentials, for some minutes. */
+  /** Returns a URL that allows reading exactly this range without credentials, for a few minutes. */
   presign(range: ObjectRange): Promise<string>
 }
 

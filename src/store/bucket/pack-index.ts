@@ -24,12 +24,12 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { RowStore, type Rows } from '../caches/row-store.ts'
 import { openCache } from '../open-level.ts'
 
-/** Copies of one piece that are remembered, the newest ones. */
+/** Maximum number of copies indexed per piece; the newest are kept. */
 const COPIES_MAX = 8
 const ROWS_PER_TURN = 1_000
 
 const Copy = z.object({ pack: z.string(), offsetBytes: z.int(), blobBytes: z.int() })
-/** The place of a piece, and the size of its whole blob. */
+/** The location of a piece, and the size of its whole blob. */
 export type Copy = z.infer<typeof Copy>
 const Copies = z.array(Copy)
 const SavedEntry = z.object({ pack: z.string(), writtenAtWallMs: z.int(), usedAtWallMs: z.int() })
@@ -56,7 +56,7 @@ export function openPackIndex(
   })
 }
 
-/** The caller makes one change at a time. */
+/** Callers must serialize changes. */
 class PackIndex implements AsyncDisposable {
   readonly #rows: RowStore
   readonly #packs: Map<string, number>
@@ -65,7 +65,7 @@ class PackIndex implements AsyncDisposable {
   constructor(rows: RowStore, packs: Map<string, number>, wallMs: number) {
     this.#rows = rows
     this.#packs = packs
-    // The clock keeps positions from being used again after the index was lost.
+    // Start from the wall clock, so that positions are not reused after the index is lost.
     this.#position = packs.values().reduce((max, at) => Math.max(max, at), wallMs * 1000)
   }
 
@@ -73,7 +73,7 @@ class PackIndex implements AsyncDisposable {
     return this.#packs
   }
 
-  /** The newest copy first. */
+  /** Returns the copies of a piece, newest first. */
   copiesOf(digest: Digest, number: number): Copy[] {
     const copies = parsed(Copies, this.#rows.get(pieceRow(digest, number))) ?? []
     return copies.filter(({ pack }) => this.#packs.has(pack))
@@ -83,7 +83,7 @@ class PackIndex implements AsyncDisposable {
     return parsed(SavedEntry, this.#rows.get(entryRow(entry)))
   }
 
-  /** The cache entries of the first pack after a position. */
+  /** Returns the cache entries of the first pack after position `after`. */
   async entriesAfter(
     after: number,
   ): Promise<{ readonly entries: readonly CacheEntry[]; readonly upTo: number } | undefined> {
@@ -92,7 +92,7 @@ class PackIndex implements AsyncDisposable {
     return { entries: parsed(Indexed, next[1])?.head.entries ?? [], upTo: Number(next[0].slice(1)) }
   }
 
-  /** The pack counts only after its last row, so an interrupted call is repeated. */
+  /** Indexes a pack. The pack is registered last, so an interrupted call is redone. */
   async add(pack: string, head: PackHead): Promise<void> {
     let offsetBytes = headBytesOf(pack)
     await this.#change(head.pieces, (rows, piece) => {
@@ -156,7 +156,7 @@ class PackIndex implements AsyncDisposable {
 
 export type { PackIndex }
 
-/** Replaces the copies in one pack. Beyond the limit, old copies that no hold can need are forgotten first. */
+/** Replaces a piece's copies in `pack`. Over the limit, drops the oldest copy that no hold can need. */
 function setCopies(rows: Rows, row: string, pack: string, inPack: readonly Copy[]): void {
   const others = (parsed(Copies, rows.get(row)) ?? []).filter((copy) => copy.pack !== pack)
   const copies = [...others, ...inPack].toSorted((a, b) => (a.pack < b.pack ? 1 : -1))

@@ -1,4 +1,4 @@
-/** Sends readers to the bucket for blobs that this node has only there. */
+/** Redirects readers to presigned URLs for blobs that are in the bucket but not on this node's disk. */
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { PLACES_MAX, type Places } from '../../wire/blobs/bucket.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -8,7 +8,7 @@ import type { BucketReader } from './bucket-reader.ts'
 import { inPackOrder } from './bucket-source.ts'
 import type { ObjectRange, ObjectStore } from './object-store.ts'
 
-/** A batch that is scattered over more ranges takes fewer requests through this node, which may read the gaps too. */
+/** Maximum number of ranges per batch. Beyond it, proxying takes fewer requests, since this node can read across gaps. */
 const BATCH_RANGES_MAX = 8
 
 type Range = ObjectRange & { readonly blobs: Digest[] }
@@ -27,7 +27,7 @@ export class Presigner {
     this.#deps = deps
   }
 
-  /** A single small blob costs this node less than a second connection costs its reader. */
+  /** Presigns a range of a large blob. Proxying a small blob is cheaper than a second connection. */
   async ofBlob(digest: Digest, range: BlobRange): Promise<Places | undefined> {
     const { reader, isHere } = this.#deps
     const size = isHere(digest) ? undefined : reader.sizeOf(digest)

@@ -24,7 +24,7 @@ const ENTITIES: Readonly<Record<string, string>> = {
   '#39': "'",
 }
 
-/** The text of the first XML element of that name. */
+/** Returns the text of the first XML element named `name`. */
 export function tagIn(xml: string, name: string): string | undefined {
   const text = new RegExp(`<${name}>([^<]*)</${name}>`).exec(xml)?.[1]
   return text?.replaceAll(/&(#?\w+);/g, (all, entity: string) =>

@@ -21,9 +21,9 @@ import { s3Error, tagIn } from './s3-errors.ts'
 
 const CONNECTIONS_MAX = 32
 const CONNECT_MS = 5_000
-/** The limit on silence for requests that no build waits for. Reads have that of all sources of blobs. */
+/** Idle timeout for requests that no build waits for. Reads use STALL_MS. */
 const BACKGROUND_MS = 30_000
-/** The pauses before the second and third try. A build may be waiting; the saver has a slower backoff of its own. */
+/** Delays before the two retries. Short, since a build may be waiting; background uploads have their own backoff. */
 const RETRY_MS = [50, 250]
 const ANSWER_BYTES_MAX = 4 * 1024 * 1024
 const SLICE_BYTES = 256 * 1024
@@ -85,7 +85,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
       const page = await this.#call({ method: 'GET', url, silentMs: BACKGROUND_MS }, signal)
       const isCut = tagIn(page, 'IsTruncated') === 'true'
       const next = tagIn(page, 'NextContinuationToken')
-      // A listing that seems complete and is not would hide holds from the collector.
+      // A truncated listing mistaken for a complete one would hide holds from the collector.
       if (!page.includes('</ListBucketResult>') || (isCut && (!next || next === token)))
         throw this.#unavailable('its answer is no complete S3 listing; check --bucket-endpoint')
       for (const [contents] of page.matchAll(/<Contents>[^]*?<\/Contents>/g)) {
@@ -125,7 +125,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
     return body && this.#resumed(body, range, signal)
   }
 
-  /** Continues a download that breaks off. Objects never change, so the parts fit together. */
+  /** Resumes a download after an interruption, which is safe because objects are immutable. */
   async *#resumed(
     first: AsyncIterable<Uint8Array>,
     range: ObjectRange,
@@ -217,7 +217,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
     return { ...(await credentials()), service: 's3', region: this.#place.region, datetime }
   }
 
-  /** Returns the text of a successful answer. */
+  /** Sends a request with retries and returns the response body. */
   #call(request: S3Request, signal: AbortSignal): Promise<string> {
     return this.#retried(async () => {
       const { statusCode, body } = await this.#send(request, signal)
@@ -249,7 +249,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
         body: parts?.length ? Readable.from(body(), { objectMode: false }) : null,
         signal: limit.signal,
       })
-      // A body that is dropped unread fails with no listener. Its reader still gets the error.
+      // Avoid an unhandled error if the body is dropped unread. A reader still gets the error.
       response.body.on('error', () => undefined)
       return response
     } catch (error) {
@@ -289,7 +289,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
   }
 }
 
-/** Cuts and joins the parts to slices of about the same size. */
+/** Regroups the parts into slices of about SLICE_BYTES. */
 function* slicesOf(parts: readonly Uint8Array[]): Generator<Uint8Array> {
   let small: Uint8Array[] = []
   let smallBytes = 0

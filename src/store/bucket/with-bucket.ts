@@ -1,4 +1,4 @@
-/** The store of a node as other nodes read it: a blob that is not on its disk is passed through from the bucket. */
+/** Wraps the store that a node serves to peers, so that blobs missing on disk are read from the bucket. */
 import { MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { cidOf, type Digest } from '../../wire/core/digest.ts'

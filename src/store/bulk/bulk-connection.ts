@@ -6,7 +6,7 @@ import type { ChunkRequest, Event, Opening, Progress, RequestEnd } from './messa
 
 /** Decides which ranges a peer gets. */
 export interface RangeServer {
-  /** The file that has the range at its offset; undefined refuses the request. Never rejects. */
+  /** Returns the path of the file to serve the range from, or undefined to refuse. Never rejects. */
   fileOf(peerId: string, range: Range): Promise<string | undefined>
   served(peerId: string, range: Range): void
 }
@@ -28,7 +28,7 @@ export class BulkConnection implements FrameChannel {
   readonly #received: Uint8Array[] = []
   #wakeReceiver: (() => void) | undefined
   #lastRequest = 0
-  /** Set once the connection has ended. */
+  /** Why the connection ended; undefined while it is open. */
   reason: string | undefined
 
   constructor(
@@ -51,7 +51,7 @@ export class BulkConnection implements FrameChannel {
     return this.#closed.promise
   }
 
-  /** Resolves, also after an abort, only when the thread no longer writes to the file. */
+  /** Downloads chunks into a file. Resolves only once the thread has stopped writing, even after an abort. */
   async fetchChunks(
     wanted: ChunkRequest,
     onProgress: Download['onProgress'],

@@ -15,13 +15,13 @@ import { BulkConnection, type RangeServer } from './bulk-connection.ts'
 import type { BulkThread } from './bulk-thread.ts'
 import type { Opening } from './messages.ts'
 
-/** The ALPN name of a bulk connection is this, and then the ticket of the node that accepts it. */
+/** ALPN prefix of a bulk connection; the accepting node's ticket is appended. */
 const PROTOCOL = 'mesh-bulk/1/'
-/** A transfer waits this long for a bulk connection, and then uses the link until there is one. */
+/** How long a transfer waits for a bulk connection before falling back to the libp2p link. */
 const WAIT_MS = 1_000
-/** After a failure the next try comes this much later, and no transfer waits for it. */
+/** Delay before retrying a failed connection. Transfers do not wait for retries. */
 const RETRY_MS = 30_000
-/** Connections of one link: one in each direction, twice if both ends begin at once. More are refused. */
+/** Maximum number of connections per link: one per direction, doubled if both ends start at once. */
 const CONNECTIONS_MAX = 4
 
 export type BulkMessage = Extract<CasMessage, { type: 'bulk' }>
@@ -61,7 +61,7 @@ export class BulkPeers {
     return peer
   }
 
-  /** Takes a paused socket whose ClientHello is in its buffer, if `protocol` has the ticket of a link. */
+  /** Adopts a paused socket with a buffered ClientHello. Returns false unless `protocol` has a known ticket. */
   accept(socket: Socket, protocol: string): boolean {
     const peer = this.#byProtocol.get(protocol)
     void peer?.accept(socket, protocol)
@@ -129,7 +129,7 @@ export class BulkPeer {
   }
 
   async accept(socket: Socket, protocol: string): Promise<void> {
-    // The peer's connection may overtake its answer on the link.
+    // The peer's connection may arrive before its response on the libp2p link.
     const certificate = await this.#certificate.promise
     if (
       certificate === undefined ||
@@ -141,7 +141,7 @@ export class BulkPeer {
       return
     }
     const hello: Buffer = socket.read()
-    // Node moves only unread sockets to another thread, but the ClientHello had to be read. So the bare handle moves.
+    // Node can transfer only unread sockets to a thread, and the ClientHello was read, so transfer the raw handle.
     const handle: Transferable = Reflect.get(socket, '_handle')
     const opened = this.#open({ handle, hello: new Uint8Array(hello), certificate, protocol })
     if (Reflect.get(handle, 'fd') < 0) Reflect.set(socket, '_handle', null)

@@ -15,14 +15,14 @@ const HANDSHAKE_MS = 10_000
 /** A connection that has received nothing and sent nothing for this long is closed. */
 const IDLE_MS = 30_000
 const TICK_MS = 1_000
-/** With open requests, this many silent ticks end the connection, so that another route is tried before the swarm gives up. */
+/** Idle ticks after which a connection with open requests closes, so another route is tried before the swarm gives up. */
 const SILENT_TICKS_MAX = 4
-/** Unfinished requests are reported this often. */
+/** Interval between progress reports. */
 const REPORT_MS = 100
 const RATE_WINDOW_MS = 500
-/** Messages that the main thread has not consumed; with more, the socket is not read. */
+/** Maximum number of messages queued for the main thread before the socket is paused. */
 const UNCONSUMED_MAX = 16
-/** TLS hands over one record at a time, and each is consumed before the next read. */
+/** Shared by all sockets: TLS delivers one record at a time, and each is consumed before the next read. */
 const readBuffer = Buffer.allocUnsafeSlow(64 * 1024)
 
 interface Deps {

@@ -10,16 +10,16 @@ import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { Command, Event } from './messages.ts'
 
 const IDLE_MS = 15_000
-/** Buffers outside the heap are freed by collections of young objects, which a small space makes frequent and cheap. */
+/** Off-heap buffers are freed by minor GCs, which a small young generation makes frequent and cheap. */
 const LIMITS = { maxYoungGenerationSizeMb: 3 }
 
 type WithoutId<T> = T extends unknown ? Omit<T, 'id'> : never
 export type Post = (command: WithoutId<Command>, transfer?: readonly Transferable[]) => void
 
 export interface GrowingHash {
-  /** The file is final up to `endBytes`. */
+  /** Signals that the file is complete up to `endBytes`. */
   advance(endBytes: number): void
-  /** Resolves when the file is no longer read; to undefined if the digest is not wanted or the thread has failed. */
+  /** Resolves to the digest once the thread stops reading the file; undefined if not wanted or the thread failed. */
   end(options: { readonly isWanted: boolean }): Promise<Digest | undefined>
 }
 

@@ -1,4 +1,4 @@
-/** The program of the bulk thread. It encrypts, compresses, hashes, reads and writes the bytes of large blobs. */
+/** Entry point of the bulk thread, which encrypts, compresses, hashes, reads and writes large blobs. */
 import { createHash } from 'node:crypto'
 import { readSync } from 'node:fs'
 import { createSecureContext } from 'node:tls'
@@ -8,7 +8,7 @@ import { messageOf } from '../../base/errors.ts'
 import { BulkSocket } from './bulk-socket.ts'
 import type { Command, Event, Opening } from './messages.ts'
 
-/** The sockets get their turn after this many bytes were hashed. */
+/** Hashing yields to the sockets after each buffer. */
 const hashBuffer = Buffer.allocUnsafeSlow(1024 * 1024)
 
 const clock = systemClock()
@@ -16,7 +16,7 @@ const { key, certificate }: { key: string; certificate: string } = workerData
 const secureContext = createSecureContext({
   key,
   cert: certificate,
-  // Node would load all authorities of the web.
+  // Otherwise Node would load all public CA certificates.
   ca: [],
   minVersion: 'TLSv1.3',
   ciphers: 'TLS_AES_128_GCM_SHA256',

@@ -5,13 +5,13 @@ import { messageOf } from '../../base/errors.ts'
 import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import type { ChunkRequest, ConnectionEvent, RequestEnd } from './messages.ts'
 
-/** Buffers that are kept for later requests, of all connections together. */
+/** Maximum number of buffers pooled for reuse, across all connections. */
 const SPARE_MAX = 16
 const spare: Buffer[] = []
 
 interface Download extends ChunkRequest {
   buffer: Buffer | undefined
-  /** The chunk that is arriving, and its bytes so far. */
+  /** Index of the chunk being received; `filled` counts its bytes so far. */
   at: number
   filled: number
   unreported: { byteCount: number; chunkCount: number }
@@ -34,7 +34,7 @@ export class ChunkReceiver {
     this.#downloads.set(request, { ...wanted, buffer: undefined, at: 0, filled: 0, unreported })
   }
 
-  /** Ignores the bytes of a request that has ended. */
+  /** Handles incoming bytes of a request; ignores them if the request has ended. */
   take(request: number, bytes: Buffer): void {
     const download = this.#downloads.get(request)
     if (download === undefined) return
@@ -57,7 +57,7 @@ export class ChunkReceiver {
     this.#report(request, download, end)
   }
 
-  /** Also reports requests that wait behind others, so that they do not count as stalled. */
+  /** Reports progress for all requests, including queued ones, so that none counts as stalled. */
   reportAll(): void {
     for (const [request, download] of this.#downloads) this.#report(request, download, undefined)
   }
@@ -72,7 +72,7 @@ export class ChunkReceiver {
   }
 }
 
-/** Undefined while more is to come. Throws the errors of the disk. */
+/** Buffers bytes and writes each complete chunk. Returns undefined until the request ends. Throws disk errors. */
 function fill(download: Download, bytes: Buffer): RequestEnd | undefined {
   const { chunks, file } = download
   for (let from = 0; from < bytes.byteLength;) {

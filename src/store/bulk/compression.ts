@@ -7,7 +7,7 @@ import { exactMs } from '../../base/clock.ts'
  * the compressor's own rate, so it never qualifies, and compression stops.
  */
 const HEADROOM = 2
-/** A piece that shrinks by less is sent as it is, and so are the next ones. */
+/** If a piece does not shrink below this ratio, it and the next few are sent uncompressed. */
 const SHARE_MAX = 0.9
 const COUNTED_SHARE_MIN = 1 / 3
 const PIECES_SKIPPED_MAX = 32
@@ -15,7 +15,7 @@ const PIECES_SKIPPED_MAX = 32
 const WINDOW_MS = 20
 const FASTEST = { [constants.ZSTD_c_compressionLevel]: 1 }
 
-/** A rate over the recent time in which there was work. */
+/** Measures throughput as a moving average over busy time. */
 export class RateMeter {
   readonly #windowMs: number
   #bytes = 0
@@ -47,11 +47,11 @@ export class Compressor {
     this.#nowMs = nowMs
   }
 
-  /** Undefined where the piece is to be sent as it is. */
+  /** Returns the compressed piece, or undefined if it should be sent uncompressed. */
   compress(piece: Uint8Array, linkBytesPerS: number): Uint8Array | undefined {
     const { bytesPerS } = this.#output
     const isLinkFast = bytesPerS > 0 && bytesPerS < HEADROOM * linkBytesPerS
-    // A piece is tried now and then in any case, since the data and the load change.
+    // Always retry occasionally, since the data and the load change.
     if ((this.#skipCount -= 1) >= (isLinkFast ? -PIECES_SKIPPED_MAX : 0)) return undefined
     const startMs = this.#nowMs()
     const result = zstdCompressSync(piece, {
@@ -62,7 +62,7 @@ export class Compressor {
     this.#skipCount = shrinks ? 0 : this.#nextSkipCount
     this.#nextSkipCount = shrinks ? 1 : Math.min(2 * this.#nextSkipCount, PIECES_SKIPPED_MAX)
     if (!shrinks) return undefined
-    // Data that shrinks to nearly nothing gives little output, and is worth compressing all the same.
+    // Apply a floor: highly compressible data has a low output rate, but is still worth compressing.
     this.#output.add(
       Math.max(result.byteLength, piece.byteLength * COUNTED_SHARE_MIN),
       this.#nowMs() - startMs,

@@ -9,12 +9,12 @@ export const FRAME = {
   get: 1,
   /** The next bytes of a range. */
   data: 2,
-  /** The same, compressed with zstd. */
+  /** Like `data`, but compressed with zstd. */
   compressed: 3,
   /** The rest of the range will not come. */
   refusal: 4,
   cancel: 5,
-  /** The sender is still looking for a range. */
+  /** Keep-alive while the sender is still locating a range. */
   wait: 6,
   /** A frame of `/mesh/cas/1`. */
   message: 7,
@@ -22,7 +22,7 @@ export const FRAME = {
 
 export const HEAD_BYTES = 9
 export const DATA_BYTES_MAX = 256 * 1024
-/** The digest, and then the offset, the length and the rate as u48. */
+/** Size of a `get` body: the digest, then offset, length and rate as u48. */
 const GET_BYTES = 32 + 3 * 6
 
 export interface Range {
@@ -36,7 +36,7 @@ export interface Get extends Range {
   readonly bytesPerS: number
 }
 
-/** `frame` has room for the head before its body. */
+/** Writes the header into the first HEAD_BYTES of `frame`. */
 export function withHead(frame: Buffer, type: number, request: number): Buffer {
   frame.writeUInt8(type, 0)
   frame.writeUInt32BE(request, 1)
@@ -68,7 +68,7 @@ export function decodeGet(body: Buffer): Get {
   }
 }
 
-/** Cuts a stream into frames, in one reused buffer. */
+/** Splits a stream into frames, reusing one buffer. */
 export class FrameReader {
   readonly #onFrame: (type: number, request: number, body: Buffer) => void
   readonly #head = Buffer.alloc(HEAD_BYTES)

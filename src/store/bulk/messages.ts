@@ -20,7 +20,7 @@ export type Opening = { readonly certificate: Digest; readonly protocol: string 
 export type ConnectionCommand =
   | ({ readonly type: 'get'; readonly request: number } & ChunkRequest)
   | { readonly type: 'cancel'; readonly request: number }
-  /** Answers `asked`: the file that has the range, if the peer may have it. */
+  /** Response to `asked`: the file to serve the range from, or undefined to refuse. */
   | { readonly type: 'grant'; readonly request: number; readonly path: string | undefined }
   | { readonly type: 'send'; readonly frame: Uint8Array }
   /** The main thread has consumed one `message`. */
@@ -32,7 +32,7 @@ export type Command = { readonly id: number } & (
   | { readonly type: 'open'; readonly opening: Opening }
   /** The file is final up to `endBytes`. */
   | { readonly type: 'hash'; readonly file: number; readonly endBytes: number }
-  /** With `isWanted`, the hash first catches up. */
+  /** Ends a hash. If `isWanted`, the remaining bytes are hashed first. */
   | { readonly type: 'endHash'; readonly isWanted: boolean }
 )
 
@@ -41,7 +41,7 @@ export type RequestEnd =
   | { readonly kind: 'wrong' | 'failed'; readonly message: string }
   | { readonly kind: 'disk'; readonly message: string; readonly code: unknown }
 
-/** Both counts are new since the last report. The chunks are verified and written. */
+/** Bytes received, and chunks verified and written, since the last report. */
 export interface Progress {
   readonly byteCount: number
   readonly chunkCount: number
@@ -58,7 +58,7 @@ export type ConnectionEvent =
       readonly end: RequestEnd | undefined
     } & Progress)
   | { readonly type: 'message'; readonly frame: Uint8Array<ArrayBuffer> }
-  /** One frame of `send` has left. */
+  /** The frame of a `send` command has been written to the socket. */
   | { readonly type: 'sent' }
   | { readonly type: 'closed'; readonly reason: string }
 

@@ -5,12 +5,12 @@ import { Compressor } from './compression.ts'
 import { DATA_BYTES_MAX, FRAME, frameOf, HEAD_BYTES, withHead, type Get } from './frames.ts'
 import type { ConnectionEvent } from './messages.ts'
 
-/** Open requests of one peer; a peer that makes more is disconnected. */
+/** Maximum number of open requests per peer; a peer that exceeds it is disconnected. */
 const REQUESTS_MAX = 128
 
 interface Answer {
   readonly get: Get
-  /** The main thread has answered. */
+  /** Whether the main thread has granted or refused the request. */
   isDecided: boolean
   file: number | undefined
   sentBytes: number
@@ -61,7 +61,7 @@ export class RangeSender {
       if (path !== undefined)
         answer.file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
     } catch {
-      // The blob was evicted. The request is refused in its turn.
+      // The blob was evicted; `nextFrame` will refuse the request.
     }
   }
 
@@ -73,7 +73,7 @@ export class RangeSender {
     if (answer.isDecided) this.#end(request, answer)
   }
 
-  /** The frame is valid until the next call. */
+  /** Returns the next frame to send, which is valid until the next call. */
   nextFrame(): Buffer | undefined {
     const [request, answer] = this.#answers.entries().find(([, { isDecided }]) => isDecided) ?? []
     if (request === undefined || answer === undefined) return undefined

@@ -18,7 +18,7 @@ export type BuiltInKind = 'results' | 'paths'
 /** A result takes about 1 KiB, and a path a third of that. */
 const CACHED_RESULTS_MAX = 1_000_000
 const OBJECTS_MAX = 2_000_000
-/** Larger batches are signed by other threads. Waking those costs as much as a few signatures. */
+/** Largest batch signed on the main thread. Waking other threads costs as much as a few signatures. */
 const SIGNED_HERE_MAX = 16
 
 export interface BuiltInCache extends CatalogCache {
@@ -27,7 +27,7 @@ export interface BuiltInCache extends CatalogCache {
 }
 export type BuiltInCaches = Readonly<Record<BuiltInKind, BuiltInCache>>
 
-/** The ids derive from the signer, so the entries that a node wrote without its root stay apart from the root's. */
+/** Derives the cache ids from the signer, so entries written by a disconnected node stay separate from the root's. */
 export function builtInCachesOf(signer: string): BuiltInCaches {
   const cacheOf = (kind: BuiltInKind, countMax: number): BuiltInCache => ({
     id: kind.charAt(0) + sha256(signer).slice(0, 11),
@@ -67,7 +67,7 @@ export function signEntries(entries: readonly CacheEntry[], signer: Signer): Pro
 
 export type WantedBlob = BlobRef & { readonly kind: 'file' | 'dir' }
 
-/** The files and trees that a hit on this entry needs, and the peer id of their builder. The entry is not verified. */
+/** Returns the blobs that a cache hit on this entry needs, and their builder's peer id. Does not verify the entry. */
 export function wantedBy({ cache, blob, group, inline }: CacheEntry): {
   readonly blobs: readonly WantedBlob[]
   readonly builder?: string
@@ -78,7 +78,7 @@ export function wantedBy({ cache, blob, group, inline }: CacheEntry): {
       const { path, closure } = decodeObject(IndexedPath, inline, 'indexed store path')
       return { blobs: [{ kind: path.endsWith('.drv') ? 'file' : 'dir', ...closure }] }
     }
-    // The list of withdrawals belongs to no job.
+    // An entry without a group is the list of withdrawn results, which references no blobs.
     if (group === undefined) return { blobs: [] }
     const { outputs, log, builder } = claimOf(decodeSignedResult(inline))
     const blobs = Object.values(outputs).flatMap((output): WantedBlob[] =>

@@ -57,7 +57,7 @@ export class CacheScope {
     return peerId === catalog?.root || catalog?.nodes.get(peerId)?.hasIndex === true
   }
 
-  /** A cache that is replicated: a named one, or a built-in one of the root. */
+  /** Looks up a replicated cache: a named cache, or one of the root's built-in caches. */
   shared(id: string): CatalogCache | undefined {
     return this.#shared(this.#catalog()).get(id)
   }

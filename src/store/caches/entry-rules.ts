@@ -8,11 +8,11 @@ import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 /** Each value is a file, which takes whole blocks of the disk. This also bounds the number of entries in a quota. */
 const BLOCK_BYTES = 4096
 
-/** The bytes that a value counts against the quota. */
+/** Returns the number of bytes that a value counts against the quota. */
 export const chargeOf = (sizeBytes: number): number =>
   Math.max(1, Math.ceil(sizeBytes / BLOCK_BYTES)) * BLOCK_BYTES
 
-/** Whether `name` stands for the writer: `ann` also stands for `ann/local`. */
+/** Returns whether `name` matches the writer; `ann` also matches `ann/local`. */
 export const isWriter = (name: string, writer: string): boolean =>
   writer === name || writer.startsWith(`${name}/`)
 
@@ -22,7 +22,7 @@ export const isCleared = ({ writer, version }: CacheEntry, { cleared }: CatalogC
 export const isLive = (entry: CacheEntry, cache: CatalogCache, nowWallMs: number): boolean =>
   nowWallMs - entry.usedAtWallMs < cache.ageMs && !isCleared(entry, cache)
 
-/** The later of two writes for one key wins, with its latest use. Returns `known` itself if `told` adds nothing. */
+/** Merges two entries for a key: the last write wins, then the last use. Returns `known` on a tie. */
 export function merged(known: CacheEntry, told: CacheEntry): CacheEntry {
   const order =
     told.writtenAtWallMs - known.writtenAtWallMs ||

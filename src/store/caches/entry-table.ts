@@ -25,7 +25,7 @@ import { chargeOf, isLive, merged } from './entry-rules.ts'
 import { digestsIn, packed, RowStore, type Rows } from './row-store.ts'
 
 const NUMBER_BYTES = 8
-/** Keys are random, so each flushed buffer has Level rewrite its first levels. */
+/** Large, because keys are random and each flush makes Level compact its first levels. */
 const WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 const BATCH = 1_000
 /** A cache over its quota is trimmed to this share of it, so that not every write evicts. */
@@ -34,12 +34,12 @@ const NOTHING = new Uint8Array()
 const HEAD = 'mhead'
 const ID = 'mid'
 const REFILLING = 'mrefilling'
-/** The entries of a cache are void up to the position in this row. */
+/** Key of the row with the log position up to which a cache's entries are invalid. */
 const voidRow = (cache: string): string => `mvoid${cache}`
 /** A job has a result for each environment that built it. */
 const ACTIONS_PER_JOB_MAX = 8
 const CLOCK = 'clock'
-/** The time by which entries are deleted gains at most this much with each `followClock`. */
+/** Maximum advance of the expiry clock per `followClock` call. */
 const CLOCK_STEP_MS = 3600_000
 
 const digestAtEnd = (row: string): Digest => digestFromBytes(Buffer.from(row.slice(-32), 'latin1'))
@@ -67,7 +67,7 @@ const useRow = ({ cache, usedAtWallMs, key }: CacheEntry): string =>
 const entryIn = (bytes: Uint8Array): CacheEntry =>
   decodeObject(CacheEntry, bytes.subarray(NUMBER_BYTES), 'entry of a cache')
 
-/** A damaged database is made anew, and fills again from the other replicas. */
+/** Opens the table. A corrupt database is recreated and refills from the other replicas. */
 export function openEntryTable(
   deps: { readonly clock: Clock; readonly log: Logger },
   options: { readonly directory: string },
@@ -82,19 +82,19 @@ export function openEntryTable(
 class EntryTable implements AsyncDisposable {
   readonly #clock: Clock
   readonly #rows: RowStore
-  /** Differs each time that the table is opened. */
+  /** An id that changes each time the table is opened. */
   readonly session: number
-  /** The session that wrote first. It identifies the change log. */
+  /** Id of the change log: the first session that wrote to it. */
   readonly id: number
   readonly #voidUpTo = new Map<string, number>()
-  /** The last answer of `caches`, and the caches that were written since. */
+  /** Cache ids last returned by `caches`, plus those written since. */
   #ids = new Set<string>()
   #seq: number
 
   constructor(clock: Clock, rows: RowStore) {
     this.#clock = clock
     this.#rows = rows
-    // Other nodes remember positions. The clock keeps them from being used again after a power cut or a lost database.
+    // Peers store log positions. Starting from the clock prevents their reuse after a power cut or database loss.
     this.#seq = Math.max(this.head, clock.wallMs() * 1000)
     this.session = this.#seq
     this.id = numberIn(rows.get(ID)) || this.session
@@ -105,23 +105,23 @@ class EntryTable implements AsyncDisposable {
     return numberIn(this.#rows.get(HEAD))
   }
 
-  /** Deletion follows a jump of the wall clock slowly, since the clock may be wrong. Look-ups follow it at once. */
+  /** The time used to delete expired entries. Unlike lookups, it follows clock jumps slowly, as they may be errors. */
   get #expiryWallMs(): number {
     return Math.min(this.#clock.wallMs(), (this.markOf(CLOCK) || Infinity) + CLOCK_STEP_MS)
   }
 
-  /** Whether entries were expired by a time that is in the future now. */
+  /** Whether the wall clock has moved back since entries were last expired. */
   get wasClockAhead(): boolean {
     return this.#clock.wallMs() < this.markOf(CLOCK)
   }
 
-  /** To be called regularly. With a steady clock it writes twice an hour. */
+  /** Advances the expiry clock; call periodically. With a steady clock it writes twice an hour. */
   async followClock(): Promise<void> {
     if (this.wasClockAhead || this.#clock.wallMs() - this.markOf(CLOCK) > CLOCK_STEP_MS / 2)
       await this.setMark(CLOCK, this.#expiryWallMs)
   }
 
-  /** The entry as it is stored, which may be expired or cleared. */
+  /** Returns the stored entry, even if expired or cleared. */
   find(cache: string, key: Digest): CacheEntry | undefined {
     return this.#unlessVoid(this.#rows.get(entryRow(cache, key)))
   }
@@ -138,7 +138,7 @@ class EntryTable implements AsyncDisposable {
     return numberIn(bytes) > upTo ? entry : undefined
   }
 
-  /** Voids all entries of these built-in caches in one write, and has the logs of other replicas read again. */
+  /** Atomically invalidates all entries of these built-in caches, and restarts replication from the other replicas. */
   async invalidate(caches: readonly string[]): Promise<void> {
     await this.removeMarks()
     await this.#rows.transact((rows) => {
@@ -161,7 +161,7 @@ class EntryTable implements AsyncDisposable {
     return this.#rows.sync()
   }
 
-  /** Merges entries of any origin. Those of unknown caches, and those that are expired or cleared, are left out. */
+  /** Merges local or replicated entries, skipping expired or cleared ones and those of unknown caches. */
   merge(entries: readonly CacheEntry[], caches: ReadonlyMap<string, CatalogCache>): Promise<void> {
     return this.#rows.transact((rows) => {
       const [nowWallMs, seqBefore] = [this.#expiryWallMs, this.#seq]
@@ -176,7 +176,7 @@ class EntryTable implements AsyncDisposable {
         const before = known ?? (bytes && entryIn(bytes))
         if (before !== undefined) unlist(rows, before, numberIn(bytes))
         this.#list(rows, row, told)
-        // Most changes are uses, which leave the sums and groups as they are.
+        // Most changes only update the last use, which affects neither totals nor groups.
         if (before !== undefined && isCountedAlike(before, told)) continue
         if (before !== undefined) count(rows, before, -1)
         count(rows, told, 1)
@@ -203,13 +203,13 @@ class EntryTable implements AsyncDisposable {
     count(rows, entry, -1)
   }
 
-  /** The entries that changed after a position, the earliest change first. */
+  /** Returns the entries that changed after a log position, oldest change first. */
   async changes(
     after: number,
     countMax: number,
   ): Promise<{ entries: CacheEntry[]; upTo: number; hasMore: boolean }> {
     const { head } = this
-    // A position beyond the head is one of a log that was lost.
+    // A position past the head refers to an earlier, lost log.
     const from = after > head ? 0 : after
     const log = await this.#rows.range({ prefix: 'l', after: `l${sortable(from)}`, countMax })
     const entries: CacheEntry[] = []
@@ -231,7 +231,7 @@ class EntryTable implements AsyncDisposable {
     return this.#rows.get(`v${packed(digest)}`) !== undefined
   }
 
-  /** Positions jump at each start, so their difference is no count. */
+  /** Returns an upper bound on the changes after a position. It is inexact because positions jump at each start. */
   changesAtMost(after: number): number {
     const total = this.#ids.values().reduce((sum, id) => sum + this.usageOf(id).entries, 0)
     return Math.min(total, Math.max(0, this.head - after))
@@ -249,7 +249,7 @@ class EntryTable implements AsyncDisposable {
     }))
   }
 
-  /** The ids of the caches that have entries here. */
+  /** Returns the ids of the caches with entries in this table. */
   async caches(): Promise<string[]> {
     const ids = (await this.#rows.range({ prefix: 't', countMax: BATCH })).map(([row]) =>
       row.slice(1),
@@ -288,7 +288,7 @@ class EntryTable implements AsyncDisposable {
     }
   }
 
-  /** All entries of a cache, in batches. */
+  /** Yields all entries of a cache in batches. */
   async *entriesOf(cache: string): AsyncGenerator<CacheEntry[]> {
     for (let after: string | undefined; ;) {
       const some = await this.#rows.range({ prefix: `e${cache}`, after, countMax: BATCH })
@@ -315,25 +315,25 @@ class EntryTable implements AsyncDisposable {
     }
   }
 
-  /** Values that no entry has any more, in the order of their digests. */
+  /** Returns the values that no entry references, in digest order. */
   async unusedValues(after: Digest | undefined, countMax: number): Promise<Digest[]> {
     const range = { prefix: 'g', after: after && `g${packed(after)}`, countMax }
     return (await this.#rows.range(range)).map(([row]) => digestAtEnd(row))
   }
 
-  /** To be called when these unused values are no longer in the store. */
+  /** Stops tracking unused values; call once they are deleted from the store. */
   forgetValues(digests: readonly Digest[]): Promise<void> {
     return this.#rows.transact((rows) => {
       for (const digest of digests) rows.set(`g${packed(digest)}`, undefined)
     })
   }
 
-  /** 0 for a name that has no mark. */
+  /** Returns the number saved with `setMark`, or 0. */
   markOf(name: string): number {
     return numberIn(this.#rows.get(`m:${name}`))
   }
 
-  /** A mark is never stored before the changes that were begun earlier. */
+  /** Saves a named number. The write is ordered after all earlier changes. */
   setMark(name: string, value: number): Promise<void> {
     return this.#rows.transact((rows) =>
       rows.set(`m:${name}`, value === 0 ? undefined : numbers(value)),
@@ -373,7 +373,7 @@ const isSameWrite = (a: CacheEntry, b: CacheEntry): boolean =>
   Buffer.compare(a.inline ?? NOTHING, b.inline ?? NOTHING) === 0 &&
   Buffer.compare(a.signature ?? NOTHING, b.signature ?? NOTHING) === 0
 
-/** Takes an entry out of the change log and the order of use. */
+/** Removes an entry from the change log and the LRU index. */
 function unlist(rows: Rows, entry: CacheEntry, seq: number): void {
   rows.set(`l${sortable(seq)}`, undefined)
   rows.set(useRow(entry), undefined)
@@ -388,7 +388,7 @@ function regroup(rows: Rows, { cache, key, group }: CacheEntry, first: readonly 
   rows.set(row, keys.length === 0 ? undefined : Buffer.from(keys.join(''), 'hex'))
 }
 
-/** Adds an entry to the sums of its cache, writer and value and to its group, or takes it out of them. */
+/** Adds (`sign` 1) or removes (-1) an entry in its group and in the totals of its cache, writer and value. */
 function count(rows: Rows, entry: CacheEntry, sign: 1 | -1): void {
   const { cache, key, writer, blob, inline } = entry
   regroup(rows, entry, sign === 1 ? [key] : [])

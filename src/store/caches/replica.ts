@@ -10,10 +10,10 @@ import type { CacheScope } from './cache-scope.ts'
 import { isLive } from './entry-rules.ts'
 import type { EntryTable } from './entry-table.ts'
 
-/** Uses of entries are written together, after this time or at this number. A crash loses only these. */
+/** Last-use updates are batched for this long, or up to USES_MAX. A crash loses only the current batch. */
 const USES_MS = 10_000
 const USES_MAX = 2_000
-/** A use rewrites and replicates the whole entry, so entries with inline values record one at most this often. */
+/** Minimum interval between last-use updates of an inline entry; each rewrites and replicates the whole entry. */
 const INLINE_USE_MS = 10 * 60_000
 
 interface ReplicaDeps {
@@ -23,17 +23,17 @@ interface ReplicaDeps {
 }
 
 export class Replica implements AsyncDisposable {
-  /** Rings when the change log has grown. */
+  /** Fires when the change log grows. */
   readonly grown: Alarm
   /** Why the last write of the index failed. */
   problem: string | undefined
   /** Called when entries of named caches were added or removed, or a write has failed. */
   onChange: () => void = () => undefined
-  /** Whether the node has yet to read the entries in its bucket. `grown` rings when it has. */
+  /** Whether the node is still loading entries from its bucket. `grown` fires when it is done. */
   isLoading: () => boolean = () => false
   readonly #deps: ReplicaDeps
   readonly #trimming = new Set<string>()
-  /** Entries with the time of a use that is not written yet, by cache and key. */
+  /** Entries with an unwritten last-use time, by cache and key. */
   #uses = new Map<string, CacheEntry>()
   #usesTimer: Timer | undefined
   #trimmed: Promise<unknown> = Promise.resolve()
@@ -47,7 +47,7 @@ export class Replica implements AsyncDisposable {
     await this.grown.until(() => !this.isLoading(), limitMs)
   }
 
-  /** The live entries with these keys or in these groups. Counts as their use. */
+  /** Returns the live entries with these keys or in these groups, and marks them as used. */
   find(cache: CatalogCache, { keys = [], groups = [] }: EntryQuery): CacheEntry[] {
     const grouped = groups.flatMap((group) => this.#deps.table.keysOf(cache.id, group))
     return [...keys, ...grouped].flatMap((key) => this.use(cache, key) ?? [])
@@ -74,7 +74,7 @@ export class Replica implements AsyncDisposable {
     return entry
   }
 
-  /** Never rejects: a use that is lost only lets an entry be evicted earlier. */
+  /** Never rejects: a lost last-use update only causes earlier eviction. */
   async #writeUses(): Promise<void> {
     const used = [...this.#uses.values()]
     this.#uses = new Map()
@@ -85,7 +85,7 @@ export class Replica implements AsyncDisposable {
     this.grown.ring()
   }
 
-  /** The values are in the store. Throws MESH0503. */
+  /** Writes entries for values that are already in the blob store. Throws MESH0503. */
   put(
     cache: CatalogCache,
     values: readonly KeyedValue[],
@@ -95,7 +95,7 @@ export class Replica implements AsyncDisposable {
     const usedAtWallMs = clock.wallMs()
     return this.merge(
       values.map((value) => {
-        // A write replaces what this node has, even if that came from a node whose clock is ahead.
+        // A new write must win over the stored entry, even if that came from a node whose clock is ahead.
         const after = (table.find(cache.id, value.key)?.writtenAtWallMs ?? 0) + 1
         const writtenAtWallMs = Math.max(usedAtWallMs, after)
         return { ...value, cache: cache.id, writer, version, writtenAtWallMs, usedAtWallMs }
@@ -103,7 +103,7 @@ export class Replica implements AsyncDisposable {
     )
   }
 
-  /** Adds entries of any origin, and evicts what they displace. Throws MESH0503. */
+  /** Merges local or replicated entries, and evicts down to the quota. Throws MESH0503. */
   async merge(entries: readonly CacheEntry[]): Promise<void> {
     const { table, scope } = this.#deps
     const { head } = table
@@ -140,7 +140,7 @@ export class Replica implements AsyncDisposable {
     }
   }
 
-  /** Evicts what has expired or is over the quota. One call runs at a time. */
+  /** Evicts entries that are expired or over the quota. Calls are serialized. */
   trim(cache: CatalogCache): Promise<void> {
     const trimming = this.#trimmed.then(async () => {
       await this.#writeUses()

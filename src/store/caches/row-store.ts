@@ -1,4 +1,4 @@
-/** Transactions on a Level database. They run one after the other, and those that wait together share one write. */
+/** Serialized transactions on a Level database, with group commit. */
 import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { LevelHealer } from '../level-healer.ts'
 import { condemnCache, isDamage, syncLogs, type Database } from '../open-level.ts'
@@ -12,12 +12,12 @@ export interface Rows {
 
 export interface RowRange {
   readonly prefix: string
-  /** The whole key after which the range begins. */
+  /** Exclusive lower bound, including the prefix. */
   readonly after?: string | undefined
   readonly countMax: number
 }
 
-/** A digest as a part of a key. */
+/** Encodes a digest for use in a row key. */
 export const packed = (digest: Digest): string => Buffer.from(digest, 'hex').toString('latin1')
 export const digestsIn = (bytes: Uint8Array = new Uint8Array()): Digest[] =>
   Array.from({ length: bytes.byteLength / 32 }, (_, at) =>
@@ -25,7 +25,7 @@ export const digestsIn = (bytes: Uint8Array = new Uint8Array()): Digest[] =>
   )
 
 const bytesOf = (key: string): Buffer => Buffer.from(key, 'latin1')
-/** This sorts after every key with the same prefix: no key is as long. */
+/** Suffix that sorts after every key with the same prefix, since no key is this long. */
 const LAST = '\xff'.repeat(64)
 
 export class RowStore implements AsyncDisposable {
@@ -41,7 +41,7 @@ export class RowStore implements AsyncDisposable {
     this.#healer = new LevelHealer(db)
   }
 
-  /** Reads what is committed. */
+  /** Reads a committed row. */
   get(key: string): Uint8Array | undefined {
     this.#healer.check()
     try {
@@ -63,7 +63,7 @@ export class RowStore implements AsyncDisposable {
     }
   }
 
-  /** Resolves when a killed process does not lose the changes. Throws MESH0503 on a full disk, with nothing changed. */
+  /** Resolves once the changes would survive a process crash. On a full disk, throws MESH0503 and changes nothing. */
   transact(change: (rows: Rows) => void): Promise<void> {
     this.#waiting.push(change)
     if (this.#next !== undefined) return this.#next
@@ -96,7 +96,7 @@ export class RowStore implements AsyncDisposable {
       })
   }
 
-  /** Resolves when a power cut does not lose the committed changes. */
+  /** Syncs committed changes to disk. */
   sync(): Promise<void> {
     return syncLogs(this.#db)
   }

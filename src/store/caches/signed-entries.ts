@@ -32,9 +32,9 @@ export type DatedValue = InlineValue & { readonly writtenAtWallMs: number }
 
 /** The other replicas of the root's caches. Neither method rejects. */
 export interface Keepers {
-  /** Unverified entries that the local replica may lack. With `mayWait`, a node that just started waits for a keeper. */
+  /** Queries other replicas; the entries are unverified. With `mayWait`, a newly started node waits for a replica. */
   find(cache: string, query: EntryQuery, how: { readonly mayWait: boolean }): Promise<CacheEntry[]>
-  /** False if there are keepers, and none has confirmed the writes so far. */
+  /** Returns false if other replicas exist and none has confirmed the writes so far. */
   confirmWrites(): Promise<boolean>
 }
 
@@ -50,7 +50,7 @@ export interface SignedEntriesDeps {
 }
 
 export class SignedEntries {
-  /** While a database of an earlier version is migrated: reads the values for a query from it. */
+  /** Queries the old database; set only during a migration. */
   unmigrated: ((query: EntryQuery) => DatedValue[]) | undefined
   readonly #deps: SignedEntriesDeps
   readonly #kind: BuiltInKind
@@ -60,7 +60,7 @@ export class SignedEntries {
   readonly #verified = new Set<Digest>()
   #writtenAtWallMs = 0
 
-  /** `isSound` checks the value of an entry whose signature is right. */
+  /** `isSound` validates an entry's value after its signature is verified. */
   constructor(
     deps: SignedEntriesDeps,
     kind: BuiltInKind,
@@ -80,14 +80,14 @@ export class SignedEntries {
     return cache === this.#own.id
   }
 
-  /** The verified entries, the latest write first. A key occurs once for each cache. */
+  /** Returns verified entries, newest first, at most one per key and cache. */
   async find(query: EntryQuery, how = { mayWait: true }): Promise<InlineEntry[]> {
     const { scope, keepers } = this.#deps
     const root = scope.root?.[this.#kind]
     return this.findWith(query, root === undefined ? [] : await keepers.find(root.id, query, how))
   }
 
-  /** Like `find`, with entries that a keeper has sent already. */
+  /** Like `find`, but uses entries already received from another replica. */
   async findWith(query: EntryQuery, received: readonly CacheEntry[]): Promise<InlineEntry[]> {
     if (this.unmigrated !== undefined) await this.adopt(this.unmigrated(query))
     const found = new Map<string, InlineEntry>()
@@ -131,7 +131,7 @@ export class SignedEntries {
     this.#verified.add(digest)
   }
 
-  /** A time that is later than all writes of this process, and earlier than those to come. */
+  /** Returns a timestamp that is after all past writes of this process, and before future ones. */
   nextWallMs(): number {
     this.#writtenAtWallMs = Math.max(this.#deps.clock.wallMs(), this.#writtenAtWallMs) + 1
     return this.#writtenAtWallMs
@@ -183,12 +183,12 @@ export class SignedEntries {
     return entries
   }
 
-  /** Resolves when a power cut loses no write. */
+  /** Syncs all writes to disk. */
   sync(): Promise<void> {
     return this.#deps.table.sync()
   }
 
-  /** Reads the node's whole cache, without verifying it. */
+  /** Counts matching entries by scanning the node's own cache, without verifying signatures. */
   async countWhere(matches: (entry: InlineEntry) => boolean): Promise<number> {
     let count = 0
     for await (const some of this.#deps.table.entriesOf(this.#own.id))
@@ -196,7 +196,7 @@ export class SignedEntries {
     return count
   }
 
-  /** A damaged index fails no build: its entries are misses, and the next start makes it anew. */
+  /** Logs index corruption instead of failing the build: lookups miss, and the next start recreates the index. */
   #survive(error: unknown): void {
     if (!isDamage(error)) throw error
     this.#deps.log.error({ err: error }, 'the index of the caches is damaged')

@@ -1,9 +1,6 @@
 /**
- * The answering half of `/mesh/cas/1`: reads the store and makes frames, a part of each request at a time, so
- * that a small blob never waits behind a big one. Requests for one big blob are answered in their order: two
- * halves of it serve nobody.
- *
- * A big blob stays open between two parts, one per request at the most.
+ * The server half of `/mesh/cas/1`. Requests are served round-robin, so a small blob never waits behind a large one.
+ * Requests for the same large blob are served in order. Each request keeps at most one blob open.
  */
 import type { Logger } from 'pino'
 import { batchPieces, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
@@ -22,9 +19,9 @@ import { Packer } from '../packing.ts'
 import type { ListingSender } from '../trees/listing-sender.ts'
 import type { SwarmDoor } from './swarm-door.ts'
 
-/** Open requests of one peer; one that asks more is cut off. */
+/** Maximum number of open requests per peer; a peer that exceeds it is disconnected. */
 const REQUESTS_OPEN_MAX = 64
-/** Small items are put together up to this, or a little over. */
+/** Small items are added to a frame until it reaches this size. */
 const FRAME_FILL_BYTES = 128 * 1024
 
 type GetMessage = Extract<CasMessage, { type: 'get' }>
@@ -35,14 +32,14 @@ interface OpenGet {
   readonly kind: 'get'
   readonly message: GetMessage
   nextItem: number
-  /** Of that item. */
+  /** Bytes of `nextItem` sent so far. */
   sentBytes: number
-  /** Of that item, when it takes several frames. */
+  /** The open reader of `nextItem`, if it spans several frames. */
   reading: Reading | undefined
 }
 interface Reading {
   readonly pieces: AsyncIterator<Uint8Array>
-  /** Read and not yet sent. */
+  /** Bytes read but not yet sent. */
   rest: Uint8Array
 }
 interface OpenListings {
@@ -62,7 +59,7 @@ export class CasAnswerer {
   readonly #unpacks: () => boolean
   readonly #packer = new Packer()
   readonly #open = new Map<number, Open>()
-  /** What takes turns; the next one is first. Each holds the requests for one big blob, or one request. */
+  /** The round-robin queue. A lane holds all requests for one large blob, or a single other request. */
   readonly #lanes = new Map<string, Open[]>()
 
   constructor(
@@ -75,7 +72,7 @@ export class CasAnswerer {
     options: {
       readonly peerId: string
       readonly mayRead?: ((digest: Digest) => boolean) | undefined
-      /** Whether the peer reads compressed data, as far as is known. */
+      /** Whether the peer is known to accept compressed data. */
       readonly unpacks?: () => boolean
     },
   ) {
@@ -92,7 +89,7 @@ export class CasAnswerer {
     return this.#open.size === 0
   }
 
-  /** False when the peer breaks the rules. */
+  /** Queues a request. Returns false if the peer exceeds the limit or reuses an id. */
   add(message: GetMessage | HaveMessage | ListingsMessage): boolean {
     if (this.#open.size >= REQUESTS_OPEN_MAX || this.#open.has(message.id)) return false
     const request = this.#begin(message)
@@ -142,12 +139,12 @@ export class CasAnswerer {
       )
   }
 
-  /** What to send next; an empty list when nothing is open. */
+  /** Returns the next frames to send; none if no request is open. */
   async nextFrames(): Promise<Uint8Array[]> {
     const [turn] = this.#lanes
     const request = turn?.[1][0]
     if (turn === undefined || request === undefined) return []
-    // To the end of the line, before anything is awaited.
+    // Move the lane to the back of the queue before any await.
     const [key, lane] = turn
     this.#lanes.delete(key)
     this.#lanes.set(key, lane)
@@ -207,7 +204,7 @@ export class CasAnswerer {
     })
   }
 
-  /** Up to one DATA frame of the request, and a NO for each reason that came up. */
+  /** Returns at most one DATA frame for the request, and one NO frame per refusal reason. */
   async #serve(request: OpenGet): Promise<Uint8Array[]> {
     const { id, items } = request.message
     const pieces: DataPiece[] = []
@@ -253,7 +250,7 @@ export class CasAnswerer {
     return packed === undefined ? frame : encodePackedData(packed)
   }
 
-  /** The next of these bytes, at least one of them, or why not. */
+  /** Reads at least one more byte of an item, or returns the reason for refusing it. */
   async #read(
     request: OpenGet,
     { digest, size, length }: GetMessage['items'][number],

@@ -1,8 +1,8 @@
 /**
- * The asking half of `/mesh/cas/1`: a peer at the other end of a frame channel as a blob source.
+ * The client half of `/mesh/cas/1`: exposes a peer as a `BlobSource`.
  *
- * It never has more bytes under way or waiting to be read than its window: big blobs are asked for in
- * slices, small ones in batches, a few of them ahead. Each request fails on its own.
+ * A window bounds the bytes in flight or unread. Large blobs are requested in slices and small ones in batches, with
+ * pipelining. Requests fail independently.
  */
 import type { Clock } from '../../base/clock.ts'
 import {
@@ -36,21 +36,21 @@ import { Get, type ItemEvent, type Range } from './get.ts'
 import { receivedChunkList } from './received-chunk-list.ts'
 import { Replies } from './replies.ts'
 
-/** Bytes asked for and not yet taken by their reader, over all requests. */
+/** Maximum number of bytes requested but not yet consumed, across all requests. */
 const ASKED_BYTES_MAX = 8 * 1024 * 1024
 const SLICE_BYTES = 1024 * 1024
-/** Requests of one blob or one list that are under way at a time. */
+/** Maximum number of pipelined requests per blob or list of blobs. */
 const AHEAD_MAX = 4
-/** Open requests of all kinds; below what the answering half accepts. */
+/** Maximum number of open requests; below the server's limit. */
 const REQUESTS_MAX = 48
-/** A peer that is busy with our other requests may let one wait this long. */
+/** Timeout for a request while the peer is busy serving our other requests. */
 const TURN_MS = 60_000
 
 type HaveReply = Extract<CasMessage, { type: 'haveReply' }>
 type ChunksReply = Extract<CasMessage, { type: 'chunksReply' }>
 
 interface Sender {
-  /** Queues a frame of ours. */
+  /** Queues an outgoing message. */
   send(message: CasMessage): void
 }
 
@@ -66,7 +66,7 @@ export class CasAsker implements BlobSource {
   readonly #haves = new Replies<HaveReply>()
   readonly #lists = new Replies<ChunksReply>()
   readonly #listings = new Replies<readonly Uint8Array[]>()
-  /** The pieces so far of each unfinished answer. */
+  /** Pieces received so far for each unfinished listings response. */
   readonly #listingPieces = new Map<number, Uint8Array[]>()
   #lastId = 0
   #lastDataAtMs = 0
@@ -90,7 +90,7 @@ export class CasAsker implements BlobSource {
     const bytes = this.#slices(ref, range)
     const first = await bytes.next()
     if (first.done === true) {
-      // An empty rest comes as one empty piece; no piece at all is a blob that is not there.
+      // An empty range yields one empty piece, so no piece at all means the blob is missing.
       return undefined
     }
     return (async function* () {
@@ -103,7 +103,7 @@ export class CasAsker implements BlobSource {
     })()
   }
 
-  /** The bytes in order; nothing at all when the peer does not have the blob. */
+  /** Yields the range's bytes in order; yields nothing if the peer lacks the blob. */
   async *#slices(ref: BlobRef, range: FetchRange): AsyncGenerator<Uint8Array> {
     const slices = sliced(ref, range)
     let isFirst = true
@@ -124,12 +124,12 @@ export class CasAsker implements BlobSource {
     if (bases === undefined || refs.length === 0) return yield* this.#wholeBlobs(refs, signal)
     const left = new AbortController()
     const roots = refs.slice(0, GET_ITEMS_MAX).map(({ digest }) => digest)
-    // Both requests leave at once.
+    // Request the listings in parallel with the blobs.
     const below = this.#askListings(
       { roots, bases: [...bases] },
       AbortSignal.any([signal, left.signal]),
     )
-    below.catch(() => undefined) // the reader may leave before it gets there
+    below.catch(() => undefined) // the caller may stop before `below` is awaited
     try {
       yield* this.#wholeBlobs(refs, signal)
       yield* parseBatch(await below, new Map(), LISTINGS_BYTES_MAX)
@@ -156,7 +156,7 @@ export class CasAsker implements BlobSource {
 
   async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<BatchBlob> {
     const begun: Uint8Array[] = []
-    // A batch of the fetcher stays one request. Split, its rest would queue behind all other batches, and they would end together.
+    // Keep each fetcher batch in one request. If split, its tail would queue behind all other batches and finish late.
     for await (const { batch, event } of this.#inOrder(batches(refs), wholes, signal)) {
       if (event.kind === 'no') continue
       begun.push(event.bytes)
@@ -167,7 +167,7 @@ export class CasAsker implements BlobSource {
     }
   }
 
-  /** Asks for one list of ranges after the other, some ahead, and gives their events in order. */
+  /** Requests each list of ranges, with pipelining, and yields the events in order. */
   async *#inOrder<T>(
     lists: Iterable<T>,
     rangesOf: (list: T) => readonly Range[],
@@ -180,7 +180,7 @@ export class CasAsker implements BlobSource {
       for (;;) {
         while (next.done !== true && open.length < AHEAD_MAX) {
           const get = await this.#start(rangesOf(next.value), signal, open.length === 0)
-          if (get === undefined) break // no room: what is open makes some
+          if (get === undefined) break // window full until an open request is read
           open.push({ get, batch: next.value })
           next = rest.next()
         }
@@ -200,7 +200,7 @@ export class CasAsker implements BlobSource {
     }
   }
 
-  /** Sends a GET once there is room; without `mayWait`, undefined when there is none now. */
+  /** Sends a GET once the window allows. Unless `mayWait`, returns undefined if the window is full. */
   async #start(
     ranges: readonly Range[],
     signal: AbortSignal,
@@ -288,7 +288,7 @@ export class CasAsker implements BlobSource {
         this.#lists,
         (id) => ({ type: 'chunks', id, digest, offset: from }),
         signal,
-        // It may have to be made first.
+        // The peer may have to compute the list first.
         (answer) => within(this.#clock, answer, LIST_MS, () => stalled(LIST_MS)),
       )
       if (reply.size === 0) return undefined
@@ -320,7 +320,7 @@ export class CasAsker implements BlobSource {
     }
   }
 
-  /** Waits for an answer: 5 s of silence on the channel, or a minute without our turn, is a stall. */
+  /** Waits for a response. Fails after STALL_MS without any data, or TURN_MS with data only for other requests. */
   async #wait<T>(promise: Promise<T>): Promise<T> {
     const startedAtMs = this.#clock.nowMs()
     let silence: SourceError | undefined
@@ -377,7 +377,7 @@ export class CasAsker implements BlobSource {
     this.#listings.settle(id, pieces)
   }
 
-  /** The channel is over: everything open and everything later fails with `reason`. */
+  /** Fails all open and future requests with `reason`, after the channel has closed. */
   end(reason: SourceError): void {
     this.#ended ??= reason
     for (const get of this.#gets.values()) get.fail(reason)
@@ -391,7 +391,7 @@ function stalled(limitMs: number): SourceError {
   return new SourceError('stalled', `sent nothing for ${limitMs / 1000} s`)
 }
 
-/** At least one range, so that presence is asked for also when no byte is. */
+/** Splits a range into slices. An empty range yields one slice, so that the blob's presence is still checked. */
 function* sliced(
   { digest, size }: BlobRef,
   { offsetBytes, lengthBytes = size - offsetBytes }: FetchRange,

@@ -1,14 +1,13 @@
-/** One GET of the asking half: what was asked, and what came of it until its reader takes it. */
+/** Client-side state of one GET request. */
 import { BoundedQueue } from '../../base/bounded-queue.ts'
 import { GET_ITEMS_MAX, type CasMessage, type DataPiece } from '../../wire/blobs/cas-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { SourceError } from '../blob-source.ts'
 
-/** Pieces of one request that wait for their reader. Honest peers cut an item at most in two. */
+/** Maximum number of buffered pieces per request. Well-behaved peers split an item into at most two. */
 const PIECES_MAX = 2 * GET_ITEMS_MAX + 2
 
 type Why = Extract<CasMessage, { type: 'no' }>['why']
-/** What is asked for: part of a blob. */
 export interface Range extends BlobRef {
   readonly offset: number
   readonly length: number
@@ -30,18 +29,18 @@ export type ItemEvent =
 interface GetHooks {
   readonly signal: AbortSignal
   wait<T>(promise: Promise<T>): Promise<T>
-  /** The reader took bytes, or will never take them. */
+  /** Called when bytes are consumed or discarded. */
   taken(byteCount: number): void
   closed(isComplete: boolean): void
 }
 
-/** Checks what arrives against what was asked, and holds it until it is read. */
+/** Validates incoming pieces against the request, and buffers them until they are read. */
 export class Get {
   readonly #items: { readonly range: Range; receivedBytes: number; isDone: boolean }[]
   readonly #events = new BoundedQueue<ItemEvent>({ lengthMax: PIECES_MAX })
   readonly #hooks: GetHooks
   readonly #onAbort: () => void
-  /** Items whose end was not read yet. */
+  /** Number of items not yet fully read. */
   #unreadItems: number
   #untakenBytes: number
   #error: unknown
@@ -93,7 +92,7 @@ export class Get {
     if (!this.#events.push(event)) this.fail(new SourceError('wrong', 'sent too many small pieces'))
   }
 
-  /** The next event, or undefined when every item has ended. */
+  /** Returns the next event, or undefined once all items have ended. */
   async next(): Promise<ItemEvent | undefined> {
     if (this.#unreadItems === 0) return undefined
     let event: ItemEvent | undefined
@@ -115,7 +114,7 @@ export class Get {
     this.close()
   }
 
-  /** Gives back what it held; tells the peer unless all was received. Idempotent. */
+  /** Releases the request's share of the window, and cancels it at the peer if incomplete. Idempotent. */
   close(): void {
     if (this.#isClosed) return
     this.#isClosed = true

@@ -1,10 +1,10 @@
-/** Chunk lists as they come from others: anything but one of the blob is the sender's lie. */
+/** Validates chunk lists received from untrusted sources. */
 import { messageOf } from '../../base/errors.ts'
 import { decodeChunkList, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { SourceError } from '../blob-source.ts'
 
-/** Throws SourceError for bytes that are no list of that blob. */
+/** Throws SourceError unless the bytes are a valid chunk list for `digest`. */
 export function receivedChunkList(digest: Digest, bytes: Uint8Array): ChunkList {
   let list: ChunkList
   try {

@@ -1,4 +1,4 @@
-/** Questions of one kind that wait for their answers. */
+/** Matches responses to pending requests by id. */
 import { orAborted } from '../../base/or-aborted.ts'
 
 export class Replies<T> {
@@ -10,7 +10,7 @@ export class Replies<T> {
   expect(id: number, signal: AbortSignal): Promise<T> {
     const reply = new Promise<T>((resolve, reject) => this.#waiting.set(id, { resolve, reject }))
     const answer = orAborted(reply, signal)
-    answer.catch(() => undefined) // whoever asked may have been kept from waiting
+    answer.catch(() => undefined) // the caller may fail before it awaits
     return answer
   }
   forget(id: number): void {

@@ -1,9 +1,8 @@
 /**
- * Which chunks the big blobs of this store have: their chunk lists, for whoever fetches them in parts, and
- * where the bytes of a chunk are, for a new version of a blob to be put together from older ones.
+ * Indexes the chunks of large blobs. Chunk lists let peers fetch a blob in parts; chunk locations let a new version of
+ * a blob be assembled from older ones.
  *
- * Lists are made when somebody asks, and in the background for every new big blob. Blobs that were evicted
- * are noticed when a chunk of theirs is looked up.
+ * Lists are computed on demand, and in the background for new blobs. Evictions are detected lazily, on lookup.
  */
 import assert from 'node:assert/strict'
 import type { Logger } from 'pino'
@@ -26,33 +25,30 @@ import { openChunkTable, type ChunkPlace, type ChunkTable } from './chunk-table.
 /** About 0.5 TiB of blobs, and 250 MB on disk. */
 const CHUNKS_INDEXED_MAX = 2_000_000
 const LISTS_AT_ONCE = 2
-/** Blobs whose lists are being made or waited for; who asks for one more is told that there is none. */
+/** Maximum number of lists being computed or queued on demand; further requests get no list. */
 const LISTS_ASKED_MAX = 64
-/** New blobs whose lists are still to be made; the one that waits longest is passed over. */
+/** Maximum number of blobs queued for background chunking; the oldest is dropped. */
 const LISTS_QUEUED_MAX = 1_000
 
 export interface ChunkIndex extends AsyncDisposable {
   /**
-   * The chunk list of a blob of the store, made when there is none: that takes a second per half GiB.
-   * Undefined for blobs that are not here or not of a size to be chunked, and while too much is asked.
+   * Returns a blob's chunk list, computing it if needed (2 s per GiB). Undefined if the blob is missing or not of a
+   * chunked size, or under overload.
    */
   listOf(blob: Digest): Promise<ChunkList | undefined>
-  /** The same as bytes, for those who pass it on. */
+  /** Like `listOf`, but returns the encoded list. */
   encodedListOf(blob: Digest): Promise<Uint8Array | undefined>
-  /** A range of a blob of the store that has these bytes, unless the disk is damaged: check them. */
+  /** Finds a chunk within a stored blob. The caller must verify the bytes. */
   locate(chunk: Digest): Promise<ChunkPlace | undefined>
-  /**
-   * Takes a list that came from elsewhere, whose every chunk and whose whole were found right. One with cuts
-   * of its own is of less use for differences, and does no other harm.
-   */
+  /** Stores a received list whose chunks and blob were verified. Nonstandard boundaries only reduce chunk reuse. */
   keep(list: ChunkList): Promise<void>
-  /** To be called for each new blob: has its list made in the background, and its chunks found. */
+  /** Queues a new blob for background indexing. */
   add(ref: BlobRef): void
-  /** Chunks of all lists that are kept. */
+  /** Total number of chunks in all stored lists. */
   readonly chunkCount: number
 }
 
-/** Throws MESH0105 when another process has it open. */
+/** Throws MESH0105 if another process has the index open. */
 export async function openChunkIndex(
   deps: Deps,
   options: { readonly directory: string; readonly chunksMax?: number },
@@ -95,7 +91,7 @@ class StoreChunkIndex implements ChunkIndex {
     try {
       return decodeChunkList(encoded)
     } catch (error) {
-      // Damaged on disk: the next who asks has it made again.
+      // Drop the corrupt list; the next request recomputes it.
       this.#log.warn({ err: error, blob }, 'chunk list was damaged and was dropped')
       await this.#note(this.#table.dropList(blob))
       return undefined
@@ -131,7 +127,7 @@ class StoreChunkIndex implements ChunkIndex {
       await this.#note(this.#table.put(list, encoded))
       return encoded
     } catch (error) {
-      // Evicted while it was read.
+      // The blob was evicted during the read.
       if ((await this.#store.sizeOf(blob)) === undefined) return undefined
       throw error
     } finally {
@@ -169,7 +165,7 @@ class StoreChunkIndex implements ChunkIndex {
     return undefined
   }
 
-  /** What cannot be written, for example to a full disk, is made again when it is needed. */
+  /** Logs a failed write, e.g. on a full disk. The data is recomputed when needed. */
   async #note(writing: Promise<void>): Promise<void> {
     try {
       await writing
@@ -189,12 +185,12 @@ class StoreChunkIndex implements ChunkIndex {
     this.#background ??= this.#makeQueued()
   }
 
-  /** One after the other, so that the other place is free for those who wait. */
+  /** Computes queued lists one at a time, which leaves a slot free for on-demand requests. */
   async #makeQueued(): Promise<void> {
     for (const blob of this.#queued) {
       this.#queued.delete(blob)
       try {
-        // One that is known comes back after an eviction: its chunks may have lost their places.
+        // A blob with a known list is back after eviction, so restore its chunk locations.
         const known = this.#table.findList(blob)
         if (known === undefined) await this.encodedListOf(blob)
         else await this.#table.put(decodeChunkList(known), known)

@@ -1,8 +1,8 @@
 /**
- * What the chunk index has on disk: chunk lists by blob, and for each chunk one place where its bytes are.
+ * On-disk tables of the chunk index: chunk lists by blob, and one location per chunk.
  *
- * A Level of its own and a cache: throwing it away costs computing. Bounded by the number of chunks; the
- * lists that were first stored longest ago go. Chunks are never stored, they are ranges of stored blobs.
+ * This is a cache in its own Level database, bounded by chunk count with FIFO eviction. It holds no chunk data: chunks
+ * are ranges of stored blobs.
  */
 import assert from 'node:assert/strict'
 import type { Logger } from 'pino'
@@ -12,10 +12,10 @@ import { digestBytes, digestFromBytes, type Digest } from '../../wire/core/diges
 import { LevelHealer } from '../level-healer.ts'
 import { openCache, type Database } from '../open-level.ts'
 
-/** Places written or removed at once: a few milliseconds. */
+/** Number of chunk locations per write batch, which takes a few milliseconds. */
 const BATCH_CHUNKS = 1_000
 
-/** A range of a blob. */
+/** The location of a chunk within a stored blob. */
 export interface ChunkPlace {
   readonly blob: Digest
   readonly offset: number
@@ -26,7 +26,7 @@ type Change =
   | { readonly type: 'put'; readonly key: Uint8Array; readonly value: Uint8Array }
   | { readonly type: 'del'; readonly key: Uint8Array }
 
-/** Opens the table; a corrupt one is thrown away. Throws MESH0105 when another process has it. */
+/** Opens the table, discarding it if corrupt. Throws MESH0105 if another process has it open. */
 export async function openChunkTable(
   deps: { readonly log: Logger },
   options: { readonly directory: string; readonly chunksMax: number },
@@ -39,7 +39,7 @@ export class ChunkTable {
   readonly #healer: LevelHealer
   readonly #chunksMax: number
   #chunkCount = 0
-  /** Lists have the numbers from the first to before the next, in order of their arrival. */
+  /** Lists are numbered in insertion order, in [firstSequence, nextSequence). */
   #firstSequence = 0
   #nextSequence = 0
   #last: Promise<unknown> = Promise.resolve()
@@ -64,17 +64,17 @@ export class ChunkTable {
     return table
   }
 
-  /** Chunks of all lists, those that several share counted several times. */
+  /** Total number of chunks in all lists, including duplicates. */
   get chunkCount(): number {
     return this.#chunkCount
   }
 
-  /** The encoding of the list of a blob. */
+  /** Returns a blob's encoded chunk list. */
   findList(blob: Digest): Uint8Array | undefined {
     return this.#find(keyOf('l', blob))
   }
 
-  /** Nothing for the moment in which the database is opened anew. */
+  /** Returns undefined while the database is being reopened. */
   #find(key: Uint8Array): Uint8Array | undefined {
     return this.#db.status === 'open' ? this.#db.getSync(key) : undefined
   }
@@ -84,17 +84,17 @@ export class ChunkTable {
     return value === undefined ? undefined : decodePlace(value)
   }
 
-  /** Stores a list, or the places of one that is stored already: the newest blob of a chunk has its place. */
+  /** Stores a list if it is new, and points its chunks' locations at this blob. */
   put(list: ChunkList, encoded: Uint8Array): Promise<void> {
     return this.#inTurn(() => this.#put(list, encoded))
   }
 
-  /** Removes a list that cannot be read; its places are dropped when they prove wrong. */
+  /** Removes an unreadable list. Its chunk locations are dropped lazily, once found stale. */
   dropList(blob: Digest): Promise<void> {
     return this.#inTurn(() => this.#write([{ type: 'del', key: keyOf('l', blob) }]))
   }
 
-  /** Removes the place of a chunk, unless it has another by now. */
+  /** Removes a chunk's location, unless it now points to another blob. */
   dropPlace(chunk: Digest, place: ChunkPlace): Promise<void> {
     return this.#inTurn(async () => {
       if (this.findPlace(chunk)?.blob === place.blob)
@@ -107,7 +107,7 @@ export class ChunkTable {
     await this.#db.close()
   }
 
-  /** One change after the other, since each reads what the one before wrote. */
+  /** Serializes changes, since each reads what the previous one wrote. */
   #inTurn(change: () => Promise<void>): Promise<void> {
     const done = this.#last.then(change)
     this.#last = Promise.allSettled([done])
@@ -120,7 +120,7 @@ export class ChunkTable {
 
   async #put(list: ChunkList, encoded: Uint8Array): Promise<void> {
     const { digest: blob, chunks } = list
-    // The list before its places, and gone after them: what a crash leaves is removed with the list.
+    // A list is written before its locations and deleted after them, so a crash leaves no orphaned locations.
     if (this.findList(blob) === undefined) {
       await this.#write([
         {
@@ -154,7 +154,7 @@ export class ChunkTable {
       await this.#write(
         chunks
           .slice(at, at + BATCH_CHUNKS)
-          // A chunk may have a place in a newer blob.
+          // Keep locations that now point to a newer blob.
           .filter(({ digest }) => this.findPlace(digest)?.blob === blob)
           .map(({ digest }) => ({ type: 'del', key: keyOf('c', digest) })),
       )
@@ -167,7 +167,7 @@ export class ChunkTable {
   }
 }
 
-/** None for a list that was damaged on disk or dropped. */
+/** Decodes a list's chunks; returns none if the list is corrupt or missing. */
 function chunksIn(encoded: Uint8Array | undefined): readonly Chunk[] {
   if (encoded === undefined) return []
   try {

@@ -16,7 +16,7 @@ export class BatchPuts {
     this.#onStored = onStored
   }
 
-  /** Blobs that are being stored. */
+  /** Number of writes in progress. */
   get count(): number {
     return this.#running.size
   }

@@ -1,10 +1,10 @@
-/** Small blobs in lists that are asked for at once. */
+/** Groups small blobs into batch requests. */
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { BATCH_ITEMS_MAX } from '../blob-source.ts'
 
 const BATCH_BYTES = 4 * 1024 * 1024
 
-/** In order; none is empty. */
+/** Splits refs into non-empty batches, preserving order. */
 export function batches(refs: readonly BlobRef[]): BlobRef[][] {
   const all: BlobRef[][] = []
   let byteCount = Infinity

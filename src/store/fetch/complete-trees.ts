@@ -1,21 +1,21 @@
 /**
- * Directories of trees that were in the store lately, with all that is below them. Most jobs of a build have the same
- * toolchain among their inputs, and looking up each of its blobs takes longer than a small job.
+ * Caches which directories were recently complete in the store. Most jobs of a build share a toolchain, and looking up
+ * each of its blobs takes longer than a small job.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** Smaller trees are looked up in a tenth of a millisecond. */
+/** Minimum size of a cached tree. Smaller trees are checked in 0.1 ms. */
 const BLOBS_MIN = 32
 export const LARGE_BLOBS_MIN = 1_000
 const DIRECTORIES_MAX = 50_000
-/** A lookup also counts as a use of each blob, which the collector must hear of now and then. */
+/** Lifetime of the cache. Real lookups must recur, since they update the last-use times for garbage collection. */
 const KNOWN_COMPLETE_MS = 5 * 60_000
 
 export interface WalkedDirectory {
   readonly digest: Digest
   readonly parent: WalkedDirectory | undefined
-  /** The size of its listing and of the blobs that it was the first to name. */
+  /** Size of the directory's listing plus the blobs that the walk first saw in it. */
   bytes: number
 }
 
@@ -24,14 +24,14 @@ export class CompleteTrees {
   readonly #bytes = new Map<Digest, number>()
   readonly #ofLargeTrees = new Set<Digest>()
   #sinceMs = 0
-  /** Changes when blobs have left the store. */
+  /** Incremented when blobs are removed from the store. */
   version = 0
 
   constructor(clock: Clock) {
     this.#clock = clock
   }
 
-  /** The size of the directory with all that is below it; undefined if it is not known to be complete. */
+  /** Returns a directory's recursive size; undefined unless it is known to be complete. */
   bytesOf(digest: Digest): number | undefined {
     if (this.#bytes.size > 0 && this.#clock.nowMs() - this.#sinceMs >= KNOWN_COMPLETE_MS)
       this.#clear()
@@ -42,7 +42,7 @@ export class CompleteTrees {
     return this.#ofLargeTrees.has(digest)
   }
 
-  /** `directories` has parents before their children. `version` is that from before the walk. */
+  /** Marks directories, listed parents first, as complete. `version` must have been read before the walk. */
   add(
     directories: readonly WalkedDirectory[],
     { blobCount, version }: { readonly blobCount: number; readonly version: number },

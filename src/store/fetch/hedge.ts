@@ -1,6 +1,6 @@
 /**
- * Asking one source after the other without waiting long for any: the first that begins to deliver wins.
- * After "The Tail at Scale" (Dean, Barroso 2013): a second request costs little, a slow first one a lot.
+ * Hedged requests: if a source is slow to respond, the next is tried too, and the first to deliver wins. See "The Tail
+ * at Scale" (Dean, Barroso 2013).
  */
 import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
@@ -13,7 +13,7 @@ interface Deps {
   readonly health: SourceHealth
 }
 
-/** A source that has begun. `items` is left or read to the end, then `close` is called, always. */
+/** A response that has started to arrive. The caller must finish or abandon `items`, then call `close`. */
 export interface Begun<T> {
   readonly source: BlobSource
   readonly items: AsyncIterable<T>
@@ -37,9 +37,8 @@ interface Running<T> {
 }
 
 /**
- * Undefined when the trail has ended and nobody delivers. `open` gives undefined for "does not have it".
- * Losers are aborted, and stand back for a while when they were silent for long. What sources do is noted
- * in `health`. Throws only the reason of `signal`.
+ * Returns the first source to deliver, or undefined if none does. `open` returns undefined for a miss. Losers are
+ * aborted, and deprioritized if long silent; outcomes are recorded in `health`. Throws only the reason of `signal`.
  */
 export async function firstToBegin<T>(
   deps: Deps,
@@ -53,7 +52,7 @@ export async function firstToBegin<T>(
   let isAtEnd = false
   let wantsNext = true
   let isOver = false
-  /** When the one that was asked last gets company. */
+  /** When to send the next hedged request. */
   let hedgeAtMs = Infinity
   let blocked: Promise<Outcome<T>> | undefined
   try {
@@ -66,7 +65,7 @@ export async function firstToBegin<T>(
             () => !isOver,
           )
           .then((source) => ({ kind: 'candidate', source }))
-        candidate.catch(() => undefined) // nobody waits for it once another source has begun
+        candidate.catch(() => undefined) // not awaited once another source has won
       }
       const waits = [...running.values()].map(({ outcome }) => outcome)
       if (candidate !== undefined) waits.push(candidate)
@@ -120,8 +119,8 @@ export async function firstToBegin<T>(
 }
 
 /**
- * The first answer to a question about a blob, and who gave it; undefined when no source has one. Another call with the
- * same trail asks the sources that are left.
+ * Returns the first response to a hedged query, and its source; undefined if no source has one. Calling again with the
+ * same `trail` queries the remaining sources.
  */
 export async function firstAnswer<T>(
   deps: Deps,
@@ -153,7 +152,7 @@ async function* onlyItem<T>(item: T): AsyncGenerator<T> {
   yield item
 }
 
-/** Never settles for a source that can be reached. */
+/** Resolves if a firewall seems to block the source; otherwise never settles. */
 function hedgeIfBlocked(source: BlobSource): Promise<{ readonly kind: 'hedge' }> {
   return new Promise((resolve) => {
     void source.isBlocked?.().then((is) => (is ? resolve({ kind: 'hedge' }) : undefined))
@@ -210,7 +209,7 @@ function begin<T>(
   return { outcome: start(), controller, askedAtMs }
 }
 
-/** All items; the time that is spent waiting for them goes to the health of the source. */
+/** Yields all items, recording the source's throughput in `health`. */
 async function* measured<T>(
   { clock, health }: Deps,
   source: BlobSource,
@@ -231,7 +230,7 @@ async function* measured<T>(
   }
 }
 
-/** Of a piece of a blob, or of one blob of a batch. */
+/** Returns the size of a streamed piece or of a batch item. */
 function byteCountOf(item: unknown): number {
   if (item instanceof Uint8Array) return item.byteLength
   return typeof item === 'object' && item !== null && 'bytes' in item ? byteCountOf(item.bytes) : 0

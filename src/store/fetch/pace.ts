@@ -1,31 +1,31 @@
-/** Whether bytes come fast enough to stay with their source alone. Pure: the caller brings the time. */
+/** Decides when a download is slow enough to race a second source. Pure: time is passed in. */
 
-/** A source below this rate gets company when another is there. */
+/** A source below this rate is raced against another. */
 const SLOW_BYTES_PER_S = 64 * 1024
-/** The same below this share of what another usually gives. */
+/** A source is also slow below this fraction of the best alternative's rate. */
 const SLOW_SHARE = 1 / 8
-/** Below this rate a source whose rate nobody knows is tried, if the rest would take longer than TRY_MS. */
+/** Below this rate, an unmeasured source is tried if the rest would take longer than TRY_MS. */
 const TRY_BYTES_PER_S = 1024 * 1024
 const TRY_MS = 2_000
-/** The time over which a rate is taken. Only waiting for the source counts. */
+/** Measurement window for the rate. Only time spent waiting for the source counts. */
 const PACE_MS = 250
-/** What is over sooner is not worth a second source. */
+/** Minimum remaining transfer time that justifies a second source. */
 const WORTHWHILE_MS = 250
 
-/** Tells when bytes come too slowly, looking at PACE_MS of waiting at a time, or not at all for as long. */
+/** Detects a slow or silent source, in windows of PACE_MS. */
 export class Pace {
   #waitedMs = 0
   #bytes = 0
-  /** Since the last bytes, and the longest that it took between two of them. */
+  /** Time since the last bytes arrived; `#longestMs` is the longest such gap. */
   #silentMs = 0
   #longestMs = 0
 
-  /** How much longer there is to wait until something can be told. */
+  /** Time until `isSlow` should be called again. */
   get restMs(): number {
     return Math.max(1, Math.min(PACE_MS - this.#waitedMs, this.#silenceMsMax - this.#silentMs))
   }
 
-  /** A source that gives a lot at long intervals is known after the first of them. */
+  /** Silence threshold. It adapts to bursty sources after their first gap. */
   get #silenceMsMax(): number {
     return Math.max(PACE_MS, 2 * this.#longestMs)
   }
@@ -35,7 +35,7 @@ export class Pace {
     readonly waitedMs: number
     readonly remainingBytes: number
     readonly bestBytesPerS: number
-    /** Another is there whose rate nobody knows. */
+    /** Whether an unmeasured alternative source exists. */
     readonly hasUnknown: boolean
   }): boolean {
     this.#bytes += options.byteCount

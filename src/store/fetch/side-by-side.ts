@@ -1,6 +1,6 @@
 /**
- * The bytes of one blob in order, from one source after the other: one that dies is continued by the next
- * at the same byte, one that is slow gets a second beside it until one of the two is clearly ahead.
+ * Streams one blob from multiple sources. If a source fails, the next resumes at the same offset; a slow source is
+ * raced against a second until one is clearly ahead.
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
@@ -12,21 +12,20 @@ import { Pace } from './pace.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from './source-health.ts'
 import { asSourceError, type Trail } from './trail.ts'
 
-/** Of two that give the same bytes, the one that is this much behind is left. */
+/** A racing source is dropped once it is this far behind. */
 const LEAD_BYTES = 128 * 1024
-/** After this much side by side the one behind is left, however little that is: two may share one slow line. */
+/** After this many bytes the trailing source is dropped anyway, since both may share one slow link. */
 const RACE_BYTES = 1024 * 1024
 
-/** The one source that gave a beginning does not give the rest, and no other may. */
+/** Thrown when a source fails midway and `mayMix` forbids resuming from another. */
 export class BrokenOff extends Error {}
 
 interface Options {
-  /** Where to begin. */
   readonly offsetBytes?: number
-  /** False: whoever begins has to give the whole, so that wrong bytes show who sent them. */
+  /** If false, one source must send the whole blob, so that corrupt data can be attributed. */
   readonly mayMix: boolean
   readonly signal: AbortSignal
-  /** For each piece received; `usedBytes` of it are passed on, 0 for what another had given already. */
+  /** Called for each piece received. `usedBytes` excludes bytes that another source already delivered. */
   readonly onPiece: (source: BlobSource, byteCount: number, usedBytes: number) => void
 }
 
@@ -36,7 +35,7 @@ interface Deps {
   readonly log: Logger
 }
 
-/** Throws MESH0501 with the answers of all sources when none is left, BrokenOff when no other may go on. */
+/** Streams a blob. Throws MESH0501, listing each source's result, if all fail; or `BrokenOff` if `mayMix` is false. */
 export async function* bytesFromAny(
   deps: Deps,
   trail: Trail,
@@ -55,13 +54,13 @@ export async function* bytesFromAny(
   }
 }
 
-/** One source that gives. Its position is never beyond that of the race, so what it gives joins on. */
+/** An active source. Its offset never exceeds the race's, so the output has no gaps. */
 interface Lane {
   readonly begun: Begun<Uint8Array>
   readonly iterator: AsyncIterator<Uint8Array>
   readonly beganAtBytes: number
   atBytes: number
-  /** When it gave something last. */
+  /** When the source last delivered bytes. */
   gaveAtMs: number
   next: Promise<Outcome>
 }
@@ -87,7 +86,7 @@ class Race {
   readonly #signal: AbortSignal
   #lanes: Lane[] = []
   #opening: Promise<Outcome> | undefined
-  /** Nobody else is left. */
+  /** Whether no other source is left to race. */
   #isAlone = false
   #pace = new Pace()
   #atBytes: number
@@ -106,14 +105,14 @@ class Race {
   close(): void {
     this.#ending.abort(new Error('no longer read'))
     for (const lane of this.#lanes) this.#leave(lane)
-    // One that began in this very moment has nobody to end it.
+    // Close a source that has only just responded, or it would leak.
     void this.#opening?.then(
       (outcome) => (outcome.kind === 'begun' ? outcome.begun?.close() : undefined),
       () => undefined,
     )
   }
 
-  /** What comes next, perhaps nothing of it new; undefined at the end. */
+  /** Returns the next new bytes, possibly none; undefined at the end of the blob. */
   async next(): Promise<Uint8Array | undefined> {
     if (this.#lanes.length === 0) this.#opening ??= this.#open(this.#trail)
     const outcome = await this.#wait()
@@ -142,7 +141,7 @@ class Race {
       (source, signal) => source.fetch(this.#ref, { offsetBytes: atBytes, signal }),
       { signal: this.#signal },
     ).then((begun): Outcome => ({ kind: 'begun', begun, atBytes }))
-    opening.catch(() => undefined) // it fails when the reader left: nobody may be waiting then
+    opening.catch(() => undefined) // may reject unawaited after the reader has stopped
     return opening
   }
 
@@ -178,7 +177,7 @@ class Race {
     )
   }
 
-  /** What happens next. Alone in its lane a source is timed; a slow one gets company. */
+  /** Waits for the next event. If the only active source is slow, opens a second. */
   async #wait(): Promise<Outcome> {
     const waits = this.#lanes.map((lane) => lane.next)
     if (this.#opening !== undefined) waits.push(this.#opening)
@@ -209,7 +208,7 @@ class Race {
     }
   }
 
-  /** Slow is better than a liar. */
+  /** Candidates to race against a slow source. Excludes banned sources. */
   get #company(): Pick<Trail, 'next' | 'note' | 'outrun'> {
     const trail = this.#trail
     return {
@@ -256,10 +255,10 @@ class Race {
   #leave(lane: Lane): void {
     this.#lanes = this.#lanes.filter((other) => other !== lane)
     lane.begun.close()
-    void lane.iterator.return?.().catch(() => undefined) // its error would be about being left
+    void lane.iterator.return?.().catch(() => undefined) // the error would only report the abort
   }
 
-  /** A source has no more: at the end of the blob that is right, anywhere else another goes on. */
+  /** Handles the end of a source's stream. If the blob is incomplete, another source resumes. */
   #end(lane: Lane, error: SourceError): Uint8Array | undefined {
     const { source } = lane.begun
     this.#leave(lane)

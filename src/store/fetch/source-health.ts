@@ -1,6 +1,6 @@
 /**
- * What was learnt about sources: how soon and how fast they give, who lied and is not asked for some time,
- * who failed and is asked last. Kept for the life of the process; pure: the caller brings the time.
+ * Tracks each source's latency, throughput and failures in memory. Sources that sent corrupt data are banned for a
+ * while; those that failed are tried last. Pure: time is passed in.
  */
 import { backoffMs } from '../../base/backoff.ts'
 import { remember } from '../../base/oldest.ts'
@@ -10,24 +10,24 @@ import type { BlobSource, SourceError } from '../blob-source.ts'
 const BAN_MS = 10 * 60_000
 const BAN_MS_MAX = 24 * 3600_000
 const BACKOFF = { firstMs: 1_000, maxMs: 60_000 }
-/** Sources remembered; beyond it the one that was heard of longest ago is forgotten. */
+/** Maximum number of tracked sources; the least recently seen is evicted. */
 const SOURCES_MAX = 10_000
-/** A source that gave nothing for this long gets company, however slow it usually is. */
+/** Maximum delay before a hedged request, however slow the source usually is. */
 export const HEDGE_MS_MAX = 250
-/** Company any sooner would double the load for a hiccup. */
+/** Minimum delay before a hedged request. Less would double the load on every hiccup. */
 const HEDGE_MS_MIN = 25
-/** A source that others outran this often in a row is suspended. */
+/** Number of consecutive lost races after which a source is suspended. */
 const OUTRUN_MAX = 3
-/** Share of the newest measurement in an average. */
+/** Weight of the newest sample in the moving averages. */
 const NEWEST_SHARE = 0.3
-/** A rate is measured over this much, or over HEDGE_MS_MAX of waiting. */
+/** A throughput sample ends after this many bytes, or after HEDGE_MS_MAX of waiting. */
 const RATE_SAMPLE_BYTES = 1024 * 1024
-/** Below this share of the best rate a source waits until the faster ones were asked. */
+/** Sources below this fraction of the best rate are tried after the others. */
 const FAR_SLOWER = 1 / 4
-/** So does one that delivered less than this share of its latest blobs, until this long after its last failure. */
+/** Sources below this success rate are tried after the others, until UNRELIABLE_MS after their last failure. */
 const DELIVERED_MIN = 1 / 2
 const UNRELIABLE_MS = 5 * 60_000
-/** A peer that failed and never gave anything is asked after the others for so long after its suspension. */
+/** How long after its suspension a failed peer that never delivered is still considered unreachable. */
 const CLOSED_MS = 30_000
 
 interface Health {
@@ -35,13 +35,13 @@ interface Health {
   hits: number
   wrong: number
   broken: number
-  /** Share of the latest blobs that it gave whole and right. */
+  /** Moving average of the fraction of blobs delivered intact. */
   delivered: number
   failedAtMs: number
   bytes: number
   firstByteMs: number | undefined
   bytesPerS: number | undefined
-  /** What its transfers gave since its rate was last measured. */
+  /** Bytes received in the current throughput sample. */
   sampleBytes: number
   sampleMs: number
   lies: number
@@ -52,23 +52,23 @@ interface Health {
   reason: string
 }
 
-/** One source as people see it. */
+/** A source's statistics, for display. */
 export interface SourceReport {
   readonly state: 'ok' | 'suspended' | 'untried'
   /** The error of the last request, if it failed. */
   readonly reason: string | undefined
-  /** How much longer it is suspended. */
+  /** Remaining suspension time. */
   readonly suspendedMs: number
-  /** From a question to the first byte of its answer, averaged. */
+  /** Average time to first byte. */
   readonly firstByteMs: number | undefined
   readonly bytesPerS: number | undefined
-  /** How often it was asked for a blob. */
+  /** Number of blob requests. */
   readonly asks: number
-  /** Blobs that it gave to the end, and that were right. */
+  /** Number of blobs delivered intact. */
   readonly hits: number
-  /** Answers that were something else than was asked for. */
+  /** Number of responses with invalid data. */
   readonly wrong: number
-  /** Blobs that it gave an error for, or did not give to the end. */
+  /** Number of failed or truncated transfers. */
   readonly broken: number
   readonly bytes: number
 }
@@ -82,17 +82,16 @@ export class SourceHealth {
     this.#random = deps.random
   }
 
-  /** Failures, stalls and lies of all sources since the start. */
+  /** Total failures, stalls and invalid responses since startup. */
   get failureCount(): number {
     return this.#failureCount
   }
 
-  /** It was asked for a blob. */
   noteAsked(source: BlobSource): void {
     this.#touch(source.name).asks++
   }
 
-  /** It gave a blob to the end, and the bytes were right. */
+  /** Records that the source delivered a blob intact. */
   noteHit(source: BlobSource): void {
     const health = this.#touch(source.name)
     health.hits++
@@ -100,22 +99,22 @@ export class SourceHealth {
     this.noteGood(source)
   }
 
-  /** It did not give the blob that it was asked for, or not to the end. */
+  /** Records a failed or truncated transfer. */
   noteBroken(source: BlobSource, { reason, message }: SourceError, nowMs: number): void {
     if (reason !== 'wrong') this.#touch(source.name).broken++
     this.note(source, reason, nowMs, message)
   }
 
-  /** It answered `afterMs` after it was asked; `hasIt`: with the first bytes. */
+  /** Records a response's latency. `hasIt` is false if the source lacks the blob. */
   noteAnswer(source: BlobSource, afterMs: number, hasIt: boolean): void {
     const health = this.#touch(source.name)
     health.firstByteMs = averaged(health.firstByteMs, afterMs)
     health.outrunInRow = 0
-    // That it has no such blob is an answer as good as any.
+    // "Not found" is a healthy response too.
     if (!hasIt) this.noteGood(source)
   }
 
-  /** It gave this much in `waitedMs` of waiting for it; undefined for what came with the answer. */
+  /** Records received bytes. `waitedMs` is undefined for the first bytes of a response. */
   noteBytes(source: BlobSource, byteCount: number, waitedMs: number | undefined): void {
     const health = this.#touch(source.name)
     health.bytes += byteCount
@@ -129,7 +128,7 @@ export class SourceHealth {
     health.sampleMs = 0
   }
 
-  /** Another that was asked later began before it; `silentMs` since it was asked. */
+  /** Records that the source lost to a hedged request after `silentMs` without a response. */
   noteOutrun(source: BlobSource, silentMs: number, nowMs: number): void {
     const health = this.#touch(source.name)
     health.firstByteMs = averaged(health.firstByteMs, silentMs)
@@ -140,7 +139,7 @@ export class SourceHealth {
       this.note(source, 'slow', nowMs, `others were faster ${health.outrunInRow} times in a row`)
   }
 
-  /** Wrong bytes: out for 10 minutes, doubling. Otherwise last in line for a while. */
+  /** Records a failure. Invalid data bans the source for 10 minutes, doubling each time; other failures cause a backoff. */
   note(
     source: BlobSource,
     reason: SourceError['reason'] | 'slow',
@@ -164,7 +163,7 @@ export class SourceHealth {
     }
   }
 
-  /** It answered as it should; bans are not forgiven by it. */
+  /** Resets the source's backoff after a valid response. Does not lift a ban. */
   noteGood(source: BlobSource): void {
     const health = this.#health.get(source.name)
     if (health === undefined) return
@@ -176,31 +175,31 @@ export class SourceHealth {
     return (this.#health.get(source.name)?.bannedUntilMs ?? 0) > nowMs
   }
 
-  /** Whether the last that it did was to fail. */
+  /** Returns whether the source's last request failed. */
   isDoubtful(source: BlobSource): boolean {
     return (this.#health.get(source.name)?.failuresInRow ?? 0) > 0
   }
 
-  /** Whether it probably cannot be reached now, as through a firewall: others should be asked before it. */
+  /** Returns whether the source is probably unreachable, e.g. firewalled, and should be tried after the others. */
   isClosed(source: BlobSource, nowMs: number): boolean {
     const untilMs = this.#health.get(source.name)?.suspendedUntilMs ?? 0
     const isUnproved = source.kind === 'peer' && !this.hasGiven(source)
     return this.isDoubtful(source) && nowMs < untilMs + (isUnproved ? CLOSED_MS : 0)
   }
 
-  /** Whether it could be reached, and had something. */
+  /** Returns whether the source has ever delivered bytes. */
   hasGiven(source: BlobSource): boolean {
     return (this.#health.get(source.name)?.bytes ?? 0) > 0
   }
 
-  /** How long it may be silent before the next one is asked as well. */
+  /** Returns how long to wait for the source before also trying the next. */
   hedgeMs(source: BlobSource): number {
     const usualMs = this.#health.get(source.name)?.firstByteMs
     if (usualMs === undefined) return HEDGE_MS_MAX
     return Math.min(HEDGE_MS_MAX, Math.max(HEDGE_MS_MIN, 2 * usualMs))
   }
 
-  /** How long it is waited for when the answer can be done without: up to `limitMs` as long as nothing is known of it. */
+  /** Returns the timeout for an optional query; `limitMs` if the source's latency is unknown. */
   patienceMs(source: BlobSource, limitMs: number): number {
     const usualMs = this.#health.get(source.name)?.firstByteMs ?? limitMs
     return Math.min(limitMs, Math.max(HEDGE_MS_MAX, 2 * usualMs))
@@ -210,7 +209,7 @@ export class SourceHealth {
     return this.#health.get(source.name)?.bytesPerS
   }
 
-  /** Each once, in their order, but the far slower and the unreliable ones at the end; those that failed lately apart. */
+  /** Deduplicates sources and moves slow or unreliable ones to the end of `first`. Suspended sources go in `last`. */
   inOrder(
     sources: readonly BlobSource[],
     nowMs: number,

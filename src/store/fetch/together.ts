@@ -1,16 +1,15 @@
-/** Fetching many entries in few questions, without losing what a single fetch can do. */
+/** Fetches tree entries in batches, falling back to one at a time. */
 import { hasCode } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 
-/** Entries of one fetch. */
+/** Maximum number of entries per batch. */
 const TOGETHER_MAX = 512
-/** Fetches at a time. */
+/** Concurrency of the fallback. */
 const AT_ONCE = 8
 
 /**
- * Calls `fetch` for many entries at a time. If a blob of them cannot be had, or they have too many blobs together, it is
- * called for each of them alone: then the parts of a tree are also looked for at all nodes that have its root, and an
- * error is about one entry.
+ * Calls `fetch` on batches of entries. If a blob is unavailable or a batch has too many blobs, retries each entry
+ * alone, which also tries all nodes that have the tree's root and attributes errors to one entry.
  */
 export async function togetherOrAlone<T>(
   entries: readonly T[],

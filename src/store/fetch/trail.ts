@@ -1,18 +1,15 @@
-/**
- * The way of one fetch through its sources: who is asked next, who was asked already, and what each said.
- * The last is the text that a person reads when nobody had the blob.
- */
+/** Orders the sources of one fetch and records each one's result, for the error message if all fail. */
 import { MeshError } from '../../base/errors.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
 import type { SourceHealth } from './source-health.ts'
 
-/** How often a source that broke off is asked for the rest, when no other is left. */
+/** Maximum number of times a source that failed midway is retried once no other is left. */
 const RESUMES_MAX = 3
-/** Sources named in a message. */
+/** Maximum number of sources listed in an error message. */
 const NAMED_MAX = 20
 
-/** The answer of a source that has nothing to do with the blob. */
+/** The result recorded for a source that lacks the blob. */
 export const LACKS_IT = 'does not have it'
 
 type Stage = () => Promise<readonly BlobSource[]>
@@ -24,20 +21,20 @@ export class Trail {
   #isLastlyDue = true
   readonly #results: Map<string, string>
   #ready: BlobSource[] = []
-  /** Those that failed lately: after all stages. */
+  /** Suspended sources, tried after all stages. */
   #later: BlobSource[] = []
-  /** Those that broke off midway: after everything else. */
+  /** Sources that stopped midway, retried after `#later`. */
   readonly #again: BlobSource[] = []
-  /** Those that lied lately: last of all, for what was wrong may have been put right. */
+  /** Banned sources, tried as a last resort since they may have been repaired. */
   readonly #banned: BlobSource[] = []
   readonly #resumes = new Map<string, number>()
-  /** Those that `next` gave: they may be at work still, with no result yet. */
+  /** Names of the sources that `next` has returned, including those with no result yet. */
   readonly #named = new Set<string>()
   #turn: Promise<unknown> = Promise.resolve()
 
   /**
-   * Each stage is asked when the sources of the previous one are used up. `lastly` finds a relay, which is no faster than a
-   * slow source. It declines while a reachable source may have the blob, so it is asked again after each miss.
+   * Each stage is queried once the previous stage's sources are exhausted. `lastly` finds a relay, which is slow. It
+   * declines while a reachable source may have the blob, so it is queried again after each miss.
    */
   constructor(
     deps: { readonly health: SourceHealth },
@@ -51,7 +48,7 @@ export class Trail {
     this.#results = new Map(results)
   }
 
-  /** Sources that have nothing more to say, with their answers. */
+  /** Results of the sources that will not be retried. */
   get results(): ReadonlyMap<string, string> {
     const results = new Map(this.#results)
     for (const { name } of this.#again) results.delete(name)
@@ -59,8 +56,8 @@ export class Trail {
   }
 
   /**
-   * Who is asked next; nobody is named twice but for the rest of what it began. One caller after the other:
-   * a stage that takes long is waited for by all. Takes no source once `isWanted` is false.
+   * Returns the next source to try; a source is repeated only to resume. Calls are serialized. Consumes no source once
+   * `isWanted` is false.
    */
   next(nowMs: () => number, isWanted: () => boolean = () => true): Promise<BlobSource | undefined> {
     return this.#inTurn(async () => {
@@ -70,7 +67,7 @@ export class Trail {
     })
   }
 
-  /** Like `next`, without those that lied lately. */
+  /** Like `next`, but skips banned sources. */
   nextTrusted(
     nowMs: () => number,
     isWanted: () => boolean = () => true,
@@ -80,7 +77,7 @@ export class Trail {
 
   #inTurn(take: () => Promise<BlobSource | undefined>): Promise<BlobSource | undefined> {
     const taken = this.#turn.then(take)
-    this.#turn = taken.catch(() => undefined) // its caller is told
+    this.#turn = taken.catch(() => undefined) // the caller gets the error through `taken`
     return taken
   }
 
@@ -120,7 +117,7 @@ export class Trail {
     return true
   }
 
-  /** `madeProgress`: it may be asked for the rest later. */
+  /** Records a source's result. With `madeProgress`, the source may be retried for the rest of the blob. */
   note(source: BlobSource, result: string, madeProgress = false): void {
     this.#results.set(source.name, result)
     if (result === LACKS_IT) this.#isLastlyDue = true
@@ -130,19 +127,19 @@ export class Trail {
     this.#again.push(source)
   }
 
-  /** Another was faster: it is asked for the rest when nobody else is left, however often that happens. */
+  /** Records a lost race. The source is retried once no other is left; RESUMES_MAX does not apply. */
   outrun(source: BlobSource): void {
     this.#results.set(source.name, 'was slower than another')
     this.#again.push(source)
   }
 
-  /** The best rate among those that would be asked next, as far as it is known. */
+  /** The best known rate among the remaining sources. */
   get bestBytesPerS(): number {
     const rates = this.#next.map((source) => this.#health.bytesPerS(source) ?? 0)
     return Math.max(0, ...rates)
   }
 
-  /** Whether somebody would be asked next whose rate is not known. */
+  /** Whether any remaining source has an unknown rate. */
   get hasUnknown(): boolean {
     const isUnknown = (source: BlobSource): boolean => this.#health.bytesPerS(source) === undefined
     return this.#stages.length > 0 || this.#next.some(isUnknown)
@@ -157,7 +154,7 @@ export class Trail {
   }
 }
 
-/** The error for a blob that none of these sources gave. `results`: what each said. */
+/** Builds the error for a blob that no source delivered, listing each source's result. */
 export function notGiven(
   digest: Digest,
   what: string,
@@ -171,14 +168,13 @@ export function notGiven(
   })
 }
 
-/** The first that is right; those before it are dropped. */
+/** Removes and returns the first matching item, discarding the items before it. */
 function takeFirst<T>(list: T[], isRight: (item: T) => boolean): T | undefined {
   for (let item = list.shift(); item !== undefined; item = list.shift())
     if (isRight(item)) return item
   return undefined
 }
 
-/** Anything that a source threw, as an error of that source. */
 export function asSourceError(error: unknown): SourceError {
   if (error instanceof SourceError) return error
   return new SourceError('failed', error instanceof Error ? error.message : String(error), {

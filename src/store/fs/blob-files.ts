@@ -1,9 +1,8 @@
 /**
- * The files of blobs and the index of them, changed together and in the order that every crash survives.
+ * Updates blob files and their index in a crash-safe order.
  *
- * In: the file gets its final name, then the index is told. Out: the index forgets, then those who care are
- * told, then the file loses its name. Whatever is cut off between leaves a file that the index does not
- * know, and recovery finds those.
+ * Adding renames the file, then indexes it. Removing unindexes the blob, notifies listeners, then unlinks the file. A
+ * crash in between leaves an unindexed file, which recovery finds.
  */
 import { rmSync, statSync } from 'node:fs'
 import type { Logger } from 'pino'
@@ -23,16 +22,16 @@ import { BLOB_MODE } from './file-writer.ts'
 import type { FsLayout } from './layout.ts'
 import type { Trash } from './trash.ts'
 
-/** Last use is kept this exactly, so that reading does not write. */
+/** Granularity of last-use times, so that most reads cause no write. */
 const USED_RESOLUTION_MS = 60_000
 const DISCARDS_PER_TURN = 64
 
-/** Blobs that are not here any more, and why. */
+/** Event that reports removed blobs. */
 export interface Gone {
   readonly digests: readonly Digest[]
   /** `moved`: another node has the blobs now. */
   readonly reason: 'evicted' | 'moved' | 'deleted' | 'damaged'
-  /** When damaged bytes may have been used: from the last time that the bytes were right to the last use. */
+  /** The period in which corrupt bytes may have been used: from the last successful check to the last use. */
   readonly doubt?: Doubt
 }
 
@@ -54,7 +53,7 @@ export class BlobFiles {
     this.#deps = deps
   }
 
-  /** Without noting a use. */
+  /** Looks up a blob without updating its last use. */
   find(digest: Digest): BlobRecord | undefined {
     return this.#deps.index.find(digest)
   }
@@ -70,7 +69,7 @@ export class BlobFiles {
       this.#deps.index.set(digest, { ...record, usedAtMs: nowMs })
   }
 
-  /** The bytes as they are on the disk, without noting a use; undefined when it is not here, or is bigger. */
+  /** Reads a blob without verifying it or updating its last use; undefined if it is missing or exceeds `bytesMax`. */
   async readQuietly(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined> {
     const { layout, index } = this.#deps
     const record = index.find(digest)
@@ -84,14 +83,13 @@ export class BlobFiles {
   }
 
   /**
-   * The last step of every way in: the finished file at `temporary` becomes the blob, in the turn of the
-   * call, so that no other writer or remover of it comes between. Resolves when a killed process does not
-   * lose it; false when the blob was here before.
+   * Renames `temporary` into place and indexes it synchronously, so no other write or removal interleaves. Resolves, to
+   * whether the blob is new, once it would survive a process crash.
    */
   async commit(temporary: string, ref: BlobRef): Promise<boolean> {
     const { layout, index, executables } = this.#deps
     const isNew = index.find(ref.digest) === undefined
-    // Also over what is here: that may have been damaged since, and these bytes were hashed just now.
+    // Overwrite any existing file: it may be corrupt, whereas the new bytes were just hashed.
     layout.moveIn(temporary, layout.blob(ref.digest))
     if (!isNew) executables.drop(ref)
     this.know(ref)
@@ -99,7 +97,7 @@ export class BlobFiles {
     return isNew
   }
 
-  /** Gives the blob an inode of its own when its file has about as many names as a file may have. */
+  /** Replaces a blob's file with a fresh copy; used when it nears the hard link limit. */
   async breakLinks(ref: BlobRef): Promise<void> {
     const { layout } = this.#deps
     const temporary = layout.newTemporary()
@@ -115,7 +113,7 @@ export class BlobFiles {
     }
   }
 
-  /** Adds a blob to the index whose file has its final name and was hashed just now. */
+  /** Indexes a blob whose file is in place and was just hashed. */
   know({ digest, size }: BlobRef): void {
     const { index, checkpoints, useTimeMs } = this.#deps
     const nowMs = useTimeMs()
@@ -124,8 +122,8 @@ export class BlobFiles {
   }
 
   /**
-   * Removes those that are here: for others at once, in the turn of the call. When a listener fails,
-   * nothing is evicted and the error is passed on; other removals go on.
+   * Removes blobs, hiding them synchronously. If a listener throws, an eviction or move is rolled back and the error
+   * rethrown; other removals proceed.
    */
   async remove(
     digests: readonly Digest[],
@@ -165,7 +163,7 @@ export class BlobFiles {
     let seen = 0
     for (const [digest, { sizeBytes }] of removed) {
       if (++seen % DISCARDS_PER_TURN === 0) await nextTurn()
-      // One that was put again meanwhile has a new file under the old name.
+      // Skip a blob that was stored again in the meantime.
       if (index.find(digest) !== undefined) continue
       executables.drop({ digest, size: sizeBytes })
       trash.take(layout.blob(digest))
@@ -184,7 +182,7 @@ export class BlobFiles {
   }
 }
 
-/** The clock of use times is about the wall clock, and the last use is known to the minute. */
+/** Use times approximate the wall clock, and are accurate only to USED_RESOLUTION_MS. */
 const doubtOf = ({ checkedAtMs, usedAtMs }: BlobRecord): Doubt => ({
   sinceWallMs: checkedAtMs,
   untilWallMs: usedAtMs + USED_RESOLUTION_MS,

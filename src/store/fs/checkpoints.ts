@@ -1,6 +1,6 @@
 /**
- * Makes blobs survive a power cut some time after they were committed: every minute what is new is synced,
- * file, name and index record, and then marked so. What is not marked is hashed again after a crash.
+ * Makes new blobs durable: every minute, syncs their files, directories and index records, and marks them as synced.
+ * Unmarked blobs are rehashed after a crash.
  */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -12,7 +12,7 @@ import { syncFile } from './file-reads.ts'
 import { writeCheckpoint, type FsLayout } from './layout.ts'
 
 const CHECKPOINT_MS = 60_000
-/** Blobs committed since the last checkpoint; at this number whoever commits waits for the next. */
+/** Maximum number of unsynced blobs; at the limit, writers wait for a checkpoint. */
 const UNSYNCED_MAX = 200_000
 const SYNCS_AT_ONCE = 2
 const MARKS_PER_TURN = 500
@@ -53,12 +53,12 @@ export class Checkpoints {
     })
   }
 
-  /** Its file is whole, and is to be synced. */
+  /** Queues a completely written blob for the next checkpoint. */
   add(digest: Digest): void {
     this.#unsynced.add(digest)
   }
 
-  /** Waits while too much is not synced. */
+  /** Applies backpressure: runs a checkpoint if too many blobs are unsynced. */
   async settle(): Promise<void> {
     if (this.#unsynced.size >= UNSYNCED_MAX) await this.#run()
   }
@@ -70,7 +70,7 @@ export class Checkpoints {
     return this.#running
   }
 
-  /** Syncs what was committed before it began; blobs that come meanwhile are newer than the mark. */
+  /** Syncs the blobs committed so far. Blobs committed during the call belong to the next checkpoint. */
   async #syncAll(): Promise<void> {
     if (this.#unsynced.size === 0) return
     const digests = [...this.#unsynced]
@@ -97,14 +97,14 @@ export class Checkpoints {
         await nextTurn()
       }
       const record = this.#index.find(digest)
-      // One that was written anew meanwhile has another file.
+      // Skip a blob that was rewritten meanwhile: its new file is not synced.
       if (record !== undefined && !this.#unsynced.has(digest))
         this.#index.set(digest, { ...record, isSynced: true })
     }
     await this.#index.sync()
   }
 
-  /** The last one. Nothing may be added any more. Gives the time up to which everything is synced. */
+  /** Runs the final checkpoint and returns its time. No blobs may be added afterwards. */
   async close(): Promise<number> {
     this.#timer?.cancel()
     this.#timer = undefined

@@ -1,10 +1,8 @@
 /**
- * Decides which blobs may be handed out without hashing. Disks lose bits without reporting an error, and a build with a
- * damaged input has a wrong output; so a blob is hashed when it is written, before its first use by each process, and
- * again when the last time was a day ago. In between, a use only costs a look at the record of the blob.
+ * Decides when blobs must be rehashed. Silent disk corruption would cause wrong build outputs, so a blob is hashed when
+ * written, before its first use in each process, and on use once the last check is a day old.
  *
- * The file workers hash each blob once, however many callers wait for it. A damaged blob is dropped: it is then
- * missing, and is fetched again from a node that has it.
+ * Concurrent checks of a blob are deduplicated. A corrupt blob is dropped, and later fetched again from another node.
  */
 import { lstatSync } from 'node:fs'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -22,7 +20,7 @@ import { verifyFile, type Pace } from './verify.ts'
 /** How long a blob counts as undamaged after it was hashed. */
 const BELIEVED_MS = 24 * 60 * 60_000
 const FRESH_MS = 2_000
-/** One job hashes this many files or bytes, and slightly more. */
+/** A hashing job is closed once it reaches this many files or BYTES_PER_JOB. */
 const FILES_PER_JOB = 128
 const BYTES_PER_JOB = 16 * 1024 * 1024
 /** How many jobs one call may run at once: more would keep other callers from the threads. */
@@ -51,12 +49,12 @@ export class Checks {
     return checkedAtMs >= this.#openedAtMs && this.#deps.useTimeMs() - checkedAtMs < BELIEVED_MS
   }
 
-  /** Whether the blob was hashed so lately that a complaint is no reason to hash it again: any client may complain. */
+  /** Returns whether the blob was just hashed. This rate-limits rechecks, which any client can trigger. */
   isFresh({ checkedAtMs }: BlobRecord): boolean {
     return this.#deps.useTimeMs() - checkedAtMs < FRESH_MS
   }
 
-  /** Afterwards each of these blobs is known to be undamaged, or is no longer here. */
+  /** Verifies the blobs that were not checked recently, and drops corrupt ones. */
   async checkAll(refs: readonly BlobRef[]): Promise<void> {
     await mapLimited(inJobs(refs), JOBS_AT_ONCE, async (digests) => {
       const open = digests.filter((digest) => {
@@ -118,7 +116,7 @@ export class Checks {
     for (const [at, digest] of digests.entries()) {
       const [blob, copy] = checked.slice(2 * at, 2 * at + 2)
       if (blob === undefined || copy === undefined) throw new Error('a file was not checked')
-      // The comparison and the changes that follow from it happen in one turn of the event loop.
+      // No await may come between this check and the resulting changes.
       if (isStill(layout.blob(digest), blob))
         await this.#conclude(digest, { blob, copy, checkedAtMs })
     }

@@ -1,14 +1,11 @@
-/** A file of the store with an inode of its own: for another mode, or because the first has too many names. */
+/** Copies a blob's file to a new inode, to change its mode or to avoid the hard link limit. */
 import { chmodSync, constants, copyFileSync, utimesSync } from 'node:fs'
 import { copyFile } from 'node:fs/promises'
 import { FILE_TIME_SECONDS } from './file-writer.ts'
 
-/**
- * A file with as many names is copied before it is handed out: ext4 allows 65,000, and whoever has the path
- * may be about to make some thousands.
- */
+/** Hard link count at which a file is copied before use. ext4 allows 65,000, and one caller may add thousands. */
 export const LINKS_MAX = 32_000
-/** Up to this size a file is copied with a call that blocks. */
+/** Files up to this size are copied synchronously. */
 const SMALL_BYTES = 64 * 1024
 
 export async function copyWithMode(

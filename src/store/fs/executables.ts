@@ -1,6 +1,6 @@
 /**
- * Executable copies of blobs: the mode belongs to the inode, and a blob has none. Made when they are first
- * asked for, gone with their blob, and never believed after a crash.
+ * Executable copies of blobs, needed because hard links share one mode. They are created on demand, removed with their
+ * blob, and discarded after a crash.
  */
 import { rmSync, statSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
@@ -31,9 +31,7 @@ export class Executables {
     return this.#stats
   }
 
-  /**
-   * The path of the executable copy; undefined also for a copy that was written to, or that has too many hard links.
-   */
+  /** Returns the path of the executable copy, unless it is missing, was modified, or has too many hard links. */
   find(digest: Digest): string | undefined {
     const path = this.#layout.executable(digest)
     const stat = statSync(path, { throwIfNoEntry: false })
@@ -44,7 +42,7 @@ export class Executables {
       : path
   }
 
-  /** Copies the blob; undefined when that went away meanwhile. */
+  /** Creates the executable copy. Returns undefined if the blob was removed meanwhile. */
   async make({ digest, size }: BlobRef): Promise<string | undefined> {
     const blob = this.#layout.blob(digest)
     const path = this.#layout.executable(digest)
@@ -53,9 +51,9 @@ export class Executables {
     if (inode === undefined) return undefined
     try {
       await copyWithMode(blob, temporary, { sizeBytes: size, mode: EXECUTABLE_MODE })
-      // A blob that was removed or replaced took its copies with it: this one would be left.
+      // If the blob was removed or replaced meanwhile, this copy would be orphaned.
       if (statSync(blob, { throwIfNoEntry: false })?.ino !== inode) return undefined
-      // Somebody else may have been quicker: one inode of it is enough.
+      // A concurrent call may have created the copy already.
       const existing = this.find(digest)
       if (existing !== undefined) return existing
       this.drop({ digest, size })

@@ -1,4 +1,4 @@
-/** One open file as a blob reader: holds the descriptor until it is read, left or disposed. */
+/** A `BlobReader` over an open file, which it closes when iteration ends or on disposal. */
 import { close } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { sleep, type Clock } from '../../base/clock.ts'
@@ -8,12 +8,9 @@ import type { BlobRange, BlobReader } from '../blob-store.ts'
 import { DamagedPiece } from '../check-digest.ts'
 import { fill } from './file-reads.ts'
 
-/**
- * While the reader waits for the proof, it emits a byte this often, so that its consumer does not take the silence for
- * a stall.
- */
+/** While verification is pending, one byte is emitted at this interval so that the consumer does not time out. */
 const SIGN_OF_LIFE_MS = 1_000
-/** One is filled while the bytes of the other are on their way. */
+/** Double buffering: one buffer is filled while the other is being sent. */
 const BUFFERS = 2
 
 export interface FileReaderOptions {
@@ -21,9 +18,9 @@ export interface FileReaderOptions {
   /** The size of the whole file. */
   readonly sizeBytes: number
   readonly range: BlobRange
-  /** The last bytes are emitted when `proof` says that the file is undamaged; otherwise the reader throws MESH0502. */
+  /** Holds back the last bytes until `proof` confirms that the file is intact; otherwise the reader throws MESH0502. */
   readonly held?: { readonly clock: Clock; readonly proof: Promise<boolean> }
-  /** No piece is emitted unless it has its CRC-32; otherwise the reader awaits `onDamage` and throws DamagedPiece. */
+  /** Expected CRC-32 of each piece. On a mismatch the reader awaits `onDamage` and throws `DamagedPiece`. */
   readonly pieces?: { readonly checksums: Uint32Array; readonly onDamage: () => Promise<void> }
 }
 
@@ -36,7 +33,7 @@ export class FileReader implements BlobReader {
   readonly #expected: FileReaderOptions['pieces']
   #file: number | undefined
 
-  /** Takes the descriptor over. */
+  /** Takes ownership of the file descriptor. */
   constructor(file: number, { path, sizeBytes, range, held, pieces }: FileReaderOptions) {
     this.#file = file
     this.#path = path
@@ -45,7 +42,7 @@ export class FileReader implements BlobReader {
     this.#endBytes = Math.min(this.#startBytes + (range.lengthBytes ?? Infinity), sizeBytes)
     this.#held = held
     this.#expected = pieces
-    // A consumer that reads to the end gets the rejection; without such a consumer it must not remain unhandled.
+    // Avoid an unhandled rejection if the consumer does not read to the end.
     held?.proof.catch(() => undefined)
   }
 
@@ -59,13 +56,13 @@ export class FileReader implements BlobReader {
     let at = 0
     const nextBuffer = async (byteCount: number): Promise<Buffer> => {
       await taking[at]
-      // No piece is longer than the one before.
+      // Pieces never grow, so the first allocation is large enough.
       const buffer = (buffers[at] ??= Buffer.allocUnsafeSlow(byteCount))
       return buffer.subarray(0, byteCount)
     }
     for await (const bytes of this.#pieces(nextBuffer)) {
       const taken = take(bytes)
-      taken.catch(() => undefined) // met when its buffer is needed, or at the end
+      taken.catch(() => undefined) // awaited when the buffer is reused, or at the end
       taking[at] = taken
       at = (at + 1) % BUFFERS
     }

@@ -1,4 +1,4 @@
-/** Reading and syncing files of the store by path. Absence is a value; links are never followed. */
+/** Reads and syncs store files by path. A missing file is generally not an error; symlinks are never followed. */
 import { closeSync, constants, fdatasync, open, openSync, readSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
@@ -22,12 +22,12 @@ function openNow(path: string): number | undefined {
   }
 }
 
-/** Undefined when the file is not there or has another size. */
+/** Reads a file synchronously. Returns undefined if it is missing or has a different size. */
 export function readSmall(path: string, sizeBytes: number): Uint8Array<ArrayBuffer> | undefined {
   const file = openNow(path)
   if (file === undefined) return undefined
   try {
-    // One byte more than there should be, to see that there is none.
+    // Read one extra byte to detect a file that is too long.
     const bytes = Buffer.allocUnsafeSlow(sizeBytes + 1)
     return readSync(file, bytes, 0, sizeBytes + 1, 0) === sizeBytes
       ? bytes.subarray(0, sizeBytes)

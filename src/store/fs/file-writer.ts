@@ -1,4 +1,4 @@
-/** Blobs on their way into a file of the store: hashed while they are written, and compared at the end. */
+/** Writes blob files, hashing during the write and verifying the digest at the end. */
 import { closeSync, fchmodSync, futimesSync, openSync, writeSync } from 'node:fs'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { SMALL_FILE_BYTES } from '../../files/ingest.ts'
@@ -11,7 +11,7 @@ import type { Step } from '../../files/threads/messages.ts'
 import { refOfBytes, type BlobRef } from '../../wire/core/digest.ts'
 import { checkDigest, SizeGuard } from '../check-digest.ts'
 
-/** One time for all files: a build must not see when its inputs were fetched. */
+/** Fixed mtime of all blob files, so that a build cannot see when its inputs were fetched. */
 export const FILE_TIME_SECONDS = 1
 export const BLOB_MODE = 0o444
 /**
@@ -19,7 +19,7 @@ export const BLOB_MODE = 0o444
  * are that small, and a thread that has to be started for one costs a hundred times as much.
  */
 export const UNTHREADED_BYTES_MAX = PIECE_BYTES
-/** Pieces that a worker has to write; the next one waits. */
+/** Maximum number of pieces queued for a file worker. */
 const PIECES_AHEAD = 3
 
 export function writeSmall(
@@ -39,10 +39,7 @@ export function writeSmall(
   return ref
 }
 
-/**
- * Writes and hashes in a worker, piece by piece; waits when it is behind. What turns out to be small is
- * written here: a message would cost more.
- */
+/** Writes and hashes a stream on a file worker, with backpressure. Small blobs are cheaper on the main thread. */
 export async function writeStream(
   path: string,
   source: Uint8Array | AsyncIterable<Uint8Array>,
@@ -70,7 +67,7 @@ class Writing {
   readonly #path: string
   readonly #expected: BlobRef | undefined
   #job: RunningJob<'write-file'> | undefined
-  /** Answers that are to come, oldest first. */
+  /** Pending responses from the file worker, oldest first. */
   readonly #steps: Promise<Step<'write-file'>>[] = []
   #buffer: Uint8Array<ArrayBuffer> | undefined
   #filled = 0
@@ -105,7 +102,7 @@ class Writing {
     }
   }
 
-  /** Releases the file; what was written of it stays. */
+  /** Closes the file without deleting it. */
   async stop(): Promise<void> {
     await this.#job?.stop()
     await Promise.allSettled(this.#steps)
@@ -117,7 +114,7 @@ class Writing {
     return spare
   }
 
-  /** No more than is known to come, and little as long as it may be little. */
+  /** Allocates at most the expected size. If the size is unknown, the first buffer is small. */
   #newBuffer(): Uint8Array<ArrayBuffer> {
     const usual = this.#job === undefined ? SMALL_FILE_BYTES : PIECE_BYTES
     return new Uint8Array(
@@ -151,12 +148,12 @@ class Writing {
 
   #expect(step: Promise<Step<'write-file'>>): void {
     this.#steps.push(step)
-    // A failure is told to whoever awaits the step, which may be much later.
+    // Avoid an unhandled rejection; the step may be awaited much later.
     void Promise.allSettled([step])
   }
 }
 
 export function finishFile(file: number): void {
-  fchmodSync(file, BLOB_MODE) // whatever the umask made of it
+  fchmodSync(file, BLOB_MODE) // override the umask
   futimesSync(file, FILE_TIME_SECONDS, FILE_TIME_SECONDS)
 }

@@ -1,7 +1,4 @@
-/**
- * Files that are on this machine already, on their way into the store: workers hash them and make them what
- * a blob is, here they get their names.
- */
+/** Imports local files into the store. File workers hash them and set their mode and mtime; this module commits them. */
 import {
   existsSync,
   lstatSync,
@@ -25,26 +22,26 @@ import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { BLOB_MODE, FILE_TIME_SECONDS, UNTHREADED_BYTES_MAX } from './file-writer.ts'
 
-/** The size of a directory with more files is not looked for. */
+/** Directories with more entries are treated as large without being measured. */
 const FEW_FILES = 16
-/** Other work gets its turn after this many renames: about 2 ms. */
+/** Number of renames (about 2 ms) between yields to the event loop. */
 const COMMITS_PER_TURN = 64
 const EMPTY: BlobRef = { digest: EMPTY_DIGEST, size: 0 }
 
 export interface IntakeDeps {
   readonly workers: FileWorkers
   readonly newTemporary: () => string
-  /** Whether the blob is here and undamaged; who asks uses it. */
+  /** Returns whether the blob is stored and intact, and marks it as used. */
   readonly has: (ref: BlobRef) => Promise<boolean>
-  /** Counts bytes that come; MESH0503 when they do not fit. */
+  /** Reserves disk space. Throws MESH0503 if the bytes do not fit. */
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
-  /** After a disk was full in spite of that. */
+  /** Frees disk space after a write hit a full disk despite its reservation. */
   readonly makeRoom: (sizeBytes: number) => Promise<void>
-  /** Gives a finished file its final name in the turn of the call. */
+  /** Commits a finished file; the rename is synchronous. */
   readonly commit: (path: string, ref: BlobRef) => Promise<void>
 }
 
-/** Infinity for more than a few files, and for what cannot be read: whoever takes it in tells of that. */
+/** Returns the total size under `path`; Infinity for many files, or on an error, which the import will report. */
 function sizeBelow(path: string): number {
   const open = [path]
   let bytes = 0
@@ -71,7 +68,7 @@ export class Intake {
     this.#deps = deps
   }
 
-  /** What `BlobStore.putFile` says. */
+  /** Implements `BlobStore.putFile`. */
   async file(path: string, { move }: { readonly move: boolean }): Promise<BlobRef> {
     const { has, reserve, makeRoom } = this.#deps
     if (!move) {
@@ -91,7 +88,7 @@ export class Intake {
     }
   }
 
-  /** Stamps are empty, and so are the warnings of most compiles: the store has that blob. */
+  /** Fast path for empty files, such as stamps and most compiler logs: deletes the file if the empty blob is stored. */
   async #dropIfEmpty(path: string, stat: Stats | BigIntStats | undefined): Promise<boolean> {
     if (stat?.isFile() !== true || stat.size > 0 || !(await this.#deps.has(EMPTY))) return false
     unlinkSync(path)
@@ -115,7 +112,7 @@ export class Intake {
     }
   }
 
-  /** What `BlobStore.putTree` says. */
+  /** Implements `BlobStore.putTree`. */
   async tree(path: string): Promise<Entry> {
     const stat = ifThere(() => lstatSync(path, { bigint: true }))
     if (stat !== undefined && (await this.#dropIfEmpty(path, stat))) return fileEntry(EMPTY, stat)
@@ -125,7 +122,7 @@ export class Intake {
       for (let next = job.next(); ;) {
         const step = await next
         if (step.kind === 'result') return step.result
-        // The worker goes on with the next files while these get their names.
+        // Let the file worker hash the next files while these are committed.
         next = job.next()
         void Promise.allSettled([next])
         await this.#commitAll(step.part)
@@ -154,7 +151,7 @@ export class Intake {
     await Promise.all(committing)
   }
 
-  /** Throws MESH0207 for a file that is not what it was when the worker had it. */
+  /** Throws MESH0207 if the file has changed since it was hashed. */
   async #commit({ path, ref, identity }: TakenFile): Promise<void> {
     if (identityOf(lstatSync(path, { bigint: true })) !== identity) throw changed(path)
     await this.#deps.commit(path, ref)
@@ -166,7 +163,7 @@ export class Intake {
   }
 }
 
-/** An error of Node for each file that is not there costs more than all of its way into the store. */
+/** Checks for the file first, since creating an ENOENT error costs more than importing a file. */
 function removeIfThere(path: string): void {
   if (lstatSync(path, { throwIfNoEntry: false }) !== undefined) rmSync(path, { force: true })
 }

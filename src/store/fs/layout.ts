@@ -1,9 +1,8 @@
 /**
- * Where the file store keeps what, and the two small files that describe it.
+ * Directory layout of the blob store, and its format and checkpoint files.
  *
- * `blob/<ab>/<64 hex>` is the truth, in the layout of any static HTTP mirror, and so is `pins/`; `exec/` has
- * executable copies of some blobs, `part/` what was fetched in part, `index/` is a cache. `tmp/` holds what
- * is being written, `trash/` what is being removed: both are emptied at start.
+ * `blob/<ab>/<64 hex>` (laid out like a static HTTP mirror) and `pins/` are authoritative. `exec/` holds executable
+ * copies, `part/` partial downloads, and `index/` a cache. `tmp/` and `trash/` are emptied at startup.
  */
 import { chmodSync, mkdirSync, readFileSync, renameSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
@@ -53,12 +52,11 @@ export class FsLayout {
   executable(digest: Digest): string {
     return `${this.directory}/exec/${digest.slice(0, 2)}/${digest}`
   }
-  /** A path for one file in the making. */
   newTemporary(): string {
     return `${this.directory}/tmp/${++this.#temporaries}`
   }
 
-  /** Gives a finished file its final name; the directories for it are made when they are first needed. */
+  /** Renames a finished file into place, creating parent directories if needed. */
   moveIn(temporary: string, path: string): void {
     try {
       renameSync(temporary, path)
@@ -71,7 +69,7 @@ export class FsLayout {
   }
 }
 
-/** Throws MESH0106 when the directory has a format that this version does not know, MESH0109 when it names none. */
+/** Throws MESH0106 if the store has an unknown format, and MESH0109 if its format file is malformed. */
 export function checkFormat(directory: string): void {
   const path = join(directory, 'format')
   const text = readIfThere(path)
@@ -98,8 +96,8 @@ export function writeFormat(directory: string): void {
 }
 
 /**
- * What was certainly on the disk: every blob committed up to `atWallMs`. `clean` while no process has the
- * store open: index and files agree then, and there are as many executable copies as it says.
+ * All blobs committed up to `atWallMs` are durable. `clean` is set by a clean shutdown, and means that the index and
+ * `executables` match the files.
  */
 const Checkpoint = z.object({
   atWallMs: z.number(),
@@ -118,7 +116,7 @@ export function writeCheckpoint(directory: string, checkpoint: Checkpoint): Prom
   return replaceFileLater(join(directory, 'checkpoint.json'), `${JSON.stringify(checkpoint)}\n`)
 }
 
-/** The names in a directory, none when it does not exist. */
+/** Lists a directory; returns an empty list if it does not exist. */
 export async function namesIn(directory: string): Promise<string[]> {
   try {
     return await readdir(directory)
@@ -141,6 +139,6 @@ function parseJson(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch {
-    return undefined // as good as absent: everything is verified then
+    return undefined // treated as missing, so all blobs are verified
   }
 }

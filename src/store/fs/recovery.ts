@@ -1,10 +1,9 @@
 /**
- * Makes index and files agree again after the store was not closed, or its index was lost.
+ * Reconciles the index and the files after a crash or loss of the index.
  *
- * Neither a commit nor a rename is synced on its own, so after a power cut a file may bear its final name
- * with too few or wrong bytes. The index marks what was not synced; those few are hashed again, each before
- * it is used for the first time and all of them in the background, so that the store is ready at once.
- * Then the listing of the directories is compared with the index, for what a crash cut off halfway.
+ * Commits are not synced individually, so a power cut can leave truncated or corrupt files. Blobs marked as unsynced
+ * are rehashed in the background, or before their first use, so startup is not delayed. The directories are then
+ * compared with the index to find interrupted operations.
  */
 import { existsSync, lstatSync } from 'node:fs'
 import { basename, join } from 'node:path'
@@ -22,9 +21,8 @@ import { verifyFile } from './verify.ts'
 const FILES_PER_TURN = 256
 
 /**
- * Fills an empty index from the files, before the store is used. Believes the size of a file that was
- * synced when the store was last in order, and marks the others. A look at every file: 15 to 40 s for a
- * million.
+ * Rebuilds an empty index from the files before the store is used, in 15 to 40 s per million. Files newer than the last
+ * checkpoint are marked as unsynced.
  */
 export async function rebuildIndex(
   deps: { readonly layout: FsLayout; readonly index: BlobIndex; readonly log: Logger },
@@ -36,11 +34,11 @@ export async function rebuildIndex(
   for await (const digest of blobsOnDisk(layout, log)) {
     if (++seen % FILES_PER_TURN === 0) await nextTurn()
     const stat = lstatSync(layout.blob(digest))
-    // Something else in its place is found out when it is hashed.
+    // Anything but a regular file is detected when it is hashed.
     index.set(digest, {
       sizeBytes: stat.size,
       usedAtMs: options.useTimeMs(),
-      // The change time is that of its last rename or link: content and mode do not change after that.
+      // ctime is the time of the last rename or link; content and mode do not change after that.
       isSynced: stat.isFile() && (clean || stat.ctimeMs <= atWallMs),
       checkedAtMs: 0,
     })
@@ -67,7 +65,7 @@ async function digestsIn(directory: string, log: Logger): Promise<Digest[]> {
   return names.filter(isDigest)
 }
 
-/** Blobs whose files may have been cut short, until they are hashed. */
+/** Tracks blobs that a crash may have truncated, until they are rehashed. */
 export class Unverified {
   readonly #deps: UnverifiedDeps
   readonly #digests: Set<Digest>
@@ -86,12 +84,12 @@ export class Unverified {
     return this.#digests.has(digest)
   }
 
-  /** It was written anew. */
+  /** Stops tracking a blob that was rewritten. */
   forget(digest: Digest): void {
     this.#digests.delete(digest)
   }
 
-  /** Afterwards it is whole, or gone. */
+  /** Verifies a blob, and drops it if corrupt. */
   check(digest: Digest): Promise<void> {
     const running = this.#checking.get(digest)
     if (running !== undefined) return running
@@ -111,7 +109,7 @@ export class Unverified {
     const { index, checks, checkpoints } = this.#deps
     const record = index.find(digest)
     if (record !== undefined) await checks.checkAll([{ digest, size: record.sizeBytes }])
-    // Unless it was written anew meanwhile.
+    // Nothing to do if the blob was rewritten meanwhile.
     if (!this.#digests.delete(digest)) return
     if (index.find(digest) !== undefined) checkpoints.add(digest)
   }
@@ -123,10 +121,7 @@ export interface UnverifiedDeps {
   readonly checkpoints: Checkpoints
 }
 
-/**
- * Compares the directories with the index, while the store is in use: takes in whole files that the index
- * does not know, removes damaged ones, and forgets blobs without a file.
- */
+/** Indexes intact unindexed files, removes corrupt ones, and drops records without a file. The store stays usable. */
 export async function reconcile(
   deps: {
     readonly layout: FsLayout

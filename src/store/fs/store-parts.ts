@@ -1,6 +1,6 @@
 /**
- * What a file store consists of, opened in order and closed in order. Ready within moments whatever the
- * number of blobs: what an unclean stop left is looked at in the background.
+ * Opens and closes the blob store's components in order. Crash recovery runs in the background, so startup time does
+ * not depend on the number of blobs.
  */
 import { mkdirSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
@@ -35,15 +35,15 @@ import { Trash } from './trash.ts'
 export interface StoreDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** Without them all is done on the main thread. */
+  /** File worker threads; if absent, all work runs on the main thread. */
   readonly workers?: FileWorkers
-  /** Room on the disk of the store; asked every half minute and before a put is refused. */
+  /** Measures disk space. Called every 30 s, and before a write is refused. */
   readonly measureDisk?: () => Promise<DiskSpace>
 }
 
 export interface StoreOptions extends SpaceLimits {
   readonly directory: string
-  /** A blob used this lately is only removed for the disk's sake; an hour. */
+  /** Blobs used within this time are evicted only when the disk is low on space. Default: one hour. */
   readonly recentMs?: number | undefined
   readonly scrub?: { readonly roundMs?: number; readonly bytesPerSecondMin?: number } | undefined
 }
@@ -72,7 +72,7 @@ export async function openStoreParts(deps: StoreDeps, options: StoreOptions): Pr
   const layout = new FsLayout(options.directory)
   checkFormat(layout.directory)
   mkdirSync(layout.blobs, { recursive: true })
-  // From here on the store is ours alone.
+  // Opening the index locks the store.
   const { index, isNew } = await openBlobIndex({ log: deps.log }, { directory: layout.index })
   try {
     writeFormat(layout.directory)
@@ -88,8 +88,8 @@ export async function openStoreParts(deps: StoreDeps, options: StoreOptions): Pr
 }
 
 /**
- * Times of use go on where those of the last process ended and follow the monotonic clock: a wall clock that
- * jumps makes nothing look old, and one that was wrong once makes nothing look used for ever.
+ * Returns the clock for last-use times. It resumes from the previous process and is monotonic, so wall clock jumps
+ * cannot make blobs look old or permanently recent.
  */
 function timeOfUse(clock: Clock, lastUseMs: number): () => number {
   const beganAtMs = clock.nowMs()
@@ -115,7 +115,7 @@ async function assemble(
   const trash = new Trash({ log }, { directory: layout.trash })
   mkdirSync(layout.temporary, { recursive: true })
   for (const name of readdirSync(layout.temporary)) trash.take(join(layout.temporary, name))
-  // Copies of blobs that may be damaged themselves; made again when they are needed.
+  // After a crash, executable copies may be corrupt. Discard them; they are recreated on demand.
   const made = checkpoint.clean ? checkpoint.executables : undefined
   if (made === undefined) trash.take(layout.executables)
   const executables = new Executables({ layout, trash }, { stats: made ?? { count: 0, bytes: 0 } })

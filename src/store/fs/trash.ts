@@ -1,7 +1,4 @@
-/**
- * Where removed files wait until they are unlinked: a rename takes their name away at once, and the time
- * that the file system needs to free a big file is nobody's but the trash's.
- */
+/** Deletes files asynchronously: they are renamed into a trash directory at once, and unlinked in the background. */
 import { lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
 import { lstat, rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -17,7 +14,7 @@ export class Trash implements AsyncDisposable {
   #isClosed = false
   #emptying: Promise<void> | undefined
 
-  /** What an earlier process left there begins to go at once. */
+  /** Starts deleting any files left by an earlier process. */
   constructor(deps: { readonly log: Logger }, options: { readonly directory: string }) {
     this.#log = deps.log
     this.#directory = options.directory
@@ -27,9 +24,9 @@ export class Trash implements AsyncDisposable {
     this.#emptyInBackground()
   }
 
-  /** Takes a file or a whole directory; false when it is not there. */
+  /** Moves a file or directory to the trash. Returns false if it does not exist. */
   take(path: string): boolean {
-    // Most executable copies that are to go were never made, and an error of Node costs more than this look.
+    // Most executable copies never existed, and a stat is cheaper than an ENOENT error.
     if (lstatSync(path, { throwIfNoEntry: false }) === undefined) return false
     try {
       renameSync(path, join(this.#directory, String(++this.#sequence)))
@@ -41,13 +38,13 @@ export class Trash implements AsyncDisposable {
     return true
   }
 
-  /** Resolves when all that was taken before is gone from the disk. */
+  /** Resolves once everything trashed so far is deleted. */
   async empty(): Promise<void> {
     await this.#emptying
     await (this.#emptying ??= this.#empty())
   }
 
-  /** What is not yet gone; directories count as one. */
+  /** Returns the count and size of trashed entries, without descending into directories. */
   async stats(): Promise<StoreStats> {
     let [count, bytes] = [0, 0]
     for (const name of await namesIn(this.#directory)) {
@@ -64,11 +61,11 @@ export class Trash implements AsyncDisposable {
   #emptyInBackground(): void {
     if (this.#emptying !== undefined) return
     this.#emptying = this.#empty()
-    // What could not be removed stays, and goes with what is taken next or at the next start.
+    // Failed deletions are retried on the next `take` or at the next start.
     this.#emptying.catch((error: unknown) => this.#log.warn({ err: error }, 'trash not emptied'))
   }
 
-  /** One file after the other: removing never takes all threads. */
+  /** Deletes entries one at a time, so as not to fill the thread pool. */
   async #empty(): Promise<void> {
     try {
       for (let last = -1; !this.#isClosed && last !== this.#sequence;) {
@@ -83,7 +80,7 @@ export class Trash implements AsyncDisposable {
     }
   }
 
-  /** Does not wait for what is left: the next start removes it. */
+  /** Stops deleting; the next start removes the rest. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true
     await Promise.allSettled([this.#emptying])

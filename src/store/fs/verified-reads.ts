@@ -18,20 +18,20 @@ import { fill, openToRead, readSmall } from './file-reads.ts'
 import { FILE_TIME_SECONDS } from './file-writer.ts'
 import type { StoreParts } from './store-parts.ts'
 
-/** Up to this size a blob is read with calls that block: they are over before a thread has begun. */
+/** Blobs up to this size are read synchronously, which is faster than using a thread. */
 const SMALL_BYTES = 64 * 1024
-/** A streaming reader holds as much memory. */
+/** Blobs up to this size are verified in memory; streaming would use as much. */
 const IN_MEMORY_BYTES = 2 * PIECE_BYTES
 /** The first read of a larger blob could time out while it is hashed, so only its last bytes wait for the result. */
 const HASHED_FIRST_BYTES = 1024 ** 3
-/** Blobs whose checksums are kept, at 8 KiB for each GiB; the least recently read one is hashed again. */
+/** Size of the LRU cache of piece checksums, which take 8 KiB per GiB of blob. */
 const CHECKSUMMED_BLOBS_MAX = 10_000
 
 type Parts = Pick<StoreParts, 'clock' | 'layout' | 'files' | 'checks' | 'workers'>
 
 export class VerifiedReads {
   readonly #parts: Parts
-  /** Checksums follow from the digest, so they outlast the file. */
+  /** Checksums depend only on the digest, so they stay valid if the file is replaced. */
   readonly #checksums = new Map<Digest, Uint32Array>()
   readonly #hashing = new Map<Digest, Promise<CheckedFile | undefined>>()
 
@@ -39,7 +39,7 @@ export class VerifiedReads {
     this.#parts = parts
   }
 
-  /** Undefined if the blob is damaged, which drops it. */
+  /** Reads and verifies a blob. Drops a corrupt blob and returns undefined. */
   async read({ digest, size }: BlobRef): Promise<Uint8Array | undefined> {
     const { layout, files, checks } = this.#parts
     const path = layout.blob(digest)
@@ -94,7 +94,7 @@ export class VerifiedReads {
     return hashing
   }
 
-  /** Undefined if the blob is damaged, which drops it. */
+  /** Hashes a blob and caches its piece checksums. Drops a corrupt blob and returns undefined. */
   async #hash({ digest, size }: BlobRef): Promise<CheckedFile | undefined> {
     const { layout, workers, checks } = this.#parts
     const path = layout.blob(digest)

@@ -1,19 +1,19 @@
-/** Whether the file of a blob has the bytes that its name says: for recovery, the scrubber and complaints. */
+/** Verifies a blob's file against its digest, for recovery, scrubbing and corruption reports. */
 import { closeSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 import { readAt } from '../../io/fs/file-io.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { openToRead } from './file-reads.ts'
 
-/** The event loop hashes so many bytes at a time: a larger piece would keep everything else waiting. */
+/** Bytes hashed per event loop turn; more would block other work. */
 const BYTES_PER_TURN = 64 * 1024
 
 export type Verdict = 'whole' | 'damaged' | 'absent'
 
-/** Waits after so many bytes were read, or not. */
+/** Called after each read; may wait to limit the read rate. */
 export type Pace = (bytes: number) => Promise<void> | void
 
-/** What looks damaged is read twice: it may have been replaced meanwhile. */
+/** Hashes a file. Retries once on a mismatch, since the file may have been replaced during the read. */
 export async function verifyFile(
   path: string,
   digest: Digest,
@@ -34,10 +34,7 @@ export async function verifyFile(
   }
 }
 
-/**
- * Opens the file for each piece anew: one that is removed in the midst of a slow read takes no room any
- * more, and one that is replaced has another digest in the end.
- */
+/** Reopens the file for each piece, so a slow read does not keep a deleted file's disk space in use. */
 async function hashOf(path: string, pace: Pace): Promise<BlobRef | undefined> {
   const hasher = new Hasher()
   const buffer = Buffer.allocUnsafe(BYTES_PER_TURN)

@@ -1,11 +1,11 @@
-/** Blobs that nobody had a moment ago: not asked for again at once, and ever more seldom. Pure. */
+/** A negative cache, with exponential backoff, of blobs that no source had. Pure. */
 import { remember } from '../../base/oldest.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** How long a first "nobody has it" holds; doubled each time up to the longest. */
+/** Initial lifetime of an entry; doubles with each miss. */
 const ABSENT_MS = 5_000
 const ABSENT_MS_MAX = 60_000
-/** Beyond it the one that was asked for longest ago is forgotten. */
+/** Maximum number of entries; the oldest is evicted. */
 const ABSENCES_MAX = 100_000
 
 export class Absences {
