@@ -1,6 +1,4 @@
-/**
- * The desired state of a node, as the next message tells it.
- */
+/** Computes the desired state that the scheduler sends to each child node. */
 import { encoded, makeAction, type Action } from '../wire/jobs/action.ts'
 import { DEFAULT_LIMITS, VERIFY_MAX } from '../wire/jobs/derivation.ts'
 import { toolOf, type Environment } from '../wire/jobs/environment.ts'
@@ -27,7 +25,7 @@ import { fingerprintOfUserland } from './match/userlands.ts'
 import type { Parent } from './tree/parent.ts'
 import { programNameOf } from '../wire/jobs/tool-search.ts'
 
-/** Nodes to be avoided that a lease names. */
+/** Maximum number of nodes in a lease's `avoid` list. */
 const AVOID_MAX = 64
 
 interface Parts {
@@ -50,10 +48,10 @@ export class DesiredStates {
     this.#parts = parts
   }
 
-  /** As far as the facts behind it are synced. Marks the grants as sent in `seq`. */
+  /** Returns the node's desired state, based only on synced journal records. Marks the grants as sent in `seq`. */
   of(peerId: string, syncedSeq: number, seq: number): Desired | undefined {
     const node = this.#ledger.nodes.get(peerId)
-    // Two lives of this node must not grant under one epoch.
+    // Wait until the epoch is on disk, or a restarted process could grant leases under the same epoch.
     if (node === undefined || !node.connected || this.#ledger.state.epochSeq > syncedSeq)
       return undefined
     const grants: Grant[] = []
@@ -69,8 +67,8 @@ export class DesiredStates {
         limits.push({ attempt: attempt.id, limits: jobLimits })
         continue
       }
-      // The attempt may have been started below the node already, on behalf of an earlier process of the node or of
-      // this scheduler. It is not granted again before that is known.
+      // The attempt may have started in the node's subtree before the node or this scheduler restarted. Do not grant it
+      // again until that is known.
       if (attempt.boot !== node.boot || isOfEarlierLife(attempt)) continue
       attempt.sentSeq = seq
       const { action, actionBytes } = attempt.unsent ?? encoded(actionOf(attempt))
@@ -108,7 +106,7 @@ export class DesiredStates {
       const isHolder = attempt.node.peerId === node.peerId
       return (!isLive(attempt) || !isHolder) && attempt.factSeq <= syncedSeq
     }
-    // An unknown attempt has ended and was forgotten; the facts that say so must be synced as well.
+    // An unknown attempt has ended and been pruned. Act on that only once its journal records are synced.
     const isForgotten = state.forgottenSeq <= syncedSeq
     return {
       ackSeq: node.ackSeq,
@@ -137,13 +135,13 @@ export class DesiredStates {
     }
   }
 
-  /** Empty for an attempt from before a restart whose job has no waiter any more. */
+  /** Returns the required node features; empty for an attempt recovered at restart whose job has no waiters. */
   #featuresOf({ job, waitedIn }: Attempt): readonly string[] {
     if (waitedIn !== undefined) return waitedIn.features
     return job.waiters.size === 0 ? [] : this.#parts.queues.requirementOf(job).features
   }
 
-  /** The terms of a lease for a node that passes it on. */
+  /** Returns the scheduling terms that a relay needs to forward the lease. */
   #termsOf({ job, system, machine, waitedIn }: Attempt): Lease['terms'] {
     if (job.waiters.size === 0) return undefined
     const requirement = waitedIn ?? this.#parts.queues.requirementOf(job)
@@ -164,7 +162,7 @@ export class DesiredStates {
     }
   }
 
-  /** The classes that wait, for a node that answers for a subtree; undefined where it knows them. */
+  /** Returns the waiting job classes to send to a relay, or undefined if the relay is up to date. */
   #classesFor(node: NodeEntry, seq: number): Desired['classes'] {
     if (node.version.features?.includes(FEATURE_TREE) !== true) return undefined
     const { waitingClasses } = this.#parts
@@ -185,7 +183,7 @@ function actionOf({ userland, job, system, machine, kernel }: Attempt): Action {
 /** Builds in an image do not see the programs of the host. */
 const hasTools = ({ isolation }: Environment): boolean => isolation !== 'image'
 
-/** Limits are the largest of the waiters'. */
+/** Returns the most permissive limits among the steps that wait for the job. */
 export function limitsOf(job: Job): Limits {
   const { timeoutMs, maxSilentMs, maxLogBytes } = DEFAULT_LIMITS
   if (job.slot?.isRecalled === true)
@@ -222,7 +220,7 @@ function urlsOf(job: Job): string[] {
   return [...urls].slice(0, 16)
 }
 
-/** The most processors that the job can use; undefined if it has no waiter any more. */
+/** Returns the maximum number of CPUs that the job can use, or undefined if it has no waiters. */
 function cpusMaxOf({ job }: Attempt): number | undefined {
   return job.waiters.size === 0 ? undefined : cpuRangeOf(job).max
 }

@@ -1,6 +1,4 @@
-/**
- * Makes the parts of a scheduler from the ground up: each is given the parts below it that it uses, and calls no other.
- */
+/** Constructs the scheduler's components in dependency order and wires them together. */
 import { Ledger } from './state/ledger.ts'
 import { Drains } from './nodes/drains.ts'
 import { Ends } from './nodes/ends.ts'
@@ -81,20 +79,20 @@ import { SlotReports } from './work/slot-reports.ts'
 import { Recalls } from './plan/recalls.ts'
 
 export interface SchedulerOptions {
-  /** Peer id of the owner's own node. */
+  /** Peer id of the node that runs this scheduler. */
   readonly selfId: string
   readonly providersOf: ProvidersOf
-  /** This node may have a parent, whose leases it passes on. */
+  /** Whether this node may have a parent, whose leases it forwards. */
   readonly hasParents?: boolean
-  /** False for a node that no other node can dial: nothing runs below it. */
+  /** False if no other node can dial this node, so it has no children. */
   readonly takesChildren?: boolean
-  /** The share of the finished jobs that are built again on idle nodes and compared, from 0 to 1. */
+  /** Fraction of finished jobs, from 0 to 1, that are rebuilt on idle nodes and compared. */
   readonly auditShare?: number
-  /** Groups of users, and how fast their use is forgotten. */
+  /** Fair-share settings: user groups and the half-life of past usage. */
   readonly shares?: ShareOptions
 }
 
-// The result is what `scheduler.ts` and the views use; a type written by hand would only repeat the names.
+// All scheduler components, by name.
 export type Parts = ReturnType<typeof makeParts>
 
 export function makeParts(options: SchedulerOptions) {

@@ -1,7 +1,6 @@
 /**
- * What the waiting jobs of one class have in common: the nodes that could ever run them, and which of those are
- * connected. It is computed once per class and set of nodes, so that a list of ten thousand jobs costs no more than its
- * classes do.
+ * Caches, per job class, which nodes could run its jobs and which of those are online. Listing many jobs then costs one
+ * computation per class.
  */
 import { listSome } from '../../base/units.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -16,37 +15,37 @@ import type { WaitClass } from '../../wire/api/api.ts'
 type Misfit = ReturnType<typeof describeMisfit>
 
 export interface ClassView {
-  /** Nodes that match now, or may match when they are back, free or probed. */
+  /** Nodes that match now, or may match once they are online, free or probed. */
   readonly possible: readonly NodeEntry[]
   /** The possible nodes that are connected and ready. */
   readonly present: readonly NodeEntry[]
-  /** Nodes that build at all and are not there, whether they match or not. */
+  /** Number of workers that are offline or not ready, matching or not. */
   readonly awayCount: number
   readonly workerCount: number
-  /** Processors of all nodes that are there. */
+  /** Total CPUs of all ready workers. */
   readonly cpuCount: number
-  /** Undefined while some node may run it. */
+  /** The requirements that the closest node fails. Set only if `possible` is empty. */
   readonly misfit: Misfit | undefined
-  /** Why none of `possible` is there, where some would match. */
+  /** The wait reason if some nodes match but none is ready. */
   readonly absence: WaitReason | undefined
-  /** In a few words. */
+  /** Short summary of the node counts; see `briefOf`. */
   readonly brief: string
-  /** The text for a class whose present nodes are all busy. */
+  /** The message to show when all ready matching nodes are busy. */
   readonly busyText: string
 }
 
-/** Classes that are remembered at once; over it all are computed anew. */
+/** Maximum number of cached classes; the cache is cleared when full. */
 const CLASSES_MAX = 4_096
 
 export class ClassViews {
   readonly #ledger: Ledger
   readonly #profiles: Profiles
-  /** By key of the requirement: the nodes that may ever run it. */
+  /** The nodes that could ever satisfy each requirement, by requirement key. */
   readonly #possible = new Map<string, Pick<ClassView, 'possible' | 'misfit'>>()
   #version = -1
   readonly #views = new Map<string, ClassView>()
   #turn = -1
-  /** Classes that were judged so far: a measure of cost for tests. */
+  /** Number of classes evaluated so far. Tests use it to measure cost. */
   judgedCount = 0
 
   constructor(ledger: Ledger, profiles: Profiles) {
@@ -55,7 +54,7 @@ export class ClassViews {
   }
 
   of(requirement: Requirement): ClassView {
-    // Between two events nothing changes.
+    // The cache is valid until the next scheduler event.
     if (this.#turn !== this.#ledger.turn || this.#views.size >= CLASSES_MAX) {
       this.#turn = this.#ledger.turn
       this.#views.clear()
@@ -86,7 +85,7 @@ export class ClassViews {
     return view
   }
 
-  /** Judged anew only when some node has become another in what decides it. */
+  /** Returns the nodes that could ever satisfy the requirement. Cached until a node profile changes. */
   #possibleFor(requirement: Requirement): Pick<ClassView, 'possible' | 'misfit'> {
     const { nodes } = this.#ledger
     const profiles = this.#profiles
@@ -101,7 +100,7 @@ export class ClassViews {
     for (const node of nodes.values()) {
       if (!isWorker(node)) continue
       const seat = profiles.seatOf(node)
-      // The fit of the environments is known for the whole profile; the checks decide.
+      // Use the profile's cached result to rule nodes out before the full check.
       if (seat !== undefined && !profiles.fitOf(requirement, seat).isPossible) continue
       if (mayEverStart(requirement, node)) possible.push(node)
     }
@@ -113,13 +112,13 @@ export class ClassViews {
   }
 }
 
-/** Whether the node builds, or speaks for nodes that do. */
+/** Whether the node is a worker or a relay for workers. */
 export const isWorker = (node: NodeEntry): boolean =>
   node.environments.length > 0 || node.record.roles.includes('worker')
 
 export const isPresent = (node: NodeEntry): boolean => node.connected && node.state === 'ready'
 
-/** `1/35 building, 3/4 away could build this`. */
+/** Formats a summary such as `1/35 building, 3/4 offline could build this`. */
 function briefOf({
   possible,
   present,
@@ -133,7 +132,7 @@ function briefOf({
   return `${there}, ${possible.length - present.length}/${awayCount} offline could build this`
 }
 
-/** Of a subtree only the node that speaks for it is known here. */
+/** Describes why the nodes have no free capacity. A subtree is named by its relay. */
 function busyTextOf(present: readonly NodeEntry[]): string {
   const closed = present.flatMap(({ record, policy, bundle }) =>
     policy?.cpus === 0 && bundle === undefined ? [`${record.name}: ${policy.reason}`] : [],

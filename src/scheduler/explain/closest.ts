@@ -1,8 +1,8 @@
-/** Which requirements are worth a row, and which node lacks least. */
+/** Selects the requirements that `mesh why` shows, and finds the node closest to matching. */
 import type { Verdict, WhyGroup, WhyNode } from '../../wire/api/api.ts'
 import { lackOf } from './groups.ts'
 
-/** Requirements that no graph asks for and usual nodes meet are shown only if a node lacks them. */
+/** Whether the verdict is for an implicit requirement that the node meets. Such rows are hidden. */
 function isUsual({ requirement, want, ok, permanent }: Verdict): boolean {
   if (requirement.startsWith('tool ')) return ok
   switch (requirement) {
@@ -20,7 +20,7 @@ function isUsual({ requirement, want, ok, permanent }: Verdict): boolean {
   }
 }
 
-/** Names of the requirements that make a row, in their order; the state of the nodes comes last. */
+/** Returns the names of the requirements to show as rows, with `state` last. */
 export function shownRequirements(
   groups: readonly { readonly verdicts: readonly Verdict[] }[],
 ): string[] {
@@ -31,7 +31,10 @@ export function shownRequirements(
   return [...shown, 'state']
 }
 
-/** `arm-1 fails 1 of 4 (memory 32 GiB asked, 16 GiB total). This cannot change by waiting.`; undefined where a node lacks nothing for good. */
+/**
+ * Describes the closest node, e.g. `arm-1 fails 1 of 4 (memory 32 GiB asked, 16 GiB total)…`. Returns undefined if some
+ * node has no permanent mismatch.
+ */
 export function closestText(
   nodes: readonly WhyNode[],
   groups: readonly WhyGroup[],
@@ -57,7 +60,7 @@ export function closestText(
 const countOf = (groups: readonly WhyGroup[]): number =>
   groups.reduce((sum, { count }) => sum + count, 0)
 
-/** What waiting cannot change: `memory 32 GiB asked, 16 GiB total`. */
+/** Formats a permanent mismatch, e.g. `memory 32 GiB asked, 16 GiB total`. */
 function lackText(verdict: Verdict): string {
   const { requirement, want, have } = verdict
   const asked = want.replace(/^>= /, '')

@@ -1,8 +1,6 @@
 /**
- * When a waiting job is expected to start, from what was measured: when the attempts that run will have
- * ended, how long those take that go before it, and how many of its kind the nodes hold at once.
- *
- * A guess is never passed off as knowledge: with too few measured durations the answer is undefined.
+ * Estimates when a waiting job will start, from node capacity and the measured durations of running jobs and of jobs
+ * ahead in the queue. Gives no estimate if too few durations were measured.
  */
 
 interface Room {
@@ -16,15 +14,15 @@ export interface EtaNode {
   readonly speed: number
   readonly free: Room
   readonly capacity: Room
-  /** Attempts on the node, which free their room; `endsInMs` is undefined if nothing was learnt. */
+  /** Resources held by running attempts. `endsInMs` is undefined if there is no measurement. */
   readonly running: readonly (Room & { readonly endsInMs: number | undefined })[]
 }
 
-/** A job that goes before the asked one, on one of the same nodes. */
+/** A job ahead in the queue that competes for the same nodes. */
 export interface EtaJob {
-  /** On a machine of speed 1; undefined where nothing was learnt. */
+  /** Expected duration at speed 1; undefined if there is no measurement. */
   readonly durationMs: number | undefined
-  /** The share of the job's work that falls to these nodes, since it may run on others as well. */
+  /** Fraction of the job's work charged to these nodes, since it may also run elsewhere. */
   readonly share: number
 }
 
@@ -34,12 +32,12 @@ export interface EtaQuestion {
   readonly ahead: readonly EtaJob[]
 }
 
-/** Jobs ahead that are placed one by one; the work of those beyond is spread evenly. */
+/** Maximum number of queued jobs to simulate individually; the remaining work is spread evenly. */
 const PLACED_MAX = 10_000
-/** The share of the durations that must have been measured. */
+/** Minimum fraction of jobs that must have a measured duration. */
 const KNOWN_RATIO_MIN = 0.5
 
-/** Milliseconds from now; undefined where that is not known. O((places + jobs ahead) log places). */
+/** Returns the expected wait in milliseconds, or undefined if unknown. O((slots + jobs ahead) log slots). */
 export function expectedStart({ need, nodes, ahead }: EtaQuestion): number | undefined {
   const durations = [
     ...ahead.map(({ durationMs }) => durationMs),
@@ -63,7 +61,7 @@ export function expectedStart({ need, nodes, ahead }: EtaQuestion): number | und
   return Math.round(places.take().freeInMs + beyondMs / places.speed)
 }
 
-/** When each place for one such job on the node is free, the first one first. */
+/** Divides the node into slots of size `need` and returns the time until each is free, earliest first. */
 function placesOf(need: Room, node: EtaNode, usualMs: number): number[] {
   const inAll = countIn(node.capacity, need)
   const free = { ...node.free }
@@ -80,7 +78,7 @@ function placesOf(need: Room, node: EtaNode, usualMs: number): number[] {
   return times
 }
 
-/** How many such jobs the room holds. */
+/** Returns how many jobs of size `need` fit into the given resources. */
 function countIn(room: Room, need: Room): number {
   const counts = [Math.floor(room.cpus / Math.max(1, need.cpus))]
   if (need.memoryBytes > 0) counts.push(Math.floor(room.memoryBytes / need.memoryBytes))
@@ -97,7 +95,7 @@ interface Place {
   readonly speed: number
 }
 
-/** Places by when they are free: a binary heap. */
+/** A min-heap of execution slots, ordered by the time at which they become free. */
 class Places {
   readonly #heap: Place[] = []
   #speed = 0
@@ -105,7 +103,7 @@ class Places {
   get size(): number {
     return this.#heap.length
   }
-  /** The summed speed of all places. */
+  /** The summed speed of all slots. */
   get speed(): number {
     return Math.max(0.01, this.#speed)
   }
@@ -123,7 +121,7 @@ class Places {
     heap[at] = place
   }
 
-  /** Takes the place that is free first. The caller knows that there is one. */
+  /** Removes and returns the slot that is free first. The heap must not be empty. */
   take(): Place {
     const heap = this.#heap
     const [first] = heap

@@ -1,9 +1,8 @@
 /**
- * Why a step waits: the reason, and on request the whole matrix of nodes and requirements, the position in the queue,
- * the expected start, and what the user can do.
+ * Implements `mesh why`: a step's wait reason, the node/requirement matrix, queue position, expected start and
+ * suggested fixes.
  *
- * A pure query. The owner answers for the nodes that it sees itself. The driver asks nodes that speak for a subtree,
- * and adds their answers with `mergeWhy`.
+ * Read-only, and covers direct children only. The driver queries relays and adds their responses with `mergeWhy`.
  */
 import { plural } from '../../base/units.ts'
 import {
@@ -63,17 +62,17 @@ export class Explainer {
     this.#parts = parts
   }
 
-  /** The reason of a step that is not done and does not run; undefined for others. Cheap. */
+  /** Returns why the step is waiting, or undefined if it is running or finished. Cheap. */
   reasonOf(step: Step, nowMs: number): WaitReason | undefined {
     return this.#parts.reasons.of(step, nowMs)
   }
 
-  /** Requirement classes that were compared with all nodes so far: a measure of cost for tests. */
+  /** Number of job classes evaluated against all nodes so far. Tests use it to measure cost. */
   get judgedCount(): number {
     return this.#parts.views.judgedCount
   }
 
-  /** The requirement of the step's job, with the memory that it is known to need. */
+  /** Returns the requirement of the step's job, including its measured memory need. */
   requirementOf(step: Step): Requirement {
     const { job } = step
     const { queues } = this.#parts
@@ -82,7 +81,7 @@ export class Explainer {
       : queues.wishesOf([step])
   }
 
-  /** Every node that builds, and is seen from here, against the requirement. */
+  /** Evaluates the requirement against each directly attached worker. */
   rowsOf(requirement: Requirement, job: Job | undefined, nowMs: number): WhyNode[] {
     return this.#workers()
       .filter(({ bundle }) => bundle === undefined)
@@ -101,7 +100,7 @@ export class Explainer {
     })
   }
 
-  /** The answer for this node and its own nodes, when its parent asks about a job above. */
+  /** Returns this relay's response to a `why` query from its parent, covering its direct workers. */
   partOf(requirement: Requirement, by: string, { nowMs, wallMs }: Moment): WhyPart {
     const rows = this.rowsOf(requirement, undefined, nowMs)
     return {
@@ -114,22 +113,22 @@ export class Explainer {
     }
   }
 
-  /** The kinds of jobs that wait for nodes, with those that could build them. */
+  /** Returns the backlog of each job class that waits for capacity. */
   pressures(nowMs: number): Pressure[] {
     return pressuresOf(this.#ledger, this.#parts, nowMs)
   }
 
-  /** Children that are to be asked for the nodes below them: they speak for a subtree. */
+  /** Returns the children that are relays, which must be queried about their subtrees. */
   speakers(): NodeEntry[] {
     return this.#workers().filter(({ bundle }) => bundle !== undefined)
   }
 
-  /** The answer from what this node knows. `onlyNode` is a name or the beginning of a peer id. */
+  /** Explains the step's state from local data only. `onlyNode` is a node name or a peer id prefix. */
   why(step: Step, state: JobState, moment: Moment, onlyNode?: string): Why {
     const { nowMs, wallMs } = moment
     const reason = this.reasonOf(step, nowMs)
     const requirement = this.requirementOf(step)
-    // A direct job has the place of its build's next slot.
+    // A direct job has the queue position of its build's next slot.
     const [slot] = (step.job && this.#parts.sessions.demandOf.get(step.job)?.waiting) ?? []
     const isWaiting = step.job?.phase === 'waiting' && step.job.waiters.has(step)
     const job = isWaiting ? (slot ?? step.job) : step.job
@@ -179,7 +178,7 @@ export class Explainer {
     )
   }
 
-  /** The answer of `why`, with the parts that speakers of subtrees sent; `unknown` are the speakers that sent none. */
+  /** Merges the relays' responses into a result of `why`. `unknown` lists the relays that did not respond. */
   merge(
     why: Why,
     step: Step,
@@ -190,12 +189,12 @@ export class Explainer {
     },
   ): Why {
     const unknown = new Set(answers.unknown)
-    // A speaker that is not connected cannot be asked.
+    // An offline relay cannot be queried.
     for (const { connected, record } of this.speakers()) if (!connected) unknown.add(record.name)
     return mergeWhy(why, answers.parts, [...unknown], this.#completion(step, answers.onlyNode))
   }
 
-  /** The nodes that could take such jobs, and those of them that are there. */
+  /** Returns the nodes that could satisfy the requirement, and which of them are ready. */
   viewOf(requirement: Requirement): ClassView {
     return this.#parts.views.of(requirement)
   }
@@ -225,7 +224,7 @@ export class Explainer {
       : `${name} waits: ${reason.text}, expected start in about ${about(start.inMs)} (from ${start.sampleCount} durations${start.isByOthers ? ', also of other jobs' : ''})`
   }
 
-  /** Whether the step will lack a node once its present reason to wait is gone. */
+  /** Whether a blocked or held step will have no matching node once it is released. */
   #isHopelessLater(step: Step, reason: WaitReason): boolean {
     if (reason.class !== 'inputs' && reason.class !== 'held') return false
     if (this.#ledger.hasJustRestarted) return false
@@ -233,7 +232,7 @@ export class Explainer {
     return workerCount > 0 && possible.length === 0
   }
 
-  /** The summary of a step that does not wait. */
+  /** Returns the summary for a step that is not waiting. */
   #calmSummary(step: Step): string {
     const { name } = step.derivation
     switch (step.phase) {
@@ -276,7 +275,7 @@ export class Explainer {
   }
 }
 
-/** The step whose failure has reached this one. */
+/** Returns the name of the failed dependency that caused the step to be skipped. */
 function failedBelow(skipped: Step): string {
   let step: Step | undefined = skipped
   while (step?.phase === 'skipped')
@@ -286,21 +285,21 @@ function failedBelow(skipped: Step): string {
   return step?.derivation.name ?? 'something'
 }
 
-/** How many processors it has, where a person said how many. */
+/** Describes the attempt's CPU count if a user has overridden it. */
 function slotsText({ job }: Step, { allotted }: Attempt): string {
   const slots = job === undefined ? undefined : slotsOfSteps(job.waiters)
   if (slots === undefined) return ''
   return `, with ${allotted} of the ${plural(slots.cpus, 'CPU')} that ${slots.by} wants it to have`
 }
 
-/** How long the step has waited: for a node, or since it was submitted where it waits for something else. */
+/** Returns how long the step has been queued or, for a blocked step, the time since submission. */
 function waitedOf(step: Step, { nowMs, wallMs }: Moment): number {
   const { job, phase, request } = step
   if (phase === 'open' && job !== undefined) return Math.max(0, nowMs - waitingSinceOf(step, job))
   return phase === 'blocked' ? Math.max(0, wallMs - request.wire.submittedAtWall) : 0
 }
 
-/** Time alone will start it. */
+/** Whether the job will eventually start without intervention. */
 function mayStartByItself(reason: WaitReason | undefined): boolean {
   return ['busy', 'share', 'faster', 'reserved'].includes(reason?.class ?? '')
 }

@@ -1,4 +1,4 @@
-/** What the user of a waiting job can do: each with the place in the graph file or the command. */
+/** Suggests fixes for a waiting job, each with a graph file location or a command. */
 import { formatSize, listSome } from '../../base/units.ts'
 import type { Verdict, WaitClass, WhyGroup } from '../../wire/api/api.ts'
 import { ONLY_IMAGES, ONLY_VM } from '../match/match.ts'
@@ -6,18 +6,18 @@ import type { Step } from '../state/model.ts'
 
 export interface Fix {
   readonly text: string
-  /** `kernel.mesh.toml:11`, or a command; empty for none. */
+  /** A location such as `kernel.mesh.toml:11`, a command, or empty. */
   readonly how: string
 }
 
 export interface FixContext {
   readonly step: Step
   readonly class: WaitClass | null
-  /** Groups of all nodes. */
+  /** All nodes, grouped by the requirements that they pass and fail. */
   readonly groups: readonly WhyGroup[]
-  /** Nodes that match, and why they are not there. */
+  /** Matching nodes that are unavailable, with the reason. */
   readonly away: readonly { readonly name: string; readonly state: string; readonly note: string }[]
-  /** Others go before it. */
+  /** Whether other jobs are ahead in the queue. */
   readonly hasOthersAhead: boolean
 }
 
@@ -85,7 +85,7 @@ export function fixesOf(context: FixContext): Fix[] {
   }
 }
 
-/** The requirements whose change would make a node match, the fewest first. */
+/** Suggests the smallest set of requirement changes that would make some node match. */
 function unsatisfiableFixes({ step, groups }: FixContext): Fix[] {
   const fixes: Fix[] = []
   const lacking = groups
@@ -95,7 +95,7 @@ function unsatisfiableFixes({ step, groups }: FixContext): Fix[] {
   for (const verdicts of lacking)
     for (const { cross } of verdicts)
       if (cross !== undefined && step.derivation.hosts.length === 0) crossable.add(cross)
-  // A node of another system needs other inputs: that is a change of its own, not one value less.
+  // Skip nodes of another system: they need different inputs, so relaxing a requirement would not help.
   const alike = lacking.filter(
     (verdicts) => !verdicts.some(({ requirement }) => requirement === 'system'),
   )
@@ -126,7 +126,7 @@ function unsatisfiableFixes({ step, groups }: FixContext): Fix[] {
   return fixes
 }
 
-/** How the derivation may ask for no more than there is. */
+/** Suggests a fix for one failed requirement. `most` is the largest amount that a candidate node has. */
 function relaxed(step: Step, verdict: Verdict, most: number): Fix | undefined {
   const { requirement } = verdict
   switch (requirement) {
@@ -152,7 +152,7 @@ function relaxed(step: Step, verdict: Verdict, most: number): Fix | undefined {
           text: 'let a worker run virtual machines; it tells what it lacks:',
           how: 'mesh-node guess-env --vm',
         }
-      // Without its image it would be another job.
+      // Do not suggest dropping the image: that would change the job itself.
       if (verdict.want.includes('image')) return undefined
       if (verdict.have === ONLY_IMAGES)
         return {
@@ -164,7 +164,7 @@ function relaxed(step: Step, verdict: Verdict, most: number): Fix | undefined {
         how: placeOf(step, 'sealed'),
       }
     default:
-      // Only a certificate gives it.
+      // A node gets tags only from its certificate.
       if (requirement.startsWith('feature tag:')) {
         const tag = requirement.slice('feature tag:'.length)
         return tag.endsWith('+')
@@ -188,7 +188,7 @@ function relaxed(step: Step, verdict: Verdict, most: number): Fix | undefined {
   }
 }
 
-/** `file:line` of what asks for it, else of the derivation. */
+/** Returns the `file:line` of the given field, falling back to that of the derivation. */
 function placeOf(step: Step, what: keyof NonNullable<Step['derivation']['lines']>): string {
   const { where = '', lines } = step.derivation
   const file = where.replace(/:\d+:\d+$/, '')
@@ -198,7 +198,7 @@ function placeOf(step: Step, what: keyof NonNullable<Step['derivation']['lines']
 
 const ADD_MACHINE: Fix = { text: 'add a machine:', how: 'mesh token create' }
 
-/** `isFreeable`: a full node reports that some of its blobs may be removed. */
+/** Suggests fixes for unavailable nodes. `isFreeable` means that a full node has blobs that can be removed. */
 function awayFixes(names: (...states: readonly string[]) => string[], isFreeable: boolean): Fix[] {
   const full = names('full')
   const off = names('lost', 'sleeping', 'broken', 'waking')
@@ -228,7 +228,7 @@ const undrainFixes = (names: readonly string[]): Fix[] =>
 const releaseTarget = (step: Step): string =>
   step.hold === undefined ? step.request.wire.id : step.id
 
-/** The first input that itself waits, or failed to start: the reason is there. */
+/** Suggests running `mesh why` on the first unfinished dependency. */
 function inputFixes(step: Step): Fix[] {
   const open = step.dependencies.find(({ phase }) => phase === 'open' || phase === 'blocked')
   return open === undefined
@@ -236,6 +236,6 @@ function inputFixes(step: Step): Fix[] {
     : [{ text: `see what ${open.derivation.name} waits for`, how: `mesh why ${open.id}` }]
 }
 
-/** The fix as one line. */
+/** Formats the fix as one line. */
 export const fixText = ({ text, how }: Fix): string =>
   how === '' ? text : `${text.replace(/:$/, '')}: ${how}`

@@ -1,14 +1,14 @@
 /**
- * Nodes that are alike: of hundreds of nodes a person wants to see the few kinds of them. Two nodes are
- * alike when they pass and fail the same requirements, each for good or for now.
+ * Groups nodes for `mesh why`. Two nodes share a group if they have the same outcome (pass, temporary failure or
+ * permanent failure) for every requirement.
  */
 import { formatSize } from '../../base/units.ts'
 import { WHY_GROUPS_MAX, type Verdict, type WhyGroup, type WhyNode } from '../../wire/api/api.ts'
 
-/** Names that a group lists. */
+/** Maximum number of node names listed per group. */
 const NAMES_MAX = 5
 
-/** The groups that come closest to matching are first; beyond WHY_GROUPS_MAX the others share the last group. */
+/** Groups the nodes, closest match first. Groups beyond WHY_GROUPS_MAX are merged into the last one. */
 export function groupsOf(nodes: readonly WhyNode[]): WhyGroup[] {
   const kinds = new Map<string, WhyNode[]>()
   for (const node of nodes) {
@@ -32,14 +32,14 @@ export function groupsOf(nodes: readonly WhyNode[]): WhyGroup[] {
   }))
 }
 
-/** How far from matching: what time cannot change weighs more than anything that it can. */
+/** Scores how far a node is from matching. A permanent failure outweighs all temporary ones. */
 export function lackOf(verdicts: readonly Verdict[]): number {
   let lack = 0
   for (const { ok, permanent } of verdicts) if (!ok) lack += permanent ? 1_000 : 1
   return lack
 }
 
-/** Groups of several answers, those of equal kind together. */
+/** Combines groups from several responses that have the same title and outcomes. */
 export function mergeGroups(groups: readonly WhyGroup[]): WhyGroup[] {
   const kinds = new Map<string, WhyGroup>()
   for (const group of groups) {
@@ -72,13 +72,13 @@ const kindOf = ({ verdicts }: Judged): string =>
     .map(
       ({ requirement, ok, permanent, brief = '', cross = '' }) =>
         `${requirement} ${ok ? 'yes' : permanent ? 'NO' : 'no'} ${cross}${
-          // For a node that is away the kind of reason counts, not the duration.
+          // Group unavailable nodes by state, ignoring the duration.
           requirement === 'state' && !ok ? (brief.split(' ')[0] ?? '') : ''
         }`,
     )
     .join('\n')
 
-/** One column for all of them: amounts that differ become the largest of them, processors their sum. */
+/** Merges several nodes into one column: differing amounts become their maximum, and CPU counts are summed. */
 function mergeAll(kind: readonly Judged[]): Required<Pick<WhyGroup, 'cpus' | 'verdicts'>> {
   const cpus = { total: 0, busy: 0 }
   for (const one of kind) {
@@ -117,8 +117,8 @@ function mergedBrief(verdict: Verdict, briefs: readonly string[], total: number)
 }
 
 /**
- * Titles by what the nodes of a group have in common and no other group with several nodes has: the beginning of their
- * names, or their architecture. Otherwise the name of the first node.
+ * Titles each group by its common name prefix or architecture if that is unique among groups of several nodes, and
+ * otherwise by its first node.
  */
 function titlesOf(kinds: readonly (readonly WhyNode[])[]): string[] {
   const several = kinds.map((kind) => (kind.length > 1 ? kind : []))
@@ -134,7 +134,7 @@ function titlesOf(kinds: readonly (readonly WhyNode[])[]): string[] {
   })
 }
 
-/** The beginning that all names have, up to a mark or a number; undefined for less than two letters. */
+/** Returns the names' common prefix up to a separator or digit, or undefined if shorter than two characters. */
 function prefixOf(names: readonly string[]): string | undefined {
   let prefix = names[0] ?? ''
   for (const name of names) while (!name.startsWith(prefix)) prefix = prefix.slice(0, -1)
@@ -142,7 +142,7 @@ function prefixOf(names: readonly string[]): string | undefined {
   return cut.length >= 2 ? cut : undefined
 }
 
-/** The one architecture of a group: `x86_64`. */
+/** Returns the architecture that all nodes of the group share, if any, e.g. `x86_64`. */
 function systemOf(kind: readonly WhyNode[]): string | undefined {
   const systems = new Set(
     kind.map(

@@ -1,7 +1,4 @@
-/**
- * Merges the answer of the owner with those of the nodes that speak for a subtree. Nodes that did not answer are named
- * as unknown.
- */
+/** Merges the coordinator's `mesh why` result with the relays' responses, and lists relays that did not respond. */
 import { listSome } from '../../base/units.ts'
 import {
   WHY_NODES_MAX,
@@ -15,12 +12,12 @@ import { closestText, shownRequirements } from './closest.ts'
 import { fixesOf, fixText, type FixContext } from './fixes.ts'
 import { groupsOf, lackOf, mergeGroups } from './groups.ts'
 
-/** What the rest of the answer depends on besides the rows. */
+/** The context that `completeWhy` needs in addition to the node rows. */
 export interface Completion extends Pick<FixContext, 'step' | 'away'> {
   readonly onlyNode: string | undefined
 }
 
-/** The own rows of a subtree's speaker are left out of `why`: its part has them. */
+/** Adds the relays' `parts` to `why`. A relay's own row comes from its part and must not be in `why`. */
 export function mergeWhy(
   why: Why,
   parts: readonly WhyPart[],
@@ -49,9 +46,7 @@ export function mergeWhy(
   )
 }
 
-/**
- * A job that no node of the owner matches may match below another node. While a speaker is silent, that is not known.
- */
+/** Revises the wait reason using the relays' responses, since a matching node may exist in a subtree. */
 function judgedAnew(
   why: Why,
   parts: readonly WhyPart[],
@@ -88,7 +83,7 @@ const mayMatch = (verdicts: readonly Verdict[]): boolean =>
 const isThere = ({ verdicts }: WhyGroup): boolean =>
   mayMatch(verdicts) && verdicts.some(({ requirement, ok }) => requirement === 'state' && ok)
 
-/** Several answers of one subtree as one: those of a node's own children with its own. */
+/** Merges a relay's own response with those of its child relays. */
 export function mergeParts(
   own: WhyPart,
   below: readonly WhyPart[],
@@ -113,7 +108,7 @@ export function mergeParts(
 const sumOf = (parts: readonly WhyPart[]): number =>
   parts.reduce((sum, { count }) => sum + count, 0)
 
-/** Completes the answer from its rows: the requirements to show, the closest node, and what the user can do. */
+/** Fills in the fields derived from the node rows: requirements to show, closest node and suggested fixes. */
 export function completeWhy(why: Why, { step, away }: Completion): Why {
   const groups = why.groups ?? groupsOf(why.nodes)
   const canCross = step.derivation.hosts.length === 0
@@ -143,7 +138,7 @@ export function completeWhy(why: Why, { step, away }: Completion): Why {
   }
 }
 
-/** No node could build it, also once what it waits for is there. */
+/** Whether no node could run the step, even once it is unblocked. */
 function isHopeless({ class: reason, unknown }: Why, groups: readonly WhyGroup[]): boolean {
   if (reason === 'unsatisfiable' || reason === 'rebind') return true
   if (reason !== 'inputs' && reason !== 'held') return false

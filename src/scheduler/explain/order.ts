@@ -1,4 +1,4 @@
-/** Where waiting jobs stand in the order, and what the choice of nodes keeps them waiting for on purpose. */
+/** Computes queue positions, and explains why placement deliberately delays a job. */
 import { plural } from '../../base/units.ts'
 import { compareItems, type Aside, type Item, type JobClass } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -15,19 +15,18 @@ import { compareRank } from '../queue/rank.ts'
 import { about } from './words.ts'
 
 /**
- * A job's place among those that ask for the same of a node. They are of several classes where some of them avoid a node
- * that failed them.
+ * A job's position among jobs with the same requirement. These span several classes if some jobs avoid a node on which
+ * they failed.
  */
 export interface Place {
   readonly n: number
   readonly of: number
-  /** No other job of its own class goes before it. */
   readonly isFirstOfClass: boolean
-  /** A user who has had less, and whose jobs go first although their rank is lower. */
+  /** A user whose lower-ranked jobs go first because of fair share. */
   readonly outranking: string | undefined
 }
 
-/** The classes that ask for the same of a node, by what they ask for. */
+/** Job classes by requirement key, cached for one scheduler event. */
 interface Alike {
   readonly turn: number
   readonly byRequirement: ReadonlyMap<string, readonly JobClass[]>
@@ -39,7 +38,7 @@ interface Sorted {
   readonly atMs: number
 }
 
-/** Where more jobs than this ask for the same, positions may be as old as PLACES_OLD_MS. */
+/** Queue length above which cached positions may be up to PLACES_OLD_MS stale. */
 const LONG_QUEUE = 1_000
 const PLACES_OLD_MS = 1_000
 
@@ -55,7 +54,7 @@ interface Parts {
 export class Order {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Sorted classes, as of the last question. */
+  /** Cached queue positions for each class. */
   readonly #sorted = new WeakMap<JobClass, Sorted>()
   #alike: Alike | undefined
 
@@ -64,13 +63,16 @@ export class Order {
     this.#parts = parts
   }
 
-  /** Undefined for a job that is not queued. O(1) for all but the first job of a class between two events; O(n log n) for that. */
+  /**
+   * Returns the job's queue position, or undefined if it is not queued. The first call per class after an event is O(n
+   * log n), later calls O(1).
+   */
   placeOf(job: Job): Place | undefined {
     const item = this.#parts.queues.itemOf(job)
     return item === undefined ? undefined : this.#placesOf(item).get(item)
   }
 
-  /** The job of the class that starts last, and how many there are; undefined where none waits. */
+  /** Returns the last job of the class and the number of its jobs, or undefined if the class is empty. */
   lastOf(home: JobClass): { readonly job: Job; readonly count: number } | undefined {
     const [any] = home.all()
     if (any === undefined) return undefined
@@ -84,7 +86,7 @@ export class Order {
     return { job: last.job, count }
   }
 
-  /** Why the job waits although a node has room, or for a node of its own; undefined where it waits for room alone. */
+  /** Returns why the scheduler deliberately delays the job, or undefined if it only waits for capacity. */
   reasonOf(job: Job, nowMs: number): WaitReason | undefined {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return undefined
@@ -103,7 +105,7 @@ export class Order {
     return this.#claimReason(item)
   }
 
-  /** The free processors are kept for a running job. */
+  /** Returns a wait reason if a matching node's free CPUs are reserved for a running job. */
   #claimReason({ home: { requirement, cut, avoid } }: Item): WaitReason | undefined {
     for (const { node, cpus, attempt, claim } of this.#parts.allotments.keptFor()) {
       if (cut.has(node.peerId) || avoid.has(node.peerId) || !canStart(requirement, node)) continue
@@ -121,7 +123,7 @@ export class Order {
     return undefined
   }
 
-  /** When what it waits for on purpose is expected; undefined where it waits for its turn. */
+  /** Returns when the job's deliberate delay or reservation should end, or undefined if it has neither. */
   promisedAtMs(job: Job): number | undefined {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return undefined
@@ -131,7 +133,7 @@ export class Order {
     return this.#parts.reservations.of(item.home)?.atMs
   }
 
-  /** Jobs that go before this one on the nodes, in their order, each with the share of its work that falls to them. */
+  /** Returns the jobs ahead of `job` in queue order, each with the fraction of its work expected on `nodes`. */
   aheadOf(
     job: Job,
     nodes: ReadonlySet<NodeEntry>,
@@ -152,7 +154,7 @@ export class Order {
       .map(({ item: other, share }) => ({ job: other.job, share }))
   }
 
-  /** The share of the nodes that jobs of the class may run on which are among `nodes`. */
+  /** Returns the fraction of the class's ready matching nodes that are in `nodes`. */
   #shareOf({ requirement }: JobClass, nodes: ReadonlySet<NodeEntry>): number {
     const { present } = this.#parts.views.of(requirement)
     if (present.length === 0) return 0
@@ -194,7 +196,7 @@ export class Order {
       .toSorted((a, b) => compareItems(a, b, score))
     const begun = new Set<JobClass>()
     const places = new Map<Item, Place>()
-    // The item with the lowest rank among those of users who have had less.
+    // The lowest-ranked item among users with less recent usage.
     let last: Item | undefined
     let lastOfGroup: Item | undefined
     let groupScore = Number.NEGATIVE_INFINITY
@@ -229,7 +231,7 @@ export class Order {
   }
 }
 
-/** The item with the lower rank. */
+/** Returns the lower-ranked item. */
 function later(a: Item | undefined, b: Item | undefined): Item | undefined {
   if (a === undefined || b === undefined) return a ?? b
   return compareRank(a.rank, b.rank) > 0 ? a : b

@@ -1,18 +1,18 @@
 /**
- * Where a machine has fewer processors for builds than builds, those that started last are paused. Builds that have ended
- * wait while the store of their node is full.
+ * A node pauses its newest builds when it has more builds than available CPUs. Finished builds wait while the node's
+ * store is full.
  */
 import { runnerOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** Why the node has paused the build, where it has. */
+/** Returns why the node has paused the attempt, or undefined if it has not. */
 export function pauseReasonOf(
   { peerId, policy, attempts }: NodeEntry,
   attempt: Attempt,
 ): string | undefined {
   if (attempt.waitsFor !== undefined) return `it waits for ${attempt.waitsFor}`
   if (policy === undefined) return undefined
-  // Not those that it has passed on.
+  // Exclude attempts that the node forwarded to its children.
   const building = [...attempts].filter(
     (one) => one.state === 'building' && runnerOf(one).peerId === peerId,
   )

@@ -1,4 +1,4 @@
-/** How long the waiting jobs of each kind are expected to wait, and with which further machines they would wait less. */
+/** Estimates how long each job class will wait, and how much additional machines would help. */
 import type { Ends } from '../nodes/ends.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -9,7 +9,7 @@ import type { Order } from './order.ts'
 import type { Reasons } from './reason.ts'
 import { startOf } from './start.ts'
 
-/** Jobs that wait for other reasons start no sooner with more machines. */
+/** Wait reasons that additional machines could resolve. */
 const FOR_ROOM: ReadonlySet<WaitClass | undefined> = new Set<WaitClass>([
   'busy',
   'power',
@@ -20,24 +20,24 @@ const FOR_ROOM: ReadonlySet<WaitClass | undefined> = new Set<WaitClass>([
   'unsatisfiable',
 ])
 
-/** A node that will be there. */
+/** A node that is expected to be ready in `inMs`. */
 export interface Coming {
   readonly node: NodeEntry
   readonly inMs: number
 }
 
 export interface Pressure {
-  /** The last job of its kind, by the name of its derivation. */
+  /** Derivation name of the last job in the class. */
   readonly name: string
   readonly count: number
-  /** How long the last one has waited. */
+  /** How long the last job has waited. */
   readonly waitedMs: number
-  /** Processors that all of them need. */
+  /** Total CPUs that the waiting jobs need. */
   readonly cpus: number
-  /** Nodes that could build such jobs, whether they are there or not. */
+  /** Nodes that could run the jobs, online or not. */
   readonly possible: readonly NodeEntry[]
   readonly hasPresent: boolean
-  /** Until the last of them starts, with these machines besides; undefined where too little was learnt. */
+  /** Estimates the last job's wait if the `coming` nodes are added; undefined with too few measurements. */
   startMs(coming: readonly Coming[]): number | undefined
 }
 
@@ -49,7 +49,7 @@ interface Parts {
   readonly ends: Ends
 }
 
-/** The kinds of jobs that wait for nodes. O(n log n) in the waiting jobs, and as much for each call of `startMs`. */
+/** Returns the backlog of each class that waits for capacity. O(n log n) in waiting jobs, as is each `startMs` call. */
 export function pressuresOf(ledger: Ledger, parts: Parts, nowMs: number): Pressure[] {
   const { queues, order, reasons, views, ends } = parts
   const found: Pressure[] = []

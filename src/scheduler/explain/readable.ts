@@ -1,4 +1,4 @@
-/** What the views read of a scheduler. */
+/** The parts of the scheduler that API views read. */
 import type { Drains } from '../nodes/drains.ts'
 import type { NodeSlots } from '../nodes/node-slots.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
@@ -10,13 +10,13 @@ import type { Explainer } from './explainer.ts'
 
 export interface Readable {
   readonly state: State
-  /** By peer id. */
+  /** Nodes by peer id. */
   readonly nodes: ReadonlyMap<string, NodeEntry>
   readonly drains: Drains
   readonly quarantine: Quarantine
   readonly slots: NodeSlots
   readonly shares: Shares
   readonly explainer: Explainer
-  /** Copies of the requested outputs; undefined while one is not made. */
+  /** Returns the replica count of the requested outputs, or undefined until all are built. */
   replicasOf(request: Request): number | undefined
 }

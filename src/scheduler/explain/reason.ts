@@ -1,6 +1,6 @@
 /**
- * The one reason why a step waits, as a code and a sentence. Cheap: what hangs on the nodes is computed once
- * per class of jobs, so that lists may show it for each of ten thousand jobs.
+ * Determines the main reason why a step waits, as a code and a sentence. Node checks are cached per job class, so this
+ * is cheap enough for long job lists.
  */
 import { formatDuration, listSome, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
@@ -30,7 +30,7 @@ import type { Requirement } from '../state/requirement.ts'
 import { requirementOf, withoutBindings } from '../match/requirements.ts'
 import type { Sessions, Demand } from '../work/sessions.ts'
 
-/** Nodes of which obstacles are looked for one by one; with more of them some will do. */
+/** Maximum number of nodes to check for unreachable inputs. */
 const OBSTACLES_LOOKED_FOR_MAX = 64
 
 const UNBOUND: WaitReason = {
@@ -58,7 +58,7 @@ export class Reasons {
     this.#parts = parts
   }
 
-  /** The reason of a step that is not done and does not run; undefined for others. */
+  /** Returns why the step is waiting, or undefined if it is running or finished. */
   of(step: Step, nowMs: number): WaitReason | undefined {
     if (step.phase === 'blocked') return this.#blocked(step, nowMs)
     const { job } = step
@@ -93,7 +93,7 @@ export class Reasons {
     return { ...this.#ofClass(job, requirement, view, nowMs), brief: view.brief }
   }
 
-  /** A job whose build has no slot waits for the same reason as the first slot. */
+  /** Explains a direct job's wait. If its build has no slot yet, uses the first queued slot's reason. */
   #direct(job: Job, { fenced, serving, waiting }: Demand, nowMs: number): WaitReason | undefined {
     if (fenced.has(job))
       return {
@@ -134,14 +134,14 @@ export class Reasons {
     return { class: 'busy', text: `${view.busyText}: position ${n} of ${of} in the queue` }
   }
 
-  /** No present node can get the inputs. */
+  /** Returns a wait reason if no ready node can fetch the job's inputs. */
   #obstructed(
     job: Job,
     requirement: Requirement,
     present: readonly NodeEntry[],
     nowMs: number,
   ): WaitReason | undefined {
-    // Only what was found out of reach, or is nowhere, can keep a job from every node.
+    // A sample suffices: only an input that is missing or known to be unreachable blocks every node.
     const looked = present.slice(0, OBSTACLES_LOOKED_FOR_MAX)
     let first: Obstacle | undefined
     for (const node of looked) {
@@ -154,7 +154,7 @@ export class Reasons {
       : { class: first.kind, text: this.#obstacleText(first, present, nowMs) }
   }
 
-  /** What keeps the inputs of the job from the node. */
+  /** Returns why the node cannot fetch the job's inputs, or undefined if it can. */
   obstacleOf(job: Job, requirement: Requirement, node: NodeEntry): Obstacle | undefined {
     const environment = environmentFor(requirement, node)
     return environment === undefined
@@ -211,7 +211,7 @@ export class Reasons {
     }
   }
 
-  /** `running on ci-a, 2m of ~5m`, `waiting`, `not started`. */
+  /** Describes the step's progress: `running on ci-a, 2m of ~5m`, `waiting` or `not started`. */
   #whereabouts(step: Step, wallMs: number): string {
     const attempt = step.job?.attempts.find(isLive)
     if (attempt === undefined) return step.phase === 'open' ? 'waiting' : 'not started'
@@ -227,7 +227,7 @@ export class Reasons {
   }
 }
 
-/** `zlib.out`, or the derivation alone where several of its outputs are taken. */
+/** Returns a name such as `zlib.out`, or just the derivation name if several of its outputs are used. */
 function inputName({ derivation }: Step, dependency: Step): string {
   const outputs = new Set<string>()
   for (const input of inputsOf(derivation))
@@ -257,7 +257,7 @@ function retryReason(job: Job, nowMs: number): WaitReason {
   }
 }
 
-/** Undefined unless every present node refuses the job. */
+/** Returns a wait reason if every ready matching node has refused the job. */
 function refusalReason(
   { refusedBy }: Job,
   present: readonly NodeEntry[],

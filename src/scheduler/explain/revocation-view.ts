@@ -1,6 +1,4 @@
-/**
- * The work of a revoked node, in the form of the API. Pure.
- */
+/** API views of the work affected by revoking a node. */
 import {
   DISTRUSTED_JOBS_MAX,
   DISTRUSTED_REQUESTS_MAX,
@@ -13,8 +11,8 @@ import type { State } from '../state/state.ts'
 import { requestState } from './views.ts'
 
 /**
- * Requests with something that the node made from `sinceWall` on, or that was built from that: what is so now,
- * whether the node is revoked or not, and what was so when it was revoked.
+ * Returns the requests with results that the node built since `sinceWall`, or that depend on such results. Includes
+ * current results, even if the node is not revoked, and results already invalidated by its revocation.
  */
 export function distrustedBy(
   { requests }: Pick<State, 'requests'>,
@@ -56,7 +54,7 @@ export function distrustedBy(
   return { distrusted, more: found.length - distrusted.length }
 }
 
-/** Jobs that were taken back from the node when it was revoked. */
+/** Returns the jobs whose attempts on the node were aborted by its revocation. */
 export function restartedFrom(
   { attempts }: Pick<State, 'attempts'>,
   peerId: string,

@@ -1,6 +1,6 @@
 /**
- * The rows of the matrix of `mesh why`: one node against every requirement of a class, with the observed
- * values. Rows have the form of the API, since those of a subtree come from the node that speaks for it.
+ * Builds the rows of the `mesh why` matrix: one node checked against each requirement, with the observed values. Rows
+ * use the API schema because relays send them for their subtrees.
  */
 import { formatDuration, formatSize } from '../../base/units.ts'
 import type { Verdict as VerdictWire, WhyNode } from '../../wire/api/api.ts'
@@ -10,19 +10,19 @@ import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 
-/** Facts about a node that are not in its entry. */
+/** Inputs to `rowOf` that are not part of `NodeEntry`. */
 export interface RowContext {
   readonly nowMs: number
-  /** Why an input of the job has no way to the node. */
+  /** Why the node cannot fetch one of the job's inputs. */
   readonly obstacle?: string | undefined
 }
 
-/** The row of everything that a node looks like: also what it is busy with, which fails no requirement. */
+/** Name of the row that shows a node's state and load. */
 const STATE = 'state'
-/** Text of a cell. */
+/** Maximum length of a cell's text. */
 const BRIEF_MAX = 12
 
-/** The node against the requirement; with the job also what only that job has met there. */
+/** Checks the node against the requirement and, if `job` is given, against that job's history on the node. */
 export function rowOf(
   requirement: Requirement,
   node: NodeEntry,
@@ -51,7 +51,7 @@ export function rowOf(
 const isSystem = ({ requirement }: { readonly requirement: string }): boolean =>
   requirement === 'system'
 
-/** The name of the row and the text of the cell. */
+/** Returns the row label and cell text for a verdict. */
 function shownAs(
   verdict: Verdict,
   node: NodeEntry,
@@ -87,10 +87,7 @@ function shownAs(
   }
 }
 
-/**
- * The part of the node's system that differs from the wanted one: `x86_64` of another architecture, `darwin` of another
- * platform.
- */
+/** Returns the part of the node's system that differs from the required one, e.g. `x86_64` or `darwin`. */
 function systemBrief(want: string, have: string): string {
   const [first = '', ...others] = have.split(', ')
   const [arch, platform] = first.split('-')
@@ -104,7 +101,7 @@ function systemBrief(want: string, have: string): string {
   return `${differing ?? first}${others.length > 0 ? `+${others.length}` : ''}`
 }
 
-/** The total if waiting cannot change it, else the free amount. */
+/** Formats the node's total amount for a permanent mismatch, otherwise its free amount. */
 function amountBrief({ requirement, permanent }: Verdict, node: NodeEntry): string {
   const { capacity, allocated } = node
   if (requirement === 'cpus')
@@ -127,12 +124,12 @@ function amountOf({ requirement }: Verdict, { capacity }: NodeEntry): { total?: 
   }
 }
 
-/** With the reason, which the node or the owner has put into its note. */
+/** Returns the node's state, followed by its note if the state prevents scheduling. */
 function stateText({ ok, have }: Verdict, { state, note }: NodeEntry): string {
   return ok || note === '' || have !== state ? have : `${state}: ${note}`
 }
 
-/** `ready`, `busy 12/16`, `lost 4m`, `draining`, `off`; what keeps it from work comes first. */
+/** Formats the node's state for a cell, e.g. `ready`, `busy 12/16`, `lost 4m`, `draining` or `off`. */
 function stateBrief(verdict: Verdict, node: NodeEntry, { nowMs }: RowContext): string {
   switch (node.state) {
     case 'ready':
@@ -155,12 +152,12 @@ function stateBrief(verdict: Verdict, node: NodeEntry, { nowMs }: RowContext): s
   }
 }
 
-/** The largest unit alone: `4m`. */
+/** Formats a duration using only its largest unit, e.g. `4m`. */
 function shortDuration(ms: number): string {
   return /^\d+(?:\.\d)?[a-z]+/.exec(formatDuration(Math.max(0, ms)))?.[0] ?? '0s'
 }
 
-/** The system of the node, where only a block "when" for it is missing: another architecture of the same platform. */
+/** Returns the node's system if it differs only in architecture, so a `when` block would allow a cross build. */
 function crossOf(requirement: Requirement, node: NodeEntry): string | undefined {
   const platforms = new Set(requirement.hosts.map((host) => host.split('-')[1]))
   for (const { system, isolation } of node.environments) {

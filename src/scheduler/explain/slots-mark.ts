@@ -1,19 +1,16 @@
-/**
- * The author and time of an order for processors, in the form of the API. Pure.
- */
+/** Converts CPU count overrides to their API form. */
 import type { SlotsMark } from '../../wire/machines/slots.ts'
 import type { Moment } from '../state/events.ts'
 import type { Slots } from '../state/model.ts'
 import type { ActiveSlots } from '../nodes/node-slots.ts'
 
-/** A time as the API has it. */
 export const iso = (wallMs: number): string => new Date(wallMs).toISOString()
 
 export function slotsMark({ cpus, by, atWall }: Slots): SlotsMark {
   return { cpus, by, at: iso(atWall) }
 }
 
-/** With why, and until when. */
+/** Like `slotsMark`, but adds the reason and expiry time. */
 export function nodeSlotsMark(
   { cpus, by, atWall, reason, endMs }: ActiveSlots,
   { nowMs, wallMs }: Moment,

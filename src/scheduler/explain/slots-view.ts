@@ -1,6 +1,4 @@
-/**
- * Orders of people for processors, in the form of the API. Pure.
- */
+/** API view of the CPU count overrides that users have set on nodes and jobs. */
 import type { SlotsView } from '../../wire/machines/slots.ts'
 import type { Moment } from '../state/events.ts'
 import { isAhead, isLive } from '../state/model.ts'
@@ -11,10 +9,10 @@ import { nodesSelected } from './standing-view.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 import { jobState } from './views.ts'
 
-/** Jobs that are named, of the newest requests. */
+/** Maximum number of jobs listed, newest requests first. */
 const JOBS_NAMED_MAX = 1_000
 
-/** All orders, or those of one selector. O(nodes * orders + steps). */
+/** Lists all overrides, or only those for `selector`. O(nodes * overrides + steps). */
 export function slotsView(scheduler: Readable, moment: Moment, selector?: string): SlotsView {
   const orders = scheduler.slots
     .active()

@@ -1,6 +1,4 @@
-/**
- * The standing of nodes in the form of the API: what runs on them, drains and quarantines. Pure.
- */
+/** API views of node status: running jobs, drains and quarantines. */
 import type { DrainView, NodeView } from '../../wire/api/api.ts'
 import type { Moment } from '../state/events.ts'
 import { isLive, type Attempt } from '../state/model.ts'
@@ -10,9 +8,9 @@ import type { Readable } from './readable.ts'
 import { iso, nodeSlotsMark } from './slots-mark.ts'
 import { isSelected, readSelector } from '../match/selector.ts'
 
-/** Attempts that are named of one node. */
+/** Maximum number of attempts listed per node. */
 const RUNNING_NAMED_MAX = 20
-/** Nodes that are named of one selector. */
+/** Maximum number of nodes listed per selector. */
 const NODES_NAMED_MAX = 1_000
 
 export type StandingView = Pick<NodeView, 'speed' | 'running' | 'drain' | 'quarantine' | 'slots'>
@@ -70,7 +68,7 @@ export function drainView(scheduler: Readable, drain: ActiveDrain, moment: Momen
   }
 }
 
-/** The nodes seen from here that the selector names, as many of them as are told. */
+/** Returns up to NODES_NAMED_MAX directly attached nodes that match the selector. */
 export function nodesSelected({ nodes }: Readable, selector: string): NodeEntry[] {
   const terms = readSelector(selector)
   if (terms === undefined) return []
@@ -79,7 +77,7 @@ export function nodesSelected({ nodes }: Readable, selector: string): NodeEntry[
     .slice(0, NODES_NAMED_MAX)
 }
 
-/** The oldest first. */
+/** Returns the node's live attempts, oldest first. */
 function runningOn(node: NodeEntry): Attempt[] {
   return [...node.attempts]
     .flatMap((attempt) => [...(attempt.job.slot?.running ?? [attempt])])
@@ -87,7 +85,7 @@ function runningOn(node: NodeEntry): Attempt[] {
     .toSorted((a, b) => a.startedAtWall - b.startedAtWall)
 }
 
-/** Attempts that run there, those for this node's own parent too. */
+/** Counts the attempts running on the node, including those relayed for this scheduler's parent. */
 export function runningCountOf(node: NodeEntry): number {
   let count = 0
   for (const attempt of node.attempts)
@@ -96,7 +94,7 @@ export function runningCountOf(node: NodeEntry): number {
   return count
 }
 
-/** Slots without a reported job. Each may have started one since its worker's last report. */
+/** Counts slots with no reported job. Each may have started one since its worker's last report. */
 const silentSlotCountOf = ({ attempts }: NodeEntry): number =>
   [...attempts].filter((one) => isLive(one) && one.job.slot?.running.size === 0).length
 

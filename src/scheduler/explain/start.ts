@@ -1,4 +1,4 @@
-/** Where the numbers come from that tell when a waiting job will start. */
+/** Collects the scheduler data from which `expectedStart` estimates a job's start time. */
 import type { Ends } from '../nodes/ends.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { freeOf } from '../match/match.ts'
@@ -9,26 +9,26 @@ import { expectedStart, type EtaJob, type EtaNode } from './eta.ts'
 import type { Order } from './order.ts'
 import type { Requirement } from '../state/requirement.ts'
 
-/** With so many durations of any jobs what was never built is taken for what is usual. */
+/** Minimum number of measured durations before a never-built job is assumed to take the typical time. */
 const OTHERS_MIN = 8
-/** Nodes beyond these are left out: the answer is then a little late, never early. */
+/** Maximum number of nodes considered. Ignoring the rest can only make the estimate later. */
 const NODES_MAX = 10_000
 
 export interface Start {
-  /** Undefined where that is not known. */
+  /** Time until the expected start; undefined if unknown. */
   readonly inMs: number | undefined
-  /** Measured durations behind it. */
+  /** Number of measured durations that the estimate is based on. */
   readonly sampleCount: number
-  /** Some of the durations are of other jobs: a job that was never built is expected to take the usual time. */
+  /** Whether the estimate assumes the typical duration for a job that was never built. */
   readonly isByOthers: boolean
 }
 
 export interface StartQuestion {
   readonly job: Job
   readonly requirement: Requirement
-  /** Nodes that match and are there. */
+  /** Matching nodes that are ready. */
   readonly present: readonly NodeEntry[]
-  /** Those that will be there later. */
+  /** Matching nodes that will be ready in `inMs`. */
   readonly coming?: readonly { readonly node: NodeEntry; readonly inMs: number }[]
   readonly nowMs: number
 }
@@ -39,7 +39,7 @@ interface StartParts {
   readonly order: Order
 }
 
-/** When the job is expected to start on one of the nodes. */
+/** Estimates when the job will start on one of the given nodes. */
 export function startOf(
   { ledger, ends, order }: StartParts,
   { job, requirement, present, coming = [], nowMs }: StartQuestion,
@@ -84,7 +84,7 @@ export function startOf(
   return { inMs: expectedStart({ need, nodes, ahead }), ...samples.told }
 }
 
-/** The size of a subtree is not known here: its attempts for this owner and its offers are counted. */
+/** Returns the node's free and total resources. For a relay, infers them from its offers and our attempts on it. */
 function roomIn(node: NodeEntry, requirement: Requirement): Pick<EtaNode, 'free' | 'capacity'> {
   if (node.bundle === undefined) return { free: freeOf(node), capacity: node.capacity }
   const count =
@@ -96,10 +96,10 @@ function roomIn(node: NodeEntry, requirement: Requirement): Pick<EtaNode, 'free'
   return { free, capacity: { ...free, cpus } }
 }
 
-/** Counts the measured durations behind all that is asked for. */
+/** Looks up duration estimates and counts the measurements that they are based on. */
 class Samples {
   readonly #ledger: Ledger
-  /** By name of the derivation. */
+  /** Sample counts by derivation name. */
   readonly #counts = new Map<string, number>()
   #isByOthers = false
 
@@ -120,7 +120,7 @@ class Samples {
     return { sampleCount, isByOthers: this.#isByOthers }
   }
 
-  /** At speed 1; undefined where too little was learnt. */
+  /** Returns the job's expected duration at speed 1, or undefined with too few measurements. */
   durationOf(job: Job): number | undefined {
     const [step] = job.waiters.size > 0 ? job.waiters : job.shownBy
     if (step === undefined) return undefined

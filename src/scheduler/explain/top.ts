@@ -1,6 +1,4 @@
-/**
- * `mesh top`: nodes, the longest running attempts, why the other jobs wait, and the order of users. Pure.
- */
+/** Data for `mesh top`: nodes, longest-running attempts, wait reasons and the users' fair-share order. */
 import { formatSize } from '../../base/units.ts'
 import type { Top } from '../../wire/api/api.ts'
 import type { Moment } from '../state/events.ts'
@@ -26,7 +24,7 @@ const USERS_MAX = 20
 
 type Waiting = Top['waiting'][number]
 
-/** O(open jobs + nodes); the caller keeps it for a moment. */
+/** Takes O(open jobs + nodes), so the caller caches the result briefly. */
 export function topView(
   scheduler: Readable,
   moment: Moment,
@@ -57,7 +55,7 @@ export function topView(
   }
 }
 
-/** Nodes that need attention first, then the busiest. */
+/** Lists the nodes: those that are not ready first, then the busiest. */
 function nodesView(scheduler: Readable): Top['nodes'] {
   return [...scheduler.nodes.values()]
     .map((node) => ({
@@ -107,7 +105,7 @@ function runningView(
   }
 }
 
-/** Waiting jobs, counted by why they wait. The reason of one job stands for all that wait in the same place. */
+/** Counts waiting jobs by reason. The reason is computed once per queue. */
 class Waitings {
   readonly #scheduler: Readable
   readonly #moment: Moment
@@ -128,7 +126,7 @@ class Waitings {
     this.#count(this.#reasonOf(job), 1, waitedMs)
   }
 
-  /** With the steps that wait for others of their request, the commonest first. */
+  /** Returns the counts, largest first, including steps blocked on dependencies. */
   all(): Waiting[] {
     let unsettledCount = 0
     for (const request of this.#scheduler.state.requests.values())
@@ -165,7 +163,7 @@ class Waitings {
     const reason =
       step === undefined ? undefined : reasonOf(this.#scheduler, step, this.#moment.nowMs)
     if (reason === undefined) return { class: 'busy', text: 'about to start' }
-    // The position of one job says nothing of the others.
+    // The `busy` text contains one job's queue position, so it is replaced below.
     if (reason.class !== 'busy') return { class: reason.class, text: reason.text }
     return {
       class: 'busy',
@@ -189,7 +187,7 @@ class Waitings {
   }
 }
 
-/** `x86_64-linux, 4 cpus, 8 GiB memory, kvm`. */
+/** Formats a requirement, e.g. `x86_64-linux, 4 cpus, 8 GiB memory, kvm`. */
 function needsText({ hosts, cpusMin, memoryBytes, diskBytes, features }: Requirement): string {
   return [
     hosts.join(' or '),

@@ -1,6 +1,4 @@
-/**
- * Jobs, requests, nodes and reasons in the form of the API. Pure.
- */
+/** Converts jobs, requests, nodes and wait reasons to their API form. */
 import { environmentName } from '../../wire/jobs/environment.ts'
 import { ERRORS, EXIT, isErrorCode } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
@@ -41,7 +39,7 @@ import { iso, slotsMark } from './slots-mark.ts'
 import type { StandingView } from './standing-view.ts'
 import { readSteps } from '../state/archive.ts'
 
-/** Failures that the view of a request in parts lists. */
+/** Maximum number of failures listed for an open request. */
 const FAILURES_IN_PARTS_MAX = 20
 
 function attemptView(attempt: Attempt): AttemptView {
@@ -98,7 +96,7 @@ export function jobState(step: Step): JobState {
 const isRunning = ({ phase, job }: Step): boolean =>
   phase === 'open' && job?.attempts.some(isLive) === true
 
-/** A request waits until an attempt of it runs or has built something. */
+/** Returns the request's API state. It is `waiting` until one of its jobs is running or has been built. */
 export function requestState({ state, steps, inParts }: Request): RequestState {
   if (state !== 'active') return state
   if (inParts !== undefined) {
@@ -117,12 +115,12 @@ function heldView(hold: Hold | undefined): Pick<JobView, 'held'> {
     : { held: { by: hold.by, reason: hold.reason, at: iso(hold.atWall) } }
 }
 
-/** All attempts for the step, the oldest first. */
+/** Returns all attempts for the step, oldest first. */
 export function attemptsOf(step: Step): Attempt[] {
   return runsOf(step).flatMap((job) => job.attempts)
 }
 
-/** The builders of a step that several nodes are to build. */
+/** Returns the verification status of a step that several nodes must build. */
 function verifyView(step: Step): Pick<JobView, 'verify'> {
   const wanted = votesWantedBy(step)
   if (wanted <= 1 || step.job === undefined) return {}
@@ -142,7 +140,7 @@ function pauseView({ nodes }: Readable, { phase, job }: Step): Pick<JobView, 'pa
   return paused === undefined ? {} : { paused }
 }
 
-/** The stored log of an attempt that has ended; without an attempt, that of the result which the job has taken. */
+/** Returns the stored log of a finished attempt or, without an attempt, the log of the step's result. */
 export function logOf(step: Step, attempt: Attempt | undefined): BlobRef | undefined {
   if (attempt === undefined) return step.log
   const vote = attempt.job.votes.find((candidate) => candidate.attempt === attempt.id)
@@ -174,7 +172,7 @@ export function jobView(scheduler: Readable, step: Step, moment: Moment): JobVie
   }
 }
 
-/** The outputs of the derivations that were asked for, as far as they are known. */
+/** Returns the outputs of the requested derivations that have finished so far. */
 export function outputsOf(request: Request): RequestView['outputs'] {
   const { wire, steps, inParts } = request
   const outputs: Record<string, Record<string, Entry>> = {}
@@ -193,7 +191,7 @@ type Progress = Pick<
   'counts' | 'outputs' | 'serialMs' | 'ranLocally' | 'failures' | 'replicas' | 'isOpen' | 'why'
 >
 
-/** O(unfinished steps), so without outputs. */
+/** Returns the progress of an open request. Omits outputs to stay O(unfinished steps). */
 function progressInParts(
   scheduler: Readable,
   request: Request,
@@ -269,7 +267,10 @@ function progressOfWhole(scheduler: Readable, request: Request): Progress {
   return { counts, outputs: outputsOf(request), serialMs, ranLocally, failures, replicas }
 }
 
-/** `ownerName` is this node; the times are by its clock. The view of a request in parts has no outputs. */
+/**
+ * Returns the API view of a request, without outputs for an open request. `ownerName` is this node's name, and times
+ * use its clock.
+ */
 export function requestView(
   scheduler: Readable,
   request: Request,
@@ -314,13 +315,13 @@ export function requestView(
   }
 }
 
-/** The exit code of a finished request: of the failure that says most about the user's own code. */
+/** Returns a finished request's exit code. The lowest failure code wins, as it says most about the user's code. */
 function exitOf(request: Request): number {
   if (request.state === 'cancelled') return EXIT.cancelled
   if (request.state !== 'failed') return EXIT.ok
   const { inParts, steps } = request
   if ((inParts?.report?.counts.failed ?? 0) > 0) return EXIT.buildFailed
-  // Its client went silent.
+  // No job failed, so the request failed because its client timed out.
   if (inParts?.failed.size === 0) return EXIT.temporary
   const exits: number[] = []
   for (const step of inParts?.failed ?? steps.values()) {
@@ -353,7 +354,7 @@ export function nodeView(
     http: node.record.http,
     lastSeenAt: iso(node.lastSeenWall),
     note: node.note,
-    // One that is only remembered from before a restart has not said how fast it is.
+    // A node restored from the journal has not reported its speed yet.
     ...(node.boot === '' ? {} : { speed: Math.round(node.speed * 1000) / 1000 }),
     ...(node.policy === undefined ? {} : { policy: policyView(node.policy) }),
     ...(node.facts === undefined ? {} : { facts: [...node.facts] }),
@@ -362,7 +363,7 @@ export function nodeView(
   }
 }
 
-/** The answer from what this node knows; `onlyNode` is a name or the beginning of a peer id. */
+/** Explains the step's state from local data only. `onlyNode` is a node name or a peer id prefix. */
 export function whyView(
   scheduler: Readable,
   step: Step,
@@ -372,7 +373,7 @@ export function whyView(
   return scheduler.explainer.why(step, jobState(step), moment, onlyNode)
 }
 
-/** Busy processors, and jobs by state. */
+/** Counts nodes, CPUs, jobs and active requests. */
 export function totals(scheduler: Readable): {
   nodes: Record<NodeState, number>
   cpus: { total: number; busy: number }
@@ -405,7 +406,7 @@ export function totals(scheduler: Readable): {
   return { nodes, cpus, jobs, activeRequests: scheduler.state.active.size }
 }
 
-/** The reason of a step that is not done and does not run; undefined for all others. */
+/** Returns why the step is waiting, or undefined if it is running or finished. */
 export function reasonOf(scheduler: Readable, step: Step, nowMs: number): WaitReason | undefined {
   return scheduler.explainer.reasonOf(step, nowMs)
 }

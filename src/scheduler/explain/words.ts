@@ -1,7 +1,7 @@
-/** The turns of phrase that several answers of `mesh why` share. */
+/** Duration formatting for `mesh why`. */
 import { formatDuration } from '../../base/units.ts'
 
-/** A time that is only estimated: `40 s`, `6 m`, `2 h 10 m`. */
+/** Formats an estimated duration coarsely: `40 s`, `6 m`, `2 h 10 m`. */
 export function about(ms: number): string {
   const minutes = Math.round(ms / 60_000)
   if (ms < 55_000) return `${Math.max(1, Math.ceil(ms / 5_000) * 5)} s`
@@ -14,7 +14,7 @@ export function about(ms: number): string {
   return `${Math.round(minutes / (24 * 60))} days`
 }
 
-/** `2m of ~5m`, or `2m` where nothing was learnt. */
+/** Formats progress as `2m of ~5m`, or `2m` if there is no estimate. */
 export function progressText(elapsedMs: number, expectedMs: number | undefined): string {
   const elapsed = coarse(elapsedMs)
   return expectedMs === undefined ? elapsed : `${elapsed} of ~${coarse(expectedMs)}`

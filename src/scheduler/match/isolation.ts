@@ -1,12 +1,10 @@
-/**
- * Properties of environments beyond their userland: the strength of their isolation, and the machine that they run on.
- */
+/** Queries on an environment's isolation level, features and emulation. */
 import { Isolation, type Environment } from '../../wire/jobs/environment.ts'
 
-/** The feature of every environment that is not emulated, whatever the node reports. */
+/** A feature that every non-emulated environment has implicitly. */
 const NATIVE = 'native'
 
-/** Whether the machine only acts as if it were of that system, or runs its virtual machines without KVM. */
+/** Whether the environment emulates another system, or runs virtual machines without KVM. */
 export function isEmulated({
   machine,
   system,
@@ -15,7 +13,7 @@ export function isEmulated({
   return (machine !== undefined && machine !== system) || vm?.isAccelerated === false
 }
 
-/** The system of the machine itself. */
+/** Returns the system of the physical machine. */
 export function machineOf({ machine, system }: Pick<Environment, 'machine' | 'system'>): string {
   return machine ?? system
 }
@@ -32,7 +30,7 @@ export function isStronger(a: Environment, b: Environment): boolean {
   return strengthOf(a) > strengthOf(b)
 }
 
-/** The name of the strongest isolation among them; `none` where there is none. */
+/** Returns the name of the strongest isolation among the environments, or `none` for an empty list. */
 export function strongestOf(environments: readonly Environment[]): string {
   let strongest: Environment | undefined
   for (const environment of environments)

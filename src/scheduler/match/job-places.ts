@@ -1,7 +1,6 @@
 /**
- * Where a job may run: its systems, and at each of them whether it is built in an image. A derivation may have
- * an image for one system and the host's own tools for another, even for one machine and not for the next:
- * what it then needs of a node hangs on the environment that is looked at.
+ * Determines which systems a job may run on, and whether it uses an image on each. Image use can vary by system and by
+ * machine, so a job's needs depend on the environment being checked.
  */
 import { hostsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
 import type { Environment, KernelNeed } from '../../wire/jobs/environment.ts'
@@ -10,7 +9,7 @@ import type { JobPlace } from '../state/requirement.ts'
 
 /** The part of a requirement that says where the job may run. */
 export interface Placed {
-  /** `any` for what runs everywhere. */
+  /** Systems that the job can run on; `any` matches all. */
   readonly hosts: readonly string[]
   readonly sealed: boolean
   readonly places: readonly JobPlace[]
@@ -19,10 +18,10 @@ export interface Placed {
   readonly vm?: KernelNeed | undefined
 }
 
-/** No machine is of this system: what is for any machine is asked for with it. */
+/** A value that matches no machine-specific variant, used to look up the default image. */
 const ANY_MACHINE = ''
 
-/** Sorted; empty for a derivation that is never built in an image. */
+/** Returns the derivation's systems with their image use, sorted; empty if it never uses an image. */
 export function placesOf(
   derivation: Pick<Derivation, 'hosts' | 'system' | 'variants' | 'image'>,
 ): JobPlace[] {
@@ -44,7 +43,7 @@ function byName(a: JobPlace, b: JobPlace): number {
   return left === right ? 0 : (left ?? '') < (right ?? '') ? -1 : 1
 }
 
-/** Whether the job is built in an image there. Of a system that is none of its own: whether it ever is. */
+/** Whether the job uses an image in this environment. For an unsupported system: whether it uses one anywhere. */
 function needsImage({ places }: Placed, environment: Environment): boolean {
   if (places.length === 0) return false
   const fitting = places.filter(({ system }) => system === environment.system)
@@ -69,8 +68,8 @@ export function hasKernel({ vm: need }: Placed, { vm }: Environment): boolean {
 }
 
 /**
- * Whether its walls are what the job asks for: an image takes only jobs that name one, and those take nothing else. The
- * same holds for virtual machines, but a download runs no program, so a node that has nothing else may do it.
+ * Whether the environment has the isolation that the job requires. Image jobs and image environments match only each
+ * other. So do VM jobs and VM environments, except that a fetch, which runs no program, may use either.
  */
 export function hasWalls(placed: Placed, environment: Environment): boolean {
   if ((placed.vm === undefined) !== (environment.vm === undefined) && placed.isFetch !== true)
@@ -88,7 +87,7 @@ export function doesServe(placed: Placed, environment: Environment): boolean {
   )
 }
 
-/** The isolation that the job asks for in these environments, in words; undefined if any will do. */
+/** Describes the isolation that the job requires in these environments; undefined if any will do. */
 export function wallsWanted(
   placed: Placed,
   environments: readonly Environment[],

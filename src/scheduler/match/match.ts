@@ -14,9 +14,9 @@ import { sameUserland, lacksProgram } from './userlands.ts'
 import { programNameOf } from '../../wire/jobs/tool-search.ts'
 
 const NOT_PROBED = 'not probed yet'
-/** The walls of a node that runs the system in images alone. */
+/** The isolation shown for a node that supports the system only in images. */
 export const ONLY_IMAGES = 'only images'
-/** The walls of a node that takes no job outside of virtual machines. */
+/** The isolation shown for a node that runs jobs only in virtual machines. */
 export const ONLY_VM = 'only vm'
 
 /** The result of one check, with the observed value. */
@@ -25,14 +25,13 @@ export interface Verdict {
   readonly want: string
   readonly have: string
   readonly ok: boolean
-  /** Waiting cannot change it. */
+  /** Whether a failure of this check cannot be resolved by waiting. */
   readonly permanent: boolean
 }
 
 /**
- * The environment of the node that the job would run in. Of those that can run it, the order of preference is: one with
- * all features and programs that the job asks for, then one whose userland the job's requests may be built with, then a
- * native one, then the one with the strongest isolation.
+ * Chooses the node's environment for a job. Prefers, in order: having all required features and programs, a userland
+ * compatible with the job's requests, no emulation, and the strongest isolation.
  */
 export function environmentFor(
   requirement: Requirement,
@@ -65,7 +64,7 @@ function mayBind(requirement: Requirement, environment: Environment): boolean {
   return bound === undefined || sameUserland(bound, environment) !== false
 }
 
-/** The userland that a job has to be built with there; none where an image is its userland. */
+/** Returns the userland that the job is bound to in this environment; undefined for fetches and images. */
 function bindingFor(
   { isFetch, bindings }: Requirement,
   { isolation, system }: Environment,
@@ -74,8 +73,8 @@ function bindingFor(
 }
 
 /**
- * All checks of a job against a node, failing or not. The job can start there now if all are ok, and could some day if
- * no failing check is permanent. `obstacle` is why the node cannot get an input of the job.
+ * Runs all checks of a job against a node. The job can start now if all pass, and may start later if no failure is
+ * permanent. `obstacle` says why the node cannot fetch an input.
  */
 export function verdictsOf(
   requirement: Requirement,
@@ -96,7 +95,7 @@ export function verdictsOf(
   return verdicts
 }
 
-/** Whether `accepts` takes the result of each check. No text is made. */
+/** Whether `accepts` returns true for every check. Builds no message strings. */
 function passes(
   requirement: Requirement,
   node: NodeEntry,
@@ -175,7 +174,7 @@ function checkJob(node: NodeEntry, check: Check, job?: Job, obstacle?: string): 
 }
 
 function checkState(node: NodeEntry, check: Check): void {
-  // The last report of a node that has just reconnected is shown until its first message, but no job is granted by it.
+  // A reconnected node gets no leases until it has sent a fresh report.
   const isTold = !node.connected || node.ackSeq > 0
   check(
     'state',
@@ -191,7 +190,7 @@ function checkState(node: NodeEntry, check: Check): void {
   )
 }
 
-/** Takes the result of one check. Most callers only want to know whether it passed, so the texts are made on demand. */
+/** Receives the result of one check. The texts are lazy because most callers need only `ok`. */
 type Check = (
   requirement: string,
   ok: boolean,
@@ -202,7 +201,7 @@ type Check = (
 
 const yes = (): string => 'yes'
 
-/** Checks that depend on the environments alone, and are equal for all nodes that have them. */
+/** Runs the checks that depend only on a node's environments. */
 function checkEnvironments(
   requirement: Requirement,
   environments: readonly Environment[],
@@ -222,7 +221,7 @@ function checkEnvironments(
   const walls = wallsWanted(requirement, near)
   const fitting = near.filter((one) => hasWalls(requirement, one))
   const isWalled = fitting.length > 0
-  // Systems that a machine only emulates run in images: a job without one finds no place there, walls or not.
+  // Emulated systems run only in images, so even a job with no isolation requirement can fail this check.
   if (walls !== undefined || (!isWalled && near.length > 0))
     check(
       'isolation',
@@ -246,7 +245,7 @@ function checkEnvironments(
   if (environment !== undefined) checkUserland(requirement, environment, check)
 }
 
-/** What a node has in the place of the walls that the job asks for. */
+/** Describes the isolation that a node offers when it lacks the required one. */
 function wallsOf(
   requirement: Requirement,
   environments: readonly Environment[],
@@ -263,17 +262,16 @@ function wallsOf(
 }
 
 function checkUserland(requirement: Requirement, environment: Environment, check: Check): void {
-  // Nothing of the host takes part in what is built in an image.
+  // Builds in an image do not use the host's userland.
   if (environment.isolation === 'image') return
   const { tools, programs } = requirement
   for (const tool of programs.length === 0 ? tools : new Set([...tools, ...programs])) {
     const digest = programOf(environment, tool)
-    // A tool that no derivation declares may still be an input, or be found elsewhere in the sandbox: the build will
-    // show it.
+    // A missing undeclared tool is not an error: it may be an input, or be elsewhere in the sandbox.
     const isNeeded = programs.includes(tool)
     const isLacking = isNeeded && digest === null
     const ok = digest !== undefined && !isLacking
-    // A program with an alias is listed under its plain name too, which says nothing more once it is known.
+    // An aliased program is also listed under its plain name; skip that duplicate once it is probed.
     if (ok && !isNeeded && tools.some((other) => other !== tool && programNameOf(other) === tool))
       continue
     check(
@@ -308,10 +306,10 @@ function checkUserland(requirement: Requirement, environment: Environment, check
 
 interface Amount {
   readonly capacity: number
-  /** Policies aside. */
+  /** The machine's total, before policy limits. */
   readonly whole: number
   readonly free: number
-  /** Why `capacity` is less. */
+  /** Why `capacity` is less than `whole`. */
   readonly policy?: string | undefined
 }
 
@@ -330,7 +328,7 @@ function checkAmount(
   check(name, free >= want, permanent, () => `>= ${format(want)}`, have)
 }
 
-/** The total of a machine, of which its policy gives builds a part for now. A disabled node stays disabled. */
+/** Returns the machine's resources without temporary policy limits. `disabled` is treated as permanent. */
 function wholeOf({ capacity, policy }: NodeEntry): { cpus: number; memoryBytes: number } {
   if (policy === undefined || policy.name === 'disabled') return capacity
   return {
@@ -347,19 +345,19 @@ export function freeOf(node: NodeEntry): { cpus: number; memoryBytes: number; di
   }
 }
 
-/** The free room of the node for waiting jobs. */
+/** Returns the node's free capacity, excluding CPUs reserved for running jobs. */
 export function freeForWaiting(node: NodeEntry): ReturnType<typeof freeOf> {
   const free = freeOf(node)
   free.cpus -= node.keptCpus
   return free
 }
 
-/** Whether the job can start on the node now, its earlier failures there aside. */
+/** Whether the job can start on the node now, ignoring its earlier failures there. */
 export function canStart(requirement: Requirement, node: NodeEntry): boolean {
   return hasRoomNow(requirement, node) && suitsNow(requirement, node.environments)
 }
 
-/** The part of `canStart` that changes with each grant: the room and the state of the node. */
+/** Checks free capacity and node state: the part of `canStart` that changes with each grant. */
 export function hasRoomNow(requirement: Requirement, node: NodeEntry): boolean {
   if (node.state !== 'ready' || node.capacity.cpus - node.allocated.cpus < requirement.cpusMin)
     return false
@@ -372,7 +370,7 @@ export function hasRoomNow(requirement: Requirement, node: NodeEntry): boolean {
   return isPassed
 }
 
-/** The part of `canStart` that stays as it is until the node reports other environments. */
+/** Checks the environments: the part of `canStart` that can be cached until they change. */
 export function suitsNow(requirement: Requirement, environments: readonly Environment[]): boolean {
   let isPassed = true
   checkEnvironments(requirement, environments, (_name, ok) => {
@@ -381,18 +379,18 @@ export function suitsNow(requirement: Requirement, environments: readonly Enviro
   return isPassed
 }
 
-/** Whether the node matches now or may when it is back, free or probed. */
+/** Whether the node matches now, or may match once it is online, free or probed. */
 export function mayEverStart(requirement: Requirement, node: NodeEntry): boolean {
   return choicesOf(node).some((environments) =>
     passes(requirement, { ...node, environments }, (_name, ok, permanent) => ok || !permanent),
   )
 }
 
-/** How well environments match a requirement, whatever the room and state of the node. */
+/** How well a node's environments match a requirement, regardless of free capacity and state. */
 export interface Fit {
-  /** A node that has them may run it, some day. */
+  /** Whether no environment check fails permanently. */
   readonly isPossible: boolean
-  /** A node with them can run the job now. */
+  /** Whether all environment checks pass now. */
   readonly isNow: boolean
   /** The job would run in an emulated environment. */
   readonly isEmulated: boolean
@@ -416,13 +414,13 @@ export function fitOf(requirement: Requirement, node: NodeEntry): Fit {
   }
 }
 
-/** A node runs a job in the strongest of its environments that will do; what stands for many nodes has each of theirs for itself. */
+/** Returns the environment sets to check separately: one for a worker, and one per environment for a relay. */
 function choicesOf({ bundle, environments }: NodeEntry): readonly (readonly Environment[])[] {
   if (bundle === undefined || environments.length === 0) return [environments]
   return environments.map((environment) => [environment])
 }
 
-/** What the closest node lacks for good, with the observed values. To be called only if no node matches. */
+/** Describes the permanent mismatches of the closest node. Call only if no node matches. */
 export function describeMisfit(
   requirement: Requirement,
   nodes: readonly NodeEntry[],
@@ -431,7 +429,7 @@ export function describeMisfit(
   for (const node of nodes) {
     if (node.environments.length === 0) continue
     const failing = verdictsOf(requirement, node).filter(
-      // A node that is away can no longer report whether it has a program.
+      // An offline node cannot be probed, so treat its unprobed programs as missing.
       ({ ok, permanent, have, requirement: name }) =>
         !ok &&
         (permanent ||
@@ -463,7 +461,7 @@ function nobodyBuilds(nodes: readonly NodeEntry[]): string {
   return `no node of the mesh builds anything: ${why}`
 }
 
-/** Whether the job could start there now if `what` did not matter. */
+/** Whether the node passes every check except the one named `what`. */
 export function lacksNothingBut(
   what: string | undefined,
   requirement: Requirement,

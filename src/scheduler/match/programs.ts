@@ -1,10 +1,9 @@
 /**
- * Programs that a job should find on its node beyond those that its own derivation declares.
+ * Programs that a job's node should have beyond those that its derivation declares.
  *
- * A request is built with one userland for each system, and its first job selects that userland: so the node of the
- * first job should have the programs that all derivations of the request declare. And a node that has the job's builder
- * is better than one without it. Neither is required if no node has the programs: the job then runs anyway, and its
- * failure names the missing program.
+ * A request's first job fixes its userland for that system, so that job's node should have the programs of all the
+ * request's derivations. The node should also have the job's builder. Both are preferences: if no node qualifies, the
+ * job runs anyway and its failure names the missing program.
  */
 import { hostsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
 import { PROGRAMS_MAX } from '../../wire/work/work-messages.ts'
@@ -15,17 +14,17 @@ import { withPrograms } from './requirements.ts'
 import { builderOf, declaredOf, searchesOf, toolsOf } from './tools.ts'
 import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
 
-/** How many programs nodes are asked for without a waiting job. */
+/** Maximum number of programs that nodes probe for before a queued job needs them. */
 export const ASKED_MAX = 64
 
-/** Programs by system, of derivations that can be built for that system alone. */
+/** Declared programs by system, counting only derivations that support a single system. */
 type Declared = ReadonlyMap<string, readonly string[]>
 
 const known = new WeakMap<Request, Declared>()
 
 /**
- * Programs that derivations of the request declare and that they use from the host's userland of the system. None for a
- * request in parts, whose later derivations are not known.
+ * Returns the host programs that the request's derivations declare for `system`. Empty for an open request, whose later
+ * derivations are unknown.
  */
 export function programsOf(request: Request, system: string): readonly string[] {
   if (request.inParts !== undefined) return []
@@ -51,11 +50,11 @@ function declaredIn({ steps }: Request): Declared {
   return new Map([...declared].map(([system, programs]) => [system, [...programs].toSorted()]))
 }
 
-/** Whether the derivation is always built in an image: then it uses no program of the host. */
+/** Whether the derivation always runs in an image, and so uses no host programs. */
 const isBoxed = (derivation: Derivation): boolean =>
   placesOf(derivation).length > 0 && placesOf(derivation).every(({ image }) => image)
 
-/** Programs that jobs of the steps look for on their nodes; at most as many as nodes can be asked for at a time. */
+/** Returns up to `ASKED_MAX` host programs that the steps use. */
 export function soughtBy(steps: Iterable<Step>): readonly string[] {
   const programs = new Set<string>()
   for (const { derivation } of steps)
@@ -64,7 +63,7 @@ export function soughtBy(steps: Iterable<Step>): readonly string[] {
   return [...programs].slice(0, ASKED_MAX)
 }
 
-/** The searches in directories of their own that derivations of the steps name. */
+/** Returns the steps' tool lookups that use a custom PATH, without duplicates. */
 export function searchesIn(steps: Iterable<Step>): ToolSearch[] {
   const searches = new Map<string, ToolSearch>()
   for (const { derivation } of steps)
@@ -73,10 +72,7 @@ export function searchesIn(steps: Iterable<Step>): ToolSearch[] {
   return [...searches.values()]
 }
 
-/**
- * The requirement with the additional programs that the job should find, as far as `isPossible` says that some node has
- * them.
- */
+/** Adds the preferred programs to the requirement, provided `isPossible` says that some node has them. */
 export function withWished(
   requirement: Requirement,
   waiters: Iterable<Step>,

@@ -1,6 +1,6 @@
 /**
- * Requirements that were made last for single steps. Most derivations of a graph ask for the same, and to compare one
- * with an earlier one costs a tenth of making its requirement with the key.
+ * Caches recently computed requirements. Most derivations in a graph have the same requirement, and comparing costs a
+ * tenth as much as computing it.
  */
 import { sameLists } from '../../base/same-lists.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
@@ -8,10 +8,10 @@ import { bindingsOfStep, type Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { isEqualUserland } from './userlands.ts'
 
-/** Requirements that are remembered; of more the oldest is forgotten. */
+/** Maximum number of cached requirements; the oldest is evicted. */
 const RECENT_REQUIREMENTS_MAX = 8
 
-/** A requirement, and all of the derivation that it was made from. */
+/** A cached requirement and the derivation fields that it was computed from. */
 interface Recent extends Pick<
   Derivation,
   'builder' | 'system' | 'hosts' | 'sealed' | 'tools' | 'needs'
@@ -23,14 +23,14 @@ interface Recent extends Pick<
 
 export class RecentRequirements {
   readonly #make: (step: Step) => Requirement
-  /** The newest first. */
+  /** Cache entries, newest first. */
   readonly #all: Recent[] = []
 
   constructor(make: (step: Step) => Requirement) {
     this.#make = make
   }
 
-  /** The requirement of a job that only this step waits for. */
+  /** Returns the requirement of a job whose only waiter is `step`. */
   of(step: Step): Requirement {
     if (!isUsual(step)) return this.#make(step)
     const { derivation } = step
@@ -47,7 +47,7 @@ export class RecentRequirements {
   }
 }
 
-/** Whether the requirement of the step follows from the fields of `Recent` and from the bindings alone. */
+/** Whether the step's requirement is cacheable: it depends only on the fields of `Recent` and the userland bindings. */
 function isUsual({ derivation, slots, job }: Step): boolean {
   if (slots !== undefined || derivation.variants.length > 0 || derivation.vm !== undefined)
     return false
@@ -72,7 +72,7 @@ function asksTheSame(derivation: Derivation, recent: Recent): boolean {
   )
 }
 
-/** A fetch is bound to no userland, whatever its request is bound to. */
+/** Whether the requirement has exactly these userland bindings. Always true for a fetch, which ignores them. */
 function hasBindings(requirement: Requirement, bindings: Requirement['bindings']): boolean {
   if (requirement.isFetch) return true
   if (requirement.bindings.size !== bindings.size) return false

@@ -1,6 +1,4 @@
-/**
- * Requirements as messages between the levels of a tree have them, and the requirement of a lease.
- */
+/** Converts requirements to and from their wire form, and derives them from leases. */
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Lease, RequirementWire } from '../../wire/work/work-messages.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -9,7 +7,7 @@ import { programNameOf } from '../../wire/jobs/tool-search.ts'
 
 const names = new WeakMap<Requirement, string>()
 
-/** The name of a class in messages: equal for equal requirements at every level. */
+/** Returns the class id used in messages. Equal requirements have the same id on every node. */
 export function classOf(requirement: Requirement): string {
   const known = names.get(requirement)
   if (known !== undefined) return known
@@ -25,7 +23,7 @@ export function requirementToWire({
   programs: all,
   ...parts
 }: Requirement): RequirementWire {
-  // An older relay would take an alias for a missing program. The node that grants checks the environment of each offer.
+  // Omit aliases, which an older relay would treat as missing programs. The granting node checks each offer itself.
   const programs = all.filter((program) => programNameOf(program) === program)
   return {
     hosts: [...parts.hosts],
@@ -54,10 +52,10 @@ export function requirementFromWire({
   return makeRequirement({ ...parts, places, programs }, new Map(bindings))
 }
 
-/** A lease that waits at a node is looked at again whenever a job ends there. */
+/** Cache for `requirementOfLease`: a queued lease is rechecked whenever a job ends on the node. */
 const ofLeases = new WeakMap<Lease, Requirement>()
 
-/** The action names its environment: the machine that runs it must have exactly that. */
+/** Returns a requirement for exactly the environment that the lease's action specifies. */
 export function requirementOfLease(lease: Lease): Requirement {
   const known = ofLeases.get(lease)
   if (known !== undefined) return known
@@ -70,7 +68,7 @@ export function requirementOfLease(lease: Lease): Requirement {
     sealed: isolation !== 'host',
     features: terms?.features ?? [],
     tools: Object.keys(userland?.tools ?? {}).toSorted(),
-    // The chosen userland has these programs.
+    // The lease's userland already guarantees the required programs.
     programs: [],
     cpusMin: terms?.cpusMin ?? cpus,
     cpusMax: terms?.cpusMax ?? cpus,

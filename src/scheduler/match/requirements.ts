@@ -1,4 +1,4 @@
-/** Makes the requirement of a job out of what its waiters ask for. */
+/** Computes a job's requirement from the steps that wait for it. */
 import { remember } from '../../base/oldest.ts'
 import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
 import { hostsOf, BUILTIN_FETCH, VM_GUARD } from '../../wire/jobs/derivation.ts'
@@ -13,7 +13,7 @@ import { declaredOf, toolsOf } from './tools.ts'
 
 const recent = new RecentRequirements((step) => requirementOfAll([step]))
 
-/** The requirement of the job of `waiters`: resources are the largest that any of them asks for. */
+/** Returns the combined requirement of `waiters`, taking the maximum of each resource. */
 export function requirementOf(waiters: Iterable<Step>): Requirement {
   const steps = [...waiters]
   const only = steps.length === 1 ? steps[0] : undefined
@@ -62,12 +62,12 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   return makeRequirement(parts, bindings)
 }
 
-/** Amounts of memory that are remembered for one requirement; of more the oldest is forgotten. */
+/** Maximum number of cached memory variants per requirement; the oldest is evicted. */
 const AMOUNTS_MAX = 32
-/** Each requirement with other amounts of memory. The learnt memory of many jobs is rounded to a few amounts. */
+/** Cache for `withMemory`. Memory estimates are rounded, so there are few distinct amounts. */
 const byMemory = new WeakMap<Requirement, Map<number, Requirement>>()
 
-/** The same with so much memory. */
+/** Returns the requirement with `memoryBytes` replaced. */
 export function withMemory(requirement: Requirement, memoryBytes: number): Requirement {
   if (memoryBytes === requirement.memoryBytes) return requirement
   const known = byMemory.get(requirement)?.get(memoryBytes)
@@ -80,7 +80,7 @@ export function withMemory(requirement: Requirement, memoryBytes: number): Requi
   return made
 }
 
-/** The same requirement for nodes that also have these programs. */
+/** Returns the requirement with `programs` added. */
 export function withPrograms(requirement: Requirement, programs: readonly string[]): Requirement {
   if (requirement.isFetch || programs.every((program) => requirement.programs.includes(program)))
     return requirement
@@ -89,7 +89,7 @@ export function withPrograms(requirement: Requirement, programs: readonly string
   return makeRequirement({ ...parts, programs: [...all].toSorted() }, bindings)
 }
 
-/** The same for requests that are bound to no userland. */
+/** Returns the requirement without its userland bindings. */
 export function withoutBindings({
   bindings: _bindings,
   key: _key,
@@ -98,7 +98,7 @@ export function withoutBindings({
   return makeRequirement(parts, new Map())
 }
 
-/** With its key, which levels of a tree know it by: what older nodes have not heard of is left out where it says nothing. */
+/** Builds a requirement and its key. Empty newer fields are omitted so that older nodes compute the same key. */
 export function makeRequirement(
   parts: Omit<Requirement, 'bindings' | 'key'>,
   bindings: Requirement['bindings'],
@@ -113,7 +113,7 @@ export function makeRequirement(
   return { ...parts, bindings, key: JSON.stringify([named, sorted]) }
 }
 
-/** Builds that are compared all run on one kernel: that of the first. */
+/** Returns the VM kernel that the step needs. Verification builds all use the kernel of the first attempt. */
 function kernelFor({ derivation: { vm }, job }: Step): KernelNeed | undefined {
   if (vm === undefined) return undefined
   if (vm.kernel !== undefined) return 'brought'
@@ -123,7 +123,7 @@ function kernelFor({ derivation: { vm }, job }: Step): KernelNeed | undefined {
   return compared?.kernel ?? 'own'
 }
 
-/** Builds that are compared are all made for one system: that of the first. */
+/** Returns the systems that the step may run on. Verification builds all use the system of the first attempt. */
 function hostsFor({ derivation, job }: Step): readonly string[] {
   const system = job === undefined ? undefined : comparedFor(job)
   return system === undefined ? hostsOf(derivation) : [system]

@@ -1,12 +1,12 @@
 /**
- * Whether a node reports the environments that it had. It names them in each message, and what was worked out for them
- * holds as long as they are the same objects.
+ * Deep equality of environments. Nodes resend them in every report, and the scheduler keeps the old objects if nothing
+ * changed, because caches are keyed by object identity.
  */
 import { sameLists } from '../../base/same-lists.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import { isEqualUserland } from './userlands.ts'
 
-/** A comparison for each field: a field that is added to `Environment` does not compile without one. */
+/** One comparator per field, so adding a field to `Environment` without one is a compile error. */
 const FIELDS: Record<keyof Environment, (a: Environment, b: Environment) => boolean> = {
   system: (a, b) => a.system === b.system,
   machine: (a, b) => a.machine === b.machine,

@@ -1,11 +1,11 @@
-/** Which nodes an operator means: a name, a glob, a peer id, or what a node is and has. */
+/** Node selectors: match nodes by name, glob, peer id or attribute. */
 import { MeshError } from '../../base/errors.ts'
 import { matchesGlob } from '../../base/glob.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 const KEYS = ['name', 'peer', 'role', 'system', 'feature', 'label'] as const
 type Key = (typeof KEYS)[number]
-/** The beginning of all peer ids, by which they differ from names. */
+/** The prefix of all peer ids, which distinguishes them from node names. */
 const PEER_HEAD = '12D3KooW'
 
 /** A node is selected if all terms hold. */
@@ -14,7 +14,7 @@ export type Selector = readonly { readonly key: Key; readonly pattern: string }[
 /** The fields of a node that terms refer to. */
 type Selected = Pick<NodeEntry, 'peerId' | 'record' | 'environments'>
 
-/** Throws MESH0002 for what has no meaning. */
+/** Parses a selector. Throws MESH0002 for an invalid term. */
 export function parseSelector(text: string): Selector {
   return text.split(',').map((part) => {
     const term = termOf(part.trim())
@@ -25,7 +25,7 @@ export function parseSelector(text: string): Selector {
   })
 }
 
-/** Undefined for a selector with unknown keys, which a newer version may have written. */
+/** Parses a selector. Returns undefined for unknown keys, which a newer version may have written. */
 export function readSelector(text: string): Selector | undefined {
   const terms = text.split(',').map((part) => termOf(part.trim()))
   return terms.every((term) => term !== undefined) ? terms : undefined

@@ -1,4 +1,4 @@
-/** The programs of the host that a derivation names: its builder and `needs.tools`, each where its PATH finds it. */
+/** Lists the host programs that a derivation uses: its builder and `needs.tools`, resolved through its PATH. */
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { BASE_TOOLS } from '../../wire/jobs/environment.ts'
@@ -11,7 +11,7 @@ import {
   type ToolSearch,
 } from '../../wire/jobs/tool-search.ts'
 
-/** Older nodes accept no longer list in a requirement. */
+/** Maximum number of tools that older nodes accept in a requirement. */
 const TOOLS_MAX = 257
 const DEFAULT_DIRECTORIES = BUILD_PATH.split(':')
 /** The directories of the host that the sandbox mounts. */
@@ -20,7 +20,7 @@ const IN_BUILD = /^\/build(?:\/|$)/
 
 export type ToolUser = Pick<Derivation, 'builder' | 'tools' | 'env' | 'variants' | 'sealed'>
 
-/** Programs whose contents are part of the job's fingerprint, beyond BASE_TOOLS; sorted. */
+/** Returns the programs, besides BASE_TOOLS, whose contents are part of the job's fingerprint; sorted. */
 export function toolsOf(derivation: ToolUser): string[] {
   const builder = builderOf(derivation)
   const named = [...declaredOf(derivation), ...(builder === undefined ? [] : [builder])]
@@ -29,19 +29,19 @@ export function toolsOf(derivation: ToolUser): string[] {
   return [...tools].slice(0, TOOLS_MAX).toSorted()
 }
 
-/** The programs that the node must have, by name or alias; sorted. */
+/** Returns the names or aliases of the programs that the node must have, sorted. */
 export function declaredOf(derivation: ToolUser): string[] {
   const searches = declaredSearches(derivation)
   return [...new Set(searches.map(toolNameOf))].toSorted()
 }
 
-/** The builder by name or alias; undefined where it is no program of the host. */
+/** Returns the builder's name or alias, or undefined if it is not a host program. */
 export function builderOf(derivation: ToolUser): string | undefined {
   const search = builderSearch(derivation)
   return search && toolNameOf(search)
 }
 
-/** The searches behind the aliases of the derivation. */
+/** Returns the derivation's tool lookups that use a custom PATH and therefore have an alias. */
 export function searchesOf(derivation: ToolUser): ToolSearch[] {
   const builder = builderSearch(derivation)
   return [...declaredSearches(derivation), ...(builder ? [builder] : [])].filter(hasAlias)
@@ -65,7 +65,7 @@ function builderSearch(derivation: ToolUser): ToolSearch | undefined {
   return isOfHost(directory, derivation) && hasAlias(search) ? search : undefined
 }
 
-/** The directories of the host in the PATH of the derivation and of its variants. */
+/** Returns the host directories in the PATH of the derivation and its variants. */
 function pathOf(derivation: ToolUser): string {
   const paths = [...derivation.variants, derivation].flatMap(({ env }) => env['PATH'] ?? [])
   const own = paths.flatMap((path) => path.split(':')).filter((one) => isOfHost(one, derivation))

@@ -1,4 +1,4 @@
-/** Userlands of nodes: whether two may be mixed, whether a node has one, and how it is part of an action. */
+/** Compares, merges and fingerprints userlands. */
 import {
   userlandFor,
   fingerprintOf,
@@ -21,7 +21,7 @@ export function mergeUserlands(a: Userland | undefined, b: Userland): Userland {
   return { base: b.base, tools: Object.fromEntries(tools) }
 }
 
-/** Whether two steps of one key may wait for one run: the userlands that their requests are bound to may be mixed. */
+/** Whether two steps with the same key can share a job, i.e. their requests are bound to compatible userlands. */
 export function mayShareRun(a: Step, b: Step): boolean {
   if (a.derivation.builder === BUILTIN_FETCH) return true
   for (const [system, userland] of bindingsOfStep(a))
@@ -52,8 +52,8 @@ export function mayHavePrograms(
 }
 
 /**
- * Whether waiting for the node makes sense. A node that is away cannot report whether it has programs that it was not
- * asked for before, and a node that is full until a person makes room accepts no jobs.
+ * Whether the node is worth waiting for. False if it is offline and was never probed for the programs, or if its disk
+ * stays full until an operator frees space.
  */
 export function mayServe(node: NodeEntry, { programs }: Requirement): boolean {
   if (node.isStuck) return false
@@ -72,7 +72,7 @@ function hasOrTells(
   })
 }
 
-/** The environments of the node for this system that use the node's own programs, not those of an image. */
+/** Returns the node's non-image environments for `system`. */
 const hostsFrom = ({ environments }: NodeEntry, system: string): readonly Environment[] =>
   environments.filter((one) => one.system === system && one.isolation !== 'image')
 
@@ -81,7 +81,7 @@ export const lacksProgram = (
   environment: Pick<Environment, 'tools'>,
 ): boolean => programs.some((program) => programOf(environment, program) === null)
 
-/** Whether all of `want` is the same in `have`; undefined while `have` has not told it all. */
+/** Whether `have` matches the base and all tools of `want`; undefined if some tool is not probed yet. */
 export function sameUserland(want: Userland, have: Userland): boolean | undefined {
   if (want.base !== have.base) return false
   let isKnown = true
@@ -93,23 +93,23 @@ export function sameUserland(want: Userland, have: Userland): boolean | undefine
   return isKnown ? true : undefined
 }
 
-/** Whether the two name the same programs, with the same contents. */
+/** Whether both userlands have the same base and the same tool digests. */
 export function isEqualUserland(a: Userland, b: Userland): boolean {
   return sameUserland(a, b) === true && sameUserland(b, a) === true
 }
 
-/** Whether a result made with `userland` may be mixed into a request bound to `bound`. */
+/** Whether a request bound to `bound` can use a result built with `userland`. */
 export function fitsBinding(userland: Userland | null, bound: Userland | undefined): boolean {
   if (userland === null || bound === undefined) return true
   return sameUserland(userland, bound) !== false
 }
 
-/** Whether something made with `userland` for `system` may be mixed into the step's request. */
+/** Whether the step's request can use a result built with `userland` for `system`. */
 export function fitsStep(userland: Userland | null, system: string, step: Step): boolean {
   return fitsBinding(userland, bindingsOfStep(step).get(system))
 }
 
-/** The userland that a job's fingerprint and its requests' binding are made from; null for fetches, and in an image, which the job names itself. */
+/** Returns the userland that the job uses in the environment; null for fetches and image builds. */
 export function userlandOfJob(requirement: Requirement, environment: Environment): Userland | null {
   if (requirement.isFetch || environment.isolation === 'image') return null
   return (
@@ -120,7 +120,7 @@ export function userlandOfJob(requirement: Requirement, environment: Environment
 /** The fingerprint of fetches, which depend on no userland. */
 const FETCH_FINGERPRINT = sha256('mesh builtin:fetch v1')
 
-/** The fingerprint of the userland, as it is part of the action. */
+/** Returns the userland fingerprint that goes into the action. */
 export function fingerprintFor(
   isFetch: boolean,
   environment: Parameters<typeof fingerprintOf>[0],
@@ -129,7 +129,6 @@ export function fingerprintFor(
   return (isFetch ? undefined : fingerprintOf(environment, tools)) ?? FETCH_FINGERPRINT
 }
 
-/** The fingerprint of the userland of an attempt or a result. */
 export function fingerprintOfUserland(system: string, userland: Userland | null): Digest {
   if (userland === null) return FETCH_FINGERPRINT
   return fingerprintFor(false, { system, ...userland }, Object.keys(userland.tools).toSorted())

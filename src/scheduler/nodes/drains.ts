@@ -1,9 +1,9 @@
 /**
- * Drains: nodes that an operator has told to take no new jobs.
+ * Drains stop nodes from accepting new jobs.
  *
- * A drain is durable here and goes down the tree. Each level applies it to its own nodes, so a node that connects later
- * is drained as well. Jobs that a node has not begun are taken back at once. What it runs may end, but not after the
- * deadline. A job that is taken back runs elsewhere, and that counts as no failure.
+ * A drain is journaled and sent down the tree. Each scheduler applies it to its children, including those that connect
+ * later. Unstarted jobs are preempted at once, running jobs at the deadline. A preempted job is rescheduled and does
+ * not count as failed.
  */
 import { derivedId } from '../../base/random.ts'
 import type { DrainOrder } from '../../wire/api/api.ts'
@@ -20,33 +20,30 @@ import {
 } from './standing-orders.ts'
 import type { NodeOrder } from '../state/node-facts.ts'
 
-/** A drain that is in force; at its end what still runs is taken back. */
+/** A drain in effect. Jobs still running at its deadline are preempted. */
 export type ActiveDrain = ActiveOrder
 
 export class Drains {
   readonly #ledger: Ledger
   readonly #orders = new StandingOrders<NodeOrder>()
-  /** The drain of each node, until the drains, its record or its environments change. */
+  /** Cached drain for each node; valid until the drains or the node's record or environments change. */
   #found = new WeakMap<
     NodeEntry,
     { readonly of: readonly unknown[]; readonly drain?: StandingOrder }
   >()
-  /** The first deadline that is still to come; infinity for none. */
+  /** The next drain deadline, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
   }
 
-  /** The drains of this owner, the oldest first, then those of its parent. */
+  /** Returns this coordinator's drains, oldest first, followed by those inherited from its parent. */
   active(): readonly ActiveDrain[] {
     return this.#orders.all()
   }
 
-  /**
-   * To be called after the replay. Deadlines go by the wall clock, so one may have passed while the program did not
-   * run.
-   */
+  /** Restores drains after journal replay. Deadlines use the wall clock and may have passed during downtime. */
   recover(): void {
     this.#rebuild()
   }
@@ -69,13 +66,13 @@ export class Drains {
     this.#renew()
   }
 
-  /** Those of the parent as well: whoever asks here does so because the parent is not reached. */
+  /** Ends the selector's drain, even if inherited: users undrain here only when the parent is unreachable. */
   undrain(selector: string): void {
     const wasInherited = this.#orders.endInherited(selector)
     if (this.#endOwn(selector) || wasInherited) this.#renew()
   }
 
-  /** From now on the parent alone says what holds for the selector. */
+  /** Drops local changes for the selector, so that only the parent's drain applies. */
   yield(selector: string): void {
     this.#orders.restoreInherited(selector)
     this.#endOwn(selector)
@@ -97,7 +94,7 @@ export class Drains {
     this.#apply()
   }
 
-  /** Replaces the drains that the parent named before. */
+  /** Replaces the drains inherited from the parent. */
   setInherited(drains: readonly DrainWire[]): void {
     const told = drains.map(({ leftMs, ...order }) => ({ order, leftMs }))
     if (!this.#orders.setInherited(told, this.#ledger.moment.nowMs)) return
@@ -105,9 +102,9 @@ export class Drains {
     this.#apply()
   }
 
-  /** The drain that holds for the node; of several the one that ends first. */
+  /** Returns the drain with the earliest deadline among those that select the node. */
   of(node: NodeEntry): ActiveDrain | undefined {
-    // A subtree is drained by the node at its head, one node after the other.
+    // A relay is not drained as a whole; it applies drains to its own children.
     if (node.bundle !== undefined) return undefined
     const { own, inherited } = this.#orders
     if (own.length === 0 && inherited.length === 0) return undefined
@@ -124,12 +121,12 @@ export class Drains {
     return drain
   }
 
-  /** Whether a drain of this owner holds for the node; the nodes above do not know it. */
+  /** Whether a local drain, unknown to this node's ancestors, selects the node. */
   isOwn(node: NodeEntry): boolean {
     return this.#orders.own.some(({ terms }) => terms !== undefined && isSelected(terms, node))
   }
 
-  /** The durable drains that the node is told: its own, or all of them if it speaks for a subtree. */
+  /** Returns the synced drains to send to a node: the one that applies to it, or all of them for a relay. */
   toldTo(node: NodeEntry, syncedSeq: number): DrainWire[] {
     const orders = this.#orders.all()
     if (orders.length === 0) return []
@@ -171,7 +168,7 @@ export class Drains {
     )
   }
 
-  /** Marks all nodes, and tells them. */
+  /** Marks all nodes for re-evaluation and resends their desired state. */
   #apply(): void {
     for (const node of this.#ledger.nodes.values()) {
       this.#ledger.marks.standing.add(node)
@@ -181,7 +178,7 @@ export class Drains {
   }
 }
 
-/** The note of a drained node. */
+/** Returns the status note for a drained node. */
 export function drainNote({ by, reason }: Pick<ActiveDrain, 'by' | 'reason'>): string {
   return reason === '' ? `drained by ${by}` : `${reason} (drained by ${by})`
 }

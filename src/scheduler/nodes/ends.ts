@@ -1,18 +1,16 @@
-/** When what runs on nodes is expected to end, as far as durations were learnt. */
+/** Predicts when running attempts will end, from measured durations. */
 import type { Ledger } from '../state/ledger.ts'
 import { isLive, type Attempt, type Expected } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Room } from './room-index.ts'
 
-/**
- * An attempt that runs longer than the ninth decile of its job is expected to go on for this part of its time so far.
- */
+/** Expected remaining time of an attempt that has exceeded its p90 duration, as a fraction of its elapsed time. */
 const OVERDUE_PART = 0.1
-/** An estimate is looked up again after this. */
+/** How long a duration estimate is cached. */
 const FRESH_MS = 5_000
 /** Resources in use on a node. */
 export interface Use extends Room {
-  /** Infinity where it is not known. */
+  /** When the resources should become free; infinity if unknown. */
   readonly endMs: number
 }
 
@@ -23,12 +21,12 @@ export class Ends {
     this.#ledger = ledger
   }
 
-  /** When the attempt was first seen here; after a restart as long ago as the wall clock says. */
+  /** Returns the attempt's start on the monotonic clock; derived from the wall clock after a restart. */
   begunMs(attempt: Attempt): number {
     return this.#expectedOf(attempt).begunMs
   }
 
-  /** When the attempt is expected to end. `guess` takes what was not learnt for what is usual. */
+  /** Returns the attempt's expected end. With `guess`, an unmeasured job is assumed to take the typical time. */
   endMs(attempt: Attempt, { speed }: NodeEntry, guess = false): number {
     const { begunMs, estimate } = this.#expectedOf(attempt)
     if (estimate === undefined) return guess ? this.#ledger.moment.nowMs : Number.POSITIVE_INFINITY
@@ -62,12 +60,12 @@ export class Ends {
     return nowMs + forMs * OVERDUE_PART
   }
 
-  /** Resources in use on the node, sorted by when they become free. */
+  /** Returns the resources in use on the node, sorted by when they become free. */
   usesOf(node: NodeEntry, guess = false): Use[] {
     const uses: Use[] = []
     for (const attempt of node.attempts) {
       const { memoryBytes, diskBytes, allotted } = attempt
-      // An attempt without a lease is about to give its room back.
+      // An attempt whose lease has ended is about to release its resources.
       const endMs = isLive(attempt) ? this.endMs(attempt, node, guess) : this.#ledger.moment.nowMs
       uses.push({ endMs, cpus: allotted, memoryBytes, diskBytes })
     }
@@ -82,7 +80,7 @@ export class Ends {
     return uses.toSorted((a, b) => a.endMs - b.endMs)
   }
 
-  /** When the first of what runs on the node is expected to end; infinity where that is not known. */
+  /** Returns the earliest expected end of any attempt on the node, or infinity if unknown. */
   soonestMs(node: NodeEntry): number {
     let soonestMs = Number.POSITIVE_INFINITY
     for (const attempt of node.attempts)

@@ -1,6 +1,4 @@
-/**
- * Kinds of nodes: nodes of one kind differ only in their free room, for any job.
- */
+/** Groups nodes into kinds. For placement, nodes of one kind differ only in free capacity. */
 import type { HeapMember, IndexedHeap } from '../../base/indexed-heap.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Fit } from '../match/match.ts'
@@ -8,21 +6,21 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import type { Room, RoomIndex } from './room-index.ts'
 import type { Requirement } from '../state/requirement.ts'
 
-/** A band of speed is so much wide; what is nearer than that is a tie. */
+/** Ratio between adjacent speed bands. Speeds within a band are treated as equal. */
 const SPEED_BAND = 1.1
 const GIB = 2 ** 30
 
 export interface Kind {
-  /** Order of appearance. */
+  /** Sequence number, in order of creation. */
   readonly id: number
   readonly key: string
   readonly profile: Profile
-  /** The middle of its band; the same for all of its nodes. */
+  /** The midpoint of the kind's speed band. */
   readonly speed: number
-  /** Grows with processors, memory and features: the weakest that will do goes first. */
+  /** A score that grows with CPUs, memory and features. Placement prefers the weakest sufficient kind. */
   readonly strength: number
   readonly rooms: RoomIndex<Seat>
-  /** Nodes whose next end is known, the soonest first. */
+  /** Nodes ordered by when their next attempt should end, where that is known. */
   readonly ends: IndexedHeap<Seat>
 }
 
@@ -31,7 +29,7 @@ export interface Profile {
   readonly key: string
   readonly kinds: Map<string, Kind>
   readonly fits: Map<string, Fit>
-  /** The last grant to one of its nodes: a larger job that waited then was passed over. */
+  /** The latest grant to a node of this profile, used to detect that a larger waiting job was passed over. */
   lastGrant: LastGrant | undefined
 }
 
@@ -45,35 +43,35 @@ export interface LastGrant extends Room {
 interface Checked {
   readonly requirement: Requirement
   readonly environments: readonly Environment[]
-  /** The one that the job runs in; undefined if a check fails. */
+  /** The environment that the job would run in; undefined if a check fails. */
   readonly environment: Environment | undefined
 }
 
-/** A node's place among the nodes. */
+/** A node's entry in the placement index. */
 export interface Seat extends HeapMember {
   readonly node: NodeEntry
   kind: Kind
   place: number
-  /** As the index knows it: undefined while the node takes nothing. */
+  /** Free capacity as last indexed; undefined while the node accepts no jobs. */
   free: Room | undefined
   capacity: Room
-  /** The free room with the processors for leases that wait there; undefined while it takes no such lease. */
+  /** Free capacity including CPUs for leases queued on the node; undefined if it accepts no queued leases. */
   later: Room | undefined
   environments: readonly Environment[]
   /** The speed of the node when its kind was chosen. */
   speed: number
-  /** The last requirement that a job was to start there with. */
+  /** Cached result of the latest requirement check on this node. */
   checked: Checked | undefined
-  /** When something that runs there ends first; infinity while that is not known. */
+  /** Earliest expected end of an attempt on the node; infinity if unknown. */
   soonestMs: number
   bundle: NodeEntry['bundle']
-  /** Grants to a subtree that it does not know of yet. */
+  /** Number of grants that the relay has not confirmed yet. */
   unconfirmedCount: number
 }
 
 const ANY_ROOM: Room = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
-/** Any node of the profile: all of them have the same environments. */
+/** Returns an arbitrary node of the profile; they all have the same environments. */
 export function anySeatOf(profile: Profile): Seat | undefined {
   for (const { rooms } of profile.kinds.values())
     for (const seat of rooms.some(ANY_ROOM, 1)) return seat
@@ -84,12 +82,12 @@ export function roomOf({ cpusMin, memoryBytes, diskBytes }: Requirement): Room {
   return { cpus: cpusMin, memoryBytes, diskBytes }
 }
 
-/** Whether it may be granted anything. */
+/** Whether the node can be granted leases. */
 export function isOpen(node: NodeEntry): boolean {
   return node.connected && node.state === 'ready' && node.ackSeq > 0
 }
 
-/** Two per doubling of the processors, one per doubling of the memory, two per feature. */
+/** Scores a node: two points per doubling of CPUs, one per doubling of memory, and two per feature. */
 export function strengthOf({ capacity, environments }: NodeEntry): number {
   const features = new Set<string>()
   for (const environment of environments)
@@ -112,7 +110,7 @@ export function speedBandOf({ speed }: NodeEntry): number {
   return Math.round(Math.log(clean(speed)) / Math.log(SPEED_BAND))
 }
 
-/** The middle of the band. */
+/** Returns the speed at the band's midpoint. */
 export function speedOfBand(band: number): number {
   return SPEED_BAND ** band
 }

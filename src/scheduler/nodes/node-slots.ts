@@ -1,9 +1,9 @@
 /**
- * How many processors nodes give builds by order of a person, instead of the number that they give by themselves.
+ * Operator overrides of how many CPUs a node offers to builds.
  *
- * An order is durable here and goes down the tree as drains do. The scheduler beside a worker tells it the number, and
- * the node then reports that capacity. No attempt is ended: if more processors are in use, no new job starts, and jobs
- * that can do with fewer give up what they have beyond their minimum.
+ * Like a drain, an override is journaled and sent down the tree. The worker's local scheduler passes it the count, and
+ * the node then reports that capacity. No attempt is aborted: while too many CPUs are in use, no job starts and elastic
+ * jobs shrink to their minimum.
  */
 import { derivedId } from '../../base/random.ts'
 import type { SlotsOrder } from '../../wire/machines/slots.ts'
@@ -20,7 +20,7 @@ import {
 } from './standing-orders.ts'
 import type { NodeOrder } from '../state/node-facts.ts'
 
-/** Named as the author when an order has reached its end. */
+/** The author recorded when an override expires. */
 const BY_TIME = 'its time'
 
 type Cpus = NodeOrder & { readonly cpus: number }
@@ -29,19 +29,19 @@ export type ActiveSlots = ActiveOrder<Cpus>
 export class NodeSlots {
   readonly #ledger: Ledger
   readonly #orders = new StandingOrders<Cpus>()
-  /** When the first of them is over; infinity for never. */
+  /** When the next override expires, or infinity if none does. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
   }
 
-  /** The orders of this owner, the oldest first, then those of its parent. */
+  /** Returns this coordinator's overrides, oldest first, followed by those inherited from its parent. */
   active(): readonly ActiveSlots[] {
     return this.#orders.all()
   }
 
-  /** After the replay: what was to end meanwhile ends with the next tick. */
+  /** Restores overrides after journal replay. Those that expired during downtime end at the next tick. */
   recover(): void {
     this.#rebuild()
   }
@@ -51,7 +51,7 @@ export class NodeSlots {
     const { wallMs } = this.#ledger.moment
     const before = this.#orders.own.find((order) => order.selector === selector)
     if (cpus === null) {
-      // Also that of the parent: whoever asks here does so because the parent is not reached.
+      // End an inherited override too: users send this command here only when the parent is unreachable.
       const wasInherited = this.#orders.endInherited(selector)
       if (!this.#endOwn(selector, by) && !wasInherited) return
     } else {
@@ -72,7 +72,7 @@ export class NodeSlots {
     this.#tell()
   }
 
-  /** From now on the parent alone says what holds for the selector. */
+  /** Drops local changes for the selector, so that only the parent's override applies. */
   yield(selector: string, by: string): void {
     this.#orders.restoreInherited(selector)
     this.#endOwn(selector, by)
@@ -91,7 +91,7 @@ export class NodeSlots {
     return true
   }
 
-  /** Replaces the orders that the parent named before. */
+  /** Replaces the overrides inherited from the parent. */
   setInherited(orders: readonly SlotOrderWire[]): void {
     const told = orders.map(({ leftMs, ...order }) => ({ order, leftMs }))
     if (!this.#orders.setInherited(told, this.#ledger.moment.nowMs)) return
@@ -99,7 +99,7 @@ export class NodeSlots {
     this.#tell()
   }
 
-  /** The order that holds for the machine: the newest. Undefined for a node that speaks for a subtree. */
+  /** Returns the newest override that selects the node; undefined for a relay. */
   of(node: NodeEntry): ActiveSlots | undefined {
     return node.bundle === undefined ? this.#meant(node) : undefined
   }
@@ -115,14 +115,14 @@ export class NodeSlots {
     return last
   }
 
-  /** The durable orders that the node is told: its own, or all of them if other nodes may be below it. */
+  /** Returns the synced overrides to send to a node: the one that applies to it, or all of them for a relay. */
   toldTo(node: NodeEntry, syncedSeq: number): Pick<DesiredMessage, 'slots' | 'slotOrders'> {
     const orders = this.#orders.all()
     if (orders.length === 0) return {}
     const { nowMs } = this.#ledger.moment
     const isDurable = ({ factSeq }: StandingOrder): boolean => factSeq <= syncedSeq
     const meant = this.#meant(node)
-    // A worker hears of its own machine alone, from the scheduler beside it.
+    // The local worker gets only its own CPU count.
     if (node.peerId === this.#ledger.selfId)
       return meant === undefined || !isDurable(meant)
         ? {}

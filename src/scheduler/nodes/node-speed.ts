@@ -1,6 +1,6 @@
 /**
- * How fast nodes are: what they measured of themselves, refined by how long jobs took there against what
- * was expected. Volatile: told anew with each connection, and refined again.
+ * Tracks node speeds: each node's own benchmark, corrected by actual against expected job durations. Not persisted;
+ * nodes report their speed on every connection.
  */
 import type { Estimate } from '../state/estimates.ts'
 import { clampSpeed } from '../state/learnt.ts'
@@ -8,23 +8,23 @@ import type { NodeEntry } from '../state/node-entry.ts'
 
 /** The weight of one observation of a job that always takes the same time. */
 const WEIGHT = 0.2
-/** Lowers the weight with the square of the job's spread. */
+/** How strongly the variance of a job's durations lowers an observation's weight. */
 const SPREAD_WEIGHT = 16
-/** Standard deviations from the median to the ninth decile. */
+/** Standard deviations from the median to the 90th percentile. */
 const P90_DEVIATIONS = 1.2816
-/** The most that one observation changes a speed. */
+/** Maximum change of log speed per observation. */
 const STEP_MAX = Math.log(1.2)
-/** How far jobs may move a node's speed from what it measured itself. */
+/** Maximum factor between a node's corrected speed and its own benchmark. */
 const CORRECTION_MAX = 4
-/** The part of a correction that each step keeps: without it the speeds of all nodes could drift together. */
+/** Decay applied to the correction at each observation, so that all speeds cannot drift together. */
 const RETAINED = 0.98
-/** Before so many runs an expectation says nothing of the node. */
+/** Minimum number of samples before a job's estimate is used to correct speeds. */
 const SAMPLES_MIN = 3
-/** And from so many on it counts fully. */
+/** Number of samples at which a job's estimate gets full weight. */
 const SAMPLES_TRUSTED = 16
-/** A correction below this is taken for chance: equal machines are to stay equal. */
+/** Smaller corrections are ignored as noise, so that identical machines keep equal speeds. */
 const CHANCE = Math.log(1.25)
-/** Shorter runs are mostly start-up. */
+/** Shorter runs are ignored, because start-up time dominates them. */
 const DURATION_MS_MIN = 200
 
 interface Known {
@@ -35,18 +35,18 @@ interface Known {
 export class NodeSpeeds {
   readonly #known = new WeakMap<NodeEntry, Known>()
 
-  /** The node reports its speed; a node that reports none counts as the reference machine. */
+  /** Records the speed that the node reported; the default is 1, the reference machine. */
   told(node: NodeEntry, speed: number | undefined): void {
     const known = this.#knownOf(node)
     known.told = clampSpeed(speed ?? 1)
     node.speed = speedOf(known)
   }
 
-  /** A run took `wallMs` on the node where `expected` was expected of a machine of speed 1. */
+  /** Corrects the node's speed after a run that took `wallMs`. `expected` is the estimate at speed 1. */
   observed(node: NodeEntry, wallMs: number, expected: Estimate): void {
     if (expected.sampleCount < SAMPLES_MIN || wallMs < DURATION_MS_MIN) return
     const known = this.#knownOf(node)
-    // In logarithms: half of all runs are above what is expected, and twice as long weighs like half as long.
+    // Use logarithms, so that twice and half the median duration have equal weight.
     const surprise = Math.log(expected.durationMs / (known.told * known.correction) / wallMs)
     const step = Math.min(STEP_MAX, Math.max(-STEP_MAX, weightOf(expected) * surprise))
     const correction = known.correction ** RETAINED * Math.exp(step)
@@ -65,9 +65,7 @@ function speedOf({ told, correction }: Known): number {
   return clampSpeed(Math.abs(Math.log(correction)) < CHANCE ? told : told * correction)
 }
 
-/**
- * The duration of a job says little about the machine if the durations of that job differ widely or are hardly known.
- */
+/** Returns an observation's weight, which is low if the job's durations vary widely or have few samples. */
 function weightOf({ durationMs, durationP90Ms, sampleCount }: Estimate): number {
   const spread = Math.log(Math.max(1, durationP90Ms / Math.max(1, durationMs))) / P90_DEVIATIONS
   const trust = Math.min(1, sampleCount / SAMPLES_TRUSTED)

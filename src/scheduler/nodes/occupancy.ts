@@ -1,16 +1,14 @@
-/**
- * The resources that attempts take of their nodes, and until when their leases last.
- */
+/** Tracks the node resources that attempts reserve, and when their leases expire. */
 import type { Ledger } from '../state/ledger.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
 import { freeOf } from '../match/match.ts'
 import { isLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** The leases of a node that has gone silent end after this: it may only be connecting anew. */
+/** How long a disconnected node keeps its leases, since it may be reconnecting. */
 export const DISCONNECT_GRACE_MS = 10_000
 
-/** Processors in use: leases that wait on the node for one take none yet. */
+/** Returns the number of CPUs in use, excluding leases still queued on the node. */
 export function busyCpusOf({ attempts, allocated, capacity }: NodeEntry): number {
   let over = allocated.cpus - capacity.cpus
   if (over <= 0) return Math.max(0, allocated.cpus)
@@ -26,7 +24,7 @@ export function busyCpusOf({ attempts, allocated, capacity }: NodeEntry): number
 
 export class Occupancy {
   readonly #ledger: Ledger
-  /** No lease ends before that; infinity for none. Most leases are renewed before. */
+  /** Lower bound on the next lease expiry; infinity if there are no leases. */
   nextLeaseMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger) {
@@ -43,7 +41,7 @@ export class Occupancy {
     this.#ledger.marks.node(node)
   }
 
-  /** Gives the reservation back once the attempt holds no lease, and the node neither runs it nor may be about to. */
+  /** Releases the attempt's resources if its lease has ended and the node is not running it or about to. */
   release(node: NodeEntry, attempt: Attempt): void {
     if (isLive(attempt)) return
     if (
@@ -54,7 +52,7 @@ export class Occupancy {
     this.unreserve(node, attempt)
   }
 
-  /** Gives the reservation back, whatever the node does. */
+  /** Releases the attempt's resources unconditionally. */
   unreserve(node: NodeEntry, attempt: Attempt): void {
     if (!node.attempts.delete(attempt)) return
     node.allocated.cpus -= attempt.allotted
@@ -63,7 +61,7 @@ export class Occupancy {
     this.#ledger.marks.node(node)
   }
 
-  /** A lease runs until then, if it is not renewed. */
+  /** Schedules an expiry check no later than `atMs`. */
   leaseEndsAt(atMs: number): void {
     this.nextLeaseMs = Math.min(this.nextLeaseMs, atMs)
   }
@@ -73,7 +71,7 @@ export class Occupancy {
     this.leaseEndsAt(untilMs)
   }
 
-  /** The attempt has so many processors of the node from now on. */
+  /** Sets the number of CPUs allotted to the attempt. */
   allot(node: NodeEntry, attempt: Attempt, cpus: number): void {
     if (cpus === attempt.allotted) return
     const { moment, marks } = this.#ledger
@@ -87,12 +85,12 @@ export class Occupancy {
     this.#ledger.tell(node)
   }
 
-  /** The node says how many processors the attempt has there. */
+  /** Handles the node's report of how many CPUs the attempt holds. */
   heard(node: NodeEntry, attempt: Attempt, cpus: number): void {
     const { min, max } = cpuRangeOf(attempt.job)
     if (min === max && attempt.allotted === min) return
     if (node.bundle !== undefined) {
-      // The node below that sees the machine decides; here the number is counted and shown.
+      // In a subtree the worker's own parent decides the count; only record it here.
       this.allot(node, attempt, Math.min(max, Math.max(min, cpus)))
       return
     }

@@ -1,6 +1,4 @@
-/**
- * The jobs that a subtree could take: its last report, less the grants since then.
- */
+/** Computes how many jobs a relay's subtree can accept: its last offers minus the grants since. */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import { isEmulated } from '../match/isolation.ts'
 import { environmentFor } from '../match/match.ts'
@@ -11,10 +9,7 @@ import type { Requirement } from '../state/requirement.ts'
 import { EMULATION_SPEED } from '../state/estimates.ts'
 import { lacksProgram } from '../match/userlands.ts'
 
-/**
- * The fastest environment of the subtree that could start a job of the class now (`now`), or that matches and is busy
- * (`busy`).
- */
+/** Returns the subtree's fastest matching offer that has free capacity (`now`) or has none (`busy`). */
 export function offerFor(
   requirement: Requirement,
   { node, unconfirmedCount }: Pick<Seat, 'node' | 'unconfirmedCount'>,
@@ -34,7 +29,7 @@ export function offerFor(
   return best
 }
 
-/** How fast it runs a job that has `emulationSpeed` where it is emulated. */
+/** Returns the offer's speed, scaled by `emulationSpeed` if its environment is emulated. */
 export function speedOfOffer(
   { speed, environment }: Pick<BundleOfferItem, 'speed' | 'environment'>,
   emulationSpeed = EMULATION_SPEED,
@@ -42,13 +37,13 @@ export function speedOfOffer(
   return isEmulated(environment) ? speed * emulationSpeed : speed
 }
 
-/** The subtree has judged everything else. */
+/** Checks an offered environment and its programs. The relay has checked the other requirements. */
 function isServedBy(requirement: Requirement, environment: Environment): boolean {
   if (environmentFor(requirement, { environments: [environment] }) === undefined) return false
   return environment.isolation === 'image' || !lacksProgram(requirement.programs, environment)
 }
 
-/** Grants that a subtree has not confirmed: its offers do not know of them yet. */
+/** Counts the grants that the relay has not confirmed, which its offers do not reflect yet. */
 export function unconfirmedOf(node: NodeEntry): number {
   let count = 0
   for (const { confirmed } of node.attempts) if (!confirmed) count += 1

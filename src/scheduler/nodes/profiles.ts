@@ -1,11 +1,9 @@
 /**
- * Nodes by what they can do. Nodes with the same environments have one profile: what of a requirement hangs
- * on environments is judged once for all of them. Inside a profile nodes of about the same speed and
- * strength are one kind, with an index of their free room.
+ * The placement index. Nodes with identical environments share a profile, so environment checks run once for all of
+ * them. Within a profile, nodes of similar speed and strength form a kind, indexed by free capacity.
  *
- * Speeds and strengths are rounded to bands on purpose: nodes of one band are as good as each other, so the
- * best of a kind is the one with the largest free share, and the choice among all nodes is the choice among
- * the best of each kind. The index only finds candidates; `match.ts` has the last word.
+ * Speed and strength are rounded to bands, so placement need only compare the least loaded node of each kind. The index
+ * only finds candidates; `match.ts` makes the final check.
  */
 import { IndexedHeap } from '../../base/indexed-heap.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -29,7 +27,7 @@ import { offerFor, unconfirmedOf } from './offers.ts'
 import { RoomIndex, type Room } from './room-index.ts'
 import { mayServe } from '../match/userlands.ts'
 
-/** Judgements that a profile remembers; beyond it, it begins anew. */
+/** Maximum number of cached match results per profile; the cache is cleared when full. */
 const FITS_MAX = 4_096
 
 export class Profiles {
@@ -37,19 +35,19 @@ export class Profiles {
   readonly #ends: Ends
   readonly #profiles = new Map<string, Profile>()
   readonly #seats = new Map<NodeEntry, Seat>()
-  /** Seats of nodes that stand for a subtree. */
+  /** Index entries of relays. */
   readonly #bundles = new Set<Seat>()
-  /** Seats with room for leases that wait there. */
+  /** Index entries of nodes that can queue more leases. */
   readonly #later = new Set<Seat>()
   readonly #possible = new Map<string, boolean>()
-  /** Nodes that are full until a person makes room. */
+  /** Nodes whose disks stay full until an operator frees space. */
   readonly #stuck = new Set<NodeEntry>()
   /** The result of the next `takeNews`. */
   #news = new Map<NodeEntry, boolean>()
   #profileCount = 0
   #goneVisitCount = 0
   #kindCount = 0
-  /** Changes whenever what is possible for a requirement may have changed. */
+  /** Incremented whenever the set of nodes that match a requirement may have changed. */
   version = 0
 
   constructor(ledger: Ledger, ends: Ends) {
@@ -57,7 +55,7 @@ export class Profiles {
     this.#ends = ends
   }
 
-  /** Nodes, and groups of nodes, that were checked so far: a measure of cost for tests. */
+  /** Number of index entries visited so far. Tests use it to measure cost. */
   get visitCount(): number {
     let count = this.#goneVisitCount
     for (const { kinds } of this.#profiles.values())
@@ -91,14 +89,14 @@ export class Profiles {
     return node === undefined ? undefined : this.#seats.get(node)
   }
 
-  /** Takes in what the marked nodes are now. */
+  /** Re-indexes the nodes marked as changed. */
   catchUp(): void {
     const { room } = this.#ledger.marks
     for (let node = room.take(); node !== undefined; node = room.take())
       this.#news.set(node, this.update(node) || this.#news.get(node) === true)
   }
 
-  /** Nodes that were marked since the last call; true if the node may run a job that it could not run before. */
+  /** Returns the nodes changed since the last call, each mapped to whether it may now accept more jobs. */
   takeNews(): ReadonlyMap<NodeEntry, boolean> {
     this.catchUp()
     const news = this.#news
@@ -106,7 +104,7 @@ export class Profiles {
     return news
   }
 
-  /** Takes in what the node is now; true when it may take something that it could not take before. */
+  /** Re-indexes the node. Returns true if it may now accept a job that it could not before. */
   update(node: NodeEntry): boolean {
     if (this.#ledger.nodes.get(node.peerId) !== node) {
       this.#drop(node)
@@ -138,7 +136,7 @@ export class Profiles {
     return this.#hasGrown(seat, before, isNew) || hasMoreLater
   }
 
-  /** True when the node takes more leases ahead than before. */
+  /** Updates the node's capacity for queued leases. Returns true if it grew. */
   #setLater(seat: Seat): boolean {
     const { node, free, later: before } = seat
     const cpus = (free?.cpus ?? 0) + (node.ahead?.cpus ?? 0)
@@ -169,13 +167,13 @@ export class Profiles {
     )
   }
 
-  /** The room that can be granted on the node; undefined if it takes no jobs now, or is kept for a big one. */
+  /** Returns the node's grantable capacity; undefined if it accepts no jobs or is fully reserved for a big job. */
   #freeOf({ node }: Seat): Room | undefined {
     if (node.bundle !== undefined || !isOpen(node)) return undefined
     const free = freeForWaiting(node)
     const need = node.keptRoom
     if (need === undefined) return free
-    // Only a part of the machine is kept: what is left when the big job has begun is for others at any time.
+    // Capacity beyond what the big job needs stays available to other jobs.
     if (free.cpus <= need.cpus) return undefined
     return {
       cpus: free.cpus - need.cpus,
@@ -238,7 +236,7 @@ export class Profiles {
     this.#profiles.delete(profile.key)
   }
 
-  /** Forgets nodes that are gone without a word. */
+  /** Drops index entries of nodes that are no longer in the ledger. */
   sweep(): void {
     for (const node of [...this.#seats.keys()])
       if (this.#ledger.nodes.get(node.peerId) !== node) this.#drop(node)
@@ -259,7 +257,7 @@ export class Profiles {
       (known.bundle === undefined) === (node.bundle === undefined)
     )
       return known.kind
-    // A node that speaks for a subtree has the environments of many machines, each for itself.
+    // A relay's environments belong to different machines, so it cannot share a profile with a worker.
     const environments = `${node.bundle === undefined ? '' : 'bundle '}${JSON.stringify(node.environments)}`
     if (known !== undefined) known.environments = node.environments
     if (known?.kind.profile.key === environments && known.kind.key === key) return known.kind
@@ -290,9 +288,9 @@ export class Profiles {
     return kind
   }
 
-  // ---- what a requirement is to a profile
+  // ---- matching requirements against profiles
 
-  /** Judged by the list of checks that granting and `mesh why` share, on any node of the profile. */
+  /** Returns how the node's environments match the requirement. Cached per profile. */
   fitOf(requirement: Requirement, { kind, node }: Pick<Seat, 'kind' | 'node'>): Fit {
     const { fits } = kind.profile
     const known = fits.get(requirement.key)
@@ -303,7 +301,7 @@ export class Profiles {
     return fit
   }
 
-  /** Judges the profile by any of its nodes. */
+  /** Like `fitOf`, using an arbitrary node of the profile. */
   fitOfProfile(requirement: Requirement, profile: Profile): Fit | undefined {
     const known = profile.fits.get(requirement.key)
     if (known !== undefined) return known
@@ -311,13 +309,13 @@ export class Profiles {
     return seat === undefined ? undefined : this.fitOf(requirement, seat)
   }
 
-  /** How fast nodes of the kind run it, where an emulated environment has `emulationSpeed`. */
+  /** Returns the kind's speed for the requirement, scaled by `emulationSpeed` if it would be emulated. */
   speedOf(requirement: Requirement, kind: Kind, emulationSpeed: number): number {
     const isEmulated = this.fitOfProfile(requirement, kind.profile)?.isEmulated === true
     return isEmulated ? kind.speed * emulationSpeed : kind.speed
   }
 
-  /** Kinds whose nodes match, whatever room they have. */
+  /** Returns the node kinds whose environments match, regardless of free capacity. */
   kindsFor(requirement: Requirement): Kind[] {
     const kinds: Kind[] = []
     for (const profile of this.#profiles.values())
@@ -326,7 +324,7 @@ export class Profiles {
     return kinds
   }
 
-  /** Whether some node may ever run it, whether it is there or not. */
+  /** Whether any known node, online or not, could satisfy the requirement. */
   isPossible(requirement: Requirement): boolean {
     this.catchUp()
     const known = this.#possible.get(requirement.key)
@@ -337,14 +335,14 @@ export class Profiles {
     return isPossible
   }
 
-  /** Whether it makes sense to wait for one of the nodes that may ever run the job. */
+  /** Whether some matching node is worth waiting for; see `mayServe`. */
   isLikely(requirement: Requirement): boolean {
     if (!this.isPossible(requirement)) return false
     if (requirement.programs.length === 0 && this.#stuck.size === 0) return true
     return this.somePossible(requirement, 1, ({ node }) => mayServe(node, requirement)).length > 0
   }
 
-  /** The first few nodes that may ever run it and that `accepts` takes. */
+  /** Returns up to `count` nodes that could satisfy the requirement and pass the `accepts` filter. */
   somePossible(requirement: Requirement, count: number, accepts?: (seat: Seat) => boolean): Seat[] {
     const need = roomOf(requirement)
     const found: Seat[] = []
@@ -357,7 +355,7 @@ export class Profiles {
     return found
   }
 
-  /** The memory of the largest node that otherwise matches; 0 when none does. */
+  /** Returns the most memory of any node that otherwise matches, or 0 if none does. */
   largestMemory(requirement: Requirement): number {
     this.catchUp()
     let most = 0
@@ -369,7 +367,7 @@ export class Profiles {
     return most
   }
 
-  /** Whether a node other than the `excluded` ones takes such jobs, at once or when it has room. */
+  /** Whether a ready node outside `excluded` can run such jobs, now or once it has free capacity. */
   isOffered({
     requirement,
     excluded,
@@ -384,7 +382,7 @@ export class Profiles {
   }
 }
 
-/** Whether all that the kind of the node hangs on is as it was: then only its room may have changed. */
+/** Whether the properties that determine the node's kind are unchanged since it was indexed. */
 function isAsSeated({ node, environments, capacity, speed, bundle }: Seat): boolean {
   return (
     environments === node.environments &&
@@ -394,7 +392,7 @@ function isAsSeated({ node, environments, capacity, speed, bundle }: Seat): bool
   )
 }
 
-/** A subtree matches only if it offers the class: no single machine of it need have all that the subtree has. */
+/** A relay matches only if it offers the class, since its combined capabilities may not exist on one machine. */
 function isOffering(requirement: Requirement, seat: Seat): boolean {
   return (
     seat.node.bundle === undefined ||

@@ -1,9 +1,9 @@
 /**
- * Quarantine: a node that fails several different jobs in a row for reasons of its own, or does not provide the outputs
- * that it reported, gets no jobs for a time. Then it is tried with one job: a success ends the quarantine, a failure
- * doubles the time.
+ * Quarantines a node that has infrastructure failures on several different jobs in a row, or cannot serve the outputs
+ * that it reported. After the quarantine period the node gets one trial job: success releases the node, and failure
+ * doubles the period.
  *
- * A quarantine is durable. Failures before it are not: after a restart they are counted anew.
+ * Quarantines are journaled; failure counts reset on restart.
  */
 import { forgetOldest, remember } from '../../base/oldest.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -13,38 +13,38 @@ import type { Ledger } from '../state/ledger.ts'
 import { isLive, runnerOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry, Relayed } from '../state/node-entry.ts'
 
-/** Different jobs in a row that a node may fail. */
+/** Number of consecutive failures on different jobs that triggers a quarantine. */
 const FAILURES_MAX = 3
 export const QUARANTINE_MS = 60_000
 export const QUARANTINE_MS_MAX = 3_600_000
-/** Jobs whose outputs could not be fetched count together for so long. */
+/** Time window in which unfetchable outputs are counted against a node. */
 const HOLLOW_MS = 600_000
-/** Nodes whose failures are counted; beyond that the node whose failures began first is dropped. */
+/** Maximum number of nodes with tracked failures; the oldest entry is evicted. */
 const STREAKS_MAX = 10_000
 
 interface Streak {
   /** Keys of the jobs that failed since the last success. */
   readonly keys: Set<Digest>
-  /** When it was counted as gone last: all that it ran then is one failure. */
+  /** When the node's last crash was counted. All attempts running then count as one failure. */
   goneAtWall: number
 }
 
 export class Quarantine {
   readonly #ledger: Ledger
-  /** By peer id. */
+  /** Current failure streaks by peer id. */
   readonly #streaks = new Map<string, Streak>()
-  /** By peer id: jobs that the node reported as built and whose outputs no node could fetch, with the time. */
+  /** For each peer id, the jobs whose reported outputs could not be fetched, and when. */
   readonly #hollow = new Map<string, Map<Digest, number>>()
-  /** By peer id, monotonic: until when a node of `nodeFacts.quarantines` gets nothing. */
+  /** End of each node's quarantine on the monotonic clock, by peer id. */
   readonly #untilMs = new Map<string, number>()
-  /** When the first quarantine is over; infinity for never. */
+  /** When the next quarantine ends, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
   }
 
-  /** After the replay: what is left of each by the wall clock, but never more than it was. */
+  /** Restores the remaining quarantine times from the wall clock after replay, capped at their original length. */
   recover(): void {
     const { nowMs, wallMs } = this.#ledger.moment
     for (const [peerId, { atWall, forMs }] of this.#ledger.state.nodeFacts.quarantines)
@@ -52,11 +52,11 @@ export class Quarantine {
     this.#schedule()
   }
 
-  /** An attempt ended; `cause` is why it was lost, undefined where it was not. */
+  /** Records the end of an attempt. `cause` is set only if the attempt was lost. */
   ended(attempt: Attempt, cause: LostCause | undefined): void {
     const node = runnerOf(attempt)
     const entry = this.#ledger.nodes.get(node.peerId)
-    // Nodes inside a subtree are judged by the level that sees them, also if the machine was not named.
+    // A relay tracks the failures of its own children, even if its report does not name the machine.
     if (entry === undefined) return
     if (entry.bundle !== undefined && attempt.runner === undefined && cause !== undefined) return
     switch (cause) {
@@ -80,7 +80,7 @@ export class Quarantine {
     }
   }
 
-  /** A node below this one ended a lease that was passed on to it; for this node's own worker its parent judges. */
+  /** Records the outcome of a lease forwarded to a child. The local worker's outcomes are tracked by the parent. */
   passedOn(node: NodeEntry, outcome: AttemptOutcome, { lease, sinceMs }: Relayed): void {
     if (node.bundle !== undefined || node.peerId === this.#ledger.selfId) return
     const { nowMs, wallMs } = this.#ledger.moment
@@ -104,12 +104,12 @@ export class Quarantine {
     }
   }
 
-  /** The node could not run the job, for a reason that lies with it. */
+  /** Records an infrastructure failure of the node, and quarantines it if it has had too many. */
   failed(node: NodeRef, key: Digest, error: string): void {
     const streak = this.#streakOf(node.peerId)
     streak.keys.add(key)
     const known = this.#ledger.state.nodeFacts.quarantines.get(node.peerId)
-    // A node that is tried after a quarantine has failed before.
+    // A node on probation is quarantined again after a single failure.
     if (known === undefined && streak.keys.size < FAILURES_MAX) return
     const what =
       known === undefined
@@ -118,12 +118,9 @@ export class Quarantine {
     this.#begin(node, `it failed ${what}, the last one: ${error}`)
   }
 
-  /**
-   * The node reported the job as built, and no node could fetch the outputs. Successes of the node do not outweigh
-   * that.
-   */
+  /** Records that outputs reported by the node could not be fetched. Successes do not reset this count. */
   gaveNothing(node: NodeRef, key: Digest, error: string): void {
-    // A node that is not connected cannot provide anything.
+    // An offline node is not expected to serve outputs.
     if (this.#ledger.nodes.get(node.peerId)?.connected !== true) return
     const { nowMs } = this.#ledger.moment
     const hollow = this.#hollow.get(node.peerId) ?? new Map<Digest, number>()
@@ -153,13 +150,13 @@ export class Quarantine {
     this.#refresh(node.peerId)
   }
 
-  /** The node has run a job to its end, good or bad. */
+  /** Records that the node ran a job to completion, whatever its exit code. */
   succeeded(peerId: string): void {
     this.#streaks.delete(peerId)
     if (this.#ledger.state.nodeFacts.quarantines.has(peerId)) this.pardon(peerId)
   }
 
-  /** Ends the quarantine: a person vouches for the node, or it has run a job. */
+  /** Ends the node's quarantine, on an operator's command or after a completed job. */
   pardon(peerId: string): void {
     this.#streaks.delete(peerId)
     if (!this.#ledger.state.nodeFacts.quarantines.has(peerId)) return
@@ -169,7 +166,7 @@ export class Quarantine {
     this.#refresh(peerId)
   }
 
-  /** Why the node gets no job now; `untilMs` is monotonic, and over while it is on probation. */
+  /** Returns the quarantine that blocks the node, if any. `untilMs` is monotonic, and in the past during probation. */
   of(node: NodeEntry): { readonly reason: string; readonly untilMs: number } | undefined {
     const known = this.#ledger.state.nodeFacts.quarantines.get(node.peerId)
     if (known === undefined) return undefined
@@ -190,7 +187,7 @@ export class Quarantine {
       if (untilMs <= this.#ledger.moment.nowMs) this.#refresh(peerId)
   }
 
-  /** All attempts on a node when it was lost count as one failure. */
+  /** Records a node crash. All attempts running at the time count as one failure. */
   #gone(node: NodeRef, key: Digest, error: string, startedAtWall: number): void {
     const streak = this.#streakOf(node.peerId)
     if (startedAtWall <= streak.goneAtWall) return

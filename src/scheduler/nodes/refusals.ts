@@ -1,20 +1,19 @@
 /**
- * Jobs that nodes refused by their own checks: this job, all jobs with the name of its derivation, or all jobs. A
- * refused job waits for another node, or until the refusal has ended.
+ * Tracks refusals: a node's own checks may refuse one job, all jobs with a derivation name, or all jobs. A refused job
+ * waits for another node or for the refusal to expire.
  *
- * Refusals are volatile: an owner that restarted asks again. A node that restarted may have other checks, and is asked
- * again.
+ * Refusals are cleared when the coordinator restarts, or when the node does, since its checks may have changed.
  */
 import { REFUSAL_MS_MAX, type AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { NOBODY, type Refusal, type Attempt, type Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** Refusals that are remembered; of more the oldest goes, and its node is asked again. */
+/** Maximum number of stored refusals; the oldest is evicted. */
 const REFUSALS_MAX = 10_000
-/** A node that refuses for less is not asked again before this, so that asking does not go round in circles. */
+/** Minimum duration of a refusal, to prevent a tight retry loop. */
 const REFUSAL_MS_MIN = 1_000
-/** After a refusal inside a subtree, the subtree gets the job again after this: another machine of it may take it. */
+/** Delay before a job refused in a subtree is offered to it again; another machine there may accept it. */
 const SUBTREE_MS = 30_000
 
 type Outcome = Extract<AttemptOutcome, { kind: 'refused' }>
@@ -30,20 +29,20 @@ const scopeOfName = (name: string): string => `name ${name}`
 
 export class Refusals {
   readonly #ledger: Ledger
-  /** By scope and peer id; the oldest first. */
+  /** Refusals keyed by scope and peer id, oldest first. */
   readonly #kept = new Map<string, Kept>()
-  /** By scope: peer ids. */
+  /** Refusals indexed by scope, then by peer id. */
   readonly #byScope = new Map<string, Map<string, Kept>>()
-  /** Waiting jobs that are kept from some node. */
+  /** Waiting jobs that at least one node has refused. */
   readonly #barred = new Set<Job>()
-  /** When the first refusal is over; infinity for never. */
+  /** When the next refusal expires, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
   }
 
-  /** Takes in that the attempt was refused where it ran. */
+  /** Records that a node refused the attempt. */
   add(attempt: Attempt, node: NodeEntry, { scope, reason, forMs }: Outcome): void {
     const { job, runner } = attempt
     const untilMs =
@@ -65,7 +64,7 @@ export class Refusals {
         this.#keep({ ...kept, scope: ALL })
         break
     }
-    // Only the level that sees the node can pass it over; from here its whole subtree is left alone for a while.
+    // Only the relay can skip the refusing node, so avoid its whole subtree for a while.
     if (by.peerId !== node.peerId)
       this.#keep({
         ...kept,
@@ -77,12 +76,12 @@ export class Refusals {
     if (refuser !== undefined) this.#ledger.marks.standing.add(refuser)
   }
 
-  /** Why the node takes nothing at all. */
+  /** Returns the node's refusal of all jobs, if any. */
   ofNode(peerId: string): Refusal | undefined {
     return this.#byScope.get(ALL)?.get(peerId)
   }
 
-  /** Why the node would not begin the job. */
+  /** Returns the node's refusal that covers this job, if any. */
   of(job: Job, peerId: string): Refusal | undefined {
     for (const scope of this.#scopesOf(job)) {
       const refusal = this.#byScope.get(scope)?.get(peerId)
@@ -91,7 +90,7 @@ export class Refusals {
     return this.ofNode(peerId)
   }
 
-  /** Notes at the job which nodes it is kept from. Called whenever it is queued. */
+  /** Updates `job.refusedBy`. Called whenever the job is queued. */
   mark(job: Job): void {
     if (this.#kept.size === 0 && job.refusedBy.size === 0) return
     const found = new Map<string, Refusal>()
@@ -103,13 +102,13 @@ export class Refusals {
     else this.#barred.add(job)
   }
 
-  /** Whether the node has come to refuse the job since that was queued. */
+  /** Whether the node has a refusal for the job that was added after the job was queued. */
   hasNew(job: Job, peerId: string): boolean {
     if (this.#kept.size === 0 || job.refusedBy.has(peerId)) return false
     return this.#scopesOf(job).some((scope) => this.#byScope.get(scope)?.has(peerId) === true)
   }
 
-  /** The node has begun a new life. */
+  /** Drops the refusals of a node that has restarted. */
   forget(peerId: string): void {
     for (const kept of [...this.#kept.values()]) if (kept.peerId === peerId) this.#drop(kept)
     this.#requeue()
@@ -153,7 +152,7 @@ export class Refusals {
     if (kept.scope === ALL && node !== undefined) this.#ledger.marks.standing.add(node)
   }
 
-  /** Jobs that were kept from a node by a refusal that has ended are placed again. */
+  /** Requeues the jobs for which a refusal has expired. */
   #requeue(): void {
     for (const job of [...this.#barred]) {
       if (job.phase !== 'waiting' || job.waiters.size === 0) {

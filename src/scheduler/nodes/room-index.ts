@@ -1,19 +1,18 @@
 /**
- * Nodes of one kind by their free room: a tree of maxima over places in an array, so that the best node for
- * a need is found, and a node's change entered, without looking at all of them.
+ * Indexes the nodes of one kind by free capacity, in a segment tree of maxima, so that searches and updates need not
+ * scan all nodes.
  *
- * Places that became free are taken over by newcomers. The best of equal nodes is the one with the lowest
- * place, so the answer hangs on nothing but what happened before.
+ * New nodes reuse vacated array positions. Ties go to the lowest position, so results are deterministic.
  */
 
-/** The resources that a job needs, or that a node has, free or in all. */
+/** An amount of CPUs, memory and disk space. */
 export interface Room {
   readonly cpus: number
   readonly memoryBytes: number
   readonly diskBytes: number
 }
 
-/** Columns of the numbers kept per place: free room, free and taken share of the processors, capacity. */
+/** Column offsets in a row: free resources, free CPU fraction, used CPU fraction and total capacity. */
 const FREE = 0
 const SHARE = 3
 const TAKEN = 4
@@ -23,19 +22,19 @@ const COLUMNS = 8
 const CLOSED: Room = { cpus: -1, memoryBytes: -1, diskBytes: -1 }
 
 export class RoomIndex<T> {
-  /** Inner nodes and leaves; the leaf of place `p` is `#leafCount + p`. Column-wise maxima of what is below. */
+  /** The tree's rows. Position `p` is row `#leafCount + p`; an inner row holds its children's column-wise maxima. */
   #values = new Float64Array(2 * COLUMNS).fill(-1)
   #leafCount = 1
   readonly #members: (T | undefined)[] = []
   readonly #freePlaces: number[] = []
-  /** Places and inner nodes that `best` and `some` checked: a measure of cost for tests. */
+  /** Number of tree rows that `best` and `some` have visited. Tests use it to measure cost. */
   visitCount = 0
 
   get size(): number {
     return this.#members.length - this.#freePlaces.length
   }
 
-  /** The most processors that one of them has at all; -1 for none. */
+  /** The largest total CPU count of any member, or -1 if the index is empty. */
   get largestCpus(): number {
     return this.#value(1, CAPACITY)
   }
@@ -53,7 +52,7 @@ export class RoomIndex<T> {
     this.#freePlaces.push(place)
   }
 
-  /** `free` is undefined while the node takes nothing. */
+  /** Updates a member's resources. `free` is undefined while the node accepts no jobs. */
   set(place: number, free: Room | undefined, capacity: Room): void {
     const room = free ?? CLOSED
     const share = free === undefined ? undefined : shareOf(free, capacity)
@@ -61,15 +60,15 @@ export class RoomIndex<T> {
     const row = at * COLUMNS
     this.#write(row + FREE, room)
     this.#values[row + SHARE] = share ?? -1
-    // Never below that of a place that is closed.
+    // Clamp at 0, because -1 marks an unavailable node.
     this.#values[row + TAKEN] = share === undefined ? -1 : Math.max(0, 1 - share)
     this.#write(row + CAPACITY, capacity)
     for (at >>= 1; at >= 1; at >>= 1) if (!this.#sum(at)) return
   }
 
   /**
-   * Of the members with room for `need` that `accepts` returns true for: the one with the largest free share, or with
-   * `tightest` the smallest. `share` is the value that decided.
+   * Returns the member with the largest (or, for `tightest`, smallest) free CPU fraction among those that fit `need`
+   * and pass `accepts`. `share` is the value that was compared.
    */
   best(
     need: Room,
@@ -95,7 +94,7 @@ export class RoomIndex<T> {
       }
       const half = count >> 1
       const left = 2 * at
-      // The better half first, so that the other one is mostly not looked at.
+      // Visit the better half first, so that the other can usually be pruned.
       if (this.#value(left + 1, column) > this.#value(left, column)) {
         visit(left + 1, firstPlace + half, half)
         visit(left, firstPlace, half)
@@ -108,7 +107,7 @@ export class RoomIndex<T> {
     return best
   }
 
-  /** The first few members whose capacity, free or not, is enough for `need`. */
+  /** Returns up to `count` members whose total capacity covers `need`. */
   some(need: Room, count: number, accepts?: (member: T) => boolean): T[] {
     const found: T[] = []
     const visit = (at: number, firstPlace: number, width: number): void => {
@@ -127,7 +126,7 @@ export class RoomIndex<T> {
     return found
   }
 
-  /** The most memory that one of them has at all which has the processors and the disk. */
+  /** Returns the largest total memory among members with enough CPUs and disk for `need`. */
   largestMemory(need: Omit<Room, 'memoryBytes'>): number {
     let most = 0
     const visit = (at: number, width: number): void => {
@@ -163,7 +162,7 @@ export class RoomIndex<T> {
     )
   }
 
-  /** Takes the maxima of what is below; false when nothing changed. */
+  /** Recomputes an inner row from its children. Returns whether it changed. */
   #sum(at: number): boolean {
     let isChanged = false
     for (let column = 0; column < COLUMNS; column += 1) {
@@ -188,7 +187,7 @@ export class RoomIndex<T> {
   }
 }
 
-/** The free part of a node's processors. */
+/** Returns the fraction of a node's CPUs that is free. */
 export function shareOf(free: Room, capacity: Room): number {
   return free.cpus / Math.max(1, capacity.cpus)
 }

@@ -1,9 +1,9 @@
-/** Which nodes serve slots. A released worker would run the lease of a slot as a build. */
+/** Detects nodes without slot support. An older worker would run a slot's lease as an ordinary build. */
 import { FEATURE_SLOTS } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** Connected nodes that build and serve no slots, or have such a node below them. O(nodes). */
+/** Returns the connected workers that lack slot support, and relays with such a descendant. O(nodes). */
 export function nodesWithoutSlots({ nodes, selfId }: Ledger): NodeEntry[] {
   return [...nodes.values()].filter(
     ({ peerId, connected, environments, version, lacksSlots }) =>

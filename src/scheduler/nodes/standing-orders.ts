@@ -1,42 +1,42 @@
 /**
- * Orders of people for the nodes that a selector names: to drain them, or how many processors they give. This owner has
- * its own orders in its journal, and those that its parent passes down.
+ * Stores operator overrides (drains and CPU counts) for the nodes that match a selector: both those in the local
+ * journal and those inherited from the parent.
  *
- * The journal has the end of an order by the wall clock; while the program runs, its own clock counts.
+ * Expiry times are journaled as wall-clock times and tracked on the monotonic clock.
  */
 import type { Moment } from '../state/events.ts'
 import type { NodeOrder } from '../state/node-facts.ts'
 import { readSelector, type Selector } from '../match/selector.ts'
 
-/** An order that holds now, of this owner or of a node above. */
+/** An override in effect, either local or inherited. */
 export type ActiveOrder<T extends NodeOrder = NodeOrder> = T & {
-  /** Monotonic; infinity for one without an end. */
+  /** Expiry on the monotonic clock; infinity if the override does not expire. */
   readonly endMs: number
 }
 
 export type StandingOrder<T extends NodeOrder = NodeOrder> = ActiveOrder<T> & {
   readonly terms: Selector | undefined
-  /** 0 for one of a node above: that one has it durably. */
+  /** Sequence number of the journal record; 0 for an inherited override, which an ancestor has journaled. */
   readonly factSeq: number
 }
 
-/** What was said here while the parent was not reached. */
+/** Changes made locally while the parent was unreachable. */
 export interface UnknownAbove<T extends NodeOrder = NodeOrder> {
-  /** Orders of the parent that were ended here. */
+  /** Inherited overrides that were cancelled locally. */
   readonly ended: readonly ActiveOrder<T>[]
-  /** Orders of this owner. */
+  /** Overrides created locally. */
   readonly given: readonly ActiveOrder<T>[]
-  /** Those for whose selector the parent has a newer one. */
+  /** Local overrides superseded by a newer one from the parent for the same selector. */
   readonly outdated: readonly ActiveOrder<T>[]
 }
 
 export class StandingOrders<T extends NodeOrder> {
   #own: readonly StandingOrder<T>[] = []
-  /** As the parent names them. */
+  /** The overrides that the parent last sent. */
   #told: readonly StandingOrder<T>[] = []
-  /** Ids of those that were ended here, while the parent was not reached. */
+  /** Ids of inherited overrides that were cancelled locally while the parent was unreachable. */
   readonly #ended = new Set<string>()
-  /** Those that hold. */
+  /** The inherited overrides still in effect: `#told` minus `#ended`. */
   #inherited: readonly StandingOrder<T>[] = []
 
   get own(): readonly StandingOrder<T>[] {
@@ -45,12 +45,12 @@ export class StandingOrders<T extends NodeOrder> {
   get inherited(): readonly StandingOrder<T>[] {
     return this.#inherited
   }
-  /** The orders of this owner, the oldest first, then those of its parent. */
+  /** Returns the local overrides, oldest first, followed by the inherited ones. */
   all(): readonly StandingOrder<T>[] {
     return [...this.#own, ...this.#inherited]
   }
 
-  /** Takes over the orders in the journal; `untilWallOf` returns null for an order without an end. */
+  /** Loads the local overrides from journal records. `untilWallOf` returns null for no expiry. */
   setOwn<F extends T & { readonly factSeq: number }>(
     facts: Iterable<F>,
     untilWallOf: (fact: F) => number | null,
@@ -69,7 +69,7 @@ export class StandingOrders<T extends NodeOrder> {
     })
   }
 
-  /** Replaces the orders of the parent. Returns false if nothing changes. */
+  /** Replaces the inherited overrides. Returns whether anything changed. */
   setInherited(
     told: readonly { readonly order: T; readonly leftMs: number | null }[],
     nowMs: number,
@@ -94,10 +94,7 @@ export class StandingOrders<T extends NodeOrder> {
     return true
   }
 
-  /**
-   * Ends the orders of the parent for the selector until that names them no more; a newer one with that selector holds.
-   * Returns false without any.
-   */
+  /** Cancels the selector's current inherited overrides locally; later ones still apply. Returns whether any existed. */
   endInherited(selector: string): boolean {
     const meant = this.#inherited.filter((order) => order.selector === selector)
     for (const { id } of meant) this.#ended.add(id)
@@ -105,7 +102,7 @@ export class StandingOrders<T extends NodeOrder> {
     return meant.length > 0
   }
 
-  /** Takes back what `endInherited` did. */
+  /** Undoes `endInherited`. */
   restoreInherited(selector: string): void {
     for (const { id } of this.#told.filter((order) => order.selector === selector))
       this.#ended.delete(id)
@@ -126,14 +123,14 @@ export class StandingOrders<T extends NodeOrder> {
     this.#inherited = this.#told.filter(({ id }) => !this.#ended.has(id))
   }
 
-  /** Forgets orders of the parent that have ended; the parent drops them too. */
+  /** Drops expired inherited overrides, as the parent also does. */
   dropInherited(nowMs: number): void {
     this.#told = this.#told.filter(({ endMs }) => endMs > nowMs)
     this.#sift()
   }
 }
 
-/** As it travels: how much longer it holds; null for ever. */
+/** Returns the override's remaining time for use in messages, or null if it does not expire. */
 export function leftMsOf({ endMs }: ActiveOrder, nowMs: number): number | null {
   return Number.isFinite(endMs) ? Math.max(0, Math.round(endMs - nowMs)) : null
 }

@@ -1,5 +1,6 @@
 /**
- * The state of a node: its own report, unless it is drained, ignores orders, is in quarantine, or refuses all jobs.
+ * Computes each node's effective state: its reported state, unless it is drained, ignores commands, is quarantined or
+ * refuses all jobs.
  */
 import type { NodeState } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -24,7 +25,7 @@ export class Standing {
     this.#parts = parts
   }
 
-  /** Judges each marked node anew. */
+  /** Recomputes the state of each node marked as changed. */
   settle(): void {
     const { marks } = this.#ledger
     for (let node = marks.standing.take(); node !== undefined; node = marks.standing.take())
@@ -60,7 +61,7 @@ export class Standing {
   }
 }
 
-/** Whether nothing runs there, as far as is known. */
+/** Whether the node has no known running attempts. */
 function isIdle(node: NodeEntry): boolean {
   if (node.running.size > 0) return false
   for (const attempt of node.attempts) if (isLive(attempt)) return false

@@ -1,25 +1,22 @@
-/**
- * Store nodes, and how many copies outputs have there. A store node that is away counts for a while, since it may come
- * back with what it has.
- */
+/** Tracks store nodes and counts the replicas of outputs. An offline store's replicas count for a grace period. */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Request, Step } from '../state/model.ts'
 
-/** Copies that each requested output should have. */
+/** Target number of replicas for each requested output. */
 export const COPIES_WANTED = 2
-/** A store node that has been away for this long does not count any more. */
+/** How long an offline store's replicas still count. */
 export const STORE_GONE_MS = 3600_000
 
 export class Stores {
   readonly #ledger: Ledger
-  /** Peer ids of stores that are away and still count. */
+  /** Peer ids of offline stores that are still in their grace period. */
   readonly #away = new Deadlines<string>()
-  /** Nodes that have connected so far: a copy that failed before may succeed with each. */
+  /** Number of node connections so far. After each, a failed replication may succeed. */
   arrivals = 0
-  /** Stores that have ceased to count so far: outputs may have too few copies with each. */
+  /** Number of stores lost so far. After each, outputs may be under-replicated. */
   losses = 0
 
   constructor(ledger: Ledger) {
@@ -30,7 +27,7 @@ export class Stores {
     return this.#away.nextMs
   }
 
-  /** After the replay: no store is connected yet, and all that are named count as away. */
+  /** Starts the grace period for all known stores after journal replay, since none is connected yet. */
   recover(): void {
     const { state, moment } = this.#ledger
     for (const step of state.steps.values())
@@ -43,7 +40,7 @@ export class Stores {
     this.losses += this.#away.takeDue(this.#ledger.moment.nowMs).length
   }
 
-  /** The node has connected. */
+  /** Handles a node connecting. */
   cameUp(record: PeerRecord): void {
     this.arrivals += 1
     const isLost = this.#away.has(record.peerId) && !isStore(record)
@@ -51,34 +48,34 @@ export class Stores {
     if (isLost) this.losses += 1
   }
 
-  /** The connection to the node has ended. */
+  /** Handles a node disconnecting. */
   wentDown(record: PeerRecord): void {
     if (isStore(record)) this.#away.set(record.peerId, this.#ledger.moment.nowMs + STORE_GONE_MS)
   }
 
-  /** A store that sleeps keeps what it has, for as long as it sleeps. */
+  /** Suspends a store's grace period while it is asleep, and restarts it afterwards. */
   slept(record: PeerRecord, isAsleep: boolean): void {
     if (!this.#away.has(record.peerId)) return
     const forMs = isAsleep ? Number.POSITIVE_INFINITY : STORE_GONE_MS
     this.#away.set(record.peerId, this.#ledger.moment.nowMs + forMs)
   }
 
-  /** A store that is away will not come back. */
+  /** Marks an offline store as permanently lost. */
   gone(peerId: string): void {
     if (!this.#away.has(peerId)) return
     this.#away.delete(peerId)
     this.losses += 1
   }
 
-  /** The name of the peer if it is a store node that is connected. */
+  /** Returns the peer's name if it is a connected store node. */
   nameOf(peerId: string): string | undefined {
     const record = this.#ledger.recordOf(peerId)
     return record !== undefined && isStore(record) ? record.name : undefined
   }
 
-  /** Copies of the step's outputs; that of the client counts as one. */
+  /** Counts the replicas of the step's outputs, including the client's copy. */
   copiesOf(step: Step): number {
-    // Outputs without bytes cannot be lost.
+    // Outputs without blobs cannot be lost.
     if (entriesOf(step).length === 0) return COPIES_WANTED
     let count = step.request.takesCopy ? 1 : 0
     for (const peerId of step.stores.keys())
@@ -86,7 +83,7 @@ export class Stores {
     return count
   }
 
-  /** The fewest copies that any requested output has; undefined while one is not made. */
+  /** Returns the lowest replica count of any requested output, or undefined until all are built. */
   fewestCopiesOf(request: Request): number | undefined {
     let fewest = COPIES_WANTED
     for (const step of request.steps.values()) {
@@ -100,7 +97,7 @@ export class Stores {
 
 export const isStore = ({ roles }: PeerRecord): boolean => roles.includes('store')
 
-/** The entries of the step's outputs that have bytes. */
+/** Returns the step's output entries that refer to a blob. */
 export function entriesOf(step: Pick<Step, 'outputs'>): Entry[] {
   return Object.values(step.outputs ?? {}).filter((entry) => blobOf(entry) !== undefined)
 }

@@ -1,16 +1,12 @@
 /**
- * How many processors each running attempt has, between the minimum and the maximum of its job.
+ * Adjusts each running attempt's CPU count between its job's minimum and maximum.
  *
- * Waiting jobs come first: a running attempt gives up what it has beyond its minimum when a waiting job could start
- * with that; the attempt with the largest surplus gives first. Attempts get more when no waiting job could use the free
- * processors.
+ * Waiting jobs come first: attempts shrink, largest surplus first, if that lets a waiting job start, and grow only when
+ * no waiting job can use the free CPUs. The exception is an attempt with a claim (claims.ts), which takes free CPUs and
+ * other attempts' surplus unless a waiting job outranks the claim.
  *
- * An attempt with a claim (claims.ts) comes before waiting jobs. It takes processors that become free on its machine,
- * and the surplus of other attempts there, unless a waiting job does not stand back for it.
- *
- * No attempt is ended for another. The numbers are volatile: a node is told them again with every message. The
- * scheduler that sees a machine decides, so it changes a lease of its parent only if it speaks for a subtree. Jobs that
- * wait above count as waiting here.
+ * No attempt is aborted. Allotments are not journaled; they are resent in every message. The scheduler directly above a
+ * machine decides, so only a relay resizes its parent's leases. Jobs queued at ancestors count as waiting.
  */
 import type { Ledger } from '../state/ledger.ts'
 import { byClaim, type Holders, type Holder } from './holders.ts'
@@ -27,15 +23,15 @@ import { isLive, type Attempt } from '../state/model.ts'
 import type { Claim, NodeEntry, Relayed } from '../state/node-entry.ts'
 import type { RoomAbove } from './room-above.ts'
 
-/** Between two changes of one holder that its node was told of. */
+/** Minimum interval between resizes of an attempt whose lease has been sent. */
 const CHANGE_MS = 1_000
-/** A node that has something to give is held against what waits this often. */
+/** How often a node with surplus CPUs is checked against the waiting jobs. */
 const RECHECK_MS = 250
-/** After a node made room that no job took, it makes none for this long. */
+/** Backoff after CPUs were freed on a node and no job used them. */
 const VAIN_MS = 30_000
-/** Nodes that are looked at in one round; the others have their turn with the next event. */
+/** Maximum number of nodes checked per round; the rest wait for the next event. */
 const NODES_PER_ROUND = 32
-/** How often in one event room is made for one more job each. */
+/** Maximum number of rounds per event. Each round frees CPUs for one more job per node. */
 const ROUNDS_MAX = 16
 interface Parts {
   readonly holders: Holders
@@ -52,14 +48,14 @@ interface Parts {
 export class Allotments {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Nodes that have `keptCpus`. */
+  /** Nodes with nonzero `keptCpus`. */
   readonly #keeping = new Set<NodeEntry>()
-  /** Nodes to look at, and when. */
+  /** The time at which each node is next checked. */
   readonly #due = new Map<NodeEntry, number>()
-  /** Nodes with holders that could give something once something waits. */
+  /** Nodes with resizable attempts that need no check until a job is waiting. */
   readonly #parked = new Set<NodeEntry>()
   readonly #vainUntilMs = new WeakMap<NodeEntry, number>()
-  /** No node is due before. */
+  /** Lower bound on the times in `#due`. */
   #nextMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -67,7 +63,7 @@ export class Allotments {
     this.#parts = parts
   }
 
-  /** Nodes whose next free processors go to an attempt that runs there, with the reason, for `mesh why`. */
+  /** Yields the nodes whose next free CPUs are reserved for a running attempt. Used by `mesh why`. */
   *keptFor(): Generator<{
     readonly node: NodeEntry
     readonly cpus: number
@@ -84,7 +80,7 @@ export class Allotments {
     }
   }
 
-  /** Looks at nodes on which something began or ended, or that have another number of processors. */
+  /** Schedules a check of nodes whose attempts or CPU count have changed. */
   catchUp(): void {
     const { holders } = this.#ledger.marks
     for (let node = holders.take(); node !== undefined; node = holders.take())
@@ -100,17 +96,17 @@ export class Allotments {
     }
   }
 
-  /** The owner was restarted: until its node says how many the attempt has, it counts as having its least. */
+  /** Assumes that a recovered attempt has its minimum CPUs until its node reports the actual count. */
   resetAfterRestart(attempt: Attempt): void {
     attempt.allotted = Math.min(attempt.cpus, cpuRangeOf(attempt.job).min)
   }
 
-  /** When there may be something to do without anything else happening; infinity for never. */
+  /** When `plan` must next run if no event arrives; infinity for never. */
   get nextDeadlineMs(): number {
     return this.#ledger.marks.holders.size > 0 ? this.#ledger.moment.nowMs : this.#nextMs
   }
 
-  /** After what can be granted is granted: makes room for what waits, has that granted, and gives away what is left. */
+  /** Runs after the matcher: shrinks attempts so that more jobs can start, then distributes the remaining CPUs. */
   plan(): void {
     if (this.#parked.size > 0 && this.#parts.contenders.exist) {
       for (const node of this.#parked) this.#setDue(node, this.#ledger.moment.nowMs)
@@ -130,8 +126,8 @@ export class Allotments {
       if (made.size === 0 && !isFreed) break
       this.#parts.matcher.plan()
       for (const [node, freeCpus] of made) {
-        // The job is held for another node, the room is reserved, or the nodes above placed their job elsewhere. Making
-        // room again would only slow down what runs.
+        // No job took the freed CPUs (it is held for another node, they are reserved, or an ancestor placed it
+        // elsewhere). Back off, since shrinking again would only slow the running attempts.
         if (freeOf(node).cpus >= freeCpus && freeCpus > 0)
           this.#vainUntilMs.set(node, this.#ledger.moment.nowMs + VAIN_MS)
         this.#setDue(node, this.#ledger.moment.nowMs)
@@ -141,23 +137,22 @@ export class Allotments {
     for (const node of seen) this.#settle(node)
   }
 
-  /** Processors that attempts which the node was told of should use, where their jobs leave that open. */
+  /** Returns the CPU counts to send to the node for its resizable attempts. */
   of(node: NodeEntry): { readonly attempt: string; readonly cpus: number }[] {
     if (node.bundle !== undefined) return []
     const allotments: { attempt: string; cpus: number }[] = []
     for (const attempt of node.attempts) {
-      // The node may know the attempt without having said so: then repeating the lease changes nothing.
+      // Include unconfirmed attempts: the node may already have the lease, and would ignore a resent one.
       if (!wasTold(attempt)) continue
       const { min, max } = cpuRangeOf(attempt.job)
-      // An attempt that has ended here runs until its node hears of that: processors that it gave up before may already
-      // belong to another attempt.
+      // An ended attempt runs until its node is notified, and the CPUs that it gave up may be in use by another.
       if (!isLive(attempt) || max > min || attempt.allotted !== attempt.cpus)
         allotments.push({ attempt: attempt.id, cpus: Math.max(1, attempt.allotted) })
     }
     return allotments
   }
 
-  /** Claims of attempts below the node, as the node is told them. */
+  /** Returns the CPU claims to send to a relay for the attempts in its subtree. */
   claimsBelow(node: NodeEntry): { attempt: string; cpus: number; why: Claim['why'] }[] {
     if (node.bundle === undefined) return []
     const claims = this.#parts.relayOrders.claimsFor(node)
@@ -174,7 +169,7 @@ export class Allotments {
     this.#nextMs = Math.min(this.#nextMs, atMs)
   }
 
-  /** Takes the nodes that are due. */
+  /** Dequeues the nodes that are due for a check. */
   #take(): NodeEntry[] {
     this.catchUp()
     const { nowMs } = this.#ledger.moment
@@ -189,7 +184,7 @@ export class Allotments {
     return taken
   }
 
-  /** Gives away what is left on the node, and says when it is to be looked at again. */
+  /** Distributes the node's remaining CPUs and schedules its next check. */
   #settle(node: NodeEntry): void {
     const { nowMs } = this.#ledger.moment
     this.#serveClaims(node)
@@ -214,10 +209,7 @@ export class Allotments {
     this.#parked.add(node)
   }
 
-  /**
-   * From when on the holder may have another number. An attempt that its node has not been told of may have one at any
-   * time.
-   */
+  /** Returns the earliest time at which the attempt may be resized; 0 if its lease has not been sent. */
   #readyAtMs({ of: holder }: Holder): number {
     if ('allotted' in holder && !wasTold(holder)) return 0
     return holder.allottedAtMs + CHANGE_MS
@@ -229,18 +221,18 @@ export class Allotments {
       .filter((holder) => this.#readyAtMs(holder) <= this.#ledger.moment.nowMs)
   }
 
-  /** Holders with a claim get the free processors, and the surplus of holders that stand back for them. */
+  /** Gives attempts with a claim the free CPUs, plus the surplus of attempts that must yield to them. */
   #serveClaims(node: NodeEntry): void {
     if (!node.connected || node.ackSeq === 0) return
     const { nowMs } = this.#ledger.moment
-    // The maximum of the job has become lower.
+    // Shrink attempts whose maximum was lowered.
     for (const holder of this.#parts.holders.on(node))
       if (holder.cpus > holder.max && this.#readyAtMs(holder) <= nowMs)
         this.#set(node, holder.of, holder.max)
-    // A giver never goes below its floor, so this list stays complete.
+    // No attempt is shrunk below its floor, so this list cannot grow during the loop.
     const short = this.#parts.holders.on(node).filter(({ cpus, floor }) => cpus < floor)
     for (const { of: taker } of short.toSorted(byClaim)) {
-      // Each round as things are after the one before.
+      // Reload, since the previous iteration may have changed the allotments.
       const holders = this.#parts.holders.on(node)
       const holder = holders.find((one) => one.of === taker)
       if (holder === undefined || holder.cpus >= holder.floor) continue
@@ -260,7 +252,7 @@ export class Allotments {
     this.#keepFor(node)
   }
 
-  /** Keeps processors that become free for holders that have less than they claim. */
+  /** Reserves the next free CPUs for attempts that have fewer than they claim. */
   #keepFor(node: NodeEntry): void {
     let kept = 0
     for (const holder of this.#parts.holders.on(node))
@@ -277,7 +269,7 @@ export class Allotments {
     this.#ledger.marks.room.add(node)
   }
 
-  /** Whether a running job gives up what it has beyond its least for the one with the claim. */
+  /** Whether `giver` must yield its surplus CPUs to the attempt with the claim. */
   #givesTo(giver: Holder, { claim, big }: Holder): boolean {
     if (giver.claim === 'person') return false
     if (claim === 'person') return true
@@ -287,13 +279,13 @@ export class Allotments {
     return this.#parts.claims.mayPass(big.user, this.#parts.queues.userOf(giver.of.job))
   }
 
-  /** Processors that the holder can give to the waiting class. */
+  /** Returns how many CPUs the attempt can give up for the waiting class. */
   #surplus(holder: Holder, waits: Waits): number {
     const least = this.#parts.contenders.standsBack(waits, holder) ? holder.floor : holder.min
     return Math.max(0, holder.cpus - least)
   }
 
-  /** Takes from holders of the node what the job that needs least lacks to start there, or what the node no longer has. */
+  /** Shrinks the node's attempts until the smallest waiting job fits, or until the node is no longer overcommitted. */
   #makeRoom(node: NodeEntry): boolean {
     if (!node.connected || node.ackSeq === 0) return false
     const givers = this.#ready(node).filter(({ cpus, min }) => cpus > min)
@@ -321,10 +313,7 @@ export class Allotments {
     return !least.isAbove
   }
 
-  /**
-   * Takes processors from the givers, each down to `leastOf`: givers without a claim first, then those with the largest
-   * surplus.
-   */
+  /** Takes `cpus` from the givers, each down to `leastOf`: those without a claim first, then by largest surplus. */
   #shrink(
     node: NodeEntry,
     givers: readonly Holder[],
@@ -341,7 +330,7 @@ export class Allotments {
     }
   }
 
-  /** The holders with the fewest get more first, so that equal ones end up equal. */
+  /** Distributes spare CPUs evenly, starting with the attempts that have the fewest. */
   #grow(node: NodeEntry): void {
     if (!node.connected || node.ackSeq === 0 || freeOf(node).cpus <= 0) return
     const takers = this.#ready(node)
@@ -372,7 +361,7 @@ export class Allotments {
 
 const wasTold = ({ confirmed, sentSeq }: Attempt): boolean => confirmed || sentSeq > 0
 
-/** Index of the taker with the fewest processors among those below their maximum. */
+/** Returns the index of the attempt with the fewest CPUs among those below their maximum. */
 function lowestOf(takers: readonly Holder[], levels: readonly number[]): number | undefined {
   let lowest: number | undefined
   for (const [at, { max }] of takers.entries()) {

@@ -1,10 +1,9 @@
 /**
- * Audits: a share of the finished jobs is built again on idle nodes, at the lowest priority, and compared.
+ * Audits rebuild a sample of finished jobs on idle nodes and compare the outputs.
  *
- * An audit is a request of the owner itself with one derivation. Its job has the vote of the first build from the start
- * and wants one more; `verify.ts` compares them. An audit job never stands in a queue: it is granted at once when a
- * node is idle. It is ended as soon as a job waits that the node could run, and its outputs are not used. The outcome
- * is journaled, then the request is forgotten.
+ * An audit is a one-derivation request that the coordinator submits itself. The original result is its first vote, and
+ * `verify.ts` compares the second. Audit jobs are never queued: they start only on an idle node and are aborted when
+ * other work needs it. Their outputs are unused; the outcome is journaled and the request is deleted.
  */
 import { derivedId } from '../../base/random.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
@@ -25,22 +24,21 @@ import { isLive, type Job, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { requirementOf } from '../match/requirements.ts'
 
-/** The user of audits, in lists and shares. */
+/** The user name under which audits appear in lists and fair shares. */
 export const AUDIT_USER = 'audit'
-/** How often it is looked whether nodes are idle. */
+/** Interval between checks for idle nodes. */
 const LOOK_MS = 5_000
-/** Candidates that are checked at a time. */
+/** Maximum number of audit candidates considered per check. */
 const LOOKED_AT_MAX = 16
-/** Nodes per audit at a time, but one audit at least; and audits at a time whatever the number of nodes. */
+/** One concurrent audit is allowed per this many nodes; at least one and at most AUDITS_MAX. */
 const NODES_PER_AUDIT = 20
 const AUDITS_MAX = 64
-/** How often an audit of one job is begun: it is given up for whatever else there is to do. */
+/** Maximum number of times that a job's audit is started, since any other work preempts it. */
 const TRIES_MAX = 5
 
-/** An audit that runs. */
 export interface Running {
   readonly request: Request
-  /** The job that is audited. */
+  /** Id of the audited job. */
   readonly of: string
   readonly name: string
   readonly vote: VoteWire
@@ -62,7 +60,7 @@ interface Parts {
 export class Audits {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** By id of the request. */
+  /** Running audits by request id. */
   readonly #running = new Map<string, Running>()
   #lookAtMs = 0
 
@@ -74,16 +72,16 @@ export class Audits {
   get running(): IterableIterator<Running> {
     return this.#running.values()
   }
-  /** The share of the finished jobs that may be audited, from 0 to 1. */
+  /** Fraction of finished jobs, from 0 to 1, that may be audited. */
   get share(): number {
     return this.#parts.auditCandidates.share
   }
-  /** Finished jobs that may be audited. */
+  /** Number of finished jobs awaiting an audit. */
   get candidateCount(): number {
     return this.#parts.auditCandidates.size
   }
 
-  /** After the replay: audits that ran are given up, and what was finished before may be audited. */
+  /** After journal replay, aborts the audits that were running and makes finished jobs candidates again. */
   recover(): void {
     const { requests, finished } = this.#ledger.state
     for (const request of requests.values())
@@ -118,10 +116,10 @@ export class Audits {
     }
   }
 
-  /** Gives up what stands in the way of work, and what has ended otherwise than by a comparison. */
+  /** Aborts audits that block other work or can no longer complete. */
   #endSome(): void {
     for (const { request, job, vote } of [...this.#running.values()]) {
-      // A comparison has ended the audit, and its request is forgotten.
+      // The audit completed and its request was deleted.
       if (this.#ledger.state.requests.get(request.wire.id) !== request) {
         this.#running.delete(request.wire.id)
         continue
@@ -147,19 +145,19 @@ export class Audits {
     this.#parts.auditCandidates.remember({ ...candidate, tries: candidate.tries + 1 })
   }
 
-  /** Whether something waits that the node could do if it had room. */
+  /** Whether a waiting job could run on the node if it had free capacity. */
   #isWanted(node: NodeEntry): boolean {
     const seat = this.#parts.profiles.seatOf(node)
     return seat !== undefined && this.#parts.queues.wants(seat)
   }
 
-  /** False when none of the idle nodes will do. */
+  /** Starts an audit of the candidate. Returns false if no idle node is suitable. */
   #begin(candidate: Candidate, idle: NodeEntry[]): boolean {
     const { job: audited, vote } = candidate
     const { moment } = this.#ledger
     const [user] = audited.shownBy
     const { comparisons } = this.#ledger.state
-    // Forgotten meanwhile, or audited under another job of the same action, or what it gave counts no more.
+    // Skip the candidate if it was pruned, its action was already audited, or its builder was revoked.
     if (user === undefined || comparisons.audited.has(vote.action)) return true
     if (this.#ledger.state.nodeFacts.revoked.has(vote.node.peerId)) return true
     const derivation = derivationOf(audited, user.derivation)
@@ -167,7 +165,7 @@ export class Audits {
     const wire: RequestWire = {
       id,
       user: AUDIT_USER,
-      // The builder has the inputs.
+      // The node that first built the job has its inputs.
       entry: vote.node,
       graph: {
         v: 1,
@@ -205,7 +203,7 @@ export class Audits {
     return true
   }
 
-  /** An idle node that can build it just as it was built, on another machine than that was if there is one. */
+  /** Chooses an idle node of the same system as the original build, preferably on a different machine. */
   #choose(
     audited: Job,
     wire: RequestWire,
@@ -225,7 +223,7 @@ export class Audits {
   }
 }
 
-/** The node runs nothing and speaks for no subtree: whether nodes below it are idle is not known here. */
+/** Whether the node is a ready worker with no attempts. Relays are excluded: their children's load is unknown. */
 function isIdle({ state, attempts, relayed, bundle, environments }: NodeEntry): boolean {
   return (
     state === 'ready' &&
@@ -236,7 +234,7 @@ function isIdle({ state, attempts, relayed, bundle, environments }: NodeEntry): 
   )
 }
 
-/** A derivation with the same key: its inputs are the resolved ones. */
+/** Returns a derivation with the same job key, using the job's resolved inputs. */
 function derivationOf({ resolved }: Job, { name, needs, run }: Derivation): Derivation {
   const entries = (inputs: Readonly<Record<string, Entry>>): Derivation['inputs'] =>
     Object.fromEntries(

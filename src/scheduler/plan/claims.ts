@@ -1,11 +1,10 @@
 /**
- * Which running jobs come before what waits, and before others, on the machine that they run on, and with how
- * many processors: those of which a person said so, and big ones.
+ * A claim gives a running job first call on its machine's CPUs. A job has one if a user set its CPU count, or if it is
+ * "big": at its minimum CPUs, it and its dependents would outlast the rest of its request.
  *
- * A running job is big while it, with all that needs it, would outlast the rest of its request if it had only
- * its least: then every processor more lets the request end sooner. What waits stands back for it only where it would come later anyhow: it is of no higher class (priority and age), its user
- * has had no less, and it holds up less. So a big job neither passes over a share nor a priority, and all big jobs
- * together leave a part of every machine to the others. A job that lasts much longer than it ever did is not big.
+ * A waiting job yields to a big job only if it has no higher urgency (priority and age), its user has no less recent
+ * usage, and its critical path is shorter. Claims thus respect priorities and fair shares. Big jobs claim only part of
+ * a machine, and a job that far exceeds its usual duration is no longer big.
  */
 import type { Item } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -19,18 +18,18 @@ import type { Claim, NodeEntry } from '../state/node-entry.ts'
 import { rankOf } from '../queue/rank.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 
-/** A shorter rest of a graph is not worth taking processors from other jobs. */
+/** Minimum remaining critical path that justifies taking CPUs from other jobs. */
 const BIG_MS_MIN = 60_000
-/** The part of a machine's processors that its big jobs have before others. */
+/** Fraction of a machine's CPUs that its big jobs can claim together. */
 export const BIG_PART = 0.75
-/** An attempt that runs for so many times the ninth decile of its job has no usable estimate any more. */
+/** An attempt's estimate is discarded once it has run for this multiple of its p90 duration. */
 const OVERDUE_FACTOR = 2
-/** A difference in shares of so many processors is none: else two users would hand one to and fro. */
+/** Fair-share differences up to this many CPUs are ignored, so that a CPU does not bounce between two users. */
 const SHARE_SLACK_CPUS = 1
 
-/** A big running job, as waiting jobs are compared with it. */
+/** The properties of a big running job that waiting jobs are compared against. */
 export interface BigJob {
-  /** Expected time to the end of its graph. */
+  /** Expected length of the job's remaining critical path. */
   readonly pathMs: number
   readonly urgency: number
   readonly user: string
@@ -52,7 +51,7 @@ export class Claims {
     this.#parts = parts
   }
 
-  /** Undefined for an attempt that is not big. An attempt of unknown duration never is. */
+  /** Returns the attempt as a `BigJob`, or undefined if it is not big or its duration is unknown. */
   bigOf(attempt: Attempt, node: NodeEntry): BigJob | undefined {
     const { job } = attempt
     const { min, max } = cpuRangeOf(job)
@@ -78,7 +77,7 @@ export class Claims {
     return { pathMs, urgency: rankOf(job, estimate).urgency, user: this.#parts.queues.userOf(job) }
   }
 
-  /** How long the rest of its requests would take with all processors of the mesh. */
+  /** Estimates how long the remaining work of the job's requests would take on all CPUs of the mesh. */
   #restMs({ job }: Attempt): number {
     let restMs = 0
     for (const { request } of job.waiters) {
@@ -89,7 +88,7 @@ export class Claims {
     return restMs
   }
 
-  /** Processors of all nodes that take jobs. */
+  /** Total CPUs of the nodes that accept jobs. */
   get #cpus(): number {
     const { turn, nodes } = this.#ledger
     if (this.#counted.turn !== turn) {
@@ -100,20 +99,20 @@ export class Claims {
     return Math.max(1, this.#counted.cpus)
   }
 
-  /** Whether the waiting job, which could start with what the big one has or may get, stands back for it. */
+  /** Whether the waiting job must yield CPUs to the big job. */
   standsBack(item: Pick<Item, 'rank' | 'user'>, big: BigJob): boolean {
     const { rank, user } = item
     if (rank.urgency > big.urgency || rank.criticalMs >= big.pathMs) return false
     return this.mayPass(big.user, user)
   }
 
-  /** Whether one more processor may go to `user` though `other` wants it: the other one has had no less. */
+  /** Whether fair share allows `user` to get a CPU that `other` also wants. */
   mayPass(user: string, other: string): boolean {
     const { score } = this.#parts.scores
     return user === other || score(other) >= score(user) - SHARE_SLACK_CPUS
   }
 
-  /** The claim that a subtree is told for an attempt below it: only the subtree knows its machine. */
+  /** Returns the claim to send to a relay, which applies it on the attempt's machine. */
   claimBelow(attempt: Attempt, node: NodeEntry): Claim | undefined {
     const { asked, max } = cpuRangeOf(attempt.job)
     if (asked !== undefined) return { cpus: asked, why: 'person' }

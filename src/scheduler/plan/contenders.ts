@@ -1,6 +1,4 @@
-/**
- * What waits, here or above this node, and could use processors that running attempts have or would get.
- */
+/** Finds the waiting job classes, local or at an ancestor, that compete with running attempts for CPUs. */
 import { freeOf, lacksNothingBut } from '../match/match.ts'
 import type { Item } from '../queue/classes.ts'
 import type { Queues } from '../queue/queue.ts'
@@ -11,19 +9,19 @@ import type { Claims } from './claims.ts'
 import type { Holder } from './holders.ts'
 import type { RoomAbove } from './room-above.ts'
 
-/** Classes that are checked for one that does not stand back. With more classes, one is assumed to exist. */
+/** Maximum number of classes that `dispute` checks; beyond that it assumes that the claim is contested. */
 const DISPUTES_MAX = 256
-/** Requirement classes that are held against one node at a time. */
+/** Maximum number of classes checked against a node in one pass. */
 const CLASSES_PER_NODE = 64
 
-/** A requirement class that waits, with the nodes that are passed over for it. */
+/** A class of waiting jobs, with the nodes that it must not run on. */
 export interface Waits {
   readonly requirement: Requirement
   readonly avoid?: ReadonlySet<string>
   readonly cut?: ReadonlySet<string>
-  /** The class waits above this node, or did a minute ago. */
+  /** Whether the class is queued at an ancestor, or was within the last minute. */
   readonly isAbove: boolean
-  /** The first job of the class; undefined for a class that waits above. */
+  /** The first job of the class; undefined if the class is queued at an ancestor. */
   readonly first: Item | undefined
 }
 
@@ -41,13 +39,13 @@ export class Contenders {
     this.#parts = parts
   }
 
-  /** Whether anything waits. */
+  /** Whether any job class is waiting. */
   get exist(): boolean {
     for (const _ of this.#waiting()) return true
     return false
   }
 
-  /** The classes that wait here, then those that wait above. */
+  /** Yields the locally queued classes, then those queued at ancestors. */
   *#waiting(): Generator<Waits> {
     for (const home of this.#parts.queues.all) {
       const { requirement, avoid, cut } = home
@@ -57,9 +55,9 @@ export class Contenders {
       yield { requirement, isAbove: true, first: undefined }
   }
 
-  /** Whether something that waits could have the free processors of the node and does not stand back. */
+  /** Whether a waiting job could use the node's free CPUs and need not yield to the holder's claim. */
   dispute(node: NodeEntry, holder: Holder): boolean {
-    // A holder below its minimum gets that back before another job starts.
+    // An attempt below its minimum CPUs regains them before another job starts.
     if (holder.claim === 'person' || holder.cpus < holder.min) return false
     let left = DISPUTES_MAX
     for (const waits of this.#waiting()) {
@@ -72,16 +70,16 @@ export class Contenders {
     return false
   }
 
-  /** Whether the class leaves processors to the claim of the holder. */
+  /** Whether the waiting class must yield CPUs to the holder's claim. */
   standsBack({ first, isAbove }: Waits, { claim, big }: Holder): boolean {
     if (claim === undefined) return false
-    // The node that granted the lease has compared it with the jobs that wait there.
+    // For a relayed claim, the granting node has already compared it with its own queue.
     if (claim === 'person' || big === undefined) return true
-    // Without a first job all jobs of the class are set aside: they wait for another node on purpose.
+    // A local class has no first job only if all its jobs are deliberately held for other nodes.
     return first === undefined ? !isAbove : this.#parts.claims.standsBack(first, big)
   }
 
-  /** Classes that could start on the node if it had more free processors, and that need no more than it has in all. */
+  /** Yields the classes that fit the node's total capacity and lack only free CPUs to start there. */
   *lackingCpus(node: NodeEntry): Generator<Waits> {
     const { cpus } = freeOf(node)
     let left = CLASSES_PER_NODE
@@ -91,7 +89,7 @@ export class Contenders {
       if (avoid?.has(node.peerId) === true || cut?.has(node.peerId) === true) continue
       if ((left -= 1) < 0) return
       if (!lacksNothingBut('cpus', requirement, node)) continue
-      // The parent chooses among all nodes below this one, and may already have another node with room.
+      // The parent chooses among all nodes of this subtree, and another may already have free capacity.
       if (!isAbove || this.#parts.roomAbove.isWanted(requirement)) yield waits
     }
   }

@@ -1,9 +1,8 @@
 /**
- * Replicas: what was asked for is to be on two store nodes before its request is done, and is brought
- * there in the background where that did not come about in time or came undone.
+ * Replicates requested outputs to two store nodes before their request completes, and repairs them in the background if
+ * that times out or a replica is lost.
  *
- * The client's own copy counts as one. Which store nodes have a step's outputs is durable; what is being
- * copied, and what is tried again when, is not.
+ * The client's copy counts as a replica. Replica locations are journaled; running copies and retry times are not.
  */
 import { COPY_RETRY_MS } from '../../base/copy-retry.ts'
 import { forgetOldest } from '../../base/oldest.ts'
@@ -16,24 +15,24 @@ import type { Steps } from '../work/steps.ts'
 import type { Copy, Event } from '../state/events.ts'
 import { runnerOf, type Request, type Step } from '../state/model.ts'
 
-/** Store nodes that are considered for one copy; of those below children only so many. */
+/** Stores inside subtrees are added as copy targets only until there are this many candidates. */
 const TAKERS_MAX = 256
-/** A request whose outputs are all made waits this long for its copies, then it is done without them. */
+/** How long a fully built request waits for replication before it completes anyway. */
 export const STORING_MS_MAX = 60_000
-/** Done requests that are copied in the background; of more the oldest are left as they are. */
+/** Maximum number of finished requests queued for background repair; the oldest is dropped. */
 export const REPAIRS_MAX = 1_000
-/** Copies under way, and how many of them may be repairs. */
+/** Maximum number of concurrent copies. */
 const COPIES_MAX = 32
 const REPAIR_COPIES_MAX = 4
 const COPIES_PER_REQUEST_MAX = 2
-/** Those that were not counted on any more have no part in the number above, but there are never more than this. */
+/** Maximum concurrent copies per request, including slow ones, which COPIES_PER_REQUEST_MAX does not count. */
 const COPIES_WITH_SLOW_PER_REQUEST_MAX = 4
-/** A copy is counted on for so long, and for the time that its bytes take at this speed: then another store gets one too. */
+/** A copy is slow after this time plus its size at SLOW_BYTES_PER_MS. Another store then gets a copy too. */
 const SLOW_MS = 2_000
-/** The same for directories, whose size is not known here. */
+/** Replaces SLOW_MS for directories, whose size is unknown here. */
 const SLOW_DIRECTORY_MS = 15_000
 const SLOW_BYTES_PER_MS = 10_000
-/** Entries of one copy, unless one step alone has more. */
+/** Maximum number of entries per copy, unless a single step has more. */
 const COPY_ENTRIES_MAX = 1_000
 
 interface Failed {
@@ -41,11 +40,11 @@ interface Failed {
   readonly againAtMs: number
 }
 
-/** The state of the copies of one request. */
+/** The replication state of one request. */
 interface Care {
-  /** When a request that waits for its copies is done without them; infinity for a request that is done. */
+  /** When the request stops waiting for replicas; infinity if it has already completed. */
   readonly untilMs: number
-  /** By peer id of the store; no more of them than nodes. */
+  /** Failed copies by the target store's peer id; bounded by the number of nodes. */
   readonly failed: Map<string, Failed>
   /** The message of the last failure. */
   problem: string
@@ -53,9 +52,9 @@ interface Care {
 
 interface Running extends Copy {
   readonly request: Request
-  /** With the outputs that are copied. */
+  /** The steps being copied, each with its outputs at the start of the copy. */
   readonly steps: ReadonlyMap<Step, Step['outputs']>
-  /** From then on it is not counted on: its store, or who has the outputs, may be silent. */
+  /** When the copy starts to count as slow; its source or target may be unresponsive. */
   readonly slowAtMs: number
 }
 
@@ -70,17 +69,17 @@ export class Copies {
   readonly #parts: Parts
   /** When `tick` is due; infinity for never. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
-  /** Requests that wait for copies of their outputs, in the order in which they began to. */
+  /** Requests that wait for replication, oldest first. */
   readonly #storing = new Map<Request, Care>()
-  /** Done requests with too few copies, in the order in which they ended. */
+  /** Completed but under-replicated requests, oldest first. */
   readonly #repairs = new Map<Request, Care>()
   readonly #copies = new Map<string, Running>()
   #copyCount = 0
-  /** Requests that the plan has not seen yet. */
+  /** Requests that `plan` has not processed yet. */
   readonly #fresh = new Set<Request>()
-  /** Whether anything has changed that the plan for all of them hangs on. */
+  /** Whether `plan` must reconsider all requests. */
   #isDirty = false
-  /** `Marks.fleetVersion`, `Stores.arrivals` and `Stores.losses` as they were seen last. */
+  /** The last seen values of `Marks.fleetVersion`, `Stores.arrivals` and `Stores.losses`. */
   #fleetVersion = 0
   #arrivals = 0
   #losses = 0
@@ -90,12 +89,12 @@ export class Copies {
     this.#parts = parts
   }
 
-  /** After the replay: done requests with too few copies are taken up again. */
+  /** Resumes repair of under-replicated requests after journal replay. */
   recover(): void {
     this.#repairAll()
   }
 
-  /** Where the outputs of a requested step are kept, in words; undefined for others. */
+  /** Describes where a step's outputs are stored; undefined unless the step was requested and is done. */
   describe(step: Step): string | undefined {
     if (!step.isWanted || step.phase !== 'done') return undefined
     const { request } = step
@@ -111,7 +110,7 @@ export class Copies {
       : `${kept}; a second copy is made in the background${problem}`
   }
 
-  /** All outputs of the request are made: it is done at once unless it has to wait for copies. */
+  /** Completes a fully built request, or makes it wait for replication. */
   settle(request: Request): void {
     if (this.#storing.has(request)) {
       this.#fresh.add(request)
@@ -122,7 +121,7 @@ export class Copies {
     else this.#wait(request)
   }
 
-  /** The request waited before a restart of the owner: the stores that it waited for may come back. */
+  /** Resumes a request's wait for replication after a restart, since its stores may still reconnect. */
   resume(request: Request): void {
     if (this.#lacking(request).length === 0) this.settle(request)
     else this.#wait(request)
@@ -141,14 +140,14 @@ export class Copies {
     )
   }
 
-  /** Whether a store is there that could take one of these. */
+  /** Whether some available store lacks the outputs of one of the steps. */
   #isHopeful(lacking: readonly Step[]): boolean {
     for (const peerId of this.#takers())
       if (lacking.some((step) => !step.stores.has(peerId))) return true
     return false
   }
 
-  /** Store nodes that could take a copy: own nodes, then some of those further below. */
+  /** Returns the store nodes that can accept a copy: direct children first, then some in subtrees. */
   #takers(): string[] {
     const takers: string[] = []
     for (const node of this.#ledger.nodes.values())
@@ -173,9 +172,9 @@ export class Copies {
     this.repair(request, care)
   }
 
-  /** Has the request looked after if it is done and has too few copies. What was tried before counts. */
+  /** Queues a completed, under-replicated request for repair. `before` carries over its earlier failures. */
   repair(request: Request, before?: Care): void {
-    // An old journal does not say where the outputs are, and those of an open request are not copied.
+    // Old journals do not record replica locations, and outputs of open requests are not replicated.
     if (request.state !== 'done' || request.replicasAtEnd === undefined) return
     if (this.#repairs.has(request) || this.#lacking(request).length === 0) return
     const { failed, problem } = before ?? { failed: new Map<string, Failed>(), problem: '' }
@@ -184,13 +183,13 @@ export class Copies {
     this.#fresh.add(request)
   }
 
-  /** Takes in which nodes have come and gone. */
+  /** Reacts to nodes that have connected or been lost since the last call. */
   #catchUp(): void {
     const { marks } = this.#ledger
     const { stores } = this.#parts
     if (this.#losses !== stores.losses) this.#repairAll()
     if (this.#arrivals !== stores.arrivals)
-      // What failed may succeed with another store, or with a node that has what is to be copied.
+      // Retry failed copies: the new node may be a usable source or target.
       for (const care of [...this.#storing.values(), ...this.#repairs.values()]) care.failed.clear()
     if (this.#arrivals !== stores.arrivals || this.#fleetVersion !== marks.fleetVersion)
       this.#isDirty = true
@@ -199,7 +198,7 @@ export class Copies {
     this.#fleetVersion = marks.fleetVersion
   }
 
-  /** Looks for done requests that have too few copies now. */
+  /** Queues all completed, under-replicated requests for repair. */
   #repairAll(): void {
     for (const request of this.#ledger.state.finished) this.repair(request)
   }
@@ -232,7 +231,7 @@ export class Copies {
     }
   }
 
-  /** Has the steps built again whose outputs no node has. */
+  /** Rebuilds the steps whose outputs are lost. */
   #replace(steps: Running['steps'], lost: ReadonlySet<Digest>): void {
     for (const [step, outputs] of steps) {
       if (step.outputs !== outputs || step.phase !== 'done') continue
@@ -244,7 +243,7 @@ export class Copies {
   #failed(care: Care, to: string, message: string): void {
     care.problem = `${this.#ledger.recordOf(to)?.name ?? to} has no copy yet: ${message}`
     const count = (care.failed.get(to)?.count ?? 0) + 1
-    // After these tries the copy waits until a node connects.
+    // Once the retries are exhausted, wait until a node connects.
     const waitMs = COPY_RETRY_MS[count - 1] ?? Number.POSITIVE_INFINITY
     care.failed.set(to, { count, againAtMs: this.#ledger.moment.nowMs + waitMs })
   }
@@ -253,7 +252,7 @@ export class Copies {
     this.#isDirty = true
   }
 
-  /** Ends what has waited enough, and begins copies. */
+  /** Completes requests whose wait is over, and starts copies. */
   plan(): void {
     this.#catchUp()
     if (!this.#isDirty && this.#fresh.size === 0) return
@@ -268,7 +267,7 @@ export class Copies {
     this.nextDeadlineMs = this.#dueMs()
   }
 
-  /** When the plan has to be made anew for the mere passing of time. */
+  /** Returns the next timeout or retry time at which `plan` must run. */
   #dueMs(): number {
     const { nowMs } = this.#ledger.moment
     let next = Number.POSITIVE_INFINITY
@@ -356,7 +355,7 @@ export class Copies {
     return this.#ledger.moment.nowMs >= slowAtMs
   }
 
-  /** Copies to the store what it lacks of these, as long as they would still be too few with what is on its way. */
+  /** Copies to store `to` those outputs that are under-replicated even counting the copies in progress. */
   #begin(request: Request, to: string, lacking: readonly Step[]): void {
     const steps = new Map<Step, Step['outputs']>()
     const entries: Entry[] = []
@@ -383,7 +382,7 @@ export class Copies {
     this.#ledger.ask({ type: 'copy', copy })
   }
 
-  /** The builders of the outputs that the mesh still knows, and the stores that have them. */
+  /** Returns possible sources of the step's outputs: its stores and the known nodes that built it. */
   #holdersOf({ job, builtBy, stores }: Step): Set<string> {
     const { nodes } = this.#ledger
     const { revoked } = this.#ledger.state.nodeFacts

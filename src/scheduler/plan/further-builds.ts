@@ -1,7 +1,4 @@
-/**
- * Further builds of a job that several nodes are to build: they begin while the first still runs, on nodes that nothing
- * that waits could use.
- */
+/** Starts a job's verification builds while its first build is still running, on nodes that no waiting job needs. */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Builders } from '../queue/builders.ts'
@@ -17,11 +14,11 @@ import { offerFor } from '../nodes/offers.ts'
 import { isOpen, roomOf, type Seat } from '../nodes/kinds.ts'
 import { barredFrom, buildersOf } from '../state/votes.ts'
 
-/** How often running jobs that want further builders are looked at. */
+/** Interval between checks of running jobs that need more builders. */
 const LOOK_MS = 1_000
-/** Jobs that are checked at a time; the others follow. */
+/** Maximum number of jobs checked per interval. */
 const LOOKED_AT_MAX = 16
-/** Nodes that are tried for one build, where an input has no way to them. */
+/** Maximum number of nodes tried per build; a candidate may be unable to fetch an input. */
 const TRIES_MAX = 4
 
 interface Place {
@@ -41,7 +38,7 @@ interface Parts {
 export class FurtherBuilds {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Jobs that run and want further builders. */
+  /** Running jobs that need more builders. */
   readonly #eager = new Set<Job>()
   #lookAtMs = 0
 
@@ -56,7 +53,6 @@ export class FurtherBuilds {
     return this.#eager.size === 0 ? Number.POSITIVE_INFINITY : this.#lookAtMs
   }
 
-  /** Lets further builds begin on nodes that nothing that waits could use. */
   plan(): void {
     const { marks, moment } = this.#ledger
     const { matcher, queues, grants } = this.#parts
@@ -83,7 +79,7 @@ export class FurtherBuilds {
     this.#lookAtMs = moment.nowMs + LOOK_MS
   }
 
-  /** Where it could begin now: of the free nodes the fastest, then the one with the largest free share. */
+  /** Chooses a free node for the job: the fastest, then the least loaded. */
   #choose(job: Job): Place | undefined {
     const { profiles, queues, reach } = this.#parts
     const requirement = queues.requirementOf(job)
@@ -96,7 +92,7 @@ export class FurtherBuilds {
       const place = this.#best(job, excluded)
       if (place === undefined) return undefined
       const { node, environment } = place
-      // The index only finds candidates.
+      // The index may be stale, so recheck the node.
       const isFree = node.bundle !== undefined || canStart(requirement, node)
       if (!isFree) profiles.update(node)
       else if (reach.obstacle(job, node, environment) === undefined) return place

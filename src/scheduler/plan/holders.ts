@@ -1,6 +1,6 @@
 /**
- * Attempts and leases whose number of processors on a machine may change, and how many each has before others. A number
- * that a person set comes first, then big jobs, which together stay within their part of the machine.
+ * Lists a node's resizable attempts and computes how many CPUs each is guaranteed. User-set counts come first, then big
+ * jobs, which together get at most `BIG_PART` of the machine.
  */
 import { BIG_PART, type BigJob, type Claims } from './claims.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -9,16 +9,16 @@ import { isLive, type Attempt } from '../state/model.ts'
 import type { Claim, NodeEntry, Relayed } from '../state/node-entry.ts'
 import { isAlone } from '../tree/subtree-offer.ts'
 
-/** An attempt, or a lease of the parent that was passed on, with its processors on a node. */
+/** A resizable attempt or relayed lease, with its CPU count on a node. */
 export interface Holder {
   readonly of: Attempt | Relayed
   readonly min: number
   readonly max: number
   readonly cpus: number
-  /** The processors that the holder keeps when jobs that stand back for it want them; its minimum without a claim. */
+  /** The CPU count that the claim protects; equal to `min` without a claim. */
   readonly floor: number
   readonly claim: Claim['why'] | undefined
-  /** Set for a big job of this owner. */
+  /** Set if this is a big job of the local coordinator. */
   readonly big: BigJob | undefined
 }
 
@@ -36,11 +36,11 @@ export class Holders {
     return false
   }
 
-  /** Holders on the node whose number may change, with the floor of each. */
+  /** Returns the node's resizable attempts, with the floor of each. */
   on(node: NodeEntry): Holder[] {
     const holders = [...this.#malleable(node)]
     if (holders.length === 0) return holders
-    // Holders without a claim keep what they have until they end.
+    // Attempts without a claim keep their CPUs until they end.
     let room = node.capacity.cpus
     for (const { claim, min } of holders) if (claim !== undefined) room -= min
     let roomForBig = Math.floor(node.capacity.cpus * BIG_PART)
@@ -84,7 +84,7 @@ export class Holders {
   }
 }
 
-/** Numbers that a person set first, then big jobs by the length of their path, then holders without a claim. */
+/** Comparator: user-set CPU counts first, then big jobs by critical path, then attempts without a claim. */
 export function byClaim(a: Holder, b: Holder): number {
   const rankOfClaim = ({ claim }: Holder): number =>
     claim === 'person' ? 2 : claim === 'big' ? 1 : 0

@@ -1,6 +1,6 @@
 /**
- * Declines a free node on purpose: for a busy node that is so much faster that the job ends there sooner all the same,
- * or for a short time for a node that has the inputs. The wait is bounded by what it can gain.
+ * Delay scheduling: a job declines a free node to wait for a busy one that would finish it sooner, or briefly for one
+ * that has its inputs. The wait is bounded by the expected gain.
  */
 import type { Aside, Item } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -12,15 +12,15 @@ import { offerFor, speedOfOffer } from '../nodes/offers.ts'
 import { NO_INPUTS, transferMs } from '../queue/transfer.ts'
 import { runMs } from '../queue/run-time.ts'
 
-/** A busy node has to be so much better than a free one to be waited for. */
+/** A job waits for a busy node only if it would finish there within this fraction of the free node's time. */
 const HOLD_FACTOR = 0.98
-/** A job is held at most for as long as it would take on the node that it declines, and for so long. */
+/** Maximum time that a job is held for a faster node. Also capped by its run time on the declined node. */
 export const HOLD_MS_MAX = 600_000
-/** A held job is checked again after this at the earliest. */
+/** Minimum interval between checks of a held job. */
 const HOLD_STEP_MS = 250
-/** Busy nodes of a kind that are looked at, those with room soonest. */
+/** Number of busy nodes checked per kind, in order of when they become free. */
 const BUSY_LOOKED_AT = 16
-/** A node that has the inputs is waited for so long, and for this part of what the transfer takes. */
+/** Maximum wait for a node that has the inputs. Also capped by NEAR_PART of the transfer time. */
 export const NEAR_MS_MAX = 2_000
 const NEAR_PART = 0.2
 const NEAR_MS_MIN = 50
@@ -28,7 +28,7 @@ const NEAR_MS_MIN = 50
 interface Free {
   readonly speed: number
   readonly transferMs: number
-  /** Until the job would end there. */
+  /** Expected time until the job would finish on this node. */
   readonly forMs: number
 }
 
@@ -46,14 +46,14 @@ export class Holding {
     this.#parts = parts
   }
 
-  /** The node that the item should wait for instead; undefined to take the free node. */
+  /** Returns the node that the job should wait for, or undefined if it should take the free node. */
   decline(item: Item, free: Free, barred: ReadonlySet<string>): Aside | undefined {
-    // On a guess nothing is declined: another job would have the node, and this one a worse one.
+    // Never decline without a measured duration: the job could end up on a worse node.
     if (item.estimate.sampleCount === 0) return undefined
     return this.#hold(item, free, barred) ?? this.#waitForInputs(item, free, barred)
   }
 
-  /** The busy node that is worth waiting for; undefined where none is, or where it was waited for long enough. */
+  /** Returns a hold for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
   #hold(item: Item, free: Free, barred: ReadonlySet<string>): Aside | undefined {
     const { home } = item
     const { nowMs } = this.#ledger.moment
@@ -86,7 +86,7 @@ export class Holding {
       if (offer === undefined || offer.freeInMs <= 0) continue
       const speed = speedOfOffer(offer, item.emulationSpeed)
       if (speed <= free.speed) continue
-      // Each promise takes about as long as the first room takes to come.
+      // Assume that each job already held for this relay adds another `freeInMs`.
       const turns = 1 + this.#parts.forecast.promisedCount(node)
       consider(node, nowMs + offer.freeInMs * turns, speed)
     }
@@ -102,7 +102,7 @@ export class Holding {
     }
   }
 
-  /** Busy nodes of a faster kind that may have room soon. */
+  /** Returns the kind's nodes that should be free soonest, if the kind is fast enough to wait for. */
   #busyOf(kind: Kind, item: Item, free: Free, barred: ReadonlySet<string>): Seat[] {
     const speed = this.#speedOn(kind, item)
     if (speed <= free.speed) return []
@@ -120,7 +120,7 @@ export class Holding {
     return this.#parts.profiles.speedOf(home.requirement, kind, emulationSpeed)
   }
 
-  /** The busy node that has the inputs, for as long as that is worth it. */
+  /** Returns a hold for a busy node that has the job's inputs, while the wait is worthwhile. */
   #waitForInputs(item: Item, free: Free, barred: ReadonlySet<string>): Aside | undefined {
     const { inputs, home } = item
     if (inputs === undefined || free.transferMs === 0) return undefined

@@ -1,9 +1,9 @@
 /**
- * Matches waiting jobs with nodes, driven by changes: a node that has more room is checked against the classes that
- * wait, and a class with a new first job against the nodes. Pairs that did not change are not checked again.
+ * Matches waiting jobs to nodes incrementally: a node that gained capacity is checked against the waiting classes, and
+ * a class with a new first job against the nodes.
  *
- * **Invariant:** after `plan` no first job of a class could start on a node with room, except jobs that are set aside
- * with a reason. A sweep checks everything, in case a change was not marked.
+ * **Invariant:** after `plan`, no class's first job could start on a free node, unless it was deliberately deferred. A
+ * periodic sweep rechecks everything in case a change was not marked.
  */
 import { compareItems, type Item, type JobClass } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -22,7 +22,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import { offerFor } from '../nodes/offers.ts'
 import { isOpen, roomOf, type Seat } from '../nodes/kinds.ts'
 
-/** Nodes that have changed are held against each class one by one up to this number. */
+/** Maximum number of changed nodes checked individually; beyond that, classes are checked against all nodes. */
 const WOKEN_MAX = 16
 
 interface Parts {
@@ -42,15 +42,15 @@ interface Parts {
 export class Matcher {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Nodes that may take something that they could not take before. */
+  /** Nodes that may now accept jobs that they could not before. */
   #woken: Seat[] = []
-  /** Nodes that have come to have room just now, and until when that is news. */
+  /** Nodes that just gained capacity, with the end of their grace period for pending cache lookups. */
   readonly #news = new Map<NodeEntry, number>()
-  /** Classes whose first job waits for a job that is about to be queued and goes before it. */
+  /** Classes postponed because a higher-ranked job is about to be queued. */
   readonly #postponed = new Set<JobClass>()
   #postponedUntilMs = Number.POSITIVE_INFINITY
   #lookupEnds = 0
-  /** Classes that were checked so far: a measure of cost for tests. */
+  /** Number of class checks so far. Tests use it to measure cost. */
   visitCount = 0
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -58,7 +58,7 @@ export class Matcher {
     this.#parts = parts
   }
 
-  /** Takes in what nodes are now, and wakes the classes that it is something for. */
+  /** Applies pending node changes and activates the job classes that they affect. */
   settle(): void {
     this.#parts.settling.settle()
     this.#parts.forecast.forget()
@@ -72,7 +72,7 @@ export class Matcher {
     }
   }
 
-  /** Jobs that were held for the node are checked again, and so are classes that avoid other nodes. */
+  /** Handles a node becoming unavailable: rechecks jobs held for it, and classes with an avoid list. */
   #gone(node: NodeEntry): void {
     const { queues, forecast } = this.#parts
     for (const item of forecast.promisedTo(node)) {
@@ -90,7 +90,7 @@ export class Matcher {
     for (const home of queues.all) {
       this.visitCount += 1
       if (!this.#mayTake(seat, home)) continue
-      // An item that is checked again may have declined a node that was free all along.
+      // A requeued job must consider all nodes, since it may have declined one that is still free.
       let isFresh = this.#woken.length > WOKEN_MAX
       for (const [item, why] of home.aside) {
         if (!placement.isBetter(item, why, seat)) continue
@@ -101,7 +101,7 @@ export class Matcher {
     }
   }
 
-  /** A first look, which must not miss anything: the choice looks closer. */
+  /** Cheap prefilter for whether the node could run the class. May give false positives, never false negatives. */
   #mayTake(seat: Seat, home: JobClass): boolean {
     const { requirement } = home
     if (!this.#parts.profiles.fitOf(requirement, seat).isNow) return false
@@ -112,7 +112,7 @@ export class Matcher {
     return this.#parts.reservations.has(seat.node)
   }
 
-  /** Starts all that can start. */
+  /** Grants a lease to every job that can start. */
   plan(): void {
     const { state } = this.#ledger
     const { queues, placement } = this.#parts
@@ -143,7 +143,7 @@ export class Matcher {
     }
   }
 
-  /** Looks again at what was postponed, once a look-up has ended or was waited for long enough. */
+  /** Reactivates postponed classes once a cache lookup ends or their wait times out. */
   #resume(): void {
     const { moment } = this.#ledger
     const { lookups, queues } = this.#parts
@@ -159,8 +159,8 @@ export class Matcher {
   }
 
   /**
-   * A job that goes before this one is about to be queued: true when the class waits for that. A job does so
-   * once, and for a node that has just come to have room.
+   * Postpones the class if a higher-ranked job is still in its cache lookup, and returns whether it did. The grace
+   * period applies once per job, and again when the node has just gained capacity.
    */
   #postpones(item: Item, node: NodeEntry): boolean {
     const { moment } = this.#ledger
@@ -176,7 +176,7 @@ export class Matcher {
     return true
   }
 
-  /** The first job of all classes that may be able to start. */
+  /** Returns the highest-ranked job among the classes that may be able to start. */
   #next(): Item | undefined {
     const { queues } = this.#parts
     let best: Item | undefined
@@ -214,7 +214,7 @@ export class Matcher {
     this.#parts.scores.forget()
   }
 
-  /** Looks at everything. */
+  /** Re-indexes all nodes and reactivates all classes. */
   sweep(): void {
     const { nodes } = this.#ledger
     const { profiles, queues, reservations } = this.#parts

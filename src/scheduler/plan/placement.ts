@@ -1,14 +1,12 @@
 /**
- * Where a waiting job starts: the node on which it is expected to end first.
+ * Chooses the node on which a waiting job is expected to finish first.
  *
- * The time on a node is its estimate at the node's speed and with the processors that it would have there, and that of
- * fetching the larger inputs that the node lacks. Of nodes that are as good as each other the weakest is taken, so that
- * strong ones stay free for jobs that need them, and of those the one with the largest free share; while nothing was
- * learnt of the job the largest free share decides at once. A free node is declined when a busy faster one is expected to
- * end the job sooner all the same, and for a moment when a node that has its inputs is busy: both are bounded, and the
- * next job of the class has the node instead.
+ * The expected time is the job's estimate at the node's speed and CPU count, plus the time to fetch large missing
+ * inputs. Ties go to the weakest node, which keeps strong nodes free, and then to the least loaded; for an unmeasured
+ * job, load comes first. A job may decline a free node for a bounded time (holding.ts), and the next job of its class
+ * then gets the node.
  *
- * What this costs hangs on the number of kinds of nodes (profiles.ts), not of nodes, and not on the queue.
+ * The cost depends on the number of node kinds (profiles.ts), not on the number of nodes or jobs.
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import {
@@ -35,15 +33,15 @@ import { fits } from '../queue/forecast.ts'
 import { bigInputsOf, NO_INPUTS, transferMs } from '../queue/transfer.ts'
 import { runMs } from '../queue/run-time.ts'
 
-/** Ends that are nearer to each other than this are a tie. */
+/** Expected finish times within this factor count as a tie. */
 const TIE_FACTOR = 1.1
-/** A job that is expected to take longer is not sent to a busy node. */
+/** Maximum expected duration of a job that may be queued on a busy node. */
 const AHEAD_JOB_MS_MAX = 3_000
-/** Where a lease waits longer, only the first of a long queue are sent: the last ones go to the node that is free first. */
+/** A node whose queued leases wait longer than this gets more only while the scheduler's queue is long. */
 const AHEAD_WAIT_MS = 250
-/** An item that waits behind a reservation is checked again after this at the earliest. */
+/** Minimum interval between checks of a job blocked by a reservation. */
 const STEP_MS = 250
-/** Candidates that the checks turn down, though the index knew better; further ones wait for the sweep. */
+/** Maximum number of stale index candidates to skip; after that the job waits for the sweep. */
 const STALE_MAX = 8
 
 /** A node that could start the job now. */
@@ -52,11 +50,11 @@ interface Candidate {
   readonly environment: Environment | undefined
   readonly speed: number
   readonly transferMs: number
-  /** Until it would end there. */
+  /** Expected time until the job would finish on this node. */
   readonly forMs: number
   readonly strength: number
   readonly share: number
-  /** Ties go to the lowest kind, then to the lowest place in it. */
+  /** Final tie-breaker: the lowest kind id wins, then the lowest index position. */
   readonly kindId: number
   readonly place: number
 }
@@ -67,10 +65,10 @@ export type Choice =
   | { readonly kind: 'none' }
 
 /**
- * Why a job waits although it could start, for `mesh why`. `held-for`: `node` is busy, expected to have room at `atMs`,
- * and faster. `near-inputs`: `node` has the inputs. `reserved`: `node` is being emptied for the job. `behind-reserved`:
- * the free room is kept for a big job that has waited longer. `share`: jobs of the user `ahead`, who has had less, go
- * first. `position`: the place of the job in its class.
+ * Why a queued job has not started, for `mesh why`. `held-for`: `node` is faster and should be free at `atMs`.
+ * `near-inputs`: `node` has the inputs. `reserved`: `node` is being emptied for the job. `behind-reserved`: the free
+ * capacity is reserved for an older big job. `share`: user `ahead` goes first by fair share. `position`: the job is
+ * number `n` in its class.
  */
 export type PlaceState =
   | {
@@ -101,7 +99,7 @@ interface Parts {
 export class Placement {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Choices made so far: a measure of cost for tests. `RoomIndex.visitCount` counts the nodes. */
+  /** Number of `choose` calls so far. Tests use it to measure cost. */
   choiceCount = 0
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -109,7 +107,7 @@ export class Placement {
     this.#parts = parts
   }
 
-  /** Where the job of `item`, the first of its class, starts now. */
+  /** Chooses a node for `item`, the first job of its class, or decides that it must wait. */
   choose(item: Item): Choice {
     this.choiceCount += 1
     const { home, job } = item
@@ -132,7 +130,7 @@ export class Placement {
     return { kind: 'start', node: candidate.node, environment }
   }
 
-  /** The environment that a job of the class would have on the node now; undefined when it cannot start there. */
+  /** Returns the environment that the class would use on the node, or undefined if it cannot start there now. */
   #environmentAt({ requirement }: JobClass, node: NodeEntry): Environment | undefined {
     const seat = this.#parts.profiles.seatOf(node)
     if (seat === undefined || !isOpen(node)) return undefined
@@ -147,14 +145,14 @@ export class Placement {
     return seat.checked.environment
   }
 
-  /** Nodes that the class passes over: the barred ones, and those that failed it while other nodes match. */
+  /** Returns the nodes to skip: barred nodes and, if any other node matches, those on which the jobs failed. */
   #barredFor({ cut: barred, avoid, requirement }: JobClass): ReadonlySet<string> {
     if (avoid.size === 0) return barred
     const all = new Set([...barred, ...avoid])
     return this.#parts.profiles.isOffered({ requirement, excluded: [...all] }) ? all : barred
   }
 
-  /** The best free node, with the environment that the checks give. */
+  /** Returns the best free node and the environment to use on it. */
   #bestFree(
     item: Item,
     barred: ReadonlySet<string>,
@@ -166,7 +164,7 @@ export class Placement {
       const { node } = candidate
       const environment = candidate.environment ?? this.#environmentAt(item.home, node)
       if (environment !== undefined) return { candidate, environment }
-      // The index is behind.
+      // The index entry is stale.
       this.#parts.profiles.update(node)
       excluded = new Set([...excluded, node.peerId])
     }
@@ -174,8 +172,8 @@ export class Placement {
   }
 
   /**
-   * All nodes that could run the job are busy: one with short jobs is sent the lease before it has a free processor, so
-   * that it need not wait for the next message. A job that takes longer stays here, for the node that is free first.
+   * Chooses a busy node on which to queue a short job's lease, saving a round trip when a CPU becomes free. Longer jobs
+   * stay in the scheduler's queue for whichever node is free first.
    */
   #bestLater(
     item: Item,
@@ -193,7 +191,7 @@ export class Placement {
       if (later === undefined || !fits(later, need) || !fits(capacity, need)) continue
       if (barred.has(node.peerId) || !profiles.fitOf(home.requirement, seat).isNow) continue
       if (!isLong && (node.ahead?.waitMs ?? 0) > AHEAD_WAIT_MS) continue
-      // Slots are recalled only for jobs that wait here.
+      // Skip nodes with slots: only a job in the scheduler's queue can trigger a slot recall.
       if (node.attempts.values().some(({ job }) => job.slot !== undefined)) continue
       const { forMs, ...rest } = this.#candidateOf(item, seat, {
         share: shareOf(later, capacity),
@@ -238,7 +236,7 @@ export class Placement {
         environment,
         speed,
         transferMs: away,
-        // How many processors are free on one of its machines is not known here.
+        // The free CPUs of a subtree's machines are unknown, so assume the job's minimum.
         forMs: away + runMs(item, speed, need.cpus),
         strength: 0,
         share: count / Math.max(1, node.bundle?.slots ?? 1),
@@ -273,9 +271,7 @@ export class Placement {
     return this.#parts.queues.largest.orderOn(rooms.largestCpus)
   }
 
-  // ---- around reservations
-
-  /** Only nodes that are kept for a big job are free: a short job may use one before that. */
+  /** Backfills: when only reserved nodes are free, starts the job on one if it will finish in time. */
   #behindReserved(item: Item, barred: ReadonlySet<string>): Choice {
     const { home, estimate } = item
     const { moment } = this.#ledger
@@ -299,9 +295,7 @@ export class Placement {
     return { kind: 'aside', why: { kind: 'reserved', ...why } }
   }
 
-  // ---- what others ask
-
-  /** Whether the item, which is set aside, may do better on a node that has changed. */
+  /** Whether a deferred job should be reconsidered because the given node has changed. */
   isBetter(item: Item, why: Aside, { node, kind, free }: Seat): boolean {
     const { inputs, home, emulationSpeed } = item
     if (why.node === node) return true
@@ -319,7 +313,7 @@ export class Placement {
     }
   }
 
-  /** Undefined for a job that is not queued. O(jobs of its class). */
+  /** Returns why the job is still queued, or undefined if it is not. O(jobs in its class). */
   stateOf(job: Job): PlaceState | undefined {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return undefined
@@ -348,11 +342,14 @@ export class Placement {
   }
 }
 
-/** Of those that end as soon as each other the one with the most room. */
+/** Whether `a` would finish before `b`. Ties go to the less loaded node. */
 const isSooner = (a: Candidate, b: Candidate): boolean =>
   a.forMs === b.forMs ? a.share > b.share : a.forMs < b.forMs
 
-/** The earliest end; of ties the weakest node, then the largest free share. Share comes first for a job of which nothing was learnt. */
+/**
+ * Returns the candidate that finishes first. Ties go to the weakest node, then the least loaded; for an unmeasured job,
+ * load comes first.
+ */
 function bestOf(candidates: readonly Candidate[], { estimate }: Item): Candidate | undefined {
   let soonestMs = Number.POSITIVE_INFINITY
   for (const { forMs } of candidates) soonestMs = Math.min(soonestMs, forMs)

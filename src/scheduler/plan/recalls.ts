@@ -20,18 +20,18 @@ import type { NodeEntry } from '../state/node-entry.ts'
 /** Every slot is recalled at this age, so that its user is charged and new policies apply. */
 const SLOT_MS_MAX = 60_000
 const ROUND_MS = 250
-/** A round that has compared many slots and jobs delays the next by one ms for each so many comparisons. */
+/** Throttle: the pause after a round is at least 1 ms per this many slot/job comparisons. */
 const COMPARISONS_PER_MS = 25
 /** A new slot is left alone for this long, so that its client can start a job. */
 const FRESH_MS = 500
-/** If there are too few CPUs to share, equals take turns of this length. */
+/** Time slice for equally entitled builds when there are too few CPUs to share. */
 const TURN_MS = 2_000
-/** One slot makes no room for a larger job. Slots of this age are recalled for it, so that it gets a reservation. */
+/** Minimum age at which a slot is recalled for a job too large to fit in it, so that the job gets a reservation. */
 const LARGER_MS = 10_000
 /** A recalled slot is expected to end within this time. After that another one is recalled. */
 const PROMISE_MS = 3_000
 
-/** The jobs of a demand or of a request that wait in one class. */
+/** The waiting jobs in one class that belong to the same `Demand` or request. */
 interface Contender {
   readonly party: Demand | Request
   first: Item
@@ -71,7 +71,7 @@ export class Recalls {
     return this.#parts.sessions.demandOf.size === 0 ? Number.POSITIVE_INFINITY : this.#nextMs
   }
 
-  /** To be called when everything that can start has been granted. True if it was time for a round. */
+  /** Runs a recall round if one is due, and returns whether it did. Call after all possible grants. */
   plan(): boolean {
     const { nowMs } = this.#ledger.moment
     if (nowMs < this.nextDeadlineMs) return false
@@ -92,7 +92,7 @@ export class Recalls {
     return true
   }
 
-  /** Users are compared as if the recalled slots had changed hands already. */
+  /** Recalls slots to restore fair shares. Slots already recalled count as belonging to their next user. */
   #share(holders: readonly Demand[]): void {
     const { scores } = this.#parts
     for (const promised of this.#promised) this.#suppose(promised, 1)
@@ -117,7 +117,7 @@ export class Recalls {
     this.#parts.shares.suppose(to.first.user, sign * slot.cpus)
   }
 
-  /** In the order in which they are granted. O(waiting jobs). */
+  /** Groups the waiting jobs into contenders, in grant order. O(waiting jobs). */
   #contenders(): Contender[] {
     const { queues, sessions, scores } = this.#parts
     const all: Contender[] = []
@@ -137,7 +137,7 @@ export class Recalls {
     return all.toSorted((a, b) => compareItems(a.first, b.first, scores.score))
   }
 
-  /** Recalls one slot of each holder in turn, while the contender goes before that holder. */
+  /** Recalls one slot from each holder in turn, for as long as the contender outranks that holder. */
   #serve(to: Contender, holders: Set<Demand>, pendingCount: number): void {
     const { first, party } = to
     const ownCpus = cpusOf(party)
@@ -161,7 +161,7 @@ export class Recalls {
       }
   }
 
-  /** The holder's oldest slot on a node that could run the job. */
+  /** Returns the holder's oldest slot on a node that could run the job. */
   #slotFor({ home }: Item, { serving }: Demand): Attempt | undefined {
     const { profiles } = this.#parts
     for (const [slot, grantedMs] of serving) {
@@ -177,7 +177,7 @@ export class Recalls {
     return undefined
   }
 
-  /** A difference of one slot is no reason for a recall, unless the waiting side has no CPU at all. */
+  /** Whether the waiting job outranks the slot's holder. A one-slot imbalance counts only if the waiter has no CPUs. */
   #goesFirst(
     { user, standing, job }: Item,
     ownCpus: number,
@@ -194,7 +194,7 @@ export class Recalls {
       if (standing.turn.request === request && job.slot === undefined) return true
       return ownCpus <= cpusOf(holder) - cpus
     }
-    // The holder is charged for the slot's time only at its end.
+    // Add the slot's usage so far, which is otherwise charged only when the slot ends.
     const change = (slot.cpus * heldMs) / this.#ledger.state.usage.halfLifeMs - cpus
     shares.suppose(request.wire.user, change)
     const isFirst = shares.score(user) < shares.score(request.wire.user)

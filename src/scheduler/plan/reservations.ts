@@ -1,7 +1,6 @@
 /**
- * Nodes that are kept for a job that needs more room than others do and would be passed over for ever: one
- * per class, on the node that is expected to have room soonest. Others start there only when they are
- * expected to end before (placement.ts).
+ * Reserves nodes for large jobs that smaller ones would otherwise starve: one node per class, the one expected to have
+ * enough capacity soonest. Other jobs may backfill it if they should finish in time (placement.ts).
  */
 import type { Item, JobClass } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -14,20 +13,20 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import { isOpen, roomOf, type LastGrant, type Profile, type Seat } from '../nodes/kinds.ts'
 import type { Room } from '../nodes/room-index.ts'
 
-/** The first of a class waits so long for room before a node is kept for it. */
+/** How long a class's first job waits before a node is reserved for it. */
 export const RESERVE_AFTER_MS = 30_000
-/** The part of the nodes that may be kept, one at least, and their number. */
+/** Fraction of the nodes that may be reserved; at least one and at most RESERVATIONS_MAX. */
 const RESERVED_PART = 0.1
 export const RESERVATIONS_MAX = 64
-/** A node that has still no room so long after it was expected to is given up for another. */
+/** A reservation is dropped if its node is still not free this long after the expected time. */
 const OVERDUE_MS = 600_000
-/** Nodes of a kind that are checked: those with free room, and those where an attempt ends soonest. */
+/** Number of candidates per node kind taken from each of the capacity index and the end-time heap. */
 const LOOKED_AT = 16
 
 export interface Reservation {
   readonly home: JobClass
   readonly node: NodeEntry
-  /** When it is expected to have room. */
+  /** When the node is expected to have enough free capacity. */
   readonly atMs: number
 }
 
@@ -66,7 +65,7 @@ export class Reservations {
     return this.#byNode.get(node)
   }
 
-  /** The first job of the class has started, or its last job has left. */
+  /** Releases the class's reservation, once its first job has started or it is empty. */
   classGone(home: JobClass): void {
     const reservation = this.#byClass.get(home)
     if (reservation === undefined) return
@@ -76,12 +75,12 @@ export class Reservations {
     this.#ledger.marks.room.add(reservation.node)
   }
 
-  /** Gives up what is kept for classes whose last job has left. */
+  /** Releases the reservations of empty classes. */
   settle(): void {
     for (const home of this.#byClass.keys()) if (home.isEmpty) this.classGone(home)
   }
 
-  /** Remembers the grant, by which a larger job finds out later that it was passed over. */
+  /** Records a grant, so that a larger waiting job can later detect that it was passed over. */
   granted(seat: Seat, room: Room, job: Job, user: string): void {
     let priority = 0
     for (const step of job.waiters) priority = Math.max(priority, priorityOf(step))
@@ -90,7 +89,7 @@ export class Reservations {
     seat.kind.profile.lastGrant = { cpus, memoryBytes, diskBytes, atMs: nowMs, user, priority }
   }
 
-  /** Drops reservations that are of no use any more, and reserves nodes for jobs that were passed over for long. */
+  /** Drops useless reservations, and reserves nodes for starving jobs. */
   sweep(): void {
     const { nowMs } = this.#ledger.moment
     for (const { home, node, atMs } of [...this.#byClass.values()])
@@ -121,7 +120,7 @@ export class Reservations {
     )
   }
 
-  /** Whether something smaller, that it need not stand back for, was started where it could run as well. */
+  /** Whether a smaller job with no better entitlement has started on a node that this job could use. */
   #isPassedOver(item: Item): boolean {
     const { job, home } = item
     if (this.#ledger.moment.nowMs - job.waitingSinceMs < RESERVE_AFTER_MS) return false
@@ -136,7 +135,7 @@ export class Reservations {
     return false
   }
 
-  /** Neither priority nor the share of its user says that the other one goes first. */
+  /** Whether the job is at least as entitled as the `other` grant, by both fair share and priority. */
   #isDue({ job, user }: Item, other: LastGrant): boolean {
     const { score } = this.#parts.scores
     if (user !== other.user && score(user) > score(other.user)) return false
@@ -144,7 +143,7 @@ export class Reservations {
     return false
   }
 
-  /** Keeps the node that is expected to have room soonest; of those of which nothing is known the one with most free. */
+  /** Reserves the node expected to be free soonest or, without estimates, the least loaded. */
   #reserve(home: JobClass): void {
     let best: { seat: Seat; atMs: number; share: number } | undefined
     for (const profile of this.#parts.profiles.all) {
@@ -181,7 +180,7 @@ export class Reservations {
   }
 }
 
-/** Whether `other` is more in any respect. */
+/** Whether `other` exceeds `room` in at least one resource. */
 function isSmaller(room: Room, other: Room): boolean {
   return (
     other.cpus > room.cpus ||

@@ -1,6 +1,6 @@
 /**
- * Room that running attempts make for classes that wait above this node: the parent needs time to hear of it and to send a
- * job. After room was made in vain, it is made again only after longer and longer pauses.
+ * Holds CPUs that were freed for a class queued at an ancestor, until the parent has had time to send a job. Backs off
+ * exponentially if no job arrives.
  */
 import { canStart, lacksNothingBut } from '../match/match.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -8,19 +8,18 @@ import type { Requirement } from '../state/requirement.ts'
 import type { Parent } from '../tree/parent.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** How long the room is kept, so that the parent can hear of it and send a job. */
+/** How long freed CPUs are held for the parent to send a job. */
 const OFFER_MS = 2_000
-/** The first pause after room was made in vain; it doubles each time. */
+/** Initial backoff after freed CPUs went unused; doubles each time. */
 const OFFER_PAUSE_MS = 5_000
-/** Nodes that are checked for free room for a class. */
+/** Maximum number of nodes checked for free capacity per class. */
 const NODES_PER_CLASS = 64
-/** The longest pause. */
 const PAUSE_MS_MAX = 30_000
 
 export class RoomAbove {
   readonly #ledger: Ledger
   readonly #parent: Parent
-  /** By key of the class: until when the room is kept, and the pause after that. */
+  /** The end of the hold and the backoff that follows it, by requirement key. */
   readonly #offers = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>()
 
   constructor(ledger: Ledger, parent: Parent) {
@@ -28,7 +27,7 @@ export class RoomAbove {
     this.#parent = parent
   }
 
-  /** Room was made for a job of the class: it is kept for a moment. */
+  /** Records that CPUs were freed for the class, starts the hold, and notifies the parent. */
   made({ key }: Requirement): void {
     const { nowMs } = this.#ledger.moment
     const { classes } = this.#parent
@@ -40,7 +39,7 @@ export class RoomAbove {
     this.#ledger.tellParent()
   }
 
-  /** Whether to make room for the class above. A class that took the room that was made last counts as new. */
+  /** Whether to free CPUs for an ancestor's class. Resets the backoff if the last freed CPUs were used. */
   isWanted(requirement: Requirement): boolean {
     const hasRoom = this.#hasRoomFor(requirement)
     const offer = this.#offers.get(requirement.key)
@@ -53,7 +52,7 @@ export class RoomAbove {
     return nowMs >= offer.untilMs + offer.pauseMs
   }
 
-  /** Processors that are kept free on the node for jobs that the parent may still send. */
+  /** Returns the number of CPUs held on the node for jobs that the parent may still send. */
   keptOn(node: NodeEntry): number {
     let kept = 0
     for (const requirement of this.#parent.classes.values())

@@ -1,10 +1,9 @@
 /**
- * The pass that follows each event, before anything is granted: it looks at the marks of the event, and at the marks
- * that follow from that.
+ * Processes the nodes, jobs and requests that an event marked as changed. Runs before any lease is granted.
  *
- * **Invariant:** afterwards each node is in the state that its report and the orders for it give, each waiting job
- * stands in its queue or has a reason not to, and each request whose steps have all ended is closed, waits for
- * copies or is open.
+ * **Invariant:** afterwards each node's state reflects its report and operator overrides, each waiting job is queued or
+ * has a reason not to be, and each request whose steps have all ended is closed, awaits replication or is an open
+ * request.
  */
 import type { Ledger } from '../state/ledger.ts'
 import type { Attempts } from '../work/attempts.ts'
@@ -41,7 +40,7 @@ export class Settling {
     this.#parts = parts
   }
 
-  /** Looks at all that is marked, until nothing is. */
+  /** Processes marked items until none remain. */
   settle(): void {
     const { marks } = this.#ledger
     const { standing, relays, waiting } = this.#parts
@@ -66,12 +65,12 @@ export class Settling {
     }
   }
 
-  /** Takes back what drained nodes have not begun, and all that they run once their time for that is over. */
+  /** Preempts unstarted attempts on drained nodes, and all attempts once the drain's deadline has passed. */
   #emptyDrained(): void {
     const { marks } = this.#ledger
     const { drains } = this.#parts
     for (const node of marks.drained) {
-      // Which of its jobs a node has begun is known from its first message on.
+      // Wait for the node's first report, which says which attempts have started.
       if (node.connected && node.ackSeq === 0) continue
       marks.drained.delete(node)
       const drain = drains.of(node)
@@ -105,7 +104,7 @@ export class Settling {
       return
     }
     const hasFailed = request.failedCount > 0
-    // Who cancels one job wants the others.
+    // A user who cancelled individual jobs still wants the rest to finish.
     const endsEarly = hasFailed && !request.wire.keepGoing && !request.isPartial
     if (request.unsettledCount > 0 && !endsEarly) return
     if (hasFailed) requests.close(request, 'failed')

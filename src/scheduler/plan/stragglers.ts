@@ -1,6 +1,6 @@
 /**
- * A second run of what takes much longer than it should, on another and faster node, while nothing else
- * wants that node. Whichever ends first counts, the other is ended.
+ * Speculative execution: duplicates an unusually slow attempt on a faster node that no other job needs. The first
+ * attempt to finish wins, and the other is cancelled.
  */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -19,16 +19,16 @@ import { bigInputsOf, transferMs } from '../queue/transfer.ts'
 import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
 import { barredFrom } from '../state/votes.ts'
 
-/** A run is late after so many times what nine of ten take, and after this at the soonest. */
+/** An attempt is a straggler once it exceeds both this multiple of its p90 duration and LATE_MS_MIN. */
 const LATE_FACTOR = 1.5
 export const LATE_MS_MIN = 30_000
-/** Runs that an expectation must rest on. */
+/** Minimum number of measured runs before a job can count as a straggler. */
 const SAMPLES_MIN = 3
-/** A node that is so much faster is worth it; any other must be expected to end sooner. */
+/** A node this much faster always qualifies for a duplicate; any other must be expected to finish sooner. */
 const FASTER_FACTOR = 1.2
-/** The part of all processors that second runs may take; one run may be in any case. */
+/** Maximum fraction of all CPUs used by duplicates. One duplicate is always allowed. */
 const DUPLICATES_PART = 0.05
-/** Late runs that are looked at in one sweep; the others have their turn in the next. */
+/** Maximum number of stragglers considered per sweep. */
 const LATE_MAX = 64
 
 interface Parts {
@@ -43,7 +43,7 @@ interface Parts {
 export class Stragglers {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Second runs. Each sweep drops those that have ended. */
+  /** Speculative attempts. Each sweep removes those that have ended. */
   readonly #duplicates = new Set<Attempt>()
   #isDue = false
 
@@ -56,12 +56,12 @@ export class Stragglers {
     return this.#duplicates.has(attempt)
   }
 
-  /** The next `plan` looks at everything that runs. */
+  /** Makes the next `plan` check all running attempts. */
   sweep(): void {
     this.#isDue = true
   }
 
-  /** Begins second runs of what is late, once what waits was granted what is free. */
+  /** Starts duplicates of stragglers. Call after waiting jobs have been granted. */
   plan(): void {
     if (!this.#isDue) return
     this.#isDue = false
@@ -86,12 +86,10 @@ export class Stragglers {
     return used <= totalCpus * DUPLICATES_PART
   }
 
-  /**
-   * Whether the attempt is the only one of its job, runs in a closed environment, and takes much longer than expected.
-   */
+  /** Whether the attempt is hermetic, is its job's only live attempt, and is taking much longer than expected. */
   #isLate(attempt: Attempt, { speed, bundle }: NodeEntry): boolean {
     const { job } = attempt
-    // Only the subtree knows how fast the machine of the attempt is.
+    // Only the relay knows the speed of the machine that runs the attempt.
     if (bundle !== undefined) return false
     if (!isLive(attempt) || attempt.isolation === 'host') return false
     if (attempt.userland === null && attempt.isolation !== 'image') return false

@@ -1,4 +1,4 @@
-/** Looks at everything every few seconds, as insurance against a change that nothing was marked for. */
+/** Periodically rechecks all nodes and jobs, as a safety net for changes that were not marked. */
 import type { Ledger } from '../state/ledger.ts'
 import type { Reach } from '../queue/reach.ts'
 import type { Waiting } from './waiting.ts'

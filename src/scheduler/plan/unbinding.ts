@@ -1,7 +1,6 @@
 /**
- * Requests whose userland no node offers any more. If no result was made with it, or none is left, any other userland
- * will do: the next sweep then unbinds the request. A request that has such results starts over with another userland
- * when no known node can continue with the first.
+ * Handles requests bound to a userland that no node offers any more. A request with no results from that userland is
+ * simply unbound at the next sweep. One with results restarts with another userland, if no known node can continue it.
  */
 import { BUILTIN_FETCH, hostsOf } from '../../wire/jobs/derivation.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -18,7 +17,7 @@ import type { UserlandChoice } from '../queue/userland-choice.ts'
 import { requirementOf, withoutBindings } from '../match/requirements.ts'
 import { barredFrom } from '../state/votes.ts'
 
-/** How often a request starts over without an order of a person, between two starts of its owner. */
+/** Maximum number of automatic restarts per request. The count resets when the coordinator restarts. */
 const STARTS_OVER_MAX = 3
 
 interface Parts {
@@ -34,7 +33,7 @@ export class Unbinding {
   readonly #ledger: Ledger
   readonly #parts: Parts
   readonly #startedOver = new WeakMap<Request, number>()
-  /** Results of `#looseOf` since the last fact. */
+  /** Cache for `#looseOf`, valid until the next journal record. */
   readonly #loose = new Map<Request, readonly string[]>()
   #looseSeq = -1
 
@@ -43,7 +42,7 @@ export class Unbinding {
     this.#parts = parts
   }
 
-  /** Unbinds the requests that wait for a userland which no node offers, and have nothing that is made with it. */
+  /** Unbinds or restarts the requests that wait for a userland that no node offers. */
   sweep(): void {
     const { queues } = this.#parts
     const changed = new Set<Request>()
@@ -72,7 +71,7 @@ export class Unbinding {
     return this.#parts.profiles.isOffered({ requirement, excluded: [...cut, ...avoid] })
   }
 
-  /** Whether the bound userland alone keeps the job from every known node, connected or away. */
+  /** Whether only the bound userland prevents the job from matching any known node, online or not. */
   #isStranded(requirement: Requirement): boolean {
     const { isRecovering } = this.#ledger
     const { builders, profiles } = this.#parts
@@ -84,10 +83,7 @@ export class Unbinding {
     )
   }
 
-  /**
-   * Whether known nodes can build all of the request with some userland for each system that it is bound for, and it has
-   * not started over too often.
-   */
+  /** Whether the request has restarts left, and known nodes can build all of it on each of its bound systems. */
   #mayStartOver(request: Request): boolean {
     const count = this.#startedOver.get(request) ?? 0
     if (count >= STARTS_OVER_MAX || request.wire.audits !== undefined) return false
@@ -121,33 +117,30 @@ export class Unbinding {
       avoid: builders.avoidedBy(job),
       cut: barredFrom(job),
     }
-    // The userland of its request does not matter to a fetch job: something else keeps that job from all nodes.
+    // A fetch has no userland bindings, so unbinding would not help it.
     return home.requirement.bindings.size > 0 && !this.#isOffered(home)
   }
 
-  /**
-   * Whether only the userland of its request keeps the step from every known machine, so that the request starts over as
-   * soon as one of them is there.
-   */
+  /** Whether only its userland binding blocks the step, so its request will restart once a suitable node is online. */
   isStartingOver(step: Step): boolean {
     const { builders } = this.#parts
     const requirement = requirementOf([step])
     return (
       requirement.bindings.size > 0 &&
-      // A job may also wait for a second node to compare with.
+      // The job may instead be waiting for a second node to verify it.
       !builders.mayEverRun(requirement) &&
       builders.mayEverRun(withoutBindings(requirement)) &&
       this.#mayStartOver(step.request)
     )
   }
 
-  /** Whether its request is bound to a userland that nothing is made with, where the step may be built. */
+  /** Whether the step's request has an unused userland binding for one of the step's systems. */
   #isLoose({ request, derivation }: Step): boolean {
     const systems = this.#looseOf(request)
     return systems.length > 0 && hostsOf(derivation).some((system) => systems.includes(system))
   }
 
-  /** Systems for which the request is. What is audited is made with just the userland that it has. */
+  /** Returns the systems for which the request's userland binding is unused. Audits always keep their bindings. */
   #looseOf(request: Request): readonly string[] {
     const { factSeq } = this.#ledger.state
     if (this.#looseSeq !== factSeq) this.#loose.clear()
@@ -162,10 +155,7 @@ export class Unbinding {
     return loose
   }
 
-  /**
-   * A step that lost one output may still have others, made with the old userland. Steps that wait for the new output
-   * wait for all of them.
-   */
+  /** Re-blocks steps whose dependency is being rebuilt, since its surviving outputs came from the old userland. */
   #leaveInputs({ steps }: Request): void {
     for (const step of steps.values())
       if (

@@ -1,4 +1,4 @@
-/** Jobs that wait: where they stand, when they are tried again, and when they are given up. */
+/** Queues waiting jobs, schedules their retries, and fails them when they time out. */
 import { formatDuration } from '../../base/units.ts'
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
@@ -23,14 +23,11 @@ import type { SlotSupply } from '../work/slot-supply.ts'
 import type { SlotReports } from '../work/slot-reports.ts'
 import type { Clearing } from '../work/clearing.ts'
 
-/** A running job that no step needs any more is ended after this. */
+/** Delay before cancelling a running job that no step needs any more. */
 const ABANDON_MS = 2_000
-/** A job that no node takes fails after this, where its request says nothing else. */
+/** Default time that a job may wait for a node before it fails. */
 export const WAIT_MS_MAX = WAIT_MS_DEFAULT
-/**
- * A job that no known node can ever run fails after this time, unless its request sets a time limit: time to add a
- * node.
- */
+/** Grace period for adding a node before an unsatisfiable job fails, unless its request sets a wait limit. */
 export const HOPELESS_MS = 5 * 60_000
 
 interface Parts {
@@ -52,7 +49,7 @@ interface Parts {
 export class Waiting {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Jobs that wait for their time to be tried again. */
+  /** Jobs in retry backoff. */
   readonly #delayed = new Deadlines<Job>()
   readonly #abandoned = new Deadlines<Job>()
   /** Jobs that no known node can ever run, with the time when they fail. */
@@ -77,7 +74,7 @@ export class Waiting {
     for (const job of this.#delayed.takeDue(nowMs)) this.#ledger.marks.jobs.add(job)
   }
 
-  /** Puts all that wait where it belongs now, and fails what has waited for too long. */
+  /** Refreshes the queues and fails jobs that have waited too long. */
   sweep(): void {
     const { moment } = this.#ledger
     const { queues } = this.#parts
@@ -85,7 +82,7 @@ export class Waiting {
     for (const job of queues.takeOverdue(moment.nowMs)) this.#giveUp(job)
   }
 
-  /** Fails the waiters of the job whose time limit is over. */
+  /** Fails those of the job's waiters whose wait limit has expired. */
   #giveUp(job: Job): void {
     if (job.slot !== undefined) this.#parts.slotSupply.overdue(job)
     else if (job.phase === 'waiting')
@@ -98,12 +95,12 @@ export class Waiting {
     this.#parts.queues.waitOn(job)
   }
 
-  /** Fails the waiters of the job that no known node can ever serve. */
+  /** Fails those of the job's waiters that no known node can run. */
   #endHopeless(job: Job): void {
     if (job.phase !== 'waiting' || job.waiters.size === 0) return
     const { isRecovering, nodes } = this.#ledger
     const { steps, requests } = this.#parts
-    // Until a node that builds was seen, nothing is known about what nodes can run.
+    // No job counts as unsatisfiable until at least one worker has been seen.
     const isKnown = [...nodes.values()].some(({ environments }) => environments.length > 0)
     if (isKnown && !isRecovering)
       for (const step of [...job.waiters]) {
@@ -115,7 +112,7 @@ export class Waiting {
     this.#ledger.marks.jobs.add(job)
   }
 
-  /** How long in total the step may wait for its job, and when that time ends on the owner's clock. */
+  /** Returns the step's total wait limit, and its deadline on the coordinator's clock. */
   patienceOf(step: Step): { readonly limitMs: number; readonly untilMs: number } {
     const { job, request } = step
     const limitMs = waitLimitOf(step)
@@ -133,7 +130,7 @@ export class Waiting {
     )
   }
 
-  /** Something about the job has changed: it is given up, gets the result that it waits for, or goes to its place. */
+  /** Re-evaluates a changed job: abandons it, resolves it with a result, or queues it. */
   look(job: Job): void {
     if (job.slot !== undefined) return this.#parts.slotSupply.look(job)
     if (job.phase !== 'lookup') this.#parts.slotReports.resume(job)
@@ -151,9 +148,9 @@ export class Waiting {
     else this.#hopeless.delete(job)
   }
 
-  /** Puts the waiting job where it belongs now. */
+  /** Queues, delays or holds a waiting job according to its current state. */
   #place(job: Job): void {
-    // An audit is granted at once, or not made.
+    // Audits are never queued; they start immediately or not at all.
     if (job.waiters.size === 0 || isAuditJob(job)) return
     if (job.notBeforeMs > this.#ledger.moment.nowMs) {
       this.#parts.queues.remove(job)
@@ -162,12 +159,12 @@ export class Waiting {
     }
     this.#delayed.delete(job)
     if (job.waiters.size > 1) this.#partDiverged(job)
-    // Two jobs of one key may have come to fit each other since they were parted.
+    // A running job with the same key may have become compatible since the two were split.
     for (const step of [...job.waiters])
       if (this.#parts.steps.runningJobFor(step, job.key) !== undefined) this.#part(step)
     const asked = this.#sift(job)
     if (job.phase !== 'waiting' || job.waiters.size === 0 || this.#parts.poison.stop(job)) return
-    // A job that a person holds is queued again by the fact `released`.
+    // A job that a user has put on hold is requeued by the `released` journal record.
     if (holdOf(job) !== undefined) this.#parts.queues.remove(job)
     else {
       this.#parts.refusals.mark(job)
@@ -176,25 +173,23 @@ export class Waiting {
     for (const step of job.waiters) this.#ledger.show(step)
   }
 
-  /** Parts the waiters whose userland is no longer that of the others. */
+  /** Splits off waiters whose userland is no longer compatible with the others'. */
   #partDiverged(job: Job): void {
-    // The userland belongs to the request: one of its steps stands for all.
+    // The userland is bound per request, so comparing one step of each request suffices.
     const staying = new Map<Step['request'], Step>()
     for (const step of [...job.waiters]) {
       if (staying.values().every((other) => mayShareRun(step, other)))
         staying.set(step.request, step)
       else this.#part(step)
     }
-    // The requirements or bindings of the other waiters may keep the job from nodes with all programs that this request
-    // needs.
+    // Other waiters' requirements may exclude every node that has all the programs this request needs.
     for (const step of this.#parts.steps.shortOfPrograms([...job.waiters]))
       if (job.waiters.size > 1) this.#part(step)
   }
 
   /**
-   * Checks whether a known node can ever run the job. If none meets the requirements of all waiters together, a waiter
-   * that some node would do for gets a job of its own, and a waiter with `noWait` that no node would do for fails.
-   * Returns what the waiters ask for if they are left as they were.
+   * Returns the waiters' combined requirement if known nodes can satisfy it. Otherwise splits off each waiter that is
+   * satisfiable alone, fails unsatisfiable `noWait` waiters, and returns undefined.
    */
   #sift(job: Job): Requirement | undefined {
     if (job.waiters.size === 0) return undefined
@@ -221,7 +216,7 @@ export class Waiting {
     return undefined
   }
 
-  /** The step leaves the others for a job that suits it. It has waited as long as before. */
+  /** Moves the step to a compatible job, preserving its time spent waiting. */
   #part(step: Step): void {
     const sinceMs = step.job === undefined ? undefined : waitingSinceOf(step, step.job)
     this.#parts.steps.reopen(step)
@@ -232,13 +227,13 @@ export class Waiting {
     if (job.waiters.size === 1) job.waitingSinceMs = sinceMs
   }
 
-  /** Its attempts end soon, unless a step needs the job again. */
+  /** Schedules cancellation of the job's attempts, unless a step needs the job again first. */
   #abandon(job: Job): void {
     if (job.phase === 'closed' || this.#abandoned.has(job) || !job.attempts.some(isLive)) return
     this.#abandoned.set(job, this.#ledger.moment.nowMs + ABANDON_MS)
   }
 
-  /** Jobs that no node can run any more are judged anew. */
+  /** Marks jobs that no node can run any more for re-evaluation. */
   refresh(): void {
     const { queues, profiles } = this.#parts
     for (const home of [...queues.all])

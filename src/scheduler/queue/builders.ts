@@ -1,9 +1,8 @@
 /**
- * The nodes that build a job which several are to build: whether there are enough of them, and which of them are
- * too near to each other.
+ * Checks that enough distinct nodes exist to build a job, including its verification builds.
  *
- * Two nodes of one machine share its kernel and its files, and agree where two machines would not. A node of
- * another machine is therefore waited for as long as one is there that matches; of one machine they will do.
+ * Two nodes on one machine share a kernel and files, and may agree where two machines would not. Verification therefore
+ * uses them only if no other machine matches.
  */
 import type { Userland } from '../../wire/jobs/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -28,10 +27,7 @@ export class Builders {
     this.#profiles = profiles
   }
 
-  /**
-   * Whether enough nodes match for the builds that `waiters` ask for together. `job` is the job that they wait at, and
-   * `requirement` theirs.
-   */
+  /** Whether enough nodes match for the number of builds that `waiters` require. `job` is their current job. */
   areEnough(
     waiters: readonly Step[],
     job: Job | undefined,
@@ -44,14 +40,14 @@ export class Builders {
     return this.#areThere(waiters, wanted - builders.size, ({ node }) => !builders.has(node.peerId))
   }
 
-  /** Whether a known machine may ever run it, also one that is away. */
+  /** Whether any known machine, online or not, could satisfy the requirement. */
   mayEverRun(requirement: Requirement): boolean {
     return this.#profiles.isLikely(requirement) || this.#mayComeBack(requirement)
   }
 
   /**
-   * Whether it makes sense to wait for a machine that a subtree lost. The machine must have reported the programs, and its
-   * relay must be connected: only then does the relay stop telling of it after a while.
+   * Whether an offline machine in a subtree is worth waiting for. It must have reported the required programs, and its
+   * relay must be connected, since only the relay expires offline machines.
    */
   isAwaited(requirement: Requirement): boolean {
     return this.#mayComeBack(
@@ -60,7 +56,7 @@ export class Builders {
     )
   }
 
-  /** Whether a machine that a subtree lost may come back and run it. `accepts` gets the relay with that environment alone. */
+  /** Whether an offline machine in a subtree matches. `accepts` gets the relay's entry with only that environment. */
   #mayComeBack(requirement: Requirement, accepts = (_lost: NodeEntry) => true): boolean {
     const { cpusMin, memoryBytes, diskBytes } = requirement
     for (const node of this.#ledger.nodes.values()) {
@@ -75,13 +71,13 @@ export class Builders {
     return false
   }
 
-  /** Whether so many nodes could add builds with this userland to those of `builders`. */
+  /** Whether `count` nodes other than `made.builders` could build with the same userland. */
   couldAdd(
     waiters: readonly Step[],
     count: number,
     made: {
       readonly system: string
-      /** Null for what was built in an image, which every node that matches has alike. */
+      /** Null for an image build, which does not depend on the node's userland. */
       readonly userland: Userland | null
       readonly builders: ReadonlySet<string>
     },
@@ -108,12 +104,7 @@ export class Builders {
     return found.length >= count || found.some(({ node }) => node.bundle !== undefined)
   }
 
-  // ---- machines
-
-  /**
-   * Nodes that the job passes over while others match: those that failed it, and those on the machine of another
-   * builder of it.
-   */
+  /** Returns the nodes to use only as a last resort: those where the job failed, or on the same machine as a builder. */
   avoidedBy(job: Job): ReadonlySet<string> {
     if (job.votesWanted <= 1) return job.avoid.size === 0 ? NOWHERE : new Set(job.avoid)
     const avoided = new Set(job.avoid)
@@ -133,14 +124,12 @@ export class Builders {
     return machines
   }
 
-  /** Whether the node is of the same machine as the one with this peer id. */
+  /** Whether the node runs on the same machine as `peerId`. */
   areNear(peerId: string, { record: { loopback } }: NodeEntry): boolean {
     return loopback !== undefined && this.#ledger.recordOf(peerId)?.loopback === loopback
   }
 
-  // ---- reasons
-
-  /** Why the job waits, when it is for want of another node; undefined when such nodes are there. */
+  /** Returns a wait reason if there are too few nodes to verify the job. */
   reasonOf(job: Job): WaitReason | undefined {
     if (job.votesWanted <= 1 || job.waiters.size === 0) return undefined
     const waiters = [...job.waiters]
